@@ -243,6 +243,39 @@ def test_lagging_node_that_served_with_snapshot_does_not_overwrite_witness(tmp_p
 
 
 @pytest.mark.suite("scenarios")
+def test_witness_keeps_its_data_after_restored_node_was_replaced(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        restored, lagging, witness = cluster.nodes
+        cluster.settle()
+        publish(restored, 1, 10)
+        lagging.stop()
+        restored.stop()
+        snapshot = snapshot_of(cluster, restored)
+        cluster.start(1)
+        publish(restored, 11, 50)
+        cluster.kill(1, 3)
+        restored.config["node.data_dir"] = snapshot
+        cluster.start(1, 2)
+        publish(restored, 11, 20)
+        # With five voters, the others have a quorum without the restored node and the witness.
+        for name in ("node4", "node5"):
+            cluster.add(name)
+        eventually(lambda: sum(member["voter"] for member in cluster.view(2)["members"]) == 5, TIMEOUT_S, "all nodes vote")
+        cluster.kill(1)
+        restored.config["node.data_dir"] = tmp_path / "empty"
+        cluster.start(1)
+
+        witness.start()
+        for node in (restored, lagging):
+            logged(node, "different copies of a rolled-back member")
+        assert not witness.healthy()
+        cluster.kill(1, 2, 3, 4, 5)
+        witness.run("force-new-cluster", "--yes")
+        cluster.start(3)
+        assert contents(witness) == bodies(1, 50)
+
+
+@pytest.mark.suite("scenarios")
 def test_clone_that_announces_address_of_original_does_not_replace_it(tmp_path: Path) -> None:
     with Cluster(tmp_path, shards=1) as cluster:
         first, _, third = cluster.nodes

@@ -216,6 +216,11 @@ impl DataGenerations {
         self.inner.state.lock().handle_history(peer, history);
     }
 
+    /// Adopts what a verified peer knows of third nodes. Neither node may be rolled back.
+    pub fn adopt_histories(&self, theirs: PeerHistories) {
+        self.inner.state.lock().adopt_histories(theirs);
+    }
+
     /// Persists the peers that exposed the rollback, so that the next start waits for them. The
     /// rolled-back data may date from before they joined.
     async fn record_witnesses(&self) -> Result<(), StorageError> {

@@ -5,7 +5,8 @@
 //! therefore written by another copy, even if it is lower than the current one.
 //!
 //! A node also keeps its peers' histories. They reveal a *fork*: two nodes whose own data is intact
-//! have each replicated with a different copy of a third.
+//! have each replicated with a different copy of a third. That evidence outlasts the third node's
+//! membership, and passes to nodes that never linked with it, because the forked logs do too.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,8 @@ use crate::raft::entry::{Malformed, VERSION, strip_version};
 const RUNS_MAX: usize = 32;
 /// The number of former peers that are remembered.
 const FORMER_PEERS_MAX: usize = 64;
+/// The number of indirect histories that are kept.
+const INDIRECT_MAX: usize = 64;
 const DESCRIPTION: &str = "data history";
 
 /// The first and the last generation of each recent incarnation of a node, in ascending order.
@@ -62,20 +65,40 @@ impl DataHistory {
     }
 }
 
-/// The history of each of a node's peers, up to the latest generation that the node knows.
+/// The histories of other nodes, each up to the latest generation that a node knows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct PeerHistories(pub BTreeMap<NodeId, DataHistory>);
+pub struct PeerHistories {
+    /// The histories that current members have presented themselves.
+    pub direct: BTreeMap<NodeId, DataHistory>,
+    /// The histories of former members, and those that a peer has passed on.
+    pub indirect: BTreeMap<NodeId, DataHistory>,
+}
 
 impl PeerHistories {
-    /// Returns the latest known generation of each peer.
-    pub fn latest(&self) -> impl Iterator<Item = (NodeId, u64)> {
-        (self.0.iter()).map(|(node, history)| (*node, history.latest()))
+    /// Returns the history of `node` that reaches furthest.
+    #[must_use]
+    pub fn get(&self, node: NodeId) -> Option<&DataHistory> {
+        self.all_of(node).max_by_key(|history| history.latest())
     }
 
-    /// Returns a peer of which another node knows a different copy, given that node's
-    /// [`Self::latest`]. Of the two nodes, only the one that knows the higher generation finds it.
-    pub fn find_fork(&self, mut theirs: impl Iterator<Item = (NodeId, u64)>) -> Option<NodeId> {
-        theirs.find_map(|(node, generation)| self.0.get(&node)?.skips(generation).then_some(node))
+    /// Returns a node of which `other` knows a different copy.
+    ///
+    /// Two indirect histories are not compared. Nodes that stayed linked through a rollback and have both
+    /// applied the member's removal share one log, and would otherwise refuse each other for good.
+    #[must_use]
+    pub fn find_fork(&self, other: &Self) -> Option<NodeId> {
+        let find = |one: &Self, other: &Self| {
+            one.direct.iter().find_map(|(node, ours)| {
+                (other.all_of(*node))
+                    .any(|theirs| ours.skips(theirs.latest()) || theirs.skips(ours.latest()))
+                    .then_some(*node)
+            })
+        };
+        find(self, other).or_else(|| find(other, self))
+    }
+
+    fn all_of(&self, node: NodeId) -> impl Iterator<Item = &DataHistory> {
+        (self.direct.get(&node).into_iter()).chain(self.indirect.get(&node))
     }
 }
 
@@ -86,7 +109,9 @@ pub(super) struct HistoryRecord {
     /// The peers that have left the cluster, oldest first.
     pub(super) former_peers: Vec<NodeId>,
     /// The history that each peer presented when it last linked.
-    pub(super) peers: BTreeMap<NodeId, DataHistory>,
+    peers: BTreeMap<NodeId, DataHistory>,
+    /// See [`PeerHistories::indirect`]. Oldest first.
+    indirect: Vec<(NodeId, DataHistory)>,
 }
 
 impl HistoryRecord {
@@ -97,11 +122,38 @@ impl HistoryRecord {
             history.end_at(*known);
             (*node, history)
         });
-        PeerHistories(histories.collect())
+        PeerHistories {
+            direct: histories.collect(),
+            indirect: self.indirect.iter().cloned().collect(),
+        }
     }
 
-    pub(super) fn add_former_peer(&mut self, node: NodeId) {
-        self.peers.remove(&node);
+    /// Records the history that `node` has presented, which supersedes what others have passed on.
+    pub(super) fn set_direct(&mut self, node: NodeId, history: DataHistory) {
+        self.indirect.retain(|(other, _)| *other != node);
+        self.peers.insert(node, history);
+    }
+
+    /// Records an indirect history, unless the recorded one reaches as far. Returns whether it did.
+    pub(super) fn add_indirect(&mut self, node: NodeId, history: DataHistory) -> bool {
+        let is_known = (self.indirect.iter())
+            .any(|(other, recorded)| *other == node && recorded.latest() >= history.latest());
+        if is_known || history.0.len() > RUNS_MAX {
+            return false;
+        }
+        self.indirect.retain(|(other, _)| *other != node);
+        self.indirect.push((node, history));
+        if self.indirect.len() > INDIRECT_MAX {
+            self.indirect.remove(0);
+        }
+        true
+    }
+
+    /// Records that `node` has left the cluster at the generation `known`.
+    pub(super) fn add_former_peer(&mut self, node: NodeId, known: DataGeneration) {
+        let mut history = self.peers.remove(&node).unwrap_or_default();
+        history.end_at(known);
+        self.add_indirect(node, history);
         self.former_peers.retain(|former| *former != node);
         self.former_peers.push(node);
         if self.former_peers.len() > FORMER_PEERS_MAX {
@@ -109,9 +161,9 @@ impl HistoryRecord {
         }
     }
 
-    /// Encodes a version byte, the own history, `u64 peers`, the id and history of each peer, and the
-    /// id of each former peer. A history is `u64 runs`, and `u64 first, u64 last` for each run.
-    /// Integers are little-endian.
+    /// Encodes a version byte, the own history, the lists of direct and of indirect histories, and the
+    /// id of each former peer. A list is `u64 nodes`, and the id and history of each. A history is
+    /// `u64 runs`, and `u64 first, u64 last` for each run. Integers are little-endian.
     pub(super) fn encode(&self) -> Bytes {
         let put_history = |bytes: &mut Vec<u8>, history: &DataHistory| {
             bytes.put_u64_le(history.0.len() as u64);
@@ -122,10 +174,12 @@ impl HistoryRecord {
         };
         let mut bytes = vec![VERSION];
         put_history(&mut bytes, &self.own);
-        bytes.put_u64_le(self.peers.len() as u64);
-        for (node, history) in &self.peers {
-            bytes.put_u64_le(node.0);
-            put_history(&mut bytes, history);
+        for list in [&Vec::from_iter(self.peers.clone()), &self.indirect] {
+            bytes.put_u64_le(list.len() as u64);
+            for (node, history) in list {
+                bytes.put_u64_le(node.0);
+                put_history(&mut bytes, history);
+            }
         }
         for node in &self.former_peers {
             bytes.put_u64_le(node.0);
@@ -152,6 +206,11 @@ impl HistoryRecord {
             for _ in 0..number(rest)? {
                 decoded.peers.insert(NodeId(number(rest)?), history(rest)?);
             }
+            for _ in 0..number(rest)? {
+                decoded
+                    .indirect
+                    .push((NodeId(number(rest)?), history(rest)?));
+            }
             while !rest.is_empty() {
                 decoded.former_peers.push(NodeId(number(rest)?));
             }
@@ -169,7 +228,7 @@ mod tests {
     fn stored_history_follows_stored_generation() {
         let mut record = HistoryRecord::decode(None, DataGeneration(10)).unwrap();
         record.own.begin_run(DataGeneration(50));
-        record.add_former_peer(NodeId(7));
+        record.add_former_peer(NodeId(7), DataGeneration(4));
         record
             .peers
             .insert(NodeId(8), DataHistory(vec![(0, 3), (9, 9)]));

@@ -245,6 +245,17 @@ impl RecoveryState {
         self.presented.insert(peer, history.clone());
     }
 
+    /// Adopts what a verified peer knows of the nodes that are not linked with this one. This node may
+    /// receive that peer's entries, and then lead on its side of a fork.
+    pub(super) fn adopt_histories(&mut self, theirs: PeerHistories) {
+        for (node, history) in theirs.indirect.into_iter().chain(theirs.direct) {
+            let known = self.known.get(&node).map_or(0, |known| known.0);
+            if history.latest() > known && !self.linked.contains_key(&node) {
+                self.is_history_unsaved |= self.history.add_indirect(node, history);
+            }
+        }
+    }
+
     pub(super) fn peer_histories(&self) -> PeerHistories {
         self.history.peers_at(&self.known)
     }
@@ -294,7 +305,7 @@ impl RecoveryState {
             if !peer.has_reported {
                 (peer.has_reported, peer.is_rolled_back) = (true, is_rolled_back);
                 if let Some(history) = presented.filter(|_| !is_rolled_back) {
-                    self.history.peers.insert(from, history.clone());
+                    self.history.set_direct(from, history.clone());
                     self.is_history_unsaved = true;
                 }
             }
@@ -343,10 +354,10 @@ impl RecoveryState {
         }
         let former = self.history.former_peers.clone();
         (self.history.former_peers).retain(|node| !should_retain(*node));
-        self.known.retain(|node, _| {
+        self.known.retain(|node, known| {
             let is_retained = should_retain(*node);
             if !is_retained {
-                self.history.add_former_peer(*node);
+                self.history.add_former_peer(*node, *known);
                 self.presented.remove(node);
             }
             is_retained
@@ -522,9 +533,9 @@ mod tests {
         assert_eq!(state.evidence_for(C).known, 20);
     }
 
-    /// Returns the peer histories of a node that was linked with a process of `B`, which started at
+    /// Returns the state of a node that was linked with a process of `B`, which started at
     /// generation 5 and wrote `count` more.
-    fn follower_of(random: u32, count: usize) -> PeerHistories {
+    fn follower_of(random: u32, count: usize) -> RecoveryState {
         let config = RecoveryConfig {
             name: "b",
             incarnation: Incarnation(1),
@@ -543,17 +554,63 @@ mod tests {
             let next = writer.next_generation(true, |_| true).unwrap();
             writer.handle_persisted(next);
         }
-        follower.peer_histories()
+        follower
+    }
+
+    fn fork(one: &RecoveryState, other: &RecoveryState) -> Option<NodeId> {
+        let (one, other) = (one.peer_histories(), other.peer_histories());
+        assert_eq!(one.find_fork(&other), other.find_fork(&one));
+        one.find_fork(&other)
+    }
+
+    /// Returns the state after the node has seen `B` leave the cluster.
+    fn without_b(mut state: RecoveryState) -> RecoveryState {
+        assert_eq!(report(&mut state, C, 5), Participating);
+        state.next_generation(true, |node| node != B);
+        state
     }
 
     #[test]
     fn only_followers_of_different_copies_find_a_fork() {
-        let fork = |one: PeerHistories, other: PeerHistories| {
-            (one.find_fork(other.latest())).or(other.find_fork(one.latest()))
+        let witness = follower_of(80, 3);
+        assert_eq!(fork(&witness, &follower_of(900, 1)), Some(B));
+        assert_eq!(fork(&witness, &follower_of(80, 1)), None);
+        assert_eq!(fork(&witness, &follower_of(900, 0)), None);
+    }
+
+    #[test]
+    fn fork_is_found_until_both_nodes_have_seen_the_member_leave() {
+        for (random, expected) in [(10, Some(B)), (80, None), (900, Some(B))] {
+            let (witness, other) = (follower_of(80, 3), without_b(follower_of(random, 1)));
+            assert_eq!(fork(&witness, &other), expected);
+            assert_eq!(fork(&without_b(witness), &other), None);
+        }
+    }
+
+    #[test]
+    fn fork_is_found_by_nodes_that_never_linked_with_the_member() {
+        let joined = |peer: &RecoveryState| {
+            let mut state = RecoveryState::default();
+            state.adopt_histories(peer.peer_histories());
+            assert!(state.is_history_unsaved);
+            state
         };
-        assert_eq!(fork(follower_of(80, 3), follower_of(900, 1)), Some(B));
-        assert_eq!(fork(follower_of(80, 3), follower_of(80, 1)), None);
-        assert_eq!(fork(follower_of(80, 3), follower_of(900, 0)), None);
+        for (random, expected) in [(10, Some(B)), (80, None), (900, Some(B))] {
+            let leader = joined(&joined(&follower_of(random, 1)));
+            assert_eq!(fork(&follower_of(80, 3), &leader), expected);
+        }
+    }
+
+    #[test]
+    fn linked_member_supersedes_what_others_know_of_it() {
+        let abandoned = follower_of(900, 1).peer_histories();
+        let mut state = RecoveryState::default();
+        state.adopt_histories(abandoned.clone());
+        state.handle_history(B, &DataHistory(vec![(0, 5)]));
+        state.handle_link_up(B, "b", true);
+        report(&mut state, B, 0);
+        state.adopt_histories(abandoned);
+        assert_eq!(fork(&follower_of(80, 3), &state), None);
     }
 
     #[test]

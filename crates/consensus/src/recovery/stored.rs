@@ -40,13 +40,13 @@ impl StoredGenerations {
     /// Returns the latest known generation of `peer`, or 0.
     #[must_use]
     pub fn known(&self, peer: NodeId) -> u64 {
-        self.peers.0.get(&peer).map_or(0, DataHistory::latest)
+        self.peers.direct.get(&peer).map_or(0, DataHistory::latest)
     }
 
     /// Whether `copy` is the copy of the data of `peer` with which this node has replicated.
     #[must_use]
     pub fn has_followed(&self, peer: NodeId, copy: &Self) -> bool {
-        (self.peers.0.get(&peer))
+        (self.peers.get(peer))
             .is_some_and(|seen| copy.own.contains(seen.latest()) || seen.contains(copy.last_run))
     }
 }

@@ -3,16 +3,19 @@
 use super::Node;
 use crate::cluster::DEFAULT_CLUSTER_NAME;
 use crate::recovery::RecoveryAction;
-use crate::recovery::identity::{self, IdentityConflict, Party, RecordedAddress, Statement};
-use std::collections::BTreeSet;
+use crate::recovery::identity::{
+    self, HistoryList, IdentityConflict, Party, RecordedAddress, Statement,
+};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_consensus::DataHistory;
 use warren_model::{NodeId, ShardId};
 use warren_transport::{AdmitError, Hello};
 
 /// Limits that keep a statement below the transport's maximum size.
 const NAME_CHARS_MAX: usize = 255;
 const ALIASES_MAX: usize = 8;
-const PEER_RUNS_MAX: usize = 512;
+const PEER_RUNS_MAX: usize = 256;
 
 const SUPERSEDED: &str =
     "a shard was recovered without this former member, whose replica may have newer messages";
@@ -35,6 +38,12 @@ impl Node {
         identity::verify(&own, &peer)?;
         if !own.knows_newer_data_of(&peer) {
             self.check_superseded(&peer.statement)?;
+            if !peer.knows_newer_data_of(&own) {
+                let mut histories = peer.peer_histories();
+                histories.direct.remove(&self.id());
+                histories.indirect.remove(&self.id());
+                self.metadata().generations().adopt_histories(histories);
+            }
         }
         (self.metadata().generations()).record_history(hello.node, &peer.history());
         let (ours, theirs) = (
@@ -80,20 +89,6 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the newest ranges of each peer's history. The first also covers all omitted ones.
-    fn recent_peer_histories(&self) -> Vec<(u64, Vec<(u64, u64)>)> {
-        let histories = self.metadata().generations().peer_histories().0;
-        let kept = PEER_RUNS_MAX.div_ceil(histories.len().max(1));
-        let recent = histories.into_iter().map(|(node, history)| {
-            let mut runs = history.0[history.0.len().saturating_sub(kept)..].to_vec();
-            if let Some((first, _)) = runs.first_mut() {
-                *first = 0;
-            }
-            (node.0, runs)
-        });
-        recent.collect()
-    }
-
     fn shards_recovered_without(&self, peer: NodeId) -> Vec<(u16, u16)> {
         let table = self.metadata().table().read();
         let missed = table.recoveries().filter(|_| table.node(peer).is_none());
@@ -105,6 +100,7 @@ impl Node {
     pub(super) fn statement_for(&self, peer: &Hello) -> Statement {
         let metadata = self.metadata();
         let evidence = metadata.generations().evidence_for(peer.node);
+        let histories = metadata.generations().peer_histories();
         let is_peer_member = metadata.first_address(peer.node).is_some();
         Statement {
             cluster_name: shorten(&self.config().cluster_name),
@@ -117,7 +113,8 @@ impl Node {
             peer_address: peer.address.clone(),
             peer_record: self.recorded_address(peer.node),
             peer_generation: evidence.known,
-            peer_histories: self.recent_peer_histories(),
+            peer_histories: recent_runs(histories.direct),
+            indirect_histories: recent_runs(histories.indirect),
             is_peer_configured: self.is_configured(peer),
             is_peer_member,
             is_peer_former: evidence.is_peer_former && !is_peer_member,
@@ -193,6 +190,19 @@ impl Node {
         let mut listed = self.config().peers.iter();
         listed.any(|listed| listed.name == peer.name && listed.address == peer.address)
     }
+}
+
+/// Returns the newest ranges of each history. The first also covers all omitted ones.
+fn recent_runs(histories: BTreeMap<NodeId, DataHistory>) -> HistoryList {
+    let kept = PEER_RUNS_MAX.div_ceil(histories.len().max(1));
+    let recent = histories.into_iter().map(|(node, history)| {
+        let mut runs = history.0[history.0.len().saturating_sub(kept)..].to_vec();
+        if let Some((first, _)) = runs.first_mut() {
+            *first = 0;
+        }
+        (node.0, runs)
+    });
+    recent.collect()
 }
 
 fn shorten(name: &str) -> String {

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use warren_consensus::{DataHistory, PeerHistories};
 use warren_model::NodeId;
 
+/// The id and the known history of each of some nodes.
+pub(crate) type HistoryList = Vec<(u64, Vec<(u64, u64)>)>;
+
 /// A node's knowledge of itself and one peer. It travels as JSON, so field names are part of the
 /// wire format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -35,8 +38,10 @@ pub(crate) struct Statement {
     pub(crate) peer_record: Option<RecordedAddress>,
     /// The latest generation of the peer that the node knows.
     pub(crate) peer_generation: u64,
-    /// The id and the known history of each of the node's peers.
-    pub(crate) peer_histories: Vec<(u64, Vec<(u64, u64)>)>,
+    /// See [`PeerHistories::direct`].
+    pub(crate) peer_histories: HistoryList,
+    /// See [`PeerHistories::indirect`].
+    pub(crate) indirect_histories: HistoryList,
     /// Whether `cluster.peers` lists the peer with the address that it has announced.
     pub(crate) is_peer_configured: bool,
     pub(crate) is_peer_member: bool,
@@ -103,25 +108,23 @@ pub(crate) fn verify(one: &Party<'_>, other: &Party<'_>) -> Result<(), IdentityC
     for (node, peer) in [(one, other), (other, one)] {
         check_cluster_name(node, peer)?;
         check_addresses(node, peer)?;
-        check_fork(node, peer)?;
         if node.knows_newer_data_of(peer) {
             check_witness(node, peer)?;
         }
     }
-    Ok(())
+    check_fork(one, other)
 }
 
 /// Checks that two nodes have not replicated with different copies of a third. Neither was rolled back
 /// then, but the leader among them would overwrite the other's committed entries.
 fn check_fork(node: &Party<'_>, peer: &Party<'_>) -> Result<(), IdentityConflict> {
-    let fork = node
-        .peer_histories()
-        .find_fork(peer.peer_histories().latest());
+    let fork = node.peer_histories().find_fork(&peer.peer_histories());
     // A rolled-back node needs the link to learn of its rollback, and none of its requests is served.
     if fork.is_none() || node.knows_newer_data_of(peer) || peer.knows_newer_data_of(node) {
         return Ok(());
     }
-    Err(IdentityConflict::Fork(node.describe(), peer.describe()))
+    let [first, second] = describe_both(node, peer);
+    Err(IdentityConflict::Fork(first, second))
 }
 
 fn check_cluster_name(node: &Party<'_>, peer: &Party<'_>) -> Result<(), IdentityConflict> {
@@ -194,10 +197,15 @@ fn check_witness(witness: &Party<'_>, suspect: &Party<'_>) -> Result<(), Identit
 }
 
 fn other_history(one: &Party<'_>, other: &Party<'_>) -> IdentityConflict {
+    let [first, second] = describe_both(one, other);
+    IdentityConflict::OtherHistory(first, second)
+}
+
+/// Describes two nodes in the same order on both sides.
+fn describe_both(one: &Party<'_>, other: &Party<'_>) -> [String; 2] {
     let mut nodes = [one.describe(), other.describe()];
     nodes.sort();
-    let [first, second] = nodes;
-    IdentityConflict::OtherHistory(first, second)
+    nodes
 }
 
 impl Party<'_> {
@@ -205,12 +213,16 @@ impl Party<'_> {
         DataHistory(self.statement.history.clone())
     }
 
-    fn peer_histories(&self) -> PeerHistories {
-        let all = self.statement.peer_histories.iter().cloned();
-        PeerHistories(
-            all.map(|(node, runs)| (NodeId(node), DataHistory(runs)))
-                .collect(),
-        )
+    pub(crate) fn peer_histories(&self) -> PeerHistories {
+        let parse = |list: &HistoryList| {
+            (list.iter())
+                .map(|(node, runs)| (NodeId(*node), DataHistory(runs.clone())))
+                .collect()
+        };
+        PeerHistories {
+            direct: parse(&self.statement.peer_histories),
+            indirect: parse(&self.statement.indirect_histories),
+        }
     }
 
     pub(crate) fn knows_newer_data_of(&self, peer: &Party<'_>) -> bool {
@@ -299,6 +311,11 @@ mod tests {
         };
         assert!(matches!(with(6, 10), Some(Fork(..))));
         assert_eq!([with(5, 10), with(70, 10), with(6, 11)], [None, None, None]);
+        let replaced = conflict(|a, b| {
+            a.statement.indirect_histories = vec![(3, vec![(0, 5), (50, 60)])];
+            b.statement.peer_histories = vec![(3, vec![(0, 6)])];
+        });
+        assert!(matches!(replaced, Some(Fork(..))));
     }
 
     #[test]

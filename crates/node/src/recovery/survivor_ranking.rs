@@ -9,7 +9,7 @@
 use super::stored_cluster::Survivor;
 use super::stored_shard::StoredShard;
 use std::collections::BTreeMap;
-use warren_consensus::{DataGenerations, StoredGenerations};
+use warren_consensus::{DataGenerations, DataHistory, StoredGenerations};
 use warren_model::{NodeId, ShardId};
 
 /// Returns for each survivor whether its data was rolled back, by its own record or another's. That
@@ -41,14 +41,16 @@ fn has_followed_rollback(
     other: &StoredGenerations,
     all: &BTreeMap<NodeId, StoredGenerations>,
 ) -> bool {
-    let fork = one.peers.find_fork(other.peers.latest());
-    let Some(member) = fork.or_else(|| other.peers.find_fork(one.peers.latest())) else {
+    let Some(member) = one.peers.find_fork(&other.peers) else {
         return false;
     };
     // Without that member's data, either side may be taken, because the messages decide the ranking.
     let rank = |node: &StoredGenerations| {
         let has_followed = all.get(&member).map(|copy| node.has_followed(member, copy));
-        (has_followed, node.known(member))
+        (
+            has_followed,
+            node.peers.get(member).map(DataHistory::latest),
+        )
     };
     rank(one) > rank(other)
 }
