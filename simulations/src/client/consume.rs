@@ -6,7 +6,7 @@
 //! messages were at risk and when the connection ended.
 
 use super::{Client, ClientResult, Event, OPERATION_TIMEOUT, WireDelivery, short};
-use crate::invariants::{Delivery, Messages, NoAckRisk};
+use crate::invariants::{Delivery, IsolatedLeaders, Messages, NoAckRisk};
 use crate::message::MessageId;
 use crate::options::node_name;
 use std::collections::BTreeMap;
@@ -103,7 +103,11 @@ impl Client {
             self.complete("drain").await?;
             self.take_delivery()
         } else {
-            self.basic_get(get).await?
+            let sent_at = self.oracle.now();
+            let got = self.basic_get(get).await?;
+            let verdict = IsolatedLeaders::check_get(&self.oracle, self.node, queue, sent_at);
+            self.oracle.report_if_failed(IsolatedLeaders::NAME, verdict);
+            got
         };
         self.oracle.state().messages.finish_no_ack(self.publisher);
         let trace = |text: Arguments<'_>| self.oracle.trace(&self.host, text);

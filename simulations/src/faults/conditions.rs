@@ -21,6 +21,8 @@ pub(crate) struct Conditions {
     needs_reports: bool,
     /// The nodes that cannot take part in a quorum.
     failed: BTreeSet<usize>,
+    /// The nodes that exchange no packet with any peer.
+    isolated: BTreeSet<usize>,
     /// The node that receives its packets slowly.
     slow: Option<usize>,
     /// The two nodes between which the link is broken.
@@ -28,7 +30,7 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    pub(super) fn of(active: &[Fault], hosts: usize, since: Duration) -> Self {
+    pub(crate) fn of(active: &[Fault], hosts: usize, since: Duration) -> Self {
         let mut conditions = Self {
             since,
             has_faults: !active.is_empty(),
@@ -41,6 +43,9 @@ impl Conditions {
             );
             if fault.kind == FaultKind::Lag {
                 conditions.slow = Some(fault.node);
+            }
+            if fault.kind == FaultKind::Partition {
+                conditions.isolated.insert(fault.node);
             }
             match fault.kind {
                 FaultKind::PowerLoss
@@ -102,6 +107,11 @@ impl Conditions {
     /// metadata leader never lags behind its own log, and so keeps its shards.
     pub(crate) fn is_slow(&self, node: usize) -> bool {
         self.slow == Some(node)
+    }
+
+    /// Returns a time since which a node has been cut off from all peers, if it is now.
+    pub(crate) fn isolated_since(&self, node: usize) -> Option<Duration> {
+        self.isolated.contains(&node).then_some(self.since)
     }
 
     /// Returns whether two nodes both work and reach each other. They may be the same node.

@@ -33,6 +33,7 @@ pub use cluster::availability::Availability;
 pub use cluster::committed_entries::CommittedEntries;
 pub(crate) use cluster::committed_entries::{METADATA_GROUP, first_store_index};
 pub use cluster::forced_recovery::ForcedRecovery;
+pub(crate) use cluster::isolated_leaders::IsolatedLeaders;
 pub(crate) use cluster::lagging_nodes::LaggingNode;
 pub use cluster::leaders::Leaders;
 pub use cluster::levels::Levels;
@@ -71,7 +72,7 @@ pub(crate) const LINK_CREDIT: &str = "link-credit";
 pub(crate) const LINKS_CONTINUE: &str = "links-continue";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 49] = [
+pub const ALL: [(&str, &str); 50] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -131,6 +132,10 @@ pub const ALL: [(&str, &str); 49] = [
     (
         Homes::NAME,
         "in-memory queues exist only while their node's incarnation is up or silent",
+    ),
+    (
+        IsolatedLeaders::NAME,
+        "a node that has been isolated for a leader lease answers no basic.get on a replicated queue",
     ),
     (
         Suspensions::NAME,

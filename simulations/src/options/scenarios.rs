@@ -56,6 +56,13 @@ pub const SCENARIOS: &[Scenario] = &[
         script: stale_leader,
     },
     Scenario {
+        name: "isolated-leader",
+        description: "clients poll a queue, while each node is isolated beyond its leader lease",
+        reaches: &[Subject::Case(Case::LeaderChange)],
+        seconds: 12,
+        script: isolated_leader,
+    },
+    Scenario {
         name: "clock-jumps",
         description: "the other nodes' clocks jump during the lease of an isolated node",
         reaches: &[Subject::Fault(FaultKind::Jump)],
@@ -77,10 +84,7 @@ pub const SCENARIOS: &[Scenario] = &[
         description: "a consumer's node is killed, and its message waits for a timeout",
         reaches: &[Subject::Case(Case::Silent)],
         seconds: 15,
-        script: |options| {
-            queue_rules(options, &[Rule::DisconnectedTimeout]);
-            fail_in_turn(options, &[FaultKind::Kill]);
-        },
+        script: lost_consumer,
     },
     Scenario {
         name: "split",
@@ -156,6 +160,13 @@ pub const SCENARIOS: &[Scenario] = &[
         script: |options| lasting_fault(options, FaultKind::HungDisk),
     },
     Scenario {
+        name: "broken-link",
+        description: "two nodes cannot reach each other, and every ready node must serve all shards",
+        reaches: &[Subject::Fault(FaultKind::Cut)],
+        seconds: 18,
+        script: broken_link,
+    },
+    Scenario {
         name: "lagging-node",
         description: "a large metadata entry reaches one node slowly",
         reaches: &[Subject::Case(Case::Lagging)],
@@ -218,6 +229,13 @@ pub const SCENARIOS: &[Scenario] = &[
             options.workloads = vec![Workload::Publish, Workload::Topology];
             operate(options, 3, &[Operation::Damage], Vec::new());
         },
+    },
+    Scenario {
+        name: "scattered-damage",
+        description: "a backlog is damaged on all nodes, which repair it from each other",
+        reaches: &[Subject::Operation(Operation::ScatterDamage)],
+        seconds: 14,
+        script: scattered_damage,
     },
     Scenario {
         name: "mistakes",
@@ -408,6 +426,17 @@ fn stale_leader(options: &mut Options) {
     fail_in_turn(options, &ISOLATIONS);
 }
 
+fn isolated_leader(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 1);
+    publish_and_consume(options, 1, 8);
+    let habits = &mut options.habits;
+    (habits.think, habits.disconnect_probability) = (Duration::from_millis(300), 0.0);
+    (habits.consume_modes, habits.one_queue) = (vec![ConsumeMode::Get], true);
+    for (node, seconds) in [3..4, 7..8, 11..12].into_iter().enumerate() {
+        add_fault(options, FaultKind::Partition, node, seconds);
+    }
+}
+
 fn clock_jumps(options: &mut Options) {
     metadata(options);
     options.workloads.fill(Workload::Topology);
@@ -423,6 +452,15 @@ fn queue_rules(options: &mut Options, rules: &[Rule]) {
     options.habits.think = Duration::from_millis(60);
     options.time_after_recovery = Duration::from_secs(9);
     replace_leaders(options);
+}
+
+/// The timeout is checked only if the node stays down, and another one leads the queue.
+fn lost_consumer(options: &mut Options) {
+    options.nodes = 3;
+    queue_rules(options, &[Rule::DisconnectedTimeout]);
+    options.workloads = vec![Workload::Rules; 16];
+    options.faults.clear();
+    add_fault(options, FaultKind::Kill, 0, 6..15);
 }
 
 fn split(options: &mut Options) {
@@ -528,6 +566,15 @@ fn refilled_replica(options: &mut Options) {
     operate(options, 3, &[Join, Drain, Drain, Revive], triggered);
 }
 
+/// Without a consumer, the final drain needs every damaged message.
+fn scattered_damage(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 1);
+    publish_and_consume(options, 1, 0);
+    options.habits.think = Duration::from_millis(150);
+    options.tuning.logs = log_limits(32 << 10, 32 << 10);
+    operate(options, 3, &[Operation::ScatterDamage], Vec::new());
+}
+
 fn mistakes(options: &mut Options) {
     use Operation::{
         Clone, LoseVolumes, Rename, StaleVolumes, SwapVolumes, WrongClusterName, WrongPeers,
@@ -557,6 +604,16 @@ fn lasting_fault(options: &mut Options, kind: FaultKind) {
     let rng = &mut options.draws().stream("faults");
     options.faults = faults::plan_lasting(rng, &[kind], options.nodes, options.work);
     operate(options, 3, &[], Vec::new());
+}
+
+/// Spares the first node, which leads the metadata group. A node that cannot reach that leader loses its
+/// lease, whether or not it notices the broken link.
+fn broken_link(options: &mut Options) {
+    lasting_fault(options, FaultKind::Cut);
+    for fault in &mut options.faults {
+        // With an operator, `other` counts from the member after `node`.
+        (fault.node, fault.other) = (1, 0);
+    }
 }
 
 fn subscribe(options: &mut Options) {

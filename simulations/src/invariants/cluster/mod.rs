@@ -3,6 +3,7 @@
 pub(super) mod availability;
 pub(super) mod committed_entries;
 pub(super) mod forced_recovery;
+pub(super) mod isolated_leaders;
 pub(super) mod lagging_nodes;
 pub(super) mod leaders;
 pub(super) mod levels;
