@@ -185,3 +185,69 @@ impl ShardProgress {
         can_work
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::faults::{Fault, FaultKind};
+
+    const SHARD: ShardId = ShardId(0);
+
+    /// Returns one of three voters. Host 0 leads, and has committed its whole log.
+    fn replica(host: usize) -> Replica {
+        let voters = Vec::from([0, 1, 2].map(NodeId));
+        Replica {
+            host,
+            id: voters[host],
+            status: ShardStatus {
+                shard: SHARD,
+                leader: Some(voters[0]),
+                leading: (host == 0).then_some(1),
+                term: 1,
+                last_log: Some(5),
+                last_log_before: None,
+                committed: Some(5),
+                applied: Some(5),
+                checkpointed: None,
+                purged: None,
+                voter_sets: vec![voters.clone()],
+                voters,
+                learners: Vec::new(),
+                changing: false,
+                replicas: Vec::new(),
+                failure: None,
+            },
+        }
+    }
+
+    /// Checks a shard that host 0 reports as running, and that confirms nothing during a fault of host 1.
+    fn check_without_confirms(kind: FaultKind, running: usize) -> Result<(), String> {
+        let fault = Fault {
+            at: Duration::ZERO,
+            duration: TIMEOUT * 2,
+            kind,
+            node: 1,
+            other: 1,
+            parameter: 0,
+        };
+        let conditions = Conditions::of(&[fault], 3, fault.at);
+        let replicas = Vec::from_iter((0..running).map(replica));
+        let mut availability = Availability::default();
+        availability.record_running(0, [SHARD].into());
+        [fault.at, fault.duration]
+            .into_iter()
+            .try_for_each(|now| availability.check_shard(SHARD, &replicas, &[0], &conditions, now))
+    }
+
+    #[test]
+    fn running_shard_must_confirm_unless_its_quorum_needs_the_slow_node() {
+        assert_eq!(check_without_confirms(FaultKind::Lag, 2), Ok(()));
+        for (kind, running, reason) in [
+            (FaultKind::Lag, 3, "has a connected majority"),
+            (FaultKind::Partition, 2, "is reported as running"),
+        ] {
+            let verdict = check_without_confirms(kind, running);
+            assert!(verdict.is_err_and(|text| text.contains(reason)), "{reason}");
+        }
+    }
+}
