@@ -211,9 +211,6 @@ pub struct Settings {
     /// The smallest run of messages for several shards that is sent to each node only once.
     /// Simulations lower it, so that most of their fanouts are shared.
     pub shared_body_bytes_min: usize,
-    /// The fewest messages in flight, counted once per queue, with which a busy connection holds new
-    /// publishes to make larger batches. Simulations lower it, so that their light traffic is held.
-    pub coalescing_items_min: usize,
     /// The queues and bindings in one batch of a large virtual host's deletion. A batch may overshoot by
     /// the bindings of one queue. Simulations lower it.
     pub deletion_batch_records: usize,
@@ -317,7 +314,6 @@ impl Default for Settings {
             scrub_bytes_per_second: 4 << 20,
             append_entries_max: warren_consensus::ShardsConfig::APPEND_ENTRIES_MAX,
             shared_body_bytes_min: 1024,
-            coalescing_items_min: 64,
             deletion_batch_records: 2048,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,

@@ -190,7 +190,6 @@ pub(crate) fn node_config(
                 .map(|seconds| Duration::from_secs(seconds.into())),
             append_entries_max: Settings::default().append_entries_max,
             shared_body_bytes_min: Settings::default().shared_body_bytes_min,
-            coalescing_items_min: Settings::default().coalescing_items_min,
             deletion_batch_records: Settings::default().deletion_batch_records,
             logs: disk.map_or_else(ShardLogLimits::default, |bytes| {
                 ShardLogLimits::for_disk(bytes, file.cluster.shards)

@@ -32,7 +32,6 @@ impl Cluster {
             unread_bytes_max: tuning.unread_bytes_max,
             append_entries_max: tuning.append_entries_max,
             shared_body_bytes_min: tuning.shared_body_bytes_min,
-            coalescing_items_min: tuning.coalescing_items_min,
             deletion_batch_records: 1,
             scrub_interval: options
                 .scrub_interval()

@@ -143,9 +143,7 @@ impl Options {
         tuning.unreserved_bytes_max = draws.pick("unreserved", &[4 << 10, 100 << 10, unreserved]);
         tuning.unread_bytes_max = draws.pick("unread", &[32 << 10, unread]);
         tuning.shared_body_bytes_min = draws.pick("shared bodies", &[1, 1, shared]);
-        let (coalescing, stripe) = (tuning.coalescing_items_min, tuning.stripe_bytes);
-        tuning.coalescing_items_min = draws.pick("coalescing", &[0, coalescing, coalescing]);
-        tuning.stripe_bytes = draws.pick("stripe", &[1, 1, 1_500, stripe]);
+        tuning.stripe_bytes = draws.pick("stripe", &[1, 1, 1_500, tuning.stripe_bytes]);
     }
 
     fn draw_clock_step(&mut self) {

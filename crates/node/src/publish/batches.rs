@@ -3,7 +3,6 @@
 //! A batch for a shard is kept until its outcome is known and is resent to each new leader, which uses
 //! the batch number to discard duplicates. [`worker_batches`] has those for non-replicated queues.
 
-pub(super) mod coalescing;
 pub(super) mod fanout;
 pub(super) mod modifications;
 pub(crate) mod unreachable_peers;
@@ -17,7 +16,6 @@ use crate::cluster::wire::{
     DELETED_QUEUE_FLAG, PublishItem, SettlementItem, ShardBatch, ToQueueLeader,
 };
 use crate::config::Settings;
-use coalescing::{BatchLoad, STALLED_AFTER};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -179,7 +177,6 @@ pub(super) struct ShardBatches {
 impl Publisher {
     /// Sends all batches that are being assembled.
     pub(crate) fn flush(&mut self) {
-        self.coalescing.release();
         for index in 0..self.outgoing.len() {
             self.flush_one(index);
         }
@@ -407,7 +404,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Returns when [`Self::expire_batches`] or [`Self::flush_or_hold`] must next be called.
+    /// Returns when [`Self::expire_batches`] must next be called.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let leader_wait = self.handles.cluster.settings().unroutable_wait;
         let first = self
@@ -420,24 +417,7 @@ impl Publisher {
             .values()
             .filter_map(|to| to.in_flight.values().next().filter(|b| b.sent))
             .map(|b| b.since + outcome_timeout(self.handles.cluster.settings()));
-        first.chain(oldest).chain(self.coalescing.deadline()).min()
-    }
-
-    /// Returns the size of the publishes that shards are working on.
-    pub(super) fn load_in_flight(&self, now: Instant) -> BatchLoad {
-        let load_of = |to: &ShardBatches| {
-            let mut load = BatchLoad::default();
-            let is_recent = |batch: &&ShardInFlight| now < batch.since + STALLED_AFTER;
-            let recent = to.in_flight.values().rev().take_while(is_recent);
-            for ShardInFlight { batch, .. } in recent.filter(|batch| batch.sent) {
-                load.items += batch.items.len();
-                load.bytes += batch.block.len();
-            }
-            load.shards = usize::from(load.items > 0);
-            load
-        };
-        let loads = self.to_shards.values().map(load_of);
-        loads.fold(BatchLoad::default(), |sum, load| sum + load)
+        first.chain(oldest).min()
     }
 
     /// Handles a batch's outcome. All items were accepted except those in `refused`, which is
@@ -466,7 +446,6 @@ impl Publisher {
     pub(super) fn leave_window(&mut self, bytes: usize, items: usize) {
         self.in_flight_bytes -= bytes;
         self.unfinished_items -= items;
-        self.coalescing.record_outcome(items, self.unfinished_items);
     }
 
     /// Returns the number of the last in-flight batch that has a message for a replicated queue.

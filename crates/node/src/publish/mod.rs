@@ -3,8 +3,9 @@
 //!
 //! [`Publisher::publish`] routes a message ([`routing`]) and writes its record once into the batch
 //! for each destination. [`Publisher::flush`] numbers and sends the batches ([`batches`]), together
-//! if they share records ([`batches::fanout`]). A busy connection lets them grow first ([`batches::coalescing`]). The
-//! caller forwards batch outcomes, leader announcements and lost nodes from its inbox, and collects
+//! if they share records ([`batches::fanout`]).
+//!
+//! The caller forwards batch outcomes, leader announcements and lost nodes from its inbox, and collects
 //! [`Publisher::outcomes`]. A connection does this itself; [`standalone`] does it for tasks without
 //! a connection, such as the internal publisher ([`internal`]) or a [`single`] publish. Settlements
 //! travel in the same batches, so that a leader sees a session's traffic in order.
@@ -136,7 +137,6 @@ pub(crate) struct Publisher {
     /// refer to them by index.
     outgoing: Vec<OutgoingBatch>,
     shared_runs: batches::fanout::SharedRuns,
-    coalescing: batches::coalescing::Coalescing,
     to_workers: WorkerBatches,
     to_shards: BTreeMap<ShardId, ShardBatches>,
     in_flight_bytes: usize,
@@ -177,7 +177,6 @@ impl Publisher {
 
             outgoing: Vec::new(),
             shared_runs: batches::fanout::SharedRuns::default(),
-            coalescing: batches::coalescing::Coalescing::default(),
             to_workers: WorkerBatches::default(),
             to_shards: BTreeMap::new(),
             in_flight_bytes: 0,

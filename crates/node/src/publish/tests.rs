@@ -6,7 +6,6 @@ use super::*;
 use crate::cluster::inbox::InboxMessage;
 use crate::node::Node;
 use crate::testing::{TEST_TIMEOUT, TestClient, start};
-use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -245,129 +244,6 @@ async fn fanout_fills_the_window_by_its_items() {
         assert!(messages < 200);
     }
     assert!(messages > 100 && !publisher.has_room_for_items());
-}
-
-/// A client that publishes to shards in turn. The test plays the shards' leaders, on a paused clock.
-struct WindowClient {
-    publisher: Publisher,
-    hops: Vec<Hop>,
-    published: usize,
-    /// The number of each shard's last sent batch.
-    last_sent: Vec<u64>,
-    in_flight: VecDeque<(ShardId, u64)>,
-}
-
-impl WindowClient {
-    fn new(node: &Node, shards: u16) -> Self {
-        let mut publisher = Publisher::new(node.publish.clone(), node.cluster.local.own_session());
-        let assignment = node.cluster.current_assignment();
-        let hop = |n| publisher.hop(&assignment, QueueId(1), QueueLocation::Shard(ShardId(n)));
-        Self {
-            hops: (1..=shards).map(hop).collect(),
-            publisher,
-            published: 0,
-            last_sent: vec![0; shards.into()],
-            in_flight: VecDeque::new(),
-        }
-    }
-
-    /// Runs one iteration with `count` publishes. Returns the number of batches that were sent.
-    fn publish(&mut self, count: usize) -> usize {
-        let (series, sequence) = (0, 0);
-        for n in self.published..self.published + count {
-            let (hops, tag) = (
-                [self.hops[n % self.hops.len()]],
-                PublishTag { series, sequence },
-            );
-            (self.publisher).enqueue_with(&hops, Some(tag), |block| block.push(0));
-        }
-        self.published += count;
-        self.publisher.flush_or_hold();
-        let before = self.in_flight.len();
-        for (shard, last) in (1..).map(ShardId).zip(&mut self.last_sent) {
-            while self.publisher.is_in_flight(shard, *last + 1) {
-                *last += 1;
-                self.publisher.mark_sent(shard, *last);
-                self.in_flight.push_back((shard, *last));
-            }
-        }
-        self.in_flight.len() - before
-    }
-
-    /// Completes the oldest batch, and returns the number of its messages.
-    fn confirm_oldest(&mut self) -> usize {
-        let (shard, number) = self.in_flight.pop_front().unwrap();
-        self.publisher.handle_outcome(Some(shard), number, &[]);
-        self.publisher.outcomes().count()
-    }
-
-    /// Keeps a window of 1,000 full for `count` messages. Returns the number of batches.
-    fn run(&mut self, count: usize) -> usize {
-        let mut batches = self.publish(1000);
-        while self.published < count {
-            let confirmed = self.confirm_oldest();
-            batches += self.publish(confirmed);
-        }
-        batches
-    }
-
-    /// Returns a busy client that holds publishes.
-    fn holding(node: &Node) -> Self {
-        let mut client = Self::new(node, 7);
-        client.run(5000);
-        client.publisher.flush();
-        client.publish(0);
-        assert_eq!(client.publish(1), 0);
-        client
-    }
-}
-
-#[tokio::test]
-async fn batches_of_a_confirm_window_stay_large_on_many_shards() {
-    let node = start().await;
-    tokio::time::pause();
-    let batches = WindowClient::new(&node, 7).run(100_000);
-    assert!(batches < 100_000 / 40, "{batches}");
-}
-
-#[tokio::test]
-async fn publishes_are_not_held_without_lasting_load_on_several_shards() {
-    let node = start().await;
-    tokio::time::pause();
-    let mut one_shard = WindowClient::new(&node, 1);
-    one_shard.run(5000);
-    assert_eq!(one_shard.publish(1), 1);
-    let mut bursts = WindowClient::new(&node, 7);
-    for _ in 0..5 {
-        assert_eq!([900, 1].map(|count| bursts.publish(count)), [7, 1]);
-        while !bursts.in_flight.is_empty() {
-            bursts.confirm_oldest();
-        }
-    }
-}
-
-#[tokio::test]
-async fn held_publishes_are_sent_at_their_deadline_or_with_a_settlement() {
-    let node = start().await;
-    tokio::time::pause();
-    let mut client = WindowClient::holding(&node);
-    let wait = client.publisher.next_deadline().unwrap() - tokio::time::Instant::now();
-    assert_eq!(wait, Duration::from_millis(25));
-    tokio::time::advance(wait).await;
-    assert!(client.publish(0) > 0);
-    assert_eq!(client.publish(1), 0);
-    tokio::time::advance(batches::coalescing::STALLED_AFTER).await;
-    assert_eq!([0, 1].map(|count| client.publish(count)), [1, 1]);
-
-    let mut client = WindowClient::holding(&node);
-    let settled = SettlementItem {
-        queue: QueueId(1),
-        consumer: 0,
-        position: 0,
-        settlement: warren_model::Settlement::AutoAckGet,
-    };
-    (client.publisher).settle(BatchTarget::Shard(ShardId(1)), settled);
-    assert_eq!(client.publish(6), 7);
 }
 
 #[tokio::test]

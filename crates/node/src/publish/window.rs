@@ -22,7 +22,7 @@ impl Publisher {
     /// Returns whether the window has room. If not, the caller must stop taking messages from its
     /// source.
     pub(crate) fn has_room(&self) -> bool {
-        self.unfinished_bytes() < self.limit(BYTES_MAX) && self.has_room_for_items()
+        self.in_flight_bytes < self.limit(BYTES_MAX) && self.has_room_for_items()
     }
 
     /// Like [`Self::has_room`], for a caller that already holds the bytes of its next message.
@@ -52,14 +52,9 @@ impl Publisher {
 
     /// Updates the node's count, and adapts the window to the memory that the node has left.
     pub(super) fn report_memory(&mut self) {
-        let bytes =
-            self.unfinished_bytes() + self.unfinished_items * ITEM_BYTES + self.spare_bytes();
+        let bytes = self.in_flight_bytes + self.unfinished_items * ITEM_BYTES + self.spare_bytes();
         self.memory.set(round_down(bytes as u64));
         self.is_memory_scarce = self.handles.alarms.is_memory_scarce();
-    }
-
-    fn unfinished_bytes(&self) -> usize {
-        self.in_flight_bytes + self.coalescing.held_bytes()
     }
 
     #[inline]

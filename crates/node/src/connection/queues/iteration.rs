@@ -115,7 +115,7 @@ impl QueueClient {
     /// Sends the work that the input has caused, enforces timeouts, and passes new outcomes to the
     /// session. `is_timer` is whether a deadline has passed.
     pub(crate) fn advance(&mut self, session: &mut impl QueueSession, is_timer: bool) {
-        self.flush_or_hold();
+        self.flush();
         if is_timer {
             self.refuse_overdue(session);
             self.log_stuck_consumers(session);

@@ -251,22 +251,12 @@ impl QueueClient {
 
     /// Sends all publishes and settlements, so that the session's next message follows them.
     pub(super) fn flush(&mut self) {
-        self.continue_commits();
-        self.publisher.flush();
-    }
-
-    /// Like [`Self::flush`], for the end of an iteration, when publishes may wait for more.
-    pub(super) fn flush_or_hold(&mut self) {
-        self.continue_commits();
-        self.publisher.flush_or_hold();
-    }
-
-    fn continue_commits(&mut self) {
         self.transactions.send(
             &mut self.publisher,
             self.identity.vhost(),
             Publisher::has_room,
         );
+        self.publisher.flush();
     }
 
     /// Sends the rest of all started commits, ignoring the window, because the connection is
@@ -292,7 +282,7 @@ impl QueueClient {
         }
         // Frames that were queued behind a get have now been processed, and there may be no further
         // iteration to flush them.
-        self.flush_or_hold();
+        self.flush();
         self.publisher
             .report_outcomes(|tag, outcome| match tag.series {
                 COMMITS => self.transactions.record_outcome(tag.sequence, outcome),
