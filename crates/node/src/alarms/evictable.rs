@@ -44,12 +44,6 @@ impl<T: Send + 'static> Evictable<T> {
         self.in_use.as_mut()
     }
 
-    /// Like [`Self::get`], but returns the value itself.
-    pub(crate) fn into_inner(mut self) -> Option<T> {
-        self.get()?;
-        self.in_use.take()
-    }
-
     /// Lets the node count and drop the value. Does nothing unless it is in use.
     pub(crate) fn set_idle(&mut self, alarms: &Arc<Alarms>, bytes_of: impl FnOnce(&T) -> usize) {
         let Some(value) = self.in_use.take() else {

@@ -149,7 +149,8 @@ impl SharedChunks {
         });
     }
 
-    /// Returns the size of the batches that the node's memory allows each reader, which may hold two.
+    /// Returns the size of the batches that the node's memory allows each reader. It is half of the
+    /// reader's share, because a batch's last entry and an unpacked sub-batch come on top.
     pub(super) fn batch_bytes_max(&self) -> u64 {
         let batches = 2 * self.readers.load(Relaxed).max(1);
         BATCH_BYTES_MIN.max(self.alarms.idle_bytes_max() / batches)

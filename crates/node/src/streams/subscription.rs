@@ -2,19 +2,16 @@
 //! readers get more numerous. A caller keeps a batch that it cannot deliver as [`Evictable`], and
 //! [rewinds](StreamSubscription::rewind) the reader if the node has dropped it.
 //!
-//! While the caller delivers a batch, a reader that is behind can
-//! [read the next one ahead](StreamSubscription::read_ahead). That batch is evictable too.
-//!
 //! A reader that is behind reads from this node's replica if there is one, so a replay causes no
 //! traffic between nodes. At the end of the stream it waits at the leader, which applies entries first.
+//!
+//! [`Evictable`]: crate::alarms::evictable::Evictable
 
 use super::filters::AdmittedFilter;
 use super::large_reads::SMALL_ENTRY_BYTES;
 use super::task::{Command, Target};
 use super::{StreamBatch, StreamError, StreamSession};
-use crate::alarms::evictable::Evictable;
 use crate::cluster::inbox::ReadPermit;
-use crate::tasks::SpawnBoxed as _;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -27,8 +24,6 @@ use warren_queue::stream::{
 };
 
 type ReadResult = Result<StreamResponse, StreamError>;
-/// Yields `None` if the result was evicted.
-type PendingRead = BoxFuture<'static, Option<ReadResult>>;
 
 /// A place in a stream, which counts as one of its consumers until it is dropped.
 pub struct StreamSubscription {
@@ -45,7 +40,7 @@ pub struct StreamSubscription {
     returns_empty_batches: bool,
     progress: StreamProgress,
     /// The read in flight. The mutex only makes the subscription `Sync`.
-    read: Mutex<Option<PendingRead>>,
+    read: Mutex<Option<BoxFuture<'static, ReadResult>>>,
     /// Set while the reader waits for its turn to fetch a [large entry](super::large_reads).
     awaited_permit: Option<oneshot::Receiver<ReadPermit>>,
     /// The permit of the read in flight.
@@ -193,7 +188,7 @@ impl StreamSubscription {
                 .read
                 .get_mut()
                 .take()
-                .unwrap_or_else(|| self.start_read(bytes_max).map(Some).boxed());
+                .unwrap_or_else(|| self.start_read(bytes_max).boxed());
             let read = self.read.get_mut().insert(read);
             let response = tokio::select! {
                 biased;
@@ -202,7 +197,6 @@ impl StreamSubscription {
             };
             *self.read.get_mut() = None;
             let permit = self.permit.take();
-            let Some(response) = response else { continue };
             if let Ok(StreamResponse::LargeEntry(bytes)) = response {
                 let large_reads = &self.session.streams.large_reads;
                 self.awaited_permit = Some(large_reads.request(self.stream.id, bytes));
@@ -223,34 +217,11 @@ impl StreamSubscription {
         }
     }
 
-    /// Starts reading the batch that [`Self::next`] will return, if the stream is known to have it.
-    /// The batch is evictable until then.
-    pub fn read_ahead(&mut self, bytes_max: usize) {
-        if !self.is_behind() || self.read.get_mut().is_some() || self.awaited_permit.is_some() {
-            return;
-        }
-        let (read, handles) = (self.start_read(bytes_max), &self.session.streams.handles);
-        let alarms = handles.alarms.clone();
-        let task = handles.cluster.local.runtime.spawn_boxed(async move {
-            let mut result = Evictable::new(read.await);
-            result.set_idle(&alarms, |result| match result {
-                Ok(StreamResponse::Batch(batch)) => batch.bytes(),
-                Ok(_) | Err(_) => 0,
-            });
-            result
-        });
-        *self.read.get_mut() = Some(task.map(|result| result.ok()?.into_inner()).boxed());
-    }
-
     /// Makes the next batch start at `offset`, which must not precede the request for the last one.
     pub fn rewind(&mut self, offset: u64) {
         (self.offset, self.cursor) = (offset, self.batch_cursor);
         (self.awaited_permit, self.permit) = (None, None);
         *self.read.get_mut() = None;
-    }
-
-    fn is_behind(&self) -> bool {
-        self.offset < self.known_end
     }
 
     fn start_read(&self, bytes_max: usize) -> impl Future<Output = ReadResult> + Send + use<> {
@@ -275,7 +246,7 @@ impl StreamSubscription {
             let entry_bytes_max = u32::try_from(share.max(SMALL_ENTRY_BYTES)).unwrap_or(u32::MAX);
             StreamRequest::ReadWithin(Box::new(read), entry_bytes_max)
         };
-        let target = if self.is_behind() {
+        let target = if self.offset < self.known_end {
             Target::LocalReplica
         } else {
             Target::Leader

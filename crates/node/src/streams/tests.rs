@@ -110,7 +110,6 @@ async fn rewound_reader_converts_each_message_once_through_bounded_windows() {
     let (mut next, mut record) = (5, Vec::new());
     while next < 5000 {
         let batch = reader.next(1).await.unwrap();
-        reader.read_ahead(1);
         let (batch_bytes, mut messages) = (batch.bytes(), BatchMessages::new(batch));
         while let Some((offset, first)) = messages.peek(next, &mut converter, &mut record) {
             assert_eq!(

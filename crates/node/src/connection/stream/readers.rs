@@ -1,8 +1,7 @@
 //! Fetches chunks for a connection's subscriptions, and delivers them.
 //!
-//! A reader delivers one batch while it reads the next. Both are [`Evictable`] between iterations, and
-//! a reader whose batch was dropped reads it again once it has credit. Readers take turns, one chunk at
-//! a time.
+//! A reader holds one batch, which is [`Evictable`] between iterations. A reader whose batch was
+//! dropped reads it again once it has credit. Readers take turns, one chunk at a time.
 
 use crate::alarms::Alarms;
 use crate::alarms::evictable::Evictable;
@@ -18,7 +17,7 @@ use warren_host::ProtocolSession as _;
 use warren_stream_protocol::{ChunkLimits, ChunkOrigin, Chunks, Session, SubscriptionKey};
 
 /// A connection's readers share this many bytes of batches, within the bounds below.
-const BUDGET_BYTES: usize = 4 << 20;
+const BUDGET_BYTES: usize = 2 << 20;
 const BATCH_BYTES_MIN: usize = 16 << 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -103,12 +102,7 @@ impl Readers {
         } = fetched;
         handle.filter(|handle| !handle.is_aborted())?;
         match result {
-            Ok((mut subscription, Some(batch))) => {
-                // Reading ahead would double the memory that oversized entries take.
-                let bytes_max = self.batch_bytes_max();
-                if batch.bytes() < 2 * bytes_max {
-                    subscription.read_ahead(bytes_max);
-                }
+            Ok((subscription, Some(batch))) => {
                 self.ready.push_back(ReadyReader {
                     key,
                     subscription,
@@ -205,7 +199,7 @@ impl Readers {
 
     fn batch_bytes_max(&self) -> usize {
         let share = BUDGET_BYTES / self.by_key.len().max(1);
-        (share / 2).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX)
+        share.clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX)
     }
 
     fn fetch_batch(&mut self, key: SubscriptionKey, mut subscription: StreamSubscription) {
