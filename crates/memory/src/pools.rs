@@ -69,6 +69,8 @@ pools! {
     Caches, "caches", Cache;
     /// Spare buffers of connections, and publishes and restored messages that await their confirms.
     Buffers, "buffers", Cache;
+    /// Message bodies that several shards replicate.
+    SharedBodies, "shared_bodies", Cache;
     /// Entries that were read for idle stream consumers.
     StreamBatches, "stream_batches", Cache;
     /// Large entries on their way to stream consumers.
@@ -111,6 +113,8 @@ impl Ledger {
             Pool::Backups => (watermark / 16, watermark),
             Pool::Deliveries => ((watermark / 4).max(8 * MIB), watermark),
             Pool::Publishes => (2 * self.message_max, watermark / 4 * 5 + self.message_max),
+            Pool::SharedBodies if self.is_scarce() => (0, watermark / 128),
+            Pool::SharedBodies => (0, (watermark / 16).min(32 * MIB)),
             Pool::StreamBatches if self.is_scarce() => (2 * MIB, watermark / 8),
             Pool::StreamBatches | Pool::StreamFilters | Pool::SilentNodes => {
                 (4 * MIB, watermark / 4)

@@ -1,18 +1,13 @@
-//! Counts the node's [`BodyCache`] as reclaimable memory, sizes it and lets it expire.
+//! Counts the node's [`BodyCache`] in its pool, sizes it and lets it expire.
 
 use super::Alarms;
 use std::sync::Arc;
 use warren_consensus::BodyCache;
 use warren_memory::Pool;
 
-/// The cache takes at most the memory watermark divided by this.
-const WATERMARK_DIVISOR: u64 = 16;
-/// The divisor while memory is scarce.
-const SCARCE_DIVISOR: u64 = 128;
-
 /// Runs until the node stops. It does not wake while the cache is empty.
 pub(crate) async fn maintain_body_cache(alarms: Arc<Alarms>, cache: Arc<BodyCache>) {
-    let mut charge = alarms.memory.charge(Pool::Caches);
+    let mut charge = alarms.memory.charge(Pool::SharedBodies);
     loop {
         cache.set_limit(size_limit(&alarms));
         let bytes = cache.bytes();
@@ -35,11 +30,7 @@ pub(crate) fn body_bytes_max(alarms: &Alarms) -> usize {
 }
 
 fn size_limit(alarms: &Alarms) -> usize {
-    let divisor = match alarms.is_memory_scarce() {
-        true => SCARCE_DIVISOR,
-        false => WATERMARK_DIVISOR,
-    };
-    usize::try_from(alarms.memory.watermark() / divisor).unwrap_or(usize::MAX)
+    usize::try_from(alarms.memory.limit(Pool::SharedBodies)).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

@@ -15,11 +15,6 @@ impl Alarms {
         self.disk_free_limit.load(SeqCst)
     }
 
-    /// Returns whether caches and windows must shrink.
-    pub(crate) fn is_memory_scarce(&self) -> bool {
-        self.memory.is_scarce()
-    }
-
     /// Changes the watermarks of the given node. Returns false on timeout.
     pub async fn set_watermarks(
         &self,

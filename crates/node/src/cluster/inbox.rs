@@ -6,7 +6,7 @@ use super::rpc::ConnectionDetail;
 use super::wire::{NodeMessage, ToSession};
 use crate::stats::connection::ConnectionStatus;
 use rkyv::{Archive, Deserialize, Serialize};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 use warren_host::{BufferedBytes, HostReply, LoginError};
 use warren_memory::Charge;

@@ -54,7 +54,7 @@ impl Publisher {
     pub(super) fn report_memory(&mut self) {
         let bytes = self.in_flight_bytes + self.unfinished_items * ITEM_BYTES + self.spare_bytes();
         self.memory.set(round_down(bytes as u64));
-        self.is_memory_scarce = self.handles.alarms.is_memory_scarce();
+        self.is_memory_scarce = self.handles.alarms.memory.is_scarce();
     }
 
     #[inline]

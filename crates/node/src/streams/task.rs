@@ -183,7 +183,7 @@ impl SessionTask {
             bytes: self.publisher.spare_bytes() as u64,
             transferred: self.appended_bytes,
         };
-        let is_scarce = self.streams.handles.alarms.is_memory_scarce();
+        let is_scarce = self.streams.handles.alarms.memory.is_scarce();
         if (self.spare_review).should_release(Instant::now(), spare, is_scarce) {
             self.publisher.release_spare_memory();
         }

@@ -70,7 +70,7 @@ impl WorkerMemory {
 /// Asks all workers to reclaim memory whenever it is scarce. An idle worker would not notice.
 pub(crate) async fn reclaim_when_scarce(handles: Arc<WorkerHandles>) {
     loop {
-        while !handles.alarms.is_memory_scarce() {
+        while !handles.alarms.memory.is_scarce() {
             handles.alarms.scarce.notified().await;
         }
         if handles.cluster.local.is_stopping() {
@@ -85,7 +85,7 @@ pub(crate) async fn reclaim_when_scarce(handles: Arc<WorkerHandles>) {
 impl Worker {
     /// Lowers the cache limit and evicts, until memory is no longer scarce or nothing is left.
     pub(super) fn reclaim_memory(&mut self) {
-        while self.handles.alarms.is_memory_scarce()
+        while self.handles.alarms.memory.is_scarce()
             && (self.memory.cache_limit != CacheLimit::MIN || self.has_memory_settled())
         {
             self.memory.cache_limit = self.memory.cache_limit.lowered();
@@ -104,7 +104,7 @@ impl Worker {
     pub(super) fn restore_cache_limit(&mut self) {
         if self.memory.cache_limit != CacheLimit::MAX
             && self.has_memory_settled()
-            && !self.handles.alarms.is_memory_scarce()
+            && !self.handles.alarms.memory.is_scarce()
         {
             self.memory.cache_limit = self.memory.cache_limit.raised();
             self.memory.adjusted_at = self.now.monotonic;
@@ -125,7 +125,7 @@ impl Worker {
     /// Starts to move messages out of the logs whose indexes take too much memory.
     pub(super) fn review_indexes(&mut self) {
         let (limits, level) = (self.handles.cluster.settings().logs, self.now.level);
-        let is_scarce = self.handles.alarms.is_memory_scarce();
+        let is_scarce = self.handles.alarms.memory.is_scarce();
         let planned = self.replicas.iter_mut().filter_map(|(shard, replica)| {
             (replica.review_indexes(limits, level, is_scarce)).then_some(*shard)
         });

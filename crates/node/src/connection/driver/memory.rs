@@ -40,7 +40,7 @@ impl ConnectionMemory {
 
     /// Returns whether the connection must release its buffers.
     pub(crate) fn should_release(&mut self, now: Instant, spare: SpareUse) -> bool {
-        (self.review).should_release(now, spare, self.alarms.is_memory_scarce())
+        (self.review).should_release(now, spare, self.alarms.memory.is_scarce())
     }
 
     /// Frees a large, empty output buffer while memory is scarce, and returns whether it did. Before
@@ -48,7 +48,7 @@ impl ConnectionMemory {
     pub(crate) fn release_drained(&self, out: &mut Vec<u8>) -> bool {
         let is_due = out.is_empty()
             && out.capacity() as u64 > BYTES_TOLERATED
-            && self.alarms.is_memory_scarce();
+            && self.alarms.memory.is_scarce();
         if is_due {
             *out = Vec::new();
         }
@@ -64,7 +64,7 @@ impl ConnectionMemory {
     /// reads only to notice a disconnect, and nothing but the end of the block frees that input.
     pub(crate) fn input_max(&self, input_max: usize, is_blocked: bool) -> usize {
         let may_finish = || self.unfinished.bytes() > 0 && self.alarms.is_buffer_alarm();
-        if is_blocked && self.alarms.is_memory_scarce() && !may_finish() {
+        if is_blocked && self.alarms.memory.is_scarce() && !may_finish() {
             input_max.min(BLOCKED_INPUT_BYTES_MAX)
         } else {
             input_max

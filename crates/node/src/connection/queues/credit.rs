@@ -134,12 +134,12 @@ impl QueueClient {
     }
 
     fn must_shrink_windows(&self) -> bool {
-        self.handles.alarms.is_memory_scarce() || self.unread.is_congested()
+        self.handles.alarms.memory.is_scarce() || self.unread.is_congested()
     }
 
     /// Returns how many deliveries of `bytes` each a link may leave unacknowledged.
     pub(super) fn link_unacked_max(&self, bytes: usize) -> u32 {
-        let limit = if self.handles.alarms.is_memory_scarce() {
+        let limit = if self.handles.alarms.memory.is_scarce() {
             SCARCE_LINK_UNACKED_BYTES
         } else {
             LINK_UNACKED_BYTES
