@@ -39,6 +39,7 @@ def test_client_that_claims_to_be_a_link_is_blocked(tmp_path):
         connection.channel().publish("amq.fanout", "")
         connection.wait(0, "connection.blocked")
         connection.drop()
+        site.channel.connection.drop()
 
 
 def test_link_ends_the_alarm_of_its_source_unless_it_multiplies_messages(tmp_path):
@@ -57,6 +58,7 @@ def test_link_ends_the_alarm_of_its_source_unless_it_multiplies_messages(tmp_pat
         site.channel.queue_delete("b")
         site.take("a", 20)
         until(lambda: not has_alarm(site))
+        site.close()
 
 
 def test_link_empties_a_source_that_is_close_to_the_watermark(tmp_path):

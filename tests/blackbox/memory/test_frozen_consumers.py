@@ -101,7 +101,7 @@ def test_frozen_consumers_of_every_kind_block_nobody(tmp_path, nodes, size, coun
 def test_alarm_closes_frozen_consumers_but_no_worker_or_slow_reader(tmp_path, alarm):
     with start(tmp_path) as driver:
         driver.declare("tasks")
-        assert driver.flood("", "q", LARGE, 8 * LARGE) and driver.flood("", "tasks", 64 * KIB, LARGE)
+        assert driver.flood("", "q", LARGE, 8 * LARGE) and driver.flood("", "tasks", 64 * KIB, 6 * MIB)
         slow, worker = driver.channel(), driver.channel()
         worker.consume("tasks")
         slow.send("basic.get", queue="q")
@@ -122,5 +122,5 @@ def test_alarm_closes_frozen_consumers_but_no_worker_or_slow_reader(tmp_path, al
         assert time.monotonic() >= started + 30
         assert all(word in log_lines(driver, CLOSED)[0] for word in ("guest", f"{alarm} alarm"))
         pass_message(start_healthy_consumer(driver), KIB)
-        worker.deliveries(LARGE // (64 * KIB))
+        worker.deliveries(6 * MIB // (64 * KIB))
         assert slow.connection.sock.getsockname()[1] in [row["peer_port"] for row in driver.cluster.api(1).get("connections")]

@@ -9,7 +9,7 @@ use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -67,6 +67,8 @@ pub(crate) struct UnreadAccount {
     /// The unread and the reserved bytes.
     charge: Charge,
     unread_bytes: u64,
+    /// This account's part of the node's stalled bytes.
+    stalled_bytes: u64,
     /// The direct replies in the inbox, which have charges of their own.
     pub(crate) reply_bytes: Arc<BufferedTotal>,
     requests: BTreeMap<Recipient, u32>,
@@ -97,6 +99,7 @@ impl UnreadAccount {
             session,
             inbox,
             unread_bytes: 0,
+            stalled_bytes: 0,
             reply_bytes: Arc::default(),
             requests: BTreeMap::new(),
             order: VecDeque::new(),
@@ -124,8 +127,11 @@ impl UnreadAccount {
     /// Records the bytes that wait for the client, and passes freed memory on.
     pub(crate) fn set_unread(&mut self, bytes: u64) {
         self.unread_bytes = bytes;
+        if bytes == 0 {
+            self.set_stalled(0);
+        }
         let (before, total) = (self.charge.bytes(), bytes + self.reserved_bytes());
-        self.set_charge(total);
+        self.charge.set(total);
         if let Some((lane, lent)) = self.loan.filter(|(_, lent)| total < *lent) {
             self.loan = (total > 0).then_some((lane, total));
             self.change_line(|_, line| line.repay(lane, lent - total));
@@ -211,7 +217,7 @@ impl UnreadAccount {
         };
         line.admit(ticket, lane, now);
         self.loan = self.loan.or(lane.map(|lane| (lane, bytes)));
-        self.set_charge(self.charge.bytes() + bytes);
+        self.charge.set(self.charge.bytes() + bytes);
         true
     }
 
@@ -270,16 +276,13 @@ impl UnreadAccount {
         self.check_at = now + CHECK_INTERVAL;
         self.reservations.retain(|_, (_, expiry)| now < *expiry);
         self.set_unread(self.unread_bytes);
-        let Some(alarm) = self.find_alarm(now) else {
-            return Ok(());
-        };
-        let (bytes, stalled) = (
-            self.unread_bytes + self.reply_bytes.get(),
-            now - self.progress.read_at,
-        );
-        // Closing a connection with less than half of the average would free little.
-        let is_cause = 2 * bytes * self.handles.unread.holders.load(Relaxed) >= self.usage().used;
-        if is_cause && stalled >= STALL_TIMEOUT {
+        let bytes = self.unread_bytes + self.reply_bytes.get();
+        let stalled = now - self.progress.read_at;
+        self.set_stalled(if stalled >= ALARM_DELAY { bytes } else { 0 });
+        if let Some(alarm) = self.find_alarm(now)
+            && stalled >= STALL_TIMEOUT
+            && self.is_main_holder()
+        {
             return Err(Stalled {
                 seconds: stalled.as_secs(),
                 bytes,
@@ -287,6 +290,13 @@ impl UnreadAccount {
             });
         }
         Ok(())
+    }
+
+    /// Returns whether stalled connections hold a quarter of the pool's bytes, and this one has about
+    /// their average or more. The largest are thus closed first, which may spare the others.
+    fn is_main_holder(&self) -> bool {
+        let (count, total) = *self.handles.unread.stalled.lock();
+        total >= self.usage().used / 4 && self.stalled_bytes * count >= total - total / 8
     }
 
     /// Returns the name of a lasting alarm that unread deliveries cause, if this connection has any.
@@ -330,12 +340,13 @@ impl UnreadAccount {
             .sum()
     }
 
-    fn set_charge(&mut self, bytes: u64) {
-        let change = u64::from(bytes > 0).wrapping_sub(u64::from(self.charge.bytes() > 0));
-        if change != 0 {
-            self.handles.unread.holders.fetch_add(change, Relaxed);
+    fn set_stalled(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.stalled_bytes, bytes);
+        if bytes != before {
+            let (count, total) = &mut *self.handles.unread.stalled.lock();
+            *count = *count + u64::from(bytes > 0) - u64::from(before > 0);
+            *total = *total + bytes - before;
         }
-        self.charge.set(bytes);
     }
 
     /// Leaves the line, but keeps the place for a return.

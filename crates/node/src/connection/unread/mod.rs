@@ -23,7 +23,7 @@ pub(super) use account::{Allowance, Recipient, UnreadAccount};
 
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 
 /// The state that a node's accounts share.
 #[derive(Default)]
@@ -31,8 +31,8 @@ pub(crate) struct UnreadTotals {
     line: Mutex<line::Line>,
     /// Saves the lock while the line is empty.
     has_waiters: AtomicBool,
-    /// The number of accounts with a charge.
-    holders: AtomicU64,
+    /// The number of accounts that have stopped reading, and their unread bytes.
+    stalled: Mutex<(u64, u64)>,
     /// Each credit window holds a clone, which counts it.
     pub(super) windows: Arc<()>,
 }
