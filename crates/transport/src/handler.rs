@@ -2,11 +2,9 @@
 //! replying to requests.
 
 use crate::{
-    Frame, Hello, LinkId, MemberClaim, PeerAddress, RequestError, ServiceState, TrafficClass,
-    link::Link,
+    Frame, Hello, LinkId, MemberClaim, PeerAddress, ServiceState, TrafficClass, link::Link,
 };
 use std::{fmt, sync::Arc};
-use tokio::sync::oneshot;
 use warren_model::NodeId;
 
 /// The application's reason for refusing a link.
@@ -126,28 +124,21 @@ pub trait Handler: Send + Sync + 'static {
 /// will be no reply.
 pub struct ReplyTo(Option<ReplyRoute>);
 
-enum ReplyRoute {
-    Link {
-        link: Arc<Link>,
-        class: TrafficClass,
-        id: u64,
-    },
-    Loopback(oneshot::Sender<Result<Frame, RequestError>>),
+struct ReplyRoute {
+    link: Arc<Link>,
+    class: TrafficClass,
+    id: u64,
 }
 
 impl ReplyTo {
     pub(crate) fn for_link(link: Arc<Link>, class: TrafficClass, id: u64) -> Self {
-        Self(Some(ReplyRoute::Link { link, class, id }))
-    }
-
-    pub(crate) fn for_loopback(requester: oneshot::Sender<Result<Frame, RequestError>>) -> Self {
-        Self(Some(ReplyRoute::Loopback(requester)))
+        Self(Some(ReplyRoute { link, class, id }))
     }
 
     /// Makes the reply take the stream of `reply_class` instead of the request's.
     #[must_use]
     pub fn with_class(mut self, reply_class: TrafficClass) -> Self {
-        if let Some(ReplyRoute::Link { class, .. }) = &mut self.0 {
+        if let Some(ReplyRoute { class, .. }) = &mut self.0 {
             *class = reply_class;
         }
         self
@@ -155,23 +146,16 @@ impl ReplyTo {
 
     /// Sends the reply, by default on the request's stream. It is lost if the link has gone down.
     pub fn send(mut self, frame: Frame) {
-        match self.0.take() {
-            Some(ReplyRoute::Link { link, class, id }) => link.reply(class, id, frame),
-            // The requester may have timed out or been cancelled.
-            Some(ReplyRoute::Loopback(requester)) => drop(requester.send(Ok(frame))),
-            None => {}
+        if let Some(ReplyRoute { link, class, id }) = self.0.take() {
+            link.reply(class, id, frame);
         }
     }
 }
 
 impl Drop for ReplyTo {
     fn drop(&mut self) {
-        match self.0.take() {
-            Some(ReplyRoute::Link { link, class, id }) => link.send_no_reply(class, id),
-            Some(ReplyRoute::Loopback(requester)) => {
-                drop(requester.send(Err(RequestError::Refused)))
-            }
-            None => {}
+        if let Some(ReplyRoute { link, class, id }) = self.0.take() {
+            link.send_no_reply(class, id);
         }
     }
 }
@@ -179,10 +163,9 @@ impl Drop for ReplyTo {
 impl fmt::Debug for ReplyTo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Some(ReplyRoute::Link { link, class, id }) => {
+            Some(ReplyRoute { link, class, id }) => {
                 write!(f, "ReplyTo({}, {class:?}, {id})", link.hello.name)
             }
-            Some(ReplyRoute::Loopback(_)) => write!(f, "ReplyTo(loopback)"),
             None => write!(f, "ReplyTo(replied)"),
         }
     }

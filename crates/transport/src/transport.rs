@@ -8,7 +8,6 @@ use crate::handshake::hello::LinkOptions;
 use crate::handshake::validation::{self, LinkRefusal};
 use crate::handshake::{self, Established};
 use crate::link::close::{CloseCode, Disconnect, SILENCE_REASON};
-use crate::link::loopback::Loopback;
 use crate::link::thread_links::{self, ThreadEndpoint};
 use crate::link::{Link, Streams, striping};
 use crate::network::offload::{self, Offload};
@@ -104,7 +103,6 @@ pub(crate) struct TransportState {
     pub refusals: Mutex<Refusals>,
     /// The ids of the processes that were refused as duplicates, newest first.
     pub duplicates: Mutex<Vec<u64>>,
-    loopback: Arc<Loopback>,
 }
 
 impl Transport {
@@ -153,7 +151,6 @@ impl Transport {
             memory: config.memory.clone(),
             names_checked: config.tls.checks_peer_names(&config.hello.name),
             handshake_timeout,
-            loopback: Loopback::start(config.hello.node, config.limits, &handler, &runtime),
             handler,
             network,
             endpoint,
@@ -219,16 +216,13 @@ impl Transport {
     }
 
     /// Queues a one-way message without waiting. Frames for one node and class arrive in order, or
-    /// the link goes down. Messages to this node go to its own handler, also in order.
+    /// the link goes down. A node has no link to itself.
     pub fn send(
         &self,
         to: NodeId,
         class: TrafficClass,
         frame: Frame,
     ) -> Result<(), SendFrameError> {
-        if to == self.inner.node_id {
-            return self.inner.loopback.send(class, frame);
-        }
         match self.inner.link(to) {
             Some(link) => link.send(class, frame),
             None => Err(SendFrameError::NoLink { node: to }),
@@ -246,7 +240,7 @@ impl Transport {
     ) -> Result<(), SendFrameError> {
         match self.inner.link(to) {
             Some(link) => link.send_striped(class, frame),
-            None => self.send(to, class, frame),
+            None => Err(SendFrameError::NoLink { node: to }),
         }
     }
 
@@ -260,13 +254,6 @@ impl Transport {
         request_timeout: Duration,
     ) -> Result<Frame, RequestError> {
         let expires_at = Instant::now() + request_timeout;
-        if to == self.inner.node_id {
-            let outcome = self.inner.loopback.request(class, frame)?;
-            return match timeout_at(expires_at, outcome).await {
-                Ok(outcome) => outcome.unwrap_or(Err(RequestError::LinkLost)),
-                Err(_) => Err(RequestError::TimedOut),
-            };
-        }
         let link = self.inner.link(to).ok_or(RequestError::Unreachable)?;
         request_on(&link, class, frame, expires_at).await
     }
@@ -358,9 +345,6 @@ impl Transport {
     /// Returns the number of bytes queued for a node and class. It grows when the node reads more
     /// slowly than this node sends. It omits striped messages, which take at most 32 MiB.
     pub fn queued_bytes(&self, to: NodeId, class: TrafficClass) -> usize {
-        if to == self.inner.node_id {
-            return self.inner.loopback.queued_bytes(class);
-        }
         self.inner
             .link(to)
             .map_or(0, |link| link.queued_bytes(class))
@@ -383,7 +367,6 @@ impl Transport {
         for link in inner.links.read().values() {
             link.close(CloseCode::Shutdown, SHUTTING_DOWN);
         }
-        inner.loopback.close();
         let mut changes = inner.changes.subscribe();
         // This cannot fail, because `inner` owns the sender.
         let _ = changes.wait_for(|_| inner.links.read().is_empty()).await;

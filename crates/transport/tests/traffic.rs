@@ -276,59 +276,9 @@ async fn blocked_publish_class_does_not_block_other_classes() {
 }
 
 #[tokio::test]
-async fn loopback_delivers_in_order() {
+async fn node_has_no_link_to_itself() {
     let ca = Ca::new();
     let node = Node::start(config(ca.tls("n"), "n", 7, vec![])).await;
-    for n in 0..1_000u32 {
-        node.transport
-            .send(
-                node.id,
-                TrafficClass::ALL[n as usize % TrafficClass::ALL.len()],
-                Frame::from_head(n.to_le_bytes().to_vec()),
-            )
-            .unwrap();
-    }
-    until("all frames have arrived", || {
-        node.log.messages().len() == 1_000
-    })
-    .await;
-    for class in TrafficClass::ALL {
-        let got: Vec<u32> = node
-            .log
-            .messages()
-            .iter()
-            .filter(|(_, l, _)| *l == class)
-            .map(|(_, _, f)| u32::from_le_bytes(f.head[..].try_into().unwrap()))
-            .collect();
-        assert!(
-            got.len() >= 1_000 / TrafficClass::ALL.len() && got.is_sorted(),
-            "on {class:?}: {got:?}"
-        );
-    }
-    assert_eq!(
-        node.transport
-            .request(node.id, TrafficClass::Raft, text("echo"), LONG_TIMEOUT)
-            .await,
-        Ok(text("echo"))
-    );
-    assert_eq!(
-        node.transport
-            .request(node.id, TrafficClass::Raft, text("drop"), LONG_TIMEOUT)
-            .await,
-        Err(RequestError::Refused)
-    );
-    assert_eq!(
-        node.transport
-            .request(
-                node.id,
-                TrafficClass::Raft,
-                text("keep"),
-                Duration::from_millis(50)
-            )
-            .await,
-        Err(RequestError::TimedOut)
-    );
-    node.transport.shutdown().await;
     assert_eq!(
         node.transport.send(node.id, TrafficClass::Raft, text("x")),
         Err(SendFrameError::NoLink { node: node.id })

@@ -6,7 +6,6 @@
 
 pub(crate) mod close;
 pub(crate) mod frame;
-pub(crate) mod loopback;
 pub(crate) mod queue;
 pub(crate) mod striping;
 pub(crate) mod thread_links;
