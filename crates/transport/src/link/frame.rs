@@ -14,23 +14,23 @@ use std::fmt;
 pub(crate) const CLASSES: usize = 6;
 
 /// A class of traffic that has its own stream on each link. Frames are ordered within a class, but
-/// not across classes.
+/// not across classes. The discriminant is the wire byte.
 #[derive(Copy, Clone, Eq, PartialEq, Hash, Debug)]
 pub enum TrafficClass {
     /// Heartbeats, votes and appends of the metadata Raft group. Has the highest priority.
-    Raft,
+    Raft = 0,
     /// Commands, queries, leases and flow control, which are small and latency-sensitive.
-    Control,
+    Control = 1,
     /// Publishes sent to queue leaders.
-    Publish,
+    Publish = 2,
     /// Deliveries sent to consumers.
-    Delivery,
+    Delivery = 3,
     /// Heartbeats, votes and leadership transfers of the shard groups. These are small, and
     /// delaying them causes elections.
-    ShardHeartbeat,
+    ShardHeartbeat = 4,
     /// Log entries and snapshots of the shard groups. This is bulk traffic on which publisher
     /// confirms wait.
-    Shard,
+    Shard = 5,
 }
 
 impl TrafficClass {
@@ -57,25 +57,11 @@ impl TrafficClass {
     }
 
     pub(crate) fn index(self) -> usize {
-        match self {
-            TrafficClass::Raft => 0,
-            TrafficClass::Control => 1,
-            TrafficClass::Publish => 2,
-            TrafficClass::Delivery => 3,
-            TrafficClass::ShardHeartbeat => 4,
-            TrafficClass::Shard => 5,
-        }
+        self as usize
     }
 
     pub(crate) fn byte(self) -> u8 {
-        match self {
-            TrafficClass::Raft => 0,
-            TrafficClass::Control => 1,
-            TrafficClass::Publish => 2,
-            TrafficClass::Delivery => 3,
-            TrafficClass::ShardHeartbeat => 4,
-            TrafficClass::Shard => 5,
-        }
+        self as u8
     }
 
     pub(crate) fn from_byte(byte: u8) -> Option<TrafficClass> {
@@ -133,24 +119,19 @@ impl fmt::Debug for Frame {
     }
 }
 
-/// The role of a frame in the request-reply protocol.
+/// The role of a frame in the request-reply protocol. The discriminant is the wire byte.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum FrameKind {
-    Message,
-    Request,
-    Reply,
+    Message = 0,
+    Request = 1,
+    Reply = 2,
     /// The peer dropped the request and will not reply. The frame is empty.
-    NoReply,
+    NoReply = 3,
 }
 
 impl FrameKind {
     fn byte(self) -> u8 {
-        match self {
-            FrameKind::Message => 0,
-            FrameKind::Request => 1,
-            FrameKind::Reply => 2,
-            FrameKind::NoReply => 3,
-        }
+        self as u8
     }
 
     fn from_byte(byte: u8) -> Option<FrameKind> {
