@@ -313,14 +313,7 @@ impl Link {
         number: u64,
         frame: Frame,
     ) -> Result<(), SendFrameError> {
-        self.push(
-            class,
-            Envelope {
-                kind: FrameKind::Message,
-                id: number,
-                frame,
-            },
-        )
+        self.push(class, FrameKind::Message, number, frame)
     }
 
     /// Queues a request and returns its id and a receiver for the result. [`Link::cancel_request`]
@@ -341,14 +334,7 @@ impl Link {
             requests.pending.insert(id, requester);
             id
         };
-        if let Err(error) = self.push(
-            class,
-            Envelope {
-                kind: FrameKind::Request,
-                id,
-                frame,
-            },
-        ) {
+        if let Err(error) = self.push(class, FrameKind::Request, id, frame) {
             tracing::debug!(peer = %self.hello.name, %error, "failed to send request");
             self.cancel_request(id);
             return Err(RequestError::Unreachable);
@@ -361,14 +347,7 @@ impl Link {
     }
 
     pub(crate) fn reply(&self, class: TrafficClass, id: u64, frame: Frame) {
-        match self.push(
-            class,
-            Envelope {
-                kind: FrameKind::Reply,
-                id,
-                frame,
-            },
-        ) {
+        match self.push(class, FrameKind::Reply, id, frame) {
             Ok(()) | Err(SendFrameError::NoLink { .. }) => {}
             Err(error @ SendFrameError::Stalled { .. }) => {
                 tracing::debug!(peer = %self.hello.name, %error, "failed to send reply")
@@ -387,14 +366,7 @@ impl Link {
 
     pub(crate) fn send_no_reply(&self, class: TrafficClass, id: u64) {
         // If the link is down, the request fails on the requester's side anyway.
-        let _ = self.push(
-            class,
-            Envelope {
-                kind: FrameKind::NoReply,
-                id,
-                frame: Frame::default(),
-            },
-        );
+        let _ = self.push(class, FrameKind::NoReply, id, Frame::default());
     }
 
     fn check_size(&self, frame: &Frame) -> Result<(), SendFrameError> {
@@ -406,9 +378,16 @@ impl Link {
         Ok(())
     }
 
-    fn push(&self, class: TrafficClass, envelope: Envelope) -> Result<(), SendFrameError> {
+    fn push(
+        &self,
+        class: TrafficClass,
+        kind: FrameKind,
+        id: u64,
+        frame: Frame,
+    ) -> Result<(), SendFrameError> {
         let node = self.hello.node;
-        self.check_size(&envelope.frame)?;
+        self.check_size(&frame)?;
+        let envelope = Envelope { kind, id, frame };
         match self.queues[class.index()].push(envelope, self.limits.queued_bytes_max) {
             Ok(()) => Ok(()),
             Err(PushError::Closed) => Err(SendFrameError::NoLink { node }),
