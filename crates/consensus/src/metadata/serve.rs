@@ -172,33 +172,18 @@ impl MetadataCore {
                 }
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
-            Request::Vote(candidacy) => {
-                let vote = serve::vote(
-                    raft,
-                    acker,
-                    &self.vote_policy,
-                    bound,
-                    false,
-                    VoteKind::Vote,
-                    candidacy,
-                );
-                self.reply_in_order(vote, reply_to);
-            }
-            Request::PreVote(candidacy) => {
-                let vote = serve::vote(
-                    raft,
-                    acker,
-                    &self.vote_policy,
-                    bound,
-                    false,
-                    VoteKind::PreVote,
-                    candidacy,
-                );
+            Request::Vote(candidacy) | Request::PreVote(candidacy) => {
+                let kind = match matches!(request, Request::Vote(_)) {
+                    true => VoteKind::Vote,
+                    false => VoteKind::PreVote,
+                };
+                let policy = &self.vote_policy;
+                let vote = serve::vote(raft, acker, policy, bound, false, kind, candidacy);
                 self.reply_in_order(vote, reply_to);
             }
             Request::Transfer { from, to, last } => {
-                let rpc = serve::transfer_request(from, to, last);
-                self.reply_in_order(serve::transfer(raft, acker, rpc), reply_to);
+                let transfer = serve::transfer(raft, acker, from, to, last);
+                self.reply_in_order(transfer, reply_to);
             }
             Request::Snapshot {
                 transfer,

@@ -180,20 +180,15 @@ async fn submit_vote<M: RaftStateMachine<TypeConfig>>(
     }
 }
 
-pub(crate) fn transfer_request(
-    from: VoteRecord,
-    to: NodeId,
-    last: Option<LogIdRecord>,
-) -> TransferLeaderRequest<TypeConfig> {
-    TransferLeaderRequest::new(from.into(), to, last.map(LogId::from))
-}
-
 pub(crate) async fn transfer<M: RaftStateMachine<TypeConfig>>(
     raft: Raft<M>,
     acker: Arc<HeartbeatAcker>,
-    request: TransferLeaderRequest<TypeConfig>,
+    from: VoteRecord,
+    to: NodeId,
+    last: Option<LogIdRecord>,
 ) -> Reply {
-    acker.release(request.from_leader().leader_id.term);
+    acker.release(from.term);
+    let request = TransferLeaderRequest::<TypeConfig>::new(from.into(), to, last.map(LogId::from));
     match raft.handle_transfer_leader(request).await {
         Ok(Ok(())) => Reply::Transferring,
         Ok(Err(TransferLeaderError::VoteChanged { expected, actual })) => {

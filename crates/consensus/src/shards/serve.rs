@@ -107,37 +107,19 @@ impl ShardGroup {
                 }
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
-            Request::Vote(candidacy) => {
-                let vote = serve::vote(
-                    raft,
-                    acker,
-                    &self.vote_policy,
-                    bound,
-                    self.is_acked_within(self.config.lease),
-                    VoteKind::Vote,
-                    candidacy,
-                );
+            Request::Vote(candidacy) | Request::PreVote(candidacy) => {
+                let kind = match matches!(request, Request::Vote(_)) {
+                    true => VoteKind::Vote,
+                    false => VoteKind::PreVote,
+                };
+                let policy = &self.vote_policy;
+                let has_lease = self.is_acked_within(self.config.lease);
+                let vote = serve::vote(raft, acker, policy, bound, has_lease, kind, candidacy);
                 serve::reply_in_order(vote, reply_to, spawn);
             }
-            Request::PreVote(candidacy) => {
-                let vote = serve::vote(
-                    raft,
-                    acker,
-                    &self.vote_policy,
-                    bound,
-                    self.is_acked_within(self.config.lease),
-                    VoteKind::PreVote,
-                    candidacy,
-                );
-                serve::reply_in_order(vote, reply_to, spawn);
-            }
-            Request::Transfer {
-                from: vote,
-                to,
-                last,
-            } => {
-                let rpc = serve::transfer_request(vote, to, last);
-                serve::reply_in_order(serve::transfer(raft, acker, rpc), reply_to, spawn);
+            Request::Transfer { from, to, last } => {
+                let transfer = serve::transfer(raft, acker, from, to, last);
+                serve::reply_in_order(transfer, reply_to, spawn);
             }
             Request::Snapshot {
                 transfer,
