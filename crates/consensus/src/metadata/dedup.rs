@@ -24,7 +24,7 @@ use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{CommandOutcome, Incarnation, NodeId};
 
-use crate::raft::entry::{Decision, Malformed, VERSION, strip_version};
+use crate::raft::entry::{Decision, Malformed, RecordSerializer, encode_versioned, strip_version};
 
 /// Maximum number of proposals that a proposer may have sent without receiving a result.
 pub(crate) const WINDOW: u64 = 4096;
@@ -234,17 +234,8 @@ impl ProposerState {
     }
 }
 
-fn archive(
-    record: &impl for<'a> Serialize<
-        rkyv::api::high::HighSerializer<
-            Vec<u8>,
-            rkyv::ser::allocator::ArenaHandle<'a>,
-            rancor::Error,
-        >,
-    >,
-) -> Result<Vec<u8>, Malformed> {
-    rkyv::api::high::to_bytes_in::<_, rancor::Error>(record, vec![VERSION])
-        .map_err(|e| Malformed::new("deduplication record", e))
+fn archive(record: &impl for<'a> Serialize<RecordSerializer<'a>>) -> Result<Vec<u8>, Malformed> {
+    encode_versioned(record, "deduplication record")
 }
 
 fn proposer_key(node: NodeId) -> Vec<u8> {

@@ -41,7 +41,6 @@ use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
-use rkyv::rancor;
 use warren_model::mutant;
 use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
 use warren_routing::changes::ChangeLog;
@@ -55,8 +54,8 @@ use crate::metadata::log_size::EntrySizes;
 use crate::metadata::shared_table::SharedTable;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::{
-    Decision, EntryResults, LogIdRecord, Malformed, MembershipRecord, ProposalBatch, VERSION,
-    strip_version,
+    Decision, EntryResults, LogIdRecord, Malformed, MembershipRecord, ProposalBatch,
+    decode_versioned, encode_versioned,
 };
 use crate::raft::log::RaftLog;
 use crate::raft::snapshot_data::SnapshotData;
@@ -468,13 +467,11 @@ fn into_write((key, value): KeyChange) -> Write {
 }
 
 fn archive_log_id(id: LogId) -> Result<Vec<u8>, Malformed> {
-    rkyv::api::high::to_bytes_in::<_, rancor::Error>(&LogIdRecord::from(id), vec![VERSION])
-        .map_err(|e| Malformed::new("log id", e))
+    encode_versioned(&LogIdRecord::from(id), "log id")
 }
 
 fn archive_membership(record: &MembershipRecord) -> Result<Vec<u8>, Malformed> {
-    rkyv::api::high::to_bytes_in::<_, rancor::Error>(record, vec![VERSION])
-        .map_err(|e| Malformed::new("membership", e))
+    encode_versioned(record, "membership")
 }
 
 /// Verifies stored records, and rebuilds the table and the applied state from them.
@@ -490,15 +487,11 @@ fn restore(
         verifier.add(&key, &value)?;
         match key.first() {
             Some(&LOG_ID) => {
-                let archive = strip_version(&value, "log id")?;
-                let id = rkyv::from_bytes::<LogIdRecord, rancor::Error>(archive)
-                    .map_err(|e| Malformed::new("log id", e))?;
+                let id: LogIdRecord = decode_versioned(&value, "log id")?;
                 position.applied = Some(id.into());
             }
             Some(&MEMBERSHIP) => {
-                let archive = strip_version(&value, "membership")?;
-                let record = rkyv::from_bytes::<MembershipRecord, rancor::Error>(archive)
-                    .map_err(|e| Malformed::new("membership", e))?;
+                let record: MembershipRecord = decode_versioned(&value, "membership")?;
                 position.membership = record.into_stored()?;
             }
             Some(&STAGED) => first_staged = Some(value),

@@ -14,7 +14,10 @@
 
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
+use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator};
+use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor;
+use rkyv::ser::allocator::ArenaHandle;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
 
@@ -139,6 +142,28 @@ pub(crate) fn strip_level<'a>(
         )),
         None => Err(Malformed::new(item, "empty")),
     }
+}
+
+pub(crate) type RecordSerializer<'a> = HighSerializer<Vec<u8>, ArenaHandle<'a>, rancor::Error>;
+
+/// Encodes a version byte and the archive of `record`, which errors call `item`.
+pub(crate) fn encode_versioned(
+    record: &impl for<'a> Serialize<RecordSerializer<'a>>,
+    item: &'static str,
+) -> Result<Vec<u8>, Malformed> {
+    rkyv::api::high::to_bytes_in::<_, rancor::Error>(record, vec![VERSION])
+        .map_err(|e| Malformed::new(item, e))
+}
+
+/// Decodes the output of [`encode_versioned`].
+pub(crate) fn decode_versioned<T>(bytes: &[u8], item: &'static str) -> Result<T, Malformed>
+where
+    T: Archive,
+    T::Archived: for<'a> CheckBytes<HighValidator<'a, rancor::Error>>
+        + Deserialize<T, HighDeserializer<rancor::Error>>,
+{
+    rkyv::from_bytes::<T, rancor::Error>(strip_version(bytes, item)?)
+        .map_err(|e| Malformed::new(item, e))
 }
 
 /// Strips the leading version byte. Fails unless it equals `VERSION`.
@@ -369,28 +394,16 @@ pub(crate) fn decode_entry(index: u64, bytes: &Bytes) -> Result<Entry, Malformed
 /// Decodes only the log id of a stored entry.
 pub(crate) fn decode_log_id(index: u64, bytes: &[u8]) -> Result<LogId, Malformed> {
     let rest = strip_version(bytes, "log entry")?;
-    let Some((_, rest)) = rest.split_first() else {
+    let Some(([term, leader, ..], _)) = rest.get(1..).map(<[u8]>::as_chunks::<8>) else {
         return Err(Malformed::new(
             "log entry",
             format!("truncated at index {index}"),
         ));
-    };
-    let Some((numbers, _)) = rest.split_first_chunk::<16>() else {
-        return Err(Malformed::new(
-            "log entry",
-            format!("truncated at index {index}"),
-        ));
-    };
-    let number = |at: usize| {
-        numbers[at..at + 8]
-            .iter()
-            .rev()
-            .fold(0u64, |n, byte| n << 8 | u64::from(*byte))
     };
     Ok(LogId::new(
         LeaderId {
-            term: number(0),
-            node_id: NodeId(number(8)),
+            term: u64::from_le_bytes(*term),
+            node_id: NodeId(u64::from_le_bytes(*leader)),
         },
         index,
     ))

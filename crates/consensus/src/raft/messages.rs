@@ -14,8 +14,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{FeatureLevel, Incarnation, NodeId, ShardId};
 
 use crate::raft::entry::{
-    Decision, LogIdRecord, Malformed, MembershipRecord, Proposal, VERSION, VoteRecord,
-    required_level, strip_level, strip_version,
+    Decision, LogIdRecord, Malformed, MembershipRecord, Proposal, VoteRecord, decode_versioned,
+    encode_versioned, required_level, strip_level,
 };
 use crate::raft::position::RaftPosition;
 
@@ -287,14 +287,11 @@ macro_rules! versioned_archive {
     ($type:ident, $item:literal) => {
         impl $type {
             pub(crate) fn encode(&self) -> Result<Bytes, Malformed> {
-                let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, vec![VERSION])
-                    .map_err(|e| Malformed::new($item, e))?;
-                Ok(bytes.into())
+                encode_versioned(self, $item).map(Bytes::from)
             }
 
             pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-                rkyv::from_bytes::<Self, rancor::Error>(strip_version(bytes, $item)?)
-                    .map_err(|e| Malformed::new($item, e))
+                decode_versioned(bytes, $item)
             }
         }
     };
@@ -372,6 +369,7 @@ versioned_archive!(Notification, "message");
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::entry::VERSION;
 
     #[test]
     fn request_head_round_trips_and_rejects_truncation() {

@@ -18,7 +18,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
-use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use warren_model::NodeId;
@@ -26,7 +25,9 @@ use warren_storage::StorageError;
 
 use super::proposals::UnstoredProposals;
 use super::replica::{Committed, Leadership, Replica};
-use crate::raft::entry::{LogIdRecord, Malformed, MembershipRecord, VERSION, strip_version};
+use crate::raft::entry::{
+    LogIdRecord, Malformed, MembershipRecord, decode_versioned, encode_versioned,
+};
 use crate::raft::log::AppendGate;
 use crate::raft::snapshot_sender::ShardSnapshot;
 use crate::raft::{LogId, SnapshotMeta, StoredMembership};
@@ -80,9 +81,7 @@ struct PositionRecord {
 
 impl ShardPosition {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let archive = strip_version(bytes, "position")?;
-        let record = rkyv::from_bytes::<PositionRecord, rancor::Error>(archive)
-            .map_err(|e| Malformed::new("position", e))?;
+        let record: PositionRecord = decode_versioned(bytes, "position")?;
         Ok(Self {
             applied: record.applied.map(Into::into),
             membership: record.membership.into_stored()?,
@@ -94,9 +93,7 @@ impl ShardPosition {
             applied: self.applied.map(Into::into),
             membership: MembershipRecord::stored(&self.membership),
         };
-        let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(&record, vec![VERSION])
-            .map_err(|e| Malformed::new("position", e))?;
-        Ok(bytes.into())
+        encode_versioned(&record, "position").map(Bytes::from)
     }
 
     pub(crate) fn meta(&self) -> SnapshotMeta {

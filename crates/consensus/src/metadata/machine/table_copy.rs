@@ -4,7 +4,6 @@
 use std::io;
 
 use bytes::Bytes;
-use rkyv::rancor;
 use warren_model::FeatureLevel;
 use warren_storage::{Space, StorageError};
 
@@ -12,7 +11,7 @@ use super::checksum::RecordVerifier;
 use super::{LOG_ID, TABLE};
 use crate::metadata::config::OpenError;
 use crate::metadata::handle::Metadata;
-use crate::raft::entry::{LogIdRecord, Malformed, strip_version};
+use crate::raft::entry::{LogIdRecord, decode_versioned};
 
 impl Metadata {
     /// Passes the records of this node's routing table to `sink`, in key order and on a blocking thread.
@@ -43,12 +42,7 @@ fn read_table<S: Extend<(Bytes, Bytes)>>(
         verifier.add(&key, &value)?;
         match key.first() {
             Some(&TABLE) => sink.extend([(key.slice(1..), value)]),
-            Some(&LOG_ID) => {
-                let id = rkyv::from_bytes::<LogIdRecord, rancor::Error>(strip_version(
-                    &value, "log id",
-                )?);
-                index = id.map_err(|error| Malformed::new("log id", error))?.index;
-            }
+            Some(&LOG_ID) => index = decode_versioned::<LogIdRecord>(&value, "log id")?.index,
             Some(_) | None => {}
         }
     }

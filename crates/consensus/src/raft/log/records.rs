@@ -1,13 +1,14 @@
-//! The small records that each group keeps in the log store besides its entries, and their
-//! encoding.
+//! The small records that each group keeps in the log store besides its entries.
 
 use std::io;
 
 use bytes::Bytes;
-use rkyv::rancor;
+use rkyv::Serialize;
 
 use super::RaftLog;
-use crate::raft::entry::{LogIdRecord, Malformed, VERSION, VoteRecord, strip_version};
+use crate::raft::entry::{
+    LogIdRecord, Malformed, RecordSerializer, VoteRecord, decode_versioned, encode_versioned,
+};
 use crate::raft::{LogId, Vote};
 
 pub(super) const VOTE: &str = "vote";
@@ -65,57 +66,24 @@ impl RaftLog {
     }
 
     pub(super) fn vote(&self) -> io::Result<Option<Vote>> {
-        Ok(self.get::<VoteRecord>(VOTE)?.map(Into::into))
+        let decode = |stored: Bytes| decode_versioned::<VoteRecord>(&stored, "vote");
+        let record = self.record(VOTE)?.map(decode).transpose();
+        Ok(record.map_err(Malformed::io)?.map(Into::into))
     }
 
     fn log_id(&self, name: &'static str) -> io::Result<Option<LogId>> {
-        Ok(self.get::<LogIdRecord>(name)?.map(Into::into))
-    }
-
-    fn get<R: VersionedRecord>(&self, name: &'static str) -> io::Result<Option<R>> {
-        let record = self.record(name)?.map(|stored| R::from_bytes(&stored));
-        record.transpose().map_err(Malformed::io)
+        let decode = |stored: Bytes| decode_versioned::<LogIdRecord>(&stored, "log id");
+        let record = self.record(name)?.map(decode).transpose();
+        Ok(record.map_err(Malformed::io)?.map(Into::into))
     }
 
     pub(super) async fn put(
         &self,
         name: &'static str,
-        record: &impl VersionedRecord,
+        record: &impl for<'a> Serialize<RecordSerializer<'a>>,
     ) -> io::Result<()> {
-        let value = record.bytes().map_err(Malformed::io)?;
+        let value = Bytes::from(encode_versioned(record, name).map_err(Malformed::io)?);
         self.durable(|done| self.store.put_record(self.group, name, value, done))
             .await
-    }
-}
-
-/// A small record that is stored with a version byte.
-pub(super) trait VersionedRecord: Sized {
-    fn bytes(&self) -> Result<Bytes, Malformed>;
-    fn from_bytes(stored: &[u8]) -> Result<Self, Malformed>;
-}
-
-impl VersionedRecord for VoteRecord {
-    fn bytes(&self) -> Result<Bytes, Malformed> {
-        let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, vec![VERSION])
-            .map_err(|e| Malformed::new("vote", e))?;
-        Ok(bytes.into())
-    }
-
-    fn from_bytes(stored: &[u8]) -> Result<Self, Malformed> {
-        rkyv::from_bytes::<Self, rancor::Error>(strip_version(stored, "vote")?)
-            .map_err(|e| Malformed::new("vote", e))
-    }
-}
-
-impl VersionedRecord for LogIdRecord {
-    fn bytes(&self) -> Result<Bytes, Malformed> {
-        let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, vec![VERSION])
-            .map_err(|e| Malformed::new("log id", e))?;
-        Ok(bytes.into())
-    }
-
-    fn from_bytes(stored: &[u8]) -> Result<Self, Malformed> {
-        rkyv::from_bytes::<Self, rancor::Error>(strip_version(stored, "log id")?)
-            .map_err(|e| Malformed::new("log id", e))
     }
 }

@@ -18,8 +18,10 @@ use warren_model::ring::RecoveryEpoch;
 use warren_storage::{LogEntry, StorageError, StorageLocation};
 
 use super::RaftLog;
-use super::records::{PURGED, VOTE, VersionedRecord as _};
-use crate::raft::entry::{LogIdRecord, Malformed, VoteRecord, decode_entry, encode_entry};
+use super::records::{PURGED, VOTE};
+use crate::raft::entry::{
+    LogIdRecord, Malformed, VoteRecord, decode_entry, encode_entry, encode_versioned,
+};
 use crate::raft::{Entry, EntryPayload, LogId, Payload, TypeConfig, Vote};
 
 /// How often a read that waits for the repair of an entry checks for it.
@@ -100,9 +102,10 @@ impl RaftLog {
     /// left by a crash are purged when the log is opened, and a failed store reports its error at
     /// the next write.
     pub(super) fn start_purge(&self, through: LogId) -> io::Result<()> {
-        let record = LogIdRecord::from(through).bytes().map_err(Malformed::io)?;
+        let record =
+            encode_versioned(&LogIdRecord::from(through), PURGED).map_err(Malformed::io)?;
         self.store
-            .put_record(self.group, PURGED, record, Box::new(drop));
+            .put_record(self.group, PURGED, record.into(), Box::new(drop));
         let through = self.base + through.index + 1;
         self.store.purge(self.group, through, Box::new(drop));
         Ok(())
