@@ -48,6 +48,13 @@ impl EntryBuilder {
         &mut self.bytes
     }
 
+    /// Starts an operation on one queue.
+    fn queue_op(&mut self, kind: u8, queue: QueueId) -> &mut Vec<u8> {
+        let bytes = self.op(kind);
+        put_u64(bytes, queue.0);
+        bytes
+    }
+
     /// Adds a batch. Each item is a queue with the offset and length of a record in `block`.
     pub fn batch(
         &mut self,
@@ -103,14 +110,12 @@ impl EntryBuilder {
 
     /// Records that a delivered message was requeued.
     pub fn returned(&mut self, queue: QueueId, position: u64) {
-        let bytes = self.op(RETURNED);
-        put_u64(bytes, queue.0);
-        put_u64(bytes, position);
+        put_u64(self.queue_op(RETURNED, queue), position);
     }
 
     /// Records that a queue was deleted.
     pub fn dropped(&mut self, queue: QueueId) {
-        put_u64(self.op(DROPPED), queue.0);
+        self.queue_op(DROPPED, queue);
     }
 
     /// Records that a session has ended.
@@ -127,9 +132,7 @@ impl EntryBuilder {
 
     /// Records that messages before `position` may have been delivered.
     pub fn delivered_to(&mut self, queue: QueueId, position: u64) {
-        let bytes = self.op(DELIVERED_TO);
-        put_u64(bytes, queue.0);
-        put_u64(bytes, position);
+        put_u64(self.queue_op(DELIVERED_TO, queue), position);
     }
 
     /// Sets the arrival time of the following batches.
@@ -155,16 +158,12 @@ impl EntryBuilder {
 
     /// Records that an operator paused or resumed a queue.
     pub fn paused(&mut self, queue: QueueId, paused: bool) {
-        let bytes = self.op(PAUSED);
-        put_u64(bytes, queue.0);
-        bytes.push(u8::from(paused));
+        self.queue_op(PAUSED, queue).push(u8::from(paused));
     }
 
     /// Records a queue's new single active consumer.
     pub fn active(&mut self, queue: QueueId, consumer: ConsumerId) {
-        let bytes = self.op(ACTIVE);
-        put_u64(bytes, queue.0);
-        put_consumer(bytes, consumer);
+        put_consumer(self.queue_op(ACTIVE, queue), consumer);
     }
 
     /// Sets the cause of the following removals and state changes.
@@ -176,57 +175,42 @@ impl EntryBuilder {
 
     /// Records how long a queue has been unused.
     pub fn unused(&mut self, queue: QueueId, unused_ms: u64) {
-        let bytes = self.op(UNUSED);
-        put_u64(bytes, queue.0);
-        put_u64(bytes, unused_ms);
+        put_u64(self.queue_op(UNUSED, queue), unused_ms);
     }
 
     /// Records a queue's new delivery horizon.
     pub fn horizon(&mut self, queue: QueueId, horizon: &DeliveryHorizon) {
-        let bytes = self.op(HORIZON);
-        put_u64(bytes, queue.0);
-        horizon.encode(bytes);
+        horizon.encode(self.queue_op(HORIZON, queue));
     }
 
     /// Records the queue TTLs that a queue's messages keep.
     pub fn ttls(&mut self, queue: QueueId, history: &TtlHistory) {
-        let bytes = self.op(TTLS);
-        put_u64(bytes, queue.0);
-        history.encode(bytes);
+        history.encode(self.queue_op(TTLS, queue));
     }
 
     /// Records a change of a stream.
     pub fn stream(&mut self, queue: QueueId, change: &StreamChange) {
-        let bytes = self.op(STREAM);
-        put_u64(bytes, queue.0);
-        change.encode(bytes);
+        change.encode(self.queue_op(STREAM, queue));
     }
 
     /// Records a change of a queue's keys.
     pub fn keys(&mut self, queue: QueueId, update: &KeyUpdate) {
-        let bytes = self.op(KEYS);
-        put_u64(bytes, queue.0);
-        update.encode(bytes);
+        update.encode(self.queue_op(KEYS, queue));
     }
 
     /// Records where a queue's dead letters go.
     pub fn dead_letter_source(&mut self, queue: QueueId, source: &DeadLetterSource) {
-        let bytes = self.op(DEAD_LETTER_SOURCE);
-        put_u64(bytes, queue.0);
-        source.encode(bytes);
+        source.encode(self.queue_op(DEAD_LETTER_SOURCE, queue));
     }
 
     /// Records a change that a restore makes.
     pub fn load(&mut self, queue: QueueId, change: &LoadChange) {
-        let bytes = self.op(LOAD);
-        put_u64(bytes, queue.0);
-        change.encode(bytes);
+        change.encode(self.queue_op(LOAD, queue));
     }
 
     /// Records all annotations of a message.
     pub fn annotated(&mut self, queue: QueueId, position: u64, annotations: &Annotations) {
-        let bytes = self.op(ANNOTATED);
-        put_u64(bytes, queue.0);
+        let bytes = self.queue_op(ANNOTATED, queue);
         put_u64(bytes, position);
         annotations.encode(bytes);
     }

@@ -96,7 +96,7 @@ impl<'a> EntryReader<'a> {
                 let op = self.take(16)?;
                 EntryOp::Returned(QueueId(u64_at(op, 0)), u64_at(op, 8))
             }
-            [DROPPED] => EntryOp::Dropped(QueueId(u64_at(self.take(8)?, 0))),
+            [DROPPED] => EntryOp::Dropped(self.queue()?),
             [GONE] => EntryOp::SessionEnded(session_at(self.take(24)?, 0)),
             [ENDED] => {
                 let op = self.take(16)?;
@@ -115,54 +115,34 @@ impl<'a> EntryReader<'a> {
                 self.read(ByteReader::session)?,
                 self.read(RefusedItems::decode)?,
             ),
-            [PAUSED] => EntryOp::Paused(
-                QueueId(self.read(ByteReader::u64)?),
-                self.read(ByteReader::flag)?,
-            ),
-            [ACTIVE] => EntryOp::Active(
-                QueueId(self.read(ByteReader::u64)?),
-                self.read(ByteReader::consumer)?,
-            ),
+            [PAUSED] => EntryOp::Paused(self.queue()?, self.read(ByteReader::flag)?),
+            [ACTIVE] => EntryOp::Active(self.queue()?, self.read(ByteReader::consumer)?),
             [CAUSE] => EntryOp::Cause(
                 *ChangeCause::ALL
                     .get(usize::from(self.take(1)?[0]))
                     .ok_or(bad)?,
             ),
-            [UNUSED] => EntryOp::Unused(
-                QueueId(self.read(ByteReader::u64)?),
-                self.read(ByteReader::u64)?,
-            ),
-            [STREAM] => EntryOp::Stream(
-                QueueId(self.read(ByteReader::u64)?),
-                self.read(StreamChange::decode)?,
-            ),
-            [HORIZON] => EntryOp::Horizon(
-                QueueId(self.read(ByteReader::u64)?),
-                self.read(DeliveryHorizon::decode)?,
-            ),
-            [TTLS] => EntryOp::Ttls(
-                QueueId(self.read(ByteReader::u64)?),
-                self.read(TtlHistory::decode)?,
-            ),
-            [KEYS] => EntryOp::Keys(
-                QueueId(self.read(ByteReader::u64)?),
-                self.read(KeyUpdate::decode)?,
-            ),
+            [UNUSED] => EntryOp::Unused(self.queue()?, self.read(ByteReader::u64)?),
+            [STREAM] => EntryOp::Stream(self.queue()?, self.read(StreamChange::decode)?),
+            [HORIZON] => EntryOp::Horizon(self.queue()?, self.read(DeliveryHorizon::decode)?),
+            [TTLS] => EntryOp::Ttls(self.queue()?, self.read(TtlHistory::decode)?),
+            [KEYS] => EntryOp::Keys(self.queue()?, self.read(KeyUpdate::decode)?),
             [DEAD_LETTER_SOURCE] => EntryOp::DeadLetterSource(
-                QueueId(self.read(ByteReader::u64)?),
+                self.queue()?,
                 self.read(DeadLetterSource::decode)?.into(),
             ),
             [ANNOTATED] => EntryOp::Annotated(
-                QueueId(self.read(ByteReader::u64)?),
+                self.queue()?,
                 self.read(ByteReader::u64)?,
                 self.read(Annotations::decode)?,
             ),
-            [LOAD] => EntryOp::Load(
-                QueueId(self.read(ByteReader::u64)?),
-                self.read(LoadChange::decode)?,
-            ),
+            [LOAD] => EntryOp::Load(self.queue()?, self.read(LoadChange::decode)?),
             _ => return Err(bad),
         })
+    }
+
+    fn queue(&mut self) -> Result<QueueId, MalformedEntry> {
+        self.read(ByteReader::u64).map(QueueId)
     }
 
     fn read<T>(
