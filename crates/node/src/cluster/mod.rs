@@ -33,7 +33,7 @@ use std::sync::{Arc, OnceLock};
 use warren_consensus::{BodyCache, Metadata};
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_session::ServerIdentity;
-use warren_transport::{Timing, TrafficClass, Transport};
+use warren_transport::{LinkInfo, Timing, TrafficClass, Transport};
 use wire::{NodeMessage, encode_to_node};
 
 /// Version of the peer protocol.
@@ -128,6 +128,11 @@ impl Cluster {
 
     pub(crate) fn transport(&self) -> Option<&Transport> {
         self.transport.get()
+    }
+
+    /// Returns the established links, sorted by node id.
+    pub(crate) fn links(&self) -> Vec<LinkInfo> {
+        self.transport().map_or_else(Vec::new, Transport::links)
     }
 
     pub(crate) fn leaders(&self) -> &ShardLeaders {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 use warren_model::NodeId;
-use warren_transport::{LinkInfo, RoundTripMax, Timing, Transport};
+use warren_transport::{LinkInfo, RoundTripMax, Timing};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A link is judged by the fastest of this many samples, because QUIC's estimate also rises while
@@ -40,7 +40,7 @@ pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>) {
             return;
         };
         let limit = cluster.settings().round_trip_max;
-        let links = cluster.transport().map_or_else(Vec::new, Transport::links);
+        let links = cluster.links();
         measure_loss(&cluster, &links, &mut meters);
         peers.retain(|peer, _| links.iter().any(|link| link.hello.name == *peer));
         let mut measured = Vec::new();

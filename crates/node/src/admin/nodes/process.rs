@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_memory::PoolUsage;
-use warren_transport::{ClassTraffic, Transport};
+use warren_transport::ClassTraffic;
 
 /// The state and resource usage of a node's process.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -157,10 +157,7 @@ pub struct LinkStatus {
 impl Admin {
     /// Returns the status of all peer links.
     pub fn links(&self) -> Vec<LinkStatus> {
-        let links = self
-            .cluster
-            .transport()
-            .map_or_else(Vec::new, Transport::links);
+        let links = self.cluster.links();
         links
             .into_iter()
             .map(|link| LinkStatus {
@@ -180,10 +177,7 @@ impl Admin {
     }
 
     fn link_traffic(&self) -> Vec<LinkTraffic> {
-        let links = self
-            .cluster
-            .transport()
-            .map_or_else(Vec::new, Transport::links);
+        let links = self.cluster.links();
         let traffic = links.into_iter().map(|link| LinkTraffic {
             peer: link.hello.name,
             received_bytes: link.received_bytes,

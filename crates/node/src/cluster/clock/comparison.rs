@@ -19,7 +19,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{FeatureLevel, NodeId};
 use warren_storage::LogStore;
-use warren_transport::Transport;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval until the clock has settled.
@@ -67,7 +66,7 @@ pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore
 
 impl Comparison {
     async fn run_round(&mut self, cluster: &Cluster) {
-        let links = cluster.transport().map_or_else(Vec::new, Transport::links);
+        let links = cluster.links();
         let asked = (links.iter().map(|link| &link.hello))
             .filter(|peer| peer.level >= FeatureLevel::CLOCK_COMPARISON);
         let responses = join_all(asked.map(|peer| read_peer(cluster, peer.node))).await;

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use warren_consensus::{LogPosition, ReplicaStatus, RollbackStatus, ShardStatus};
 use warren_model::{NodeId, ShardId};
-use warren_transport::Transport;
 
 /// One node's replicas, and the facts that apply to all of them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -149,7 +148,7 @@ impl PlacementView {
             };
             (shard, report)
         });
-        let links = (self.cluster.transport()).map_or_else(Vec::new, Transport::links);
+        let links = self.cluster.links();
         // An acknowledgement from before the current link may be that of an earlier process, and
         // the replica may have failed to open since.
         let has_acked_on_link = |replica: &ReplicaStatus| {
