@@ -6,7 +6,7 @@
 //! for any other request, so its frames stay in order while other channels continue.
 
 use crate::channel::Channel;
-use crate::channel::requests::{Continuation, PipelineClass};
+use crate::channel::requests::Continuation;
 use crate::connection::{Phase, Session, SessionCore};
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{Host, HostReply, HostRequest, Identity};
@@ -61,8 +61,6 @@ impl Channel {
         // The request counts as no-wait, so that connection.close waits for the frames behind it.
         self.send_request(
             core,
-            PipelineClass::Serial,
-            (0, 0),
             true,
             Continuation::Authorized,
             HostRequest::Authorize,

@@ -8,7 +8,7 @@
 
 use crate::ProtocolError;
 use crate::authorization::WaitingMethod;
-use crate::channel::requests::{Continuation, PipelineClass};
+use crate::channel::requests::Continuation;
 use crate::connection::Session;
 use warren_host::{CONNECTION_CHANNEL, Host, HostReply, HostRequest, Identity as _};
 use warren_protocol::Method;
@@ -48,15 +48,7 @@ impl Session {
                     Continuation::Revoked(consumer),
                     HostRequest::Cancel { consumer },
                 );
-                channel.send_request(
-                    core,
-                    PipelineClass::Serial,
-                    (0, 0),
-                    true,
-                    waiting,
-                    request,
-                    host,
-                )?;
+                channel.send_request(core, true, waiting, request, host)?;
             }
         }
         Method::ConnectionUpdateSecretOk.write(0, &mut core.out);

@@ -4,7 +4,7 @@
 //! `Channel::handle_method` dispatches to them. A handler either replies at once or sends a request
 //! to the host and replies when that completes.
 
-use super::requests::{Continuation, PipelineClass};
+use super::requests::Continuation;
 use super::{Channel, MIN_GETTER_LIMIT};
 use crate::connection::SessionCore;
 use crate::consumers::ConsumerEntry;
@@ -112,8 +112,6 @@ impl Channel {
         };
         self.send_request(
             core,
-            PipelineClass::Serial,
-            (60, 20),
             m.no_wait,
             Continuation::Consumer(consumer),
             request,
@@ -141,8 +139,6 @@ impl Channel {
         self.reply_consumer.take_if(|c| c.number == consumer);
         self.send_request(
             core,
-            PipelineClass::Serial,
-            (60, 30),
             m.no_wait,
             Continuation::Cancelled(tag.to_vec(), consumer),
             HostRequest::Cancel { consumer },
@@ -177,8 +173,6 @@ impl Channel {
         };
         self.send_request(
             core,
-            PipelineClass::Serial,
-            (60, 70),
             false,
             Continuation::Get(consumer, m.no_ack),
             HostRequest::Get {

@@ -42,6 +42,18 @@ pub(crate) enum Continuation {
 }
 
 impl Continuation {
+    /// Returns the class and method id to report if the request fails.
+    fn method_id(&self) -> (u16, u16) {
+        match self {
+            Self::Action(_, ok) => ok.request_id(),
+            Self::Authorized | Self::Revoked(_) => (0, 0),
+            Self::Consumer(_) => (60, 20),
+            Self::Cancelled(..) => (60, 30),
+            Self::Get(..) => (60, 70),
+            Self::Committed { .. } => (90, 20),
+        }
+    }
+
     /// Returns the consumers whose basic.cancel must follow this request's reply, if it deletes a
     /// queue.
     pub(crate) fn deferred_cancels(&mut self) -> Option<&mut Vec<u32>> {
@@ -65,7 +77,7 @@ pub(crate) enum PipelineClass {
 }
 
 impl PipelineClass {
-    pub(crate) fn of(request: &HostRequest) -> Self {
+    fn of(request: &HostRequest) -> Self {
         if let HostRequest::Propose(Command::Bind(_) | Command::Unbind(_)) = request {
             Self::Binding
         } else if let HostRequest::Propose(Command::DeclareQueue(_)) = request {
@@ -80,8 +92,6 @@ impl PipelineClass {
 pub(crate) struct PendingRequest {
     pub(crate) id: u64,
     pub(crate) class: PipelineClass,
-    /// The class and method id to report if the request fails.
-    pub(crate) method: (u16, u16),
     pub(crate) no_wait: bool,
     pub(crate) continuation: Continuation,
     pub(crate) reply: Option<HostReply>,
@@ -112,15 +122,9 @@ impl Channel {
     }
 
     /// Sends a request to the host and records how to complete it.
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "the parts of one request, named at each of its callers"
-    )]
     pub(crate) fn send_request(
         &mut self,
         core: &mut SessionCore,
-        class: PipelineClass,
-        method: (u16, u16),
         no_wait: bool,
         continuation: Continuation,
         request: HostRequest,
@@ -129,8 +133,7 @@ impl Channel {
         let id = core.next_request();
         self.pending.push_back(PendingRequest {
             id,
-            class,
-            method,
+            class: PipelineClass::of(&request),
             no_wait,
             continuation,
             reply: None,
@@ -159,7 +162,6 @@ impl Channel {
         entry.reply = Some(reply);
         while self.pending.front().is_some_and(|p| p.reply.is_some()) {
             let Some(PendingRequest {
-                method,
                 no_wait,
                 continuation,
                 reply: Some(reply),
@@ -170,6 +172,7 @@ impl Channel {
             };
             core.pending_requests -= 1;
             shrink_if_sparse(&mut self.pending);
+            let method = continuation.method_id();
             if let Some(request) = self
                 .complete_request(core, continuation, no_wait, reply, host)
                 .map_err(|fault| (fault, method))?
@@ -186,7 +189,6 @@ impl Channel {
                 self.pending.push_front(PendingRequest {
                     id,
                     class,
-                    method,
                     no_wait,
                     continuation,
                     reply: None,

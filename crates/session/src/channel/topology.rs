@@ -4,7 +4,7 @@
 //! method's reply.
 
 use super::Channel;
-use super::requests::{Continuation, PipelineClass, clamp};
+use super::requests::{Continuation, clamp};
 use crate::connection::SessionCore;
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{
@@ -35,7 +35,7 @@ pub(crate) enum OkMethod {
 
 impl OkMethod {
     /// Returns the class and method id of the request.
-    fn request_id(&self) -> (u16, u16) {
+    pub(super) fn request_id(&self) -> (u16, u16) {
         match self {
             Self::ExchangeDeclare => (40, 10),
             Self::ExchangeDelete => (40, 20),
@@ -240,9 +240,8 @@ impl Channel {
         match progress {
             Progress::Done(completion) => self.write_ok(core, ok, completion, no_wait, host),
             Progress::Waiting(pending, request) => {
-                let (class, method) = (PipelineClass::of(&request), ok.request_id());
                 let continuation = Continuation::Action(pending, ok);
-                self.send_request(core, class, method, no_wait, continuation, request, host)
+                self.send_request(core, no_wait, continuation, request, host)
             }
         }
     }

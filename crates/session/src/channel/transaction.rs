@@ -13,7 +13,7 @@
 use super::Channel;
 use super::basic::unknown_tag;
 use super::publish::{CompletePublish, unavailable};
-use super::requests::{Continuation, PipelineClass};
+use super::requests::Continuation;
 use crate::connection::SessionCore;
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{BufferedBytes, Host, HostRequest, Publish, PublishStatus};
@@ -115,15 +115,7 @@ impl Channel {
         let waiting = Continuation::Committed {
             _unfinished: ended.unfinished,
         };
-        self.send_request(
-            core,
-            PipelineClass::Serial,
-            (90, 20),
-            false,
-            waiting,
-            HostRequest::Commit,
-            host,
-        )
+        self.send_request(core, false, waiting, HostRequest::Commit, host)
     }
 
     pub(crate) fn tx_rollback(
