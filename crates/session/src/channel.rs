@@ -216,20 +216,16 @@ impl Channel {
                 false,
                 Method::ChannelFlowOk(ChannelFlowOk { active: true }),
             ),
-            Method::ChannelFlow(_) => Err(ProtocolError::Connection(
-                NOT_IMPLEMENTED,
-                "NOT_IMPLEMENTED - active=false".into(),
-            )),
+            Method::ChannelFlow(_) => Err(Refusal::new(NOT_IMPLEMENTED, "active=false").into()),
             Method::ChannelFlowOk(_) | Method::BasicCancelOk(_) => Ok(FrameOutcome::Done),
             Method::AccessRequest(_) => self.write_reply(
                 core,
                 false,
                 Method::AccessRequestOk(warren_protocol::AccessRequestOk { ticket: 1 }),
             ),
-            Method::ChannelOpen => Err(ProtocolError::Connection(
-                CHANNEL_ERROR,
-                "CHANNEL_ERROR - second 'channel.open' seen".into(),
-            )),
+            Method::ChannelOpen => {
+                Err(Refusal::new(CHANNEL_ERROR, "second 'channel.open' seen").into())
+            }
             Method::ChannelClose(_) => {
                 self.flush_confirms(core);
                 self.release_all(core, host, CloseMethod::CloseOk);
@@ -274,13 +270,14 @@ impl Channel {
             | Method::ConfirmSelectOk
             | Method::TxSelectOk
             | Method::TxCommitOk
-            | Method::TxRollbackOk => Err(ProtocolError::Connection(
+            | Method::TxRollbackOk => Err(Refusal::new(
                 warren_protocol::COMMAND_INVALID,
                 format!(
-                    "COMMAND_INVALID - method '{}' cannot be sent by a client on this channel",
+                    "method '{}' cannot be sent by a client on this channel",
                     method.name()
                 ),
-            )),
+            )
+            .into()),
         }
     }
 
@@ -444,5 +441,5 @@ fn rejection_settlement(requeue: bool, on_requeue: Settlement) -> Settlement {
 }
 
 pub(crate) fn unexpected(text: &str) -> ProtocolError {
-    ProtocolError::Connection(UNEXPECTED_FRAME, format!("UNEXPECTED_FRAME - {text}"))
+    Refusal::new(UNEXPECTED_FRAME, text).into()
 }

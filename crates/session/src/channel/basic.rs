@@ -22,10 +22,8 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
         if m.prefetch_size != 0 {
-            return Err(ProtocolError::Connection(
-                NOT_IMPLEMENTED,
-                format!("NOT_IMPLEMENTED - prefetch_size!=0 ({})", m.prefetch_size),
-            ));
+            let text = format!("prefetch_size!=0 ({})", m.prefetch_size);
+            return Err(Refusal::new(NOT_IMPLEMENTED, text).into());
         }
         let count = u32::from(m.prefetch_count);
         if m.global {
@@ -67,10 +65,8 @@ impl Channel {
         let tag = match m.consumer_tag.as_str()? {
             "" => format!("amq.ctag-{}", host.unique_name_suffix()),
             tag if self.tags.contains_key(tag.as_bytes()) => {
-                return Err(ProtocolError::Connection(
-                    NOT_ALLOWED,
-                    format!("NOT_ALLOWED - attempt to reuse consumer tag '{tag}'"),
-                ));
+                let text = format!("attempt to reuse consumer tag '{tag}'");
+                return Err(Refusal::new(NOT_ALLOWED, text).into());
             }
             tag => tag.to_owned(),
         };
@@ -254,10 +250,7 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
         if !requeue {
-            return Err(ProtocolError::Connection(
-                NOT_IMPLEMENTED,
-                "NOT_IMPLEMENTED - requeue=false".into(),
-            ));
+            return Err(Refusal::new(NOT_IMPLEMENTED, "requeue=false").into());
         }
         if !self.unacked.is_empty() {
             self.settle_now(core, 0, true, Settlement::Requeue, host)?;

@@ -162,10 +162,7 @@ impl Channel {
         publish: &BasicPublish<'_>,
     ) -> Result<FrameOutcome, ProtocolError> {
         if publish.immediate {
-            return Err(ProtocolError::Connection(
-                NOT_IMPLEMENTED,
-                "NOT_IMPLEMENTED - immediate=true".into(),
-            ));
+            return Err(Refusal::new(NOT_IMPLEMENTED, "immediate=true").into());
         }
         // The routing key may be any bytes, such as a binary id for a consistent-hash exchange.
         publish.exchange.as_str()?;
