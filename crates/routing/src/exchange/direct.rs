@@ -31,10 +31,6 @@ impl ExchangeType for Direct {
         Ok(Self::default())
     }
 
-    fn check_binding(&self, _: &[u8], _: Table<'_>) -> Result<(), Refusal> {
-        Ok(())
-    }
-
     fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         let key = store.bindings.get(binding.number).key.0;
         let chain = self
@@ -78,12 +74,7 @@ impl ExchangeType for Direct {
             if let Some(chain) = self.chains.find(hash::mix(u64::from(symbol.0)), |chain| {
                 chain.key == symbol.0
             }) {
-                hits.extend(
-                    lookup
-                        .bindings
-                        .iter(BindingList::Match, chain.head)
-                        .map(|number| lookup.bindings.get(number).destination),
-                );
+                hits.extend(lookup.destinations(BindingList::Match, chain.head));
             }
         }
         Ok(())

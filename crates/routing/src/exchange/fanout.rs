@@ -1,7 +1,7 @@
 //! The fanout exchange type: every binding matches every message. It needs no index beyond the
 //! exchange's binding list.
 
-use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
+use super::{BadProperties, ExchangeType, MatchContext, Scratch};
 use crate::table::bindings::{BindingList, DestinationSlot};
 use warren_model::Refusal;
 use warren_protocol::Table;
@@ -14,26 +14,13 @@ impl ExchangeType for Fanout {
         Ok(Self)
     }
 
-    fn check_binding(&self, _: &[u8], _: Table<'_>) -> Result<(), Refusal> {
-        Ok(())
-    }
-
-    fn add(&mut self, _: &mut MatcherStore<'_>, _: &NewBinding<'_>) {}
-
-    fn remove(&mut self, _: &mut MatcherStore<'_>, _: u32) {}
-
     fn route(
         &self,
         lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
         hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
-        hits.extend(
-            lookup
-                .bindings
-                .iter(BindingList::Source, lookup.outgoing.head)
-                .map(|number| lookup.bindings.get(number).destination),
-        );
+        hits.extend(lookup.destinations(BindingList::Source, lookup.outgoing.head));
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //! routes like fanout, except for messages that must not cross the link.
 
 use super::fanout::Fanout;
-use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
+use super::{BadProperties, ExchangeType, MatchContext, Scratch};
 use crate::arguments::as_text;
 use crate::table::bindings::DestinationSlot;
 use warren_model::{FeatureLevel, Refusal};
@@ -125,14 +125,6 @@ impl ExchangeType for FederationUpstream {
             },
         })))
     }
-
-    fn check_binding(&self, _: &[u8], _: Table<'_>) -> Result<(), Refusal> {
-        Ok(())
-    }
-
-    fn add(&mut self, _: &mut MatcherStore<'_>, _: &NewBinding<'_>) {}
-
-    fn remove(&mut self, _: &mut MatcherStore<'_>, _: u32) {}
 
     fn route(
         &self,

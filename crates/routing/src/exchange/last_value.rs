@@ -25,10 +25,6 @@ impl ExchangeType for LastValue {
         })
     }
 
-    fn check_binding(&self, key: &[u8], arguments: Table<'_>) -> Result<(), Refusal> {
-        self.direct.check_binding(key, arguments)
-    }
-
     fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         self.direct.add(store, binding);
     }

@@ -6,7 +6,7 @@
 //!
 //! Cost: routing visits all bindings, because a queue's leader can change without a table change.
 
-use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
+use super::{BadProperties, ExchangeType, MatchContext, Scratch};
 use crate::table::bindings::{BindingList, DestinationSlot};
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table;
@@ -29,10 +29,6 @@ impl ExchangeType for LocalRandom {
         )))
     }
 
-    fn add(&mut self, _: &mut MatcherStore<'_>, _: &NewBinding<'_>) {}
-
-    fn remove(&mut self, _: &mut MatcherStore<'_>, _: u32) {}
-
     fn route(
         &self,
         lookup: &MatchContext<'_, '_>,
@@ -40,8 +36,7 @@ impl ExchangeType for LocalRandom {
         hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
         let first = hits.len();
-        let numbers = (lookup.bindings).iter(BindingList::Source, lookup.outgoing.head);
-        let destinations = numbers.map(|number| lookup.bindings.get(number).destination);
+        let destinations = lookup.destinations(BindingList::Source, lookup.outgoing.head);
         hits.extend(destinations.filter(|destination| is_local(lookup, *destination)));
         let chosen = scratch.chooser.choose(hits.len() - first);
         hits.truncate(first + chosen.end);

@@ -22,7 +22,7 @@ mod topic;
 
 use crate::history::{History, Retention};
 use crate::route::origin::{Chooser, Locality};
-use crate::table::bindings::{Bindings, DestinationSlot, ListHead};
+use crate::table::bindings::{BindingList, Bindings, DestinationSlot, ListHead};
 use crate::table::hash::NumberSet;
 use crate::table::names::Interner;
 use crate::table::queue::Queue;
@@ -86,6 +86,14 @@ pub(crate) struct MatchContext<'a, 'm> {
     pub message: &'a Message<'m>,
 }
 
+impl MatchContext<'_, '_> {
+    /// Returns the destination of each binding in a list.
+    fn destinations(&self, list: BindingList, head: u32) -> impl Iterator<Item = DestinationSlot> {
+        let numbers = self.bindings.iter(list, head);
+        numbers.map(move |number| self.bindings.get(number).destination)
+    }
+}
+
 /// The message's properties are malformed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BadProperties;
@@ -97,12 +105,15 @@ pub(crate) trait ExchangeType: Sized {
     fn new(arguments: Table<'_>, exchange: &str) -> Result<Self, Refusal>;
 
     /// Checks a binding before it is recorded.
-    fn check_binding(&self, key: &[u8], arguments: Table<'_>) -> Result<(), Refusal>;
+    fn check_binding(&self, _key: &[u8], _arguments: Table<'_>) -> Result<(), Refusal> {
+        Ok(())
+    }
 
-    fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>);
+    /// Adds a binding to the matcher's index, if it has one.
+    fn add(&mut self, _store: &mut MatcherStore<'_>, _binding: &NewBinding<'_>) {}
 
     /// Removes a binding from the matcher. The binding is still in the slab.
-    fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32);
+    fn remove(&mut self, _store: &mut MatcherStore<'_>, _number: u32) {}
 
     /// Appends every matching destination to `hits`, in any order. Duplicates are allowed.
     fn route(

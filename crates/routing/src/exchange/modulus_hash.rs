@@ -42,10 +42,6 @@ impl ExchangeType for ModulusHash {
         Ok(Self::default())
     }
 
-    fn check_binding(&self, _: &[u8], _: Table<'_>) -> Result<(), Refusal> {
-        Ok(())
-    }
-
     fn add(&mut self, _: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         let name = Arc::clone(binding.destination_name);
         self.bindings

@@ -19,10 +19,6 @@ impl ExchangeType for Random {
         Ok(Self::default())
     }
 
-    fn check_binding(&self, _: &[u8], _: Table<'_>) -> Result<(), Refusal> {
-        Ok(())
-    }
-
     fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         let index = self.bindings.len() as u32;
         store.bindings.set_matcher_data(binding.number, index);

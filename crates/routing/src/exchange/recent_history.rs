@@ -29,10 +29,6 @@ impl ExchangeType for RecentHistory {
         })
     }
 
-    fn check_binding(&self, _: &[u8], _: Table<'_>) -> Result<(), Refusal> {
-        Ok(())
-    }
-
     fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         store
             .bindings
@@ -51,8 +47,7 @@ impl ExchangeType for RecentHistory {
         _: &mut Scratch,
         hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
-        let numbers = lookup.bindings.iter(BindingList::Match, self.head);
-        hits.extend(numbers.map(|number| lookup.bindings.get(number).destination));
+        hits.extend(lookup.destinations(BindingList::Match, self.head));
         Ok(())
     }
 

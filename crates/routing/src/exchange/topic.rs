@@ -174,10 +174,6 @@ impl ExchangeType for Topic {
         })
     }
 
-    fn check_binding(&self, _: &[u8], _: Table<'_>) -> Result<(), Refusal> {
-        Ok(())
-    }
-
     fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
         let node =
             words(binding.key).fold(ROOT, |node, word| self.descend(store.names, node, word));
@@ -224,12 +220,7 @@ impl ExchangeType for Topic {
                 std::mem::swap(&mut current, &mut next);
             }
             for &node in current.as_slice() {
-                hits.extend(
-                    lookup
-                        .bindings
-                        .iter(BindingList::Match, self.nodes[node].head)
-                        .map(|number| lookup.bindings.get(number).destination),
-                );
+                hits.extend(lookup.destinations(BindingList::Match, self.nodes[node].head));
             }
         }
         Ok(())
