@@ -151,16 +151,11 @@ impl Table {
         let old = self.consumer_groups.remove(&id);
         let old = old.as_ref().map(record::consumer_group_value);
         let Some(active) = group.active else {
-            if let Some(old) = old {
-                self.erase(applied, key, &old);
-            }
+            self.update_record(applied, key, old, None);
             return;
         };
         let value = record::consumer_group_value(&group);
-        match old {
-            Some(old) => self.replace(applied, key, &old, value),
-            None => self.put(applied, key, value),
-        }
+        self.update_record(applied, key, old, Some(value));
         self.consumer_groups.insert(id, group);
         applied.events.push(TableEvent::ConsumerGroupChanged {
             active: active.session,

@@ -65,11 +65,12 @@ impl Table {
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let (key, value) = (record::user_key(&user.name), record::user_value(user));
-        match self.users.insert(user.name.clone(), user.clone()) {
-            Some(before) if before == *user => return Ok(()),
-            Some(before) => self.replace(applied, key, &record::user_value(&before), value),
-            None => self.put(applied, key, value),
+        let before = self.users.insert(user.name.clone(), user.clone());
+        if before.as_ref() == Some(user) {
+            return Ok(());
         }
+        let before = before.as_ref().map(record::user_value);
+        self.update_record(applied, key, before, Some(value));
         applied.events.push(TableEvent::UserChanged {
             name: user.name.clone(),
         });
@@ -119,11 +120,12 @@ impl Table {
             record::permission_value(permission),
         );
         let by_vhost = self.permissions.entry(permission.user.clone()).or_default();
-        match by_vhost.insert(permission.vhost.clone(), permission.clone()) {
-            Some(before) if before == *permission => return Ok(()),
-            Some(before) => self.replace(applied, key, &record::permission_value(&before), value),
-            None => self.put(applied, key, value),
+        let before = by_vhost.insert(permission.vhost.clone(), permission.clone());
+        if before.as_ref() == Some(permission) {
+            return Ok(());
         }
+        let before = before.as_ref().map(record::permission_value);
+        self.update_record(applied, key, before, Some(value));
         applied.events.push(TableEvent::UserChanged {
             name: permission.user.clone(),
         });

@@ -120,16 +120,9 @@ impl Table {
                 continue;
             }
             changed = true;
-            let (key, value) = (
-                record::placement_key(*shard),
-                record::placement_value(&after),
-            );
-            match before {
-                None => self.put(applied, key, value),
-                Some(before) => {
-                    self.replace(applied, key, &record::placement_value(&before), value)
-                }
-            }
+            let before = before.as_ref().map(record::placement_value);
+            let value = record::placement_value(&after);
+            self.update_record(applied, record::placement_key(*shard), before, Some(value));
             self.placements.insert(*shard, after);
         }
         if changed {
@@ -169,7 +162,7 @@ impl Table {
         if let Some((before, shards)) = self.cluster {
             self.cluster = Some((cluster, shards));
             let [before, after] = [before, cluster].map(|id| record::cluster_value(id, shards));
-            self.replace(applied, record::cluster_key(), &before, after);
+            self.update_record(applied, record::cluster_key(), Some(before), Some(after));
         }
     }
 
@@ -320,14 +313,12 @@ impl Table {
         } else {
             self.shard_overrides.insert(shard, to)
         };
-        let (key, value) = (record::shard_key(shard), record::shard_value(to));
-        match from {
-            None if is_ring_leader => return Ok(CommandOutcome::Done),
-            Some(from) if from == to && !is_ring_leader => return Ok(CommandOutcome::Done),
-            None => self.put(applied, key, value),
-            Some(from) if is_ring_leader => self.erase(applied, key, &record::shard_value(from)),
-            Some(from) => self.replace(applied, key, &record::shard_value(from), value),
+        let before = from.map(record::shard_value);
+        let after = (!is_ring_leader).then(|| record::shard_value(to));
+        if before == after {
+            return Ok(CommandOutcome::Done);
         }
+        self.update_record(applied, record::shard_key(shard), before, after);
         self.advance_epoch(applied);
         applied
             .events
@@ -490,10 +481,9 @@ impl Table {
 
     fn write_node(&mut self, node: NodeRecord, applied: &mut ApplyOutput) {
         let (key, value) = (record::node_key(node.id), record::node_value(&node));
-        match self.nodes.insert(node.id, node) {
-            None => self.put(applied, key, value),
-            Some(before) => self.replace(applied, key, &record::node_value(&before), value),
-        }
+        let before = self.nodes.insert(node.id, node);
+        let before = before.as_ref().map(record::node_value);
+        self.update_record(applied, key, before, Some(value));
     }
 
     fn members_changed(&mut self, applied: &mut ApplyOutput) {
@@ -504,17 +494,10 @@ impl Table {
     }
 
     pub(crate) fn advance_epoch(&mut self, applied: &mut ApplyOutput) {
+        let before = (self.epoch > 0).then(|| record::epoch_value(self.epoch));
         self.epoch += 1;
         let value = record::epoch_value(self.epoch);
-        match self.epoch {
-            1 => self.put(applied, record::epoch_key(), value),
-            epoch => self.replace(
-                applied,
-                record::epoch_key(),
-                &record::epoch_value(epoch - 1),
-                value,
-            ),
-        }
+        self.update_record(applied, record::epoch_key(), before, Some(value));
     }
 
     pub(crate) fn raise_feature_level(&mut self, level: FeatureLevel, applied: &mut ApplyOutput) {
@@ -523,15 +506,8 @@ impl Table {
         }
         applied.events.push(TableEvent::QueueSettingsChanged);
         let value = record::level_value(level);
-        match self.level.replace(level) {
-            None => self.put(applied, record::level_key(), value),
-            Some(before) => self.replace(
-                applied,
-                record::level_key(),
-                &record::level_value(before),
-                value,
-            ),
-        }
+        let before = self.level.replace(level).map(record::level_value);
+        self.update_record(applied, record::level_key(), before, Some(value));
         self.add_all_system_exchanges(applied);
         self.recompile_policies();
     }

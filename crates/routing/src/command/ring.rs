@@ -341,7 +341,7 @@ impl Table {
         }
         self.cluster = Some((cluster, after));
         let [old, new] = [before, after].map(|shards| record::cluster_value(cluster, shards));
-        self.replace(applied, record::cluster_key(), &old, new);
+        self.update_record(applied, record::cluster_key(), Some(old), Some(new));
         for shard in (before..after).map(ShardId) {
             self.set_shard_options(shard, pool, None, applied);
         }
@@ -396,7 +396,7 @@ impl Table {
             [None, Some((key, value))] => self.put(applied, key, value),
             [Some((key, old)), None] => self.erase(applied, key, &old),
             [Some((_, old)), Some((key, new))] if old != new => {
-                self.replace(applied, key, &old, new);
+                self.update_record(applied, key, Some(old), Some(new));
             }
             [None, None] | [Some(_), Some(_)] => {}
         }

@@ -347,15 +347,14 @@ impl Table {
         let value = record::policy_value(policy);
         let by_name = self.vhosts[vhost].policies.of_kind(policy.operator);
         let before = by_name.insert(policy.name.clone(), compiled);
-        match &before {
-            Some(before) if before.policy == *policy => return Ok(()),
-            Some(before) => {
-                self.replace(applied, key, &record::policy_value(&before.policy), value);
-            }
-            None => self.put(applied, key, value),
+        let before = before.map(|compiled| compiled.policy);
+        if before.as_ref() == Some(policy) {
+            return Ok(());
         }
+        let previous = before.as_ref().map(record::policy_value);
+        self.update_record(applied, key, previous, Some(value));
         applied.events.push(TableEvent::QueueSettingsChanged);
-        self.refresh_policy_caches(vhost, before.map(|compiled| compiled.policy).as_ref());
+        self.refresh_policy_caches(vhost, before.as_ref());
         Ok(())
     }
 

@@ -1,8 +1,8 @@
 //! The [`Table`] type: its definitions, its indexes, and the basic lookups that the other modules
 //! build on.
 //!
-//! Every change to a record must go through `put`, `replace` or `erase`. They update the digest and
-//! report the change for storage.
+//! Every change to a record must go through `update_record`, or its shorthands `put` and `erase`.
+//! It updates the digest and reports the change for storage.
 
 pub(crate) mod binding_scan;
 pub(crate) mod bindings;
@@ -370,39 +370,36 @@ impl Table {
 
     /// Adds a new record to the digest and reports the change.
     pub(crate) fn put(&mut self, applied: &mut ApplyOutput, key: Vec<u8>, value: Vec<u8>) {
-        self.digest.add(&key, &value);
-        applied.changes.push(RecordChange {
-            key,
-            value: Some(value),
-            previous: None,
-        });
-    }
-
-    /// Replaces a record's value in the digest and reports the change.
-    pub(crate) fn replace(
-        &mut self,
-        applied: &mut ApplyOutput,
-        key: Vec<u8>,
-        old: &[u8],
-        value: Vec<u8>,
-    ) {
-        self.digest.remove(&key, old);
-        self.digest.add(&key, &value);
-        applied.changes.push(RecordChange {
-            key,
-            value: Some(value),
-            previous: Some(old.to_vec()),
-        });
+        self.update_record(applied, key, None, Some(value));
     }
 
     /// Removes a record from the digest and reports the deletion.
     pub(crate) fn erase(&mut self, applied: &mut ApplyOutput, key: Vec<u8>, old: &[u8]) {
-        self.digest.remove(&key, old);
-        applied.changes.push(RecordChange {
-            key,
-            value: None,
-            previous: Some(old.to_vec()),
-        });
+        self.update_record(applied, key, Some(old.to_vec()), None);
+    }
+
+    /// Creates, replaces or deletes a record in the digest and reports the change. `None` means
+    /// that the record is absent.
+    pub(crate) fn update_record(
+        &mut self,
+        applied: &mut ApplyOutput,
+        key: Vec<u8>,
+        previous: Option<Vec<u8>>,
+        value: Option<Vec<u8>>,
+    ) {
+        if let Some(previous) = &previous {
+            self.digest.remove(&key, previous);
+        }
+        if let Some(value) = &value {
+            self.digest.add(&key, value);
+        }
+        if previous.is_some() || value.is_some() {
+            applied.changes.push(RecordChange {
+                key,
+                value,
+                previous,
+            });
+        }
     }
 }
 

@@ -79,23 +79,6 @@ impl Table {
         Ok(())
     }
 
-    /// Creates, replaces or deletes a record. `None` for `before` or `after` means that the record
-    /// is absent.
-    pub(crate) fn update_record(
-        &mut self,
-        applied: &mut ApplyOutput,
-        key: Vec<u8>,
-        before: Option<Vec<u8>>,
-        after: Option<Vec<u8>>,
-    ) {
-        match (before, after) {
-            (None, None) => {}
-            (None, Some(after)) => self.put(applied, key, after),
-            (Some(before), Some(after)) => self.replace(applied, key, &before, after),
-            (Some(before), None) => self.erase(applied, key, &before),
-        }
-    }
-
     /// Erases the limits of a virtual host that is being deleted.
     pub(crate) fn erase_vhost_limits(&mut self, number: u32, applied: &mut ApplyOutput) {
         let limits = std::mem::take(&mut self.vhosts[number].limits);

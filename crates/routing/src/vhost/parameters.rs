@@ -97,10 +97,10 @@ impl Table {
     ) -> Result<(), Refusal> {
         let event_vhost = self.event_vhost();
         let (key, new) = (record::global_key(name), record::global_value(value));
-        match self.globals.insert(name.to_owned(), value.to_owned()) {
-            Some(before) if before == value => {}
-            Some(before) => self.replace(applied, key, &record::global_value(&before), new),
-            None => self.put(applied, key, new),
+        let before = self.globals.insert(name.to_owned(), value.to_owned());
+        if before.as_deref() != Some(value) {
+            let before = before.as_deref().map(record::global_value);
+            self.update_record(applied, key, before, Some(new));
         }
         self.move_event_exchange(event_vhost, applied)
     }
@@ -111,13 +111,9 @@ impl Table {
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let event_vhost = self.event_vhost();
-        if let Some(value) = self.globals.remove(name) {
-            self.erase(
-                applied,
-                record::global_key(name),
-                &record::global_value(&value),
-            );
-        }
+        let before = self.globals.remove(name);
+        let before = before.as_deref().map(record::global_value);
+        self.update_record(applied, record::global_key(name), before, None);
         self.move_event_exchange(event_vhost, applied)
     }
 

@@ -33,18 +33,12 @@ impl Table {
         let value = record::topic_permission_value(permission);
         let user_permissions = self.topic_permissions.entry(user.clone()).or_default();
         let name = (vhost.clone(), exchange.clone());
-        match user_permissions.insert(name, permission.clone()) {
-            Some(before) if before == *permission => return Ok(()),
-            Some(before) => {
-                self.replace(
-                    applied,
-                    key,
-                    &record::topic_permission_value(&before),
-                    value,
-                );
-            }
-            None => self.put(applied, key, value),
+        let before = user_permissions.insert(name, permission.clone());
+        if before.as_ref() == Some(permission) {
+            return Ok(());
         }
+        let before = before.as_ref().map(record::topic_permission_value);
+        self.update_record(applied, key, before, Some(value));
         applied
             .events
             .push(TableEvent::UserChanged { name: user.clone() });
