@@ -13,7 +13,8 @@ pub fn is_binding_record(key: &[u8]) -> bool {
 /// A corrupt record is selected, so that [`Table::restore`](crate::Table::restore) reports it.
 pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&str>) -> bool {
     match Record::decode(key, value) {
-        Ok(Record::Exchange { vhost: of, .. } | Record::History { vhost: of, .. }) => of == vhost,
+        Ok(Record::Exchange(exchange)) => exchange.vhost == vhost,
+        Ok(Record::History { vhost: of, .. }) => of == vhost,
         Ok(Record::Queue {
             vhost: of, name, ..
         }) => of == vhost && queue.is_none_or(|queue| queue == name),

@@ -77,20 +77,13 @@ pub(super) fn describe(
 )]
 fn name_and_fields(record: Record<'_>, table_json: fn(&[u8]) -> Value) -> Option<(String, Value)> {
     Some(match record {
-        Record::Exchange {
-            name,
-            kind,
-            durable,
-            auto_delete,
-            internal,
-            arguments,
-            ..
-        } => {
+        Record::Exchange(exchange) => {
             let fields = json!({
-                "type": kind, "durable": durable, "auto_delete": auto_delete, "internal": internal,
-                "arguments": table_json(arguments),
+                "type": exchange.kind, "durable": exchange.durable,
+                "auto_delete": exchange.auto_delete, "internal": exchange.internal,
+                "arguments": table_json(&exchange.arguments),
             });
-            (name, fields)
+            (exchange.name, fields)
         }
         Record::Queue { name, queue, .. } => {
             let fields = json!({

@@ -160,8 +160,7 @@ impl Table {
             if name.starts_with(RESERVED_PREFIX) {
                 return Err(text::reserved("exchange", name));
             }
-            let flags = [*durable, *auto_delete, *internal];
-            let exchange = Exchange::new(number, name, kind, flags, arguments, vhost)?;
+            let exchange = Exchange::declared(number, declare)?;
             if exchange.matcher.level() > self.level() {
                 return Err(Refusal::precondition_failed(format!(
                     "unknown exchange type '{kind}': it requires a newer release on all nodes"

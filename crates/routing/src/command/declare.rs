@@ -168,15 +168,7 @@ impl Table {
             CheckResult::Refused(refusal) => Err(refusal),
             CheckResult::New => {
                 let vhost = self.vhost(&declare.vhost)?;
-                let flags = [declare.durable, declare.auto_delete, declare.internal];
-                let exchange = Exchange::new(
-                    vhost,
-                    &declare.name,
-                    &declare.kind,
-                    flags,
-                    &declare.arguments,
-                    &declare.vhost,
-                )?;
+                let exchange = Exchange::declared(vhost, declare)?;
                 self.insert_exchange(exchange, applied);
                 Ok(())
             }
@@ -364,6 +356,13 @@ impl Table {
 }
 
 impl Exchange {
+    /// Builds the exchange of a declaration in the virtual host with slot `number`.
+    pub fn declared(number: u32, declare: &DeclareExchange) -> Result<Self, Refusal> {
+        let (vhost, name, kind) = (&declare.vhost, &declare.name, &declare.kind);
+        let flags = [declare.durable, declare.auto_delete, declare.internal];
+        Self::new(number, name, kind, flags, &declare.arguments, vhost)
+    }
+
     /// Validates the arguments and builds an exchange without bindings. `flags` is
     /// `[durable, auto_delete, internal]`.
     pub fn new(

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use warren_model::author::{Author, ExternalAuthor, ExternalRights};
 use warren_model::command::{
-    ApplyTo, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation, TopicPermission,
-    User, UserLimit, VhostDetails, VhostLimit,
+    ApplyTo, DeclareExchange, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation,
+    TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
 };
 use warren_model::link::{Halt, RequeueCause, SourceFailures, StreamPosition};
 use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
@@ -116,18 +116,16 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             read: v.sized_text()?,
         }),
         kind::EXCHANGE => {
-            let (vhost, name) = (k.text()?, k.text()?.into_owned());
-            let flags = v.flags()?;
-            let kind = std::str::from_utf8(v.sized()?).ok()?;
-            Record::Exchange {
-                vhost,
-                name,
-                kind,
-                durable: flags[0],
-                auto_delete: flags[1],
-                internal: flags[2],
-                arguments: v.rest(),
-            }
+            let [durable, auto_delete, internal] = v.flags()?;
+            Record::Exchange(DeclareExchange {
+                vhost: k.text()?.into_owned(),
+                name: k.text()?.into_owned(),
+                kind: v.sized_text()?,
+                durable,
+                auto_delete,
+                internal,
+                arguments: v.rest().to_vec(),
+            })
         }
         kind::QUEUE => Record::Queue {
             vhost: k.text()?,

@@ -115,23 +115,15 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ("read", permission.read),
             ],
         ),
-        Record::Exchange {
-            vhost,
-            name,
-            kind,
-            durable,
-            auto_delete,
-            internal,
-            arguments: raw_arguments,
-        } => {
-            arguments = Some(raw_arguments.to_vec());
+        Record::Exchange(exchange) => {
+            arguments = Some(exchange.arguments);
             let fields = vec![
-                ("vhost", vhost.into_owned()),
-                ("name", name),
-                ("type", kind.to_owned()),
-                ("durable", durable.to_string()),
-                ("auto_delete", auto_delete.to_string()),
-                ("internal", internal.to_string()),
+                ("vhost", exchange.vhost),
+                ("name", exchange.name),
+                ("type", exchange.kind),
+                ("durable", exchange.durable.to_string()),
+                ("auto_delete", exchange.auto_delete.to_string()),
+                ("internal", exchange.internal.to_string()),
             ];
             ("exchange", fields)
         }

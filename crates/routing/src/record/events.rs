@@ -102,22 +102,14 @@ fn describe(record: Record<'_>, exists: bool) -> Option<ChangeEvent> {
                 .with("write", permission.write)
                 .with("read", permission.read)
         }
-        Record::Exchange {
-            vhost,
-            name,
-            kind,
-            durable,
-            auto_delete,
-            internal,
-            arguments,
-        } => event("exchange.created", "exchange.deleted")
-            .with("vhost", &*vhost)
-            .with("name", name)
-            .with("type", kind)
-            .with("durable", durable)
-            .with("auto_delete", auto_delete)
-            .with("internal", internal)
-            .with_table("arguments", arguments),
+        Record::Exchange(exchange) => event("exchange.created", "exchange.deleted")
+            .with("vhost", exchange.vhost)
+            .with("name", exchange.name)
+            .with("type", exchange.kind)
+            .with("durable", exchange.durable)
+            .with("auto_delete", exchange.auto_delete)
+            .with("internal", exchange.internal)
+            .with_table("arguments", &exchange.arguments),
         Record::Queue { vhost, name, queue } => {
             let event = event("queue.created", "queue.deleted").with("vhost", &*vhost);
             with_queue(event.with("name", name), &queue)

@@ -19,8 +19,8 @@ pub(crate) use encode::*;
 
 use std::borrow::Cow;
 use warren_model::command::{
-    ParameterKey, Permission, Policy, QueueLocation, TopicPermission, User, UserLimit,
-    VhostDetails, VhostLimit,
+    DeclareExchange, ParameterKey, Permission, Policy, QueueLocation, TopicPermission, User,
+    UserLimit, VhostDetails, VhostLimit,
 };
 use warren_model::{FeatureLevel, NodeId, QueueId, SessionId, ShardId};
 
@@ -117,15 +117,7 @@ pub(crate) enum Record<'a> {
     User(User),
     Vhost(String),
     Permission(Permission),
-    Exchange {
-        vhost: Cow<'a, str>,
-        name: String,
-        kind: &'a str,
-        durable: bool,
-        auto_delete: bool,
-        internal: bool,
-        arguments: &'a [u8],
-    },
+    Exchange(DeclareExchange),
     Queue {
         vhost: Cow<'a, str>,
         name: String,

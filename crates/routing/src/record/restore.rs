@@ -180,28 +180,15 @@ impl Table {
                         .is_some(),
                 )
             }
-            Record::Exchange {
-                vhost,
-                name,
-                kind,
-                durable,
-                auto_delete,
-                internal,
-                arguments,
-            } => {
+            Record::Exchange(declare) => {
                 let number = self
-                    .find_vhost(&vhost)
+                    .find_vhost(&declare.vhost)
                     .ok_or_else(|| inconsistent("its virtual host is missing"))?;
-                reject_duplicate(self.find_exchange(number, name.as_bytes()).is_some())?;
-                let exchange = Exchange::new(
-                    number,
-                    &name,
-                    kind,
-                    [durable, auto_delete, internal],
-                    arguments,
-                    &vhost,
-                )
-                .map_err(|_| {
+                reject_duplicate(
+                    self.find_exchange(number, declare.name.as_bytes())
+                        .is_some(),
+                )?;
+                let exchange = Exchange::declared(number, &declare).map_err(|_| {
                     inconsistent("this release does not support the exchange's type or arguments")
                 })?;
                 self.index_exchange(exchange);

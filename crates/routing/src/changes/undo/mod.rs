@@ -17,7 +17,7 @@ use crate::vhost::details::with_type;
 use crate::{ApplyOutput, Table};
 use std::borrow::Cow;
 use warren_model::change::{Undo, UndoRecord};
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
+use warren_model::command::{Binding, DeclareQueue, Destination, QueueLocation};
 use warren_model::{CommandOutcome, Definition, QueueId, Refusal, SessionId, mutant};
 
 /// The code of the refusal of an undo. No AMQP client receives it.
@@ -221,23 +221,7 @@ fn refusal(change: u64, reason: &str) -> Refusal {
 )]
 fn to_definition(key: &[u8], value: &[u8]) -> Option<Definition> {
     Some(match Record::decode(key, value).ok()? {
-        Record::Exchange {
-            vhost,
-            name,
-            kind,
-            durable,
-            auto_delete,
-            internal,
-            arguments,
-        } => Definition::Exchange(DeclareExchange {
-            vhost: vhost.into_owned(),
-            name,
-            kind: kind.to_owned(),
-            durable,
-            auto_delete,
-            internal,
-            arguments: arguments.to_vec(),
-        }),
+        Record::Exchange(exchange) => Definition::Exchange(exchange),
         Record::Queue { vhost, name, queue } => Definition::Queue(DeclareQueue {
             vhost: vhost.into_owned(),
             name,
