@@ -140,7 +140,10 @@ impl Table {
         CheckResult::from(self.try_check_exchange(declare))
     }
 
-    fn try_check_exchange(&self, declare: &DeclareExchange) -> Result<CheckResult, Refusal> {
+    pub(crate) fn try_check_exchange(
+        &self,
+        declare: &DeclareExchange,
+    ) -> Result<CheckResult, Refusal> {
         let DeclareExchange {
             vhost,
             name,
@@ -269,7 +272,7 @@ impl Table {
         CheckResult::from(self.try_check_bind(binding))
     }
 
-    fn try_check_bind(&self, binding: &Binding) -> Result<CheckResult, Refusal> {
+    pub(crate) fn try_check_bind(&self, binding: &Binding) -> Result<CheckResult, Refusal> {
         let ends = self.resolve_ends(binding)?;
         let Some(source) = ends.source else {
             return Err(text::no_exchange(&binding.vhost, &binding.source));

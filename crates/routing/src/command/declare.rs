@@ -11,7 +11,6 @@ use crate::exchange::{Exchange, Matcher, MatcherStore, NewBinding, PREDECLARED};
 use crate::policy::Policies;
 use crate::record::{self, BindingKey, QueueValue};
 use crate::table::bindings::{BindingList, DestinationSlot, ListHead};
-use crate::table::names::Symbol;
 use crate::table::queue::Queue;
 use crate::table::{Table, Vhost};
 use crate::text;
@@ -163,16 +162,12 @@ impl Table {
         declare: &DeclareExchange,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        match self.check_exchange(declare) {
-            CheckResult::Equivalent(_) => Ok(()),
-            CheckResult::Refused(refusal) => Err(refusal),
-            CheckResult::New => {
-                let vhost = self.vhost(&declare.vhost)?;
-                let exchange = Exchange::declared(vhost, declare)?;
-                self.insert_exchange(exchange, applied);
-                Ok(())
-            }
+        if self.try_check_exchange(declare)? == CheckResult::New {
+            let vhost = self.vhost(&declare.vhost)?;
+            let exchange = Exchange::declared(vhost, declare)?;
+            self.insert_exchange(exchange, applied);
         }
+        Ok(())
     }
 
     pub(crate) fn insert_exchange(&mut self, exchange: Exchange, applied: &mut ApplyOutput) {
@@ -188,10 +183,8 @@ impl Table {
         applied: &mut ApplyOutput,
     ) -> Result<CommandOutcome, Refusal> {
         let declare = &*self.with_default_type(declare);
-        match CheckResult::from(self.try_check_queue(declare)) {
-            CheckResult::Equivalent(outcome) => return Ok(outcome),
-            CheckResult::Refused(refusal) => return Err(refusal),
-            CheckResult::New => {}
+        if let CheckResult::Equivalent(outcome) = self.try_check_queue(declare)? {
+            return Ok(outcome);
         }
         if !self.is_location_available(declare) {
             return Ok(CommandOutcome::Retry);
@@ -245,10 +238,8 @@ impl Table {
         binding: &Binding,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        match self.check_bind(binding) {
-            CheckResult::Equivalent(_) => return Ok(()),
-            CheckResult::Refused(refusal) => return Err(refusal),
-            CheckResult::New => {}
+        if self.try_check_bind(binding)? != CheckResult::New {
+            return Ok(());
         }
         let ends = self.resolve_ends(binding)?;
         let (Some(source), Some(destination)) = (ends.source, ends.destination) else {
@@ -267,11 +258,6 @@ impl Table {
         binding: &Binding,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        match self.check_unbind(binding) {
-            CheckResult::Equivalent(_) => return Ok(()),
-            CheckResult::Refused(refusal) => return Err(refusal),
-            CheckResult::New => {}
-        }
         if let Some(number) = self.find_binding(binding)? {
             let mut unused = Vec::new();
             self.drop_binding(number, &mut unused, applied);
@@ -346,12 +332,8 @@ impl Table {
             to_exchange: binding.destination.as_exchange().is_some(),
             destination: Cow::Borrowed(self.destination_name(binding.destination)),
             key: Cow::Borrowed(self.names.get(binding.key)),
-            arguments: Cow::Borrowed(self.symbol_bytes(binding.arguments)),
+            arguments: Cow::Borrowed(self.names.get(binding.arguments)),
         })
-    }
-
-    pub(crate) fn symbol_bytes(&self, symbol: Symbol) -> &[u8] {
-        self.names.get(symbol)
     }
 }
 
