@@ -30,7 +30,7 @@ pub(crate) mod stream_arguments;
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::exchange::Exchange;
 use crate::policy::pattern::Pattern;
-use crate::record;
+use crate::record::{self, restore::reject_duplicate};
 use crate::table::{Table, set_group_size};
 use std::collections::BTreeMap;
 use warren_model::command::{ApplyTo, Policy};
@@ -438,18 +438,13 @@ impl Table {
     }
 
     pub(crate) fn load_policy(&mut self, policy: Policy) -> Result<(), &'static str> {
-        let vhost = self
-            .find_vhost(&policy.vhost)
-            .ok_or("its virtual host is missing")?;
+        let vhost = self.loaded_vhost(&policy.vhost)?;
         let (name, operator) = (policy.name.clone(), policy.operator);
         // The feature level may not be loaded yet. `recompile_policies` applies it afterwards.
         let compiled = CompiledPolicy::new(policy, FeatureLevel::NEWEST)
             .map_err(|_| "its pattern is not a valid regular expression")?;
         let by_name = self.vhosts[vhost].policies.of_kind(operator);
-        if by_name.insert(name, compiled).is_some() {
-            return Err("it is a duplicate");
-        }
-        Ok(())
+        reject_duplicate(by_name.insert(name, compiled).is_some())
     }
 
     pub(crate) fn policy_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {

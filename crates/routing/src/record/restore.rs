@@ -125,26 +125,20 @@ impl Table {
             ..Self::default()
         };
         for (key, value) in records {
-            table.load(&key, &value)?;
+            let loaded = table.load(Record::decode(&key, &value)?);
+            loaded.map_err(|reason| RoutingRecordError::Inconsistent {
+                key: key.escape_ascii().to_string(),
+                reason,
+            })?;
             table.digest.add(&key, &value);
         }
         table.recompile_policies();
         Ok(table)
     }
 
-    fn load(&mut self, key: &[u8], value: &[u8]) -> Result<(), RoutingRecordError> {
-        let inconsistent = |reason| RoutingRecordError::Inconsistent {
-            key: key.escape_ascii().to_string(),
-            reason,
-        };
-        let reject_duplicate = |existed: bool| {
-            if existed {
-                Err(inconsistent("it is a duplicate"))
-            } else {
-                Ok(())
-            }
-        };
-        match Record::decode(key, value)? {
+    /// Adds a stored record, or returns why it is inconsistent with the table.
+    fn load(&mut self, record: Record<'_>) -> Result<(), &'static str> {
+        match record {
             Record::Cluster { id, shards } => {
                 reject_duplicate(self.cluster.replace((id, shards)).is_some())
             }
@@ -160,7 +154,7 @@ impl Table {
             Record::Ring(record) => reject_duplicate(self.ring.load(record)),
             Record::Draining(node) => {
                 if !self.nodes.contains_key(&node) {
-                    return Err(inconsistent("its node is missing"));
+                    return Err("its node is missing");
                 }
                 reject_duplicate(!self.draining.insert(node))
             }
@@ -181,23 +175,19 @@ impl Table {
                 )
             }
             Record::Exchange(declare) => {
-                let number = self
-                    .find_vhost(&declare.vhost)
-                    .ok_or_else(|| inconsistent("its virtual host is missing"))?;
+                let number = self.loaded_vhost(&declare.vhost)?;
                 reject_duplicate(
                     self.find_exchange(number, declare.name.as_bytes())
                         .is_some(),
                 )?;
-                let exchange = Exchange::declared(number, &declare).map_err(|_| {
-                    inconsistent("this release does not support the exchange's type or arguments")
-                })?;
+                let exchange = Exchange::declared(number, &declare).map_err(
+                    |_| "this release does not support the exchange's type or arguments",
+                )?;
                 self.index_exchange(exchange);
                 Ok(())
             }
             Record::Queue { vhost, name, queue } => {
-                let number = self
-                    .find_vhost(&vhost)
-                    .ok_or_else(|| inconsistent("its virtual host is missing"))?;
+                let number = self.loaded_vhost(&vhost)?;
                 reject_duplicate(
                     self.find_queue(number, name.as_bytes()).is_some()
                         || self.find_queue_id(queue.id).is_some(),
@@ -216,7 +206,7 @@ impl Table {
                 });
                 Ok(())
             }
-            Record::Binding(binding) => self.load_binding(&binding).map_err(inconsistent),
+            Record::Binding(binding) => self.load_binding(&binding),
             Record::History {
                 vhost,
                 exchange,
@@ -224,48 +214,45 @@ impl Table {
                 shard,
             } => self
                 .index_history(&vhost, &exchange, id, shard)
-                .ok_or_else(|| inconsistent("it is a duplicate, or its exchange has no history")),
+                .ok_or("it is a duplicate, or its exchange has no history"),
             Record::Replay(binding, round) => self
                 .load_replay(&binding, round)
-                .ok_or_else(|| inconsistent("it is a duplicate, or its binding is missing")),
+                .ok_or("it is a duplicate, or its binding is missing"),
             Record::LinkProgress(parameter, progress) => {
                 if !self.links.contains_key(&parameter) {
-                    return Err(inconsistent("its link was never started"));
+                    return Err("its link was never started");
                 }
                 reject_duplicate(self.link_progress.insert(parameter, progress).is_some())
             }
-            Record::ConsumerGroup(group) => self.load_consumer_group(group).map_err(inconsistent),
-            Record::Policy(policy) => self.load_policy(policy).map_err(inconsistent),
+            Record::ConsumerGroup(group) => self.load_consumer_group(group),
+            Record::Policy(policy) => self.load_policy(policy),
             Record::TopicPermission(permission) => {
                 reject_duplicate(self.load_topic_permission(permission))
             }
             Record::VhostLimits(vhost, limits) => {
-                self.load_vhost_limits(&vhost, limits).map_err(inconsistent)
+                let number = self.loaded_vhost(&vhost)?;
+                let before = std::mem::replace(&mut self.vhosts[number].limits, limits);
+                reject_duplicate(!before.is_empty())
             }
             Record::UserLimits(user, limits) => {
-                self.load_user_limits(user, limits).map_err(inconsistent)
+                self.user(&user).ok_or("its user is missing")?;
+                reject_duplicate(self.user_limits.insert(user, limits).is_some())
             }
-            Record::VhostDetails(vhost, details) => self
-                .load_vhost_details(&vhost, details)
-                .map_err(inconsistent),
-            Record::VhostCreation(vhost, index) => self
-                .load_vhost_creation(&vhost, index)
-                .map_err(inconsistent),
+            Record::VhostDetails(vhost, details) => self.load_vhost_details(&vhost, details),
+            Record::VhostCreation(vhost, index) => self.load_vhost_creation(&vhost, index),
             Record::Parameter(parameter, value) => {
-                if self.find_vhost(&parameter.vhost).is_none() {
-                    return Err(inconsistent("its virtual host is missing"));
-                }
+                self.loaded_vhost(&parameter.vhost)?;
                 reject_duplicate(self.parameters.insert(parameter, value).is_some())
             }
             Record::Link(parameter, state) => {
                 if self.parameter(&parameter).is_none() {
-                    return Err(inconsistent("its parameter is missing"));
+                    return Err("its parameter is missing");
                 }
                 reject_duplicate(self.links.insert(parameter, state).is_some())
             }
             Record::Author(key, authorship) => {
                 if self.authored_value_hash(&key).is_none() {
-                    return Err(inconsistent("its parameter or policy is missing"));
+                    return Err("its parameter or policy is missing");
                 }
                 reject_duplicate(self.authors.insert(key, authorship).is_some())
             }
@@ -275,10 +262,12 @@ impl Table {
         }
     }
 
+    pub(crate) fn loaded_vhost(&self, name: &str) -> Result<u32, &'static str> {
+        self.find_vhost(name).ok_or("its virtual host is missing")
+    }
+
     fn load_binding(&mut self, binding: &BindingKey<'_>) -> Result<(), &'static str> {
-        let vhost = self
-            .find_vhost(&binding.vhost)
-            .ok_or("its virtual host is missing")?;
+        let vhost = self.loaded_vhost(&binding.vhost)?;
         let source = self
             .find_exchange(vhost, binding.source.as_bytes())
             .ok_or("its source is missing")?;
@@ -312,4 +301,11 @@ impl Table {
         self.index_binding(source, destination, &binding.key, &binding.arguments);
         Ok(())
     }
+}
+
+pub(crate) fn reject_duplicate(existed: bool) -> Result<(), &'static str> {
+    if existed {
+        return Err("it is a duplicate");
+    }
+    Ok(())
 }

@@ -5,7 +5,7 @@
 //! than all queues.
 
 use crate::command::apply::ApplyOutput;
-use crate::record;
+use crate::record::{self, restore::reject_duplicate};
 use crate::table::Table;
 use warren_model::{FeatureLevel, QueueId};
 
@@ -49,13 +49,9 @@ impl Table {
         vhost: &str,
         index: u64,
     ) -> Result<(), &'static str> {
-        let number = self
-            .find_vhost(vhost)
-            .ok_or("its virtual host is missing")?;
+        let number = self.loaded_vhost(vhost)?;
         let creation = &mut self.vhosts[number].creation;
-        if creation.is_stored {
-            return Err("it is a duplicate");
-        }
+        reject_duplicate(creation.is_stored)?;
         (creation.index, creation.is_stored) = (index, true);
         Ok(())
     }

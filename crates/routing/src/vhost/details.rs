@@ -8,7 +8,7 @@ use crate::arguments;
 use crate::command::apply::ApplyOutput;
 use crate::policy::queue_arguments;
 use crate::policy::queue_arguments::{DEFAULT_TYPE, TYPE};
-use crate::record;
+use crate::record::{self, restore::reject_duplicate};
 use crate::table::Table;
 use crate::table::view::QueueView;
 use std::borrow::Cow;
@@ -61,18 +61,12 @@ impl Table {
         vhost: &str,
         details: VhostDetails,
     ) -> Result<(), &'static str> {
-        let number = self
-            .find_vhost(vhost)
-            .ok_or("its virtual host is missing")?;
+        let number = self.loaded_vhost(vhost)?;
         if details == VhostDetails::default() {
             return Err("it is empty");
         }
         let before = std::mem::replace(&mut self.vhosts[number].details, details);
-        if before == VhostDetails::default() {
-            Ok(())
-        } else {
-            Err("it is a duplicate")
-        }
+        reject_duplicate(before != VhostDetails::default())
     }
 
     pub(crate) fn vhost_details_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {

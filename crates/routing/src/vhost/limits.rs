@@ -96,36 +96,6 @@ impl Table {
         }
     }
 
-    pub(crate) fn load_vhost_limits(
-        &mut self,
-        vhost: &str,
-        limits: Limits<VhostLimit>,
-    ) -> Result<(), &'static str> {
-        let number = self
-            .find_vhost(vhost)
-            .ok_or("its virtual host is missing")?;
-        let before = std::mem::replace(&mut self.vhosts[number].limits, limits);
-        if before.is_empty() {
-            Ok(())
-        } else {
-            Err("it is a duplicate")
-        }
-    }
-
-    pub(crate) fn load_user_limits(
-        &mut self,
-        user: String,
-        limits: Limits<UserLimit>,
-    ) -> Result<(), &'static str> {
-        if !self.users.contains_key(&user) {
-            return Err("its user is missing");
-        }
-        match self.user_limits.insert(user, limits) {
-            None => Ok(()),
-            Some(_) => Err("it is a duplicate"),
-        }
-    }
-
     pub(crate) fn limit_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         let vhosts = self.all_vhost_limits().map(|(vhost, limits)| {
             let key = record::vhost_limits_key(vhost);
