@@ -48,7 +48,7 @@ fn between(
 /// Returns the key and the value of a definition's record. That of a limit omits the other limits.
 fn to_record(definition: &Definition) -> Option<(Vec<u8>, Vec<u8>)> {
     Some(match definition {
-        Definition::Vhost { name } => (record::vhost_key(name), record::vhost_value()),
+        Definition::Vhost { name } => (record::vhost_key(name), record::empty_value()),
         Definition::VhostDetails { vhost, details } => (
             record::vhost_details_key(vhost),
             record::vhost_details_value(details),
@@ -59,7 +59,7 @@ fn to_record(definition: &Definition) -> Option<(Vec<u8>, Vec<u8>)> {
             record::permission_value(granted),
         ),
         Definition::TopicPermission(granted) => (
-            record::topic_permission_key(&granted.user, &granted.vhost, &granted.exchange),
+            record::topic_permission_key(granted),
             record::topic_permission_value(granted),
         ),
         Definition::Exchange(exchange) => (
@@ -83,9 +83,7 @@ fn to_record(definition: &Definition) -> Option<(Vec<u8>, Vec<u8>)> {
                 arguments: &queue.arguments,
             }),
         ),
-        Definition::Binding(binding) => {
-            (binding_record_key(binding).ok()?, record::binding_value())
-        }
+        Definition::Binding(binding) => (binding_record_key(binding).ok()?, record::empty_value()),
         Definition::Policy(policy) => (
             record::policy_key(&policy.vhost, policy.operator, &policy.name),
             record::policy_value(policy),

@@ -34,7 +34,7 @@ impl Table {
             return Ok(());
         }
         let vhost = self.index_vhost(name);
-        self.put(applied, record::vhost_key(name), record::vhost_value());
+        self.put(applied, record::vhost_key(name), record::empty_value());
         self.record_vhost_creation(vhost, applied);
         for (exchange, kind) in PREDECLARED {
             let exchange = Exchange::new(vhost, exchange, kind, [true, false, false], b"", name)?;
@@ -248,7 +248,7 @@ impl Table {
         let arguments = arguments::canonical(arguments::parse(&binding.arguments)?);
         let number = self.index_binding(source, destination, &binding.key, &arguments);
         let key = self.binding_record_key(number);
-        self.put(applied, key, record::binding_value());
+        self.put(applied, key, record::empty_value());
         self.require_replay(number, applied);
         Ok(())
     }

@@ -106,7 +106,7 @@ impl Table {
         self.erase_vhost_creation(vhost, applied);
         self.vhosts.remove(vhost);
         self.vhost_numbers.remove(name);
-        self.erase(applied, record::vhost_key(name), &record::vhost_value());
+        self.erase(applied, record::vhost_key(name), &record::empty_value());
         applied.events.push(TableEvent::VhostDeleted {
             name: name.to_owned(),
         });
@@ -200,7 +200,7 @@ impl Table {
         applied: &mut ApplyOutput,
     ) {
         let key = self.binding_record_key(number);
-        self.erase(applied, key, &record::binding_value());
+        self.erase(applied, key, &record::empty_value());
         let (source, destination) = {
             let binding = self.bindings.get(number);
             (binding.source, binding.destination)

@@ -358,11 +358,7 @@ impl Table {
         if draining {
             self.check_drain(member)?;
             self.draining.insert(node);
-            self.put(
-                applied,
-                record::draining_key(node),
-                record::draining_value(),
-            );
+            self.put(applied, record::draining_key(node), record::empty_value());
         } else {
             self.erase_draining(node, applied);
         }
@@ -397,7 +393,7 @@ impl Table {
 
     fn erase_draining(&mut self, node: NodeId, applied: &mut ApplyOutput) {
         if self.draining.remove(&node) {
-            let value = record::draining_value();
+            let value = record::empty_value();
             self.erase(applied, record::draining_key(node), &value);
         }
     }
@@ -494,9 +490,9 @@ impl Table {
     }
 
     pub(crate) fn advance_epoch(&mut self, applied: &mut ApplyOutput) {
-        let before = (self.epoch > 0).then(|| record::epoch_value(self.epoch));
+        let before = (self.epoch > 0).then(|| record::number_value(self.epoch));
         self.epoch += 1;
-        let value = record::epoch_value(self.epoch);
+        let value = record::number_value(self.epoch);
         self.update_record(applied, record::epoch_key(), before, Some(value));
     }
 

@@ -226,7 +226,7 @@ impl Table {
         {
             records.push(self.history_record(history));
             for (number, round) in history.pending() {
-                records.push((self.replay_key(number), record::replay_value(round)));
+                records.push((self.replay_key(number), record::number_value(round)));
             }
         }
         records.sort_unstable();

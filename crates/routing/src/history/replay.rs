@@ -180,7 +180,7 @@ impl Table {
         self.put(
             applied,
             self.replay_key(number),
-            record::replay_value(round),
+            record::number_value(round),
         );
     }
 
@@ -216,7 +216,7 @@ impl Table {
         self.erase(
             applied,
             self.replay_key(number),
-            &record::replay_value(round),
+            &record::number_value(round),
         );
         true
     }

@@ -248,27 +248,18 @@ fn describe(record: Record<'_>) -> RecordDescription {
             ],
         ),
         // The value may contain passwords.
-        Record::Parameter(parameter, _)
-            if warren_model::link::is_startable(&parameter.component) =>
-        {
-            (
-                "parameter",
-                vec![
-                    ("vhost", parameter.vhost),
-                    ("component", parameter.component),
-                    ("name", parameter.name),
-                ],
-            )
-        }
-        Record::Parameter(parameter, value) => (
-            "parameter",
-            vec![
+        Record::Parameter(parameter, value) => {
+            let is_link = warren_model::link::is_startable(&parameter.component);
+            let mut fields = vec![
                 ("vhost", parameter.vhost),
                 ("component", parameter.component),
                 ("name", parameter.name),
-                ("value", redact::value(&value).into_owned()),
-            ],
-        ),
+            ];
+            if !is_link {
+                fields.push(("value", redact::value(&value).into_owned()));
+            }
+            ("parameter", fields)
+        }
     };
     RecordDescription {
         kind,

@@ -13,6 +13,15 @@ use super::{BindingKey, QueueValue, VERSION, kind};
 use crate::command::members::{NodeRecord, PlacementRecord};
 use crate::vhost::limits::Limits;
 
+/// The value of a record that consists of its key.
+pub(crate) fn empty_value() -> Vec<u8> {
+    vec![VERSION]
+}
+
+pub(crate) fn number_value(number: u64) -> Vec<u8> {
+    prefixed(VERSION, &number.to_be_bytes())
+}
+
 pub(crate) fn cluster_key() -> Vec<u8> {
     vec![kind::CLUSTER]
 }
@@ -28,12 +37,6 @@ pub(crate) fn epoch_key() -> Vec<u8> {
     vec![kind::EPOCH]
 }
 
-pub(crate) fn epoch_value(epoch: u64) -> Vec<u8> {
-    let mut out = vec![VERSION];
-    out.extend_from_slice(&epoch.to_be_bytes());
-    out
-}
-
 pub(crate) fn level_key() -> Vec<u8> {
     vec![kind::LEVEL]
 }
@@ -43,9 +46,7 @@ pub(crate) fn level_value(level: FeatureLevel) -> Vec<u8> {
 }
 
 pub(crate) fn node_key(node: NodeId) -> Vec<u8> {
-    let mut out = vec![kind::NODE];
-    out.extend_from_slice(&node.0.to_be_bytes());
-    out
+    prefixed(kind::NODE, &node.0.to_be_bytes())
 }
 
 pub(crate) fn node_value(node: &NodeRecord) -> Vec<u8> {
@@ -59,21 +60,15 @@ pub(crate) fn node_value(node: &NodeRecord) -> Vec<u8> {
 }
 
 pub(crate) fn shard_key(shard: ShardId) -> Vec<u8> {
-    let mut out = vec![kind::SHARD];
-    out.extend_from_slice(&shard.0.to_be_bytes());
-    out
+    prefixed(kind::SHARD, &shard.0.to_be_bytes())
 }
 
 pub(crate) fn shard_value(node: NodeId) -> Vec<u8> {
-    let mut out = vec![VERSION];
-    out.extend_from_slice(&node.0.to_be_bytes());
-    out
+    prefixed(VERSION, &node.0.to_be_bytes())
 }
 
 pub(crate) fn placement_key(shard: ShardId) -> Vec<u8> {
-    let mut out = vec![kind::PLACEMENT];
-    out.extend_from_slice(&shard.0.to_be_bytes());
-    out
+    prefixed(kind::PLACEMENT, &shard.0.to_be_bytes())
 }
 
 pub(crate) fn placement_value(placed: &PlacementRecord) -> Vec<u8> {
@@ -88,13 +83,7 @@ pub(crate) fn placement_value(placed: &PlacementRecord) -> Vec<u8> {
 }
 
 pub(crate) fn draining_key(node: NodeId) -> Vec<u8> {
-    let mut out = vec![kind::DRAINING];
-    out.extend_from_slice(&node.0.to_be_bytes());
-    out
-}
-
-pub(crate) fn draining_value() -> Vec<u8> {
-    vec![VERSION]
+    prefixed(kind::DRAINING, &node.0.to_be_bytes())
 }
 
 pub(crate) fn user_key(name: &str) -> Vec<u8> {
@@ -119,16 +108,8 @@ pub(crate) fn vhost_key(name: &str) -> Vec<u8> {
     key(kind::VHOST, &[name])
 }
 
-pub(crate) fn vhost_value() -> Vec<u8> {
-    vec![VERSION]
-}
-
 pub(crate) fn vhost_creation_key(vhost: &str) -> Vec<u8> {
     key(kind::VHOST_CREATION, &[vhost])
-}
-
-pub(crate) fn vhost_creation_value(index: u64) -> Vec<u8> {
-    [&[VERSION][..], &index.to_be_bytes()].concat()
 }
 
 pub(crate) fn permission_key(user: &str, vhost: &str) -> Vec<u8> {
@@ -209,10 +190,6 @@ pub(crate) fn binding_key(binding: &BindingKey<'_>) -> Vec<u8> {
     out
 }
 
-pub(crate) fn binding_value() -> Vec<u8> {
-    vec![VERSION]
-}
-
 pub(crate) fn history_key(vhost: &str, exchange: &str) -> Vec<u8> {
     key(kind::HISTORY, &[vhost, exchange])
 }
@@ -225,10 +202,6 @@ pub(crate) fn history_value(id: warren_model::QueueId, shard: ShardId) -> Vec<u8
 pub(crate) fn replay_key(mut binding_key: Vec<u8>) -> Vec<u8> {
     binding_key[0] = kind::REPLAY;
     binding_key
-}
-
-pub(crate) fn replay_value(round: u64) -> Vec<u8> {
-    [&[VERSION][..], &round.to_be_bytes()].concat()
 }
 
 pub(crate) fn policy_key(vhost: &str, operator: bool, name: &str) -> Vec<u8> {
@@ -254,8 +227,9 @@ pub(crate) fn policy_value(policy: &Policy) -> Vec<u8> {
     out
 }
 
-pub(crate) fn topic_permission_key(user: &str, vhost: &str, exchange: &str) -> Vec<u8> {
-    key(kind::TOPIC_PERMISSION, &[user, vhost, exchange])
+pub(crate) fn topic_permission_key(granted: &TopicPermission) -> Vec<u8> {
+    let names: [&str; 3] = [&granted.user, &granted.vhost, &granted.exchange];
+    key(kind::TOPIC_PERMISSION, &names)
 }
 
 pub(crate) fn topic_permission_value(permission: &TopicPermission) -> Vec<u8> {
@@ -318,10 +292,8 @@ pub(crate) fn link_value(state: &crate::LinkState) -> Vec<u8> {
     out.extend(state.value_hash);
     out.extend(state.revision.to_be_bytes());
     out.push(state.paused.into());
-    for number in [state.owner.map(|node| node.0), state.remaining] {
-        out.push(number.is_some().into());
-        out.extend(number.into_iter().flat_map(u64::to_be_bytes));
-    }
+    put_optional(&mut out, state.owner.map(|node| node.0));
+    put_optional(&mut out, state.remaining);
     out
 }
 
@@ -364,10 +336,6 @@ pub(crate) fn link_progress_key(parameter: &ParameterKey) -> Vec<u8> {
 }
 
 pub(crate) fn link_progress_value(progress: &crate::LinkProgress) -> Vec<u8> {
-    let put_optional = |out: &mut Vec<u8>, number: Option<u64>| {
-        out.push(number.is_some().into());
-        out.extend(number.into_iter().flat_map(u64::to_be_bytes));
-    };
     let mut out = vec![VERSION];
     put_optional(&mut out, progress.first_revision);
     out.push(progress.position.is_some().into());
@@ -468,4 +436,13 @@ fn put_name(out: &mut Vec<u8>, name: &[u8]) {
 pub(crate) fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
     out.extend_from_slice(bytes);
+}
+
+fn prefixed(first: u8, rest: &[u8]) -> Vec<u8> {
+    [&[first][..], rest].concat()
+}
+
+fn put_optional(out: &mut Vec<u8>, number: Option<u64>) {
+    out.push(number.is_some().into());
+    out.extend(number.into_iter().flat_map(u64::to_be_bytes));
 }

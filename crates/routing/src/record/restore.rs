@@ -21,7 +21,7 @@ impl Table {
             .iter()
             .map(|(id, shards)| (record::cluster_key(), record::cluster_value(*id, *shards)));
         let epoch =
-            (self.epoch > 0).then(|| (record::epoch_key(), record::epoch_value(self.epoch)));
+            (self.epoch > 0).then(|| (record::epoch_key(), record::number_value(self.epoch)));
         let nodes = self
             .nodes
             .values()
@@ -39,7 +39,7 @@ impl Table {
         let draining = self
             .draining
             .iter()
-            .map(|node| (record::draining_key(*node), record::draining_value()));
+            .map(|node| (record::draining_key(*node), record::empty_value()));
         let level = self
             .level
             .map(|level| (record::level_key(), record::level_value(level)));
@@ -50,7 +50,7 @@ impl Table {
         let vhosts = self
             .vhost_numbers
             .keys()
-            .map(|name| (record::vhost_key(name), record::vhost_value()));
+            .map(|name| (record::vhost_key(name), record::empty_value()));
         let permissions = self.permissions().map(|permission| {
             (
                 record::permission_key(&permission.user, &permission.vhost),
@@ -106,9 +106,9 @@ impl Table {
             })
         });
         let bindings = numbers().flat_map(|number| self.binding_numbers(Some(number)));
-        exchanges.chain(queues).chain(
-            bindings.map(|number| (self.binding_record_key(number), record::binding_value())),
-        )
+        exchanges
+            .chain(queues)
+            .chain(bindings.map(|number| (self.binding_record_key(number), record::empty_value())))
     }
 
     /// Rebuilds the table as of log index `index` from `records`, which must be sorted by key.

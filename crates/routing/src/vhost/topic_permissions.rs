@@ -19,20 +19,15 @@ impl Table {
         permission: &TopicPermission,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        let TopicPermission {
-            user,
-            vhost,
-            exchange,
-            ..
-        } = permission;
+        let TopicPermission { user, vhost, .. } = permission;
         self.vhost(vhost)?;
         if !self.users.contains_key(user) {
             return Err(Refusal::not_found(format!("no user '{user}'")));
         }
-        let key = record::topic_permission_key(user, vhost, exchange);
+        let key = record::topic_permission_key(permission);
         let value = record::topic_permission_value(permission);
         let user_permissions = self.topic_permissions.entry(user.clone()).or_default();
-        let name = (vhost.clone(), exchange.clone());
+        let name = (vhost.clone(), permission.exchange.clone());
         let before = user_permissions.insert(name, permission.clone());
         if before.as_ref() == Some(permission) {
             return Ok(());
@@ -87,19 +82,14 @@ impl Table {
         let all = self.topic_permissions.values().flat_map(BTreeMap::values);
         let removed: Vec<TopicPermission> = all.filter(|p| should_remove(p)).cloned().collect();
         for permission in &removed {
-            let TopicPermission {
-                user,
-                vhost,
-                exchange,
-                ..
-            } = permission;
+            let TopicPermission { user, vhost, .. } = permission;
             if let Some(user_permissions) = self.topic_permissions.get_mut(user) {
-                user_permissions.remove(&(vhost.clone(), exchange.clone()));
+                user_permissions.remove(&(vhost.clone(), permission.exchange.clone()));
                 if user_permissions.is_empty() {
                     self.topic_permissions.remove(user);
                 }
             }
-            let key = record::topic_permission_key(user, vhost, exchange);
+            let key = record::topic_permission_key(permission);
             self.erase(applied, key, &record::topic_permission_value(permission));
         }
         !removed.is_empty()
@@ -117,13 +107,7 @@ impl Table {
 
     pub(crate) fn topic_permission_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         self.topic_permissions().map(|permission| {
-            let TopicPermission {
-                user,
-                vhost,
-                exchange,
-                ..
-            } = permission;
-            let key = record::topic_permission_key(user, vhost, exchange);
+            let key = record::topic_permission_key(permission);
             (key, record::topic_permission_value(permission))
         })
     }

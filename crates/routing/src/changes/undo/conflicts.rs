@@ -159,7 +159,7 @@ impl UndoCheck<'_> {
                 Some(record::queue_value(&table.queues[slot].as_record()))
             }
             Definition::Binding(binding) => {
-                (table.find_binding(binding).ok()?).map(|_| record::binding_value())
+                (table.find_binding(binding).ok()?).map(|_| record::empty_value())
             }
             Definition::Policy(policy) => {
                 (table.policy(&policy.vhost, policy.operator, &policy.name))
