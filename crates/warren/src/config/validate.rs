@@ -1,6 +1,8 @@
 //! Checks the ranges of values and the rules that relate several keys.
 
 use super::{ConfigError, ConfigFile, VerifyMode};
+use std::fmt::Display;
+use std::ops::RangeInclusive;
 use warren_model::ring::{REPLICA_COUNTS, SHARDS_MAX, SHARDS_PER_NODE_MAX, WEIGHT_MAX};
 use warren_transport::{RoundTripMax, ShardThreads};
 
@@ -22,7 +24,7 @@ impl ConfigFile {
         let Some(name) = &cluster.peers_dns else {
             return cluster.initial_size.map_or(Ok(()), |size| {
                 let allowed = "applies only to cluster.peers_dns";
-                self.invalid("cluster.initial_size", size.to_string(), allowed.into())
+                self.invalid("cluster.initial_size", size, allowed)
             });
         };
         let allowed = if !cluster.peers.is_empty() {
@@ -34,47 +36,34 @@ impl ConfigFile {
         } else {
             return Ok(());
         };
-        self.invalid("cluster.peers_dns", format!("{name:?}"), allowed.into())
+        self.invalid("cluster.peers_dns", format!("{name:?}"), allowed)
     }
 
     fn validate_threads(&self) -> Result<(), ConfigError> {
         let (threads, first) = (self.runtime.threads, self.cluster.first_thread_port);
-        if !(1..=ShardThreads::MAX).contains(&threads) {
-            let allowed = format!("must be in the range 1 to {}", ShardThreads::MAX);
-            return self.invalid("runtime.threads", threads.to_string(), allowed);
-        }
+        self.check_range("runtime.threads", threads, 1..=ShardThreads::MAX)?;
         let ports = usize::from(first)..usize::from(first) + threads;
         if first != 0 && (ports.end > 1 << 16 || ports.contains(&self.cluster.listen.port().into()))
         {
             let allowed = format!(
                 "the {threads} ports from this one must be below 65536 and must not include that of cluster.listen"
             );
-            return self.invalid("cluster.first_thread_port", first.to_string(), allowed);
+            return self.invalid("cluster.first_thread_port", first, allowed);
         }
         Ok(())
     }
 
     fn validate_round_trip(&self) -> Result<(), ConfigError> {
         let value = self.cluster.round_trip_max_ms;
-        if RoundTripMax::from_millis(value).is_some() {
-            return Ok(());
-        }
         let (min, max) = RoundTripMax::MILLISECONDS.into_inner();
-        let allowed = format!("must be in the range {min} to {max}");
-        self.invalid("cluster.round_trip_max_ms", value.to_string(), allowed)
+        self.check_range("cluster.round_trip_max_ms", value, min.into()..=max.into())
     }
 
     fn validate_grace_period(&self) -> Result<(), ConfigError> {
         // A silent node gets no more time than one that lags.
-        let (value, max) = (
-            self.cluster.grace_period_ms,
-            warren_transport::Timing::LAG_MAX.as_millis(),
-        );
-        if u128::from(value) <= max {
-            return Ok(());
-        }
-        let allowed = format!("must be in the range 0 to {max}");
-        self.invalid("cluster.grace_period_ms", value.to_string(), allowed)
+        let max = warren_transport::Timing::LAG_MAX.as_millis();
+        let value = u128::from(self.cluster.grace_period_ms);
+        self.check_range("cluster.grace_period_ms", value, 0..=max)
     }
 
     fn validate_defaults(&self) -> Result<(), ConfigError> {
@@ -88,11 +77,7 @@ impl ConfigFile {
                 .as_ref()
                 .filter(|name| !(1..=255).contains(&name.len()))
             {
-                return self.invalid(
-                    key,
-                    format!("{name:?}"),
-                    "must be 1 to 255 bytes long".into(),
-                );
+                return self.invalid(key, format!("{name:?}"), "must be 1 to 255 bytes long");
             }
         }
         for (key, pattern) in [
@@ -101,14 +86,14 @@ impl ConfigFile {
             ("default.read", &default.read),
         ] {
             if let Err(error) = warren_routing::Pattern::new(pattern) {
-                return self.invalid(key, format!("{pattern:?}"), error.to_string());
+                return self.invalid(key, format!("{pattern:?}"), error);
             }
         }
         if default.password.as_deref() == Some("") {
             return self.invalid(
                 "default.password",
-                "\"\"".into(),
-                "must not be empty or encrypted; set WARREN_DEFAULT_PASSWORD".into(),
+                "\"\"",
+                "must not be empty or encrypted; set WARREN_DEFAULT_PASSWORD",
             );
         }
         Ok(())
@@ -120,7 +105,7 @@ impl ConfigFile {
             return self.invalid(
                 "node.name",
                 format!("\"{name}\""),
-                "must be 1 to 255 bytes long".into(),
+                "must be 1 to 255 bytes long",
             );
         }
         let peers = &self.cluster.peers;
@@ -140,7 +125,7 @@ impl ConfigFile {
                 return self.invalid(
                     "cluster.peers",
                     format!("\"{}\"", peer.name),
-                    "node names must be unique".into(),
+                    "node names must be unique",
                 );
             }
             if peer
@@ -151,7 +136,7 @@ impl ConfigFile {
                 return self.invalid(
                     "cluster.peers",
                     format!("\"{}\"", peer.address),
-                    "the address must have the form host:port".into(),
+                    "the address must have the form host:port",
                 );
             }
         }
@@ -159,8 +144,8 @@ impl ConfigFile {
         if (peers.len() > 1 || self.cluster.peers_dns.is_some()) && self.tls.is_none() {
             return self.invalid(
                 "tls",
-                "(missing)".into(),
-                "peer links require TLS; set ca, certificate and key in [tls]".into(),
+                "(missing)",
+                "peer links require TLS; set ca, certificate and key in [tls]",
             );
         }
         Ok(())
@@ -168,30 +153,20 @@ impl ConfigFile {
 
     fn validate_placement(&self) -> Result<(), ConfigError> {
         let (node, cluster) = (&self.node, &self.cluster);
-        for (key, value, min, max) in [
-            ("cluster.shards", Some(cluster.shards), 1, SHARDS_MAX),
-            (
-                "cluster.shards_per_node",
-                cluster.shards_per_node,
-                0,
-                SHARDS_PER_NODE_MAX,
-            ),
-            ("node.weight", Some(node.weight), 1, WEIGHT_MAX),
-        ] {
-            if let Some(value) = value.filter(|value| !(min..=max).contains(value)) {
-                let allowed = format!("must be in the range {min} to {max}");
-                return self.invalid(key, value.to_string(), allowed);
-            }
+        self.check_range("cluster.shards", cluster.shards, 1..=SHARDS_MAX)?;
+        if let Some(shards) = cluster.shards_per_node {
+            self.check_range("cluster.shards_per_node", shards, 0..=SHARDS_PER_NODE_MAX)?;
         }
+        self.check_range("node.weight", node.weight, 1..=WEIGHT_MAX)?;
         if let Some(replicas) = cluster.replicas.filter(|n| !REPLICA_COUNTS.contains(n)) {
             let allowed = "must be 1, 3 or 5";
-            return self.invalid("cluster.replicas", replicas.to_string(), allowed.into());
+            return self.invalid("cluster.replicas", replicas, allowed);
         }
         let is_valid =
             |zone: &str| (1..=255).contains(&zone.len()) && !zone.contains(char::is_control);
         if let Some(zone) = node.zone.as_deref().filter(|zone| !is_valid(zone)) {
             let allowed = "must have 1 to 255 bytes and no control characters";
-            return self.invalid("node.zone", format!("{zone:?}"), allowed.into());
+            return self.invalid("node.zone", format!("{zone:?}"), allowed);
         }
         Ok(())
     }
@@ -207,23 +182,22 @@ impl ConfigFile {
         if messaging.iter().all(|addresses| addresses.is_empty()) {
             let allowed =
                 "must have an address unless amqp.tls_listen or a stream listener has one";
-            return self.invalid("amqp.listen", "[]".into(), allowed.into());
+            return self.invalid("amqp.listen", "[]", allowed);
         }
         if self.http.listen.is_empty() {
             let allowed = "must have an address; use 127.0.0.1:15672 to keep plain HTTP local";
-            return self.invalid("http.listen", "[]".into(), allowed.into());
+            return self.invalid("http.listen", "[]", allowed);
         }
         if !(8 << 10..=512 << 20).contains(&self.stream.frame_max) {
             let (value, allowed) = (self.stream.frame_max, "must be from 8 KiB to 512 MiB");
-            return self.invalid("stream.frame_max", value.to_string(), allowed.into());
+            return self.invalid("stream.frame_max", value, allowed);
         }
         for (key, _, addresses) in self.listeners() {
             if key.ends_with("tls_listen") && !addresses.is_empty() && self.client_tls.is_none() {
                 return self.invalid(
                     key,
                     format!("\"{addresses}\""),
-                    "a TLS listener requires a certificate; set certificate and key in [client_tls]"
-                        .into(),
+                    "a TLS listener requires a certificate; set certificate and key in [client_tls]",
                 );
             }
         }
@@ -233,8 +207,8 @@ impl ConfigFile {
         {
             return self.invalid(
                 "client_tls.verify",
-                "\"required\"".into(),
-                "verifying client certificates requires client_tls.ca".into(),
+                "\"required\"",
+                "verifying client certificates requires client_tls.ca",
             );
         }
         Ok(())
@@ -247,7 +221,7 @@ impl ConfigFile {
             return self.invalid(
                 "tracing.otlp_endpoint",
                 format!("\"{endpoint}\""),
-                "must be a URL of the form http://host:port or https://host:port".into(),
+                "must be a URL of the form http://host:port or https://host:port",
             );
         }
         let is_https = |endpoint: &String| endpoint.starts_with("https:");
@@ -260,7 +234,7 @@ impl ConfigFile {
             return self.invalid(
                 "tracing.otlp_ca",
                 value,
-                "must be set if otlp_endpoint has the form https://host:port, and only then".into(),
+                "must be set if otlp_endpoint has the form https://host:port, and only then",
             );
         }
         Ok(())
@@ -271,48 +245,62 @@ impl ConfigFile {
         if !(4096..=131_072).contains(&limits.initial_frame_max) {
             return self.invalid(
                 "limits.initial_frame_max",
-                limits.initial_frame_max.to_string(),
-                "must be in the range 4096 to 131072 bytes".into(),
+                limits.initial_frame_max,
+                "must be in the range 4096 to 131072 bytes",
             );
         }
         if limits.frame_max != 0 && limits.frame_max < 8192 {
             return self.invalid(
                 "limits.frame_max",
-                limits.frame_max.to_string(),
-                "must be 0 (unlimited) or at least 8192 bytes".into(),
+                limits.frame_max,
+                "must be 0 (unlimited) or at least 8192 bytes",
             );
         }
         if limits.message_bytes_max == 0 || limits.message_bytes_max > 512 << 20 {
             return self.invalid(
                 "limits.message_bytes_max",
-                limits.message_bytes_max.to_string(),
-                "must be in the range 1 to 536870912 bytes".into(),
+                limits.message_bytes_max,
+                "must be in the range 1 to 536870912 bytes",
             );
         }
         let memory = limits.memory_watermark;
         if memory.is_zero() || !memory.is_at_most_total() {
             return self.invalid(
                 "limits.memory_watermark",
-                memory.to_string(),
-                "must be above 0 and at most 1 (100%), or a size with a unit such as 2GiB".into(),
+                memory,
+                "must be above 0 and at most 1 (100%), or a size with a unit such as 2GiB",
             );
         }
         if !limits.disk_free_bytes_min.is_at_most_total() {
             return self.invalid(
                 "limits.disk_free_bytes_min",
-                limits.disk_free_bytes_min.to_string(),
-                "must be at most 100%".into(),
+                limits.disk_free_bytes_min,
+                "must be at most 100%",
             );
         }
         Ok(())
     }
 
+    fn check_range<T: PartialOrd + Display>(
+        &self,
+        key: &'static str,
+        value: T,
+        range: RangeInclusive<T>,
+    ) -> Result<(), ConfigError> {
+        if range.contains(&value) {
+            return Ok(());
+        }
+        let (min, max) = range.into_inner();
+        self.invalid(key, value, format!("must be in the range {min} to {max}"))
+    }
+
     fn invalid(
         &self,
         key: &'static str,
-        value: String,
-        allowed: String,
+        value: impl Display,
+        allowed: impl Display,
     ) -> Result<(), ConfigError> {
+        let (value, allowed) = (value.to_string(), allowed.to_string());
         // A URL may contain a login.
         let value = match value.contains('@') {
             true => warren_model::redact::value(&value).into_owned(),
