@@ -68,15 +68,6 @@ fn bind(address: SocketAddr, only_ipv6: bool) -> anyhow::Result<TcpListener> {
     })
 }
 
-/// Whether a listener uses TLS.
-#[derive(Clone)]
-pub enum ListenerKind {
-    /// Without TLS.
-    Plain,
-    /// With TLS.
-    Tls(Arc<ClientTls>),
-}
-
 /// The messaging protocol that a listener accepts.
 #[derive(Clone)]
 pub enum Service {
@@ -115,7 +106,7 @@ pub async fn serve(
     node: Arc<Node>,
     listener: TcpListener,
     service: Service,
-    kind: ListenerKind,
+    tls: Option<Arc<ClientTls>>,
     proxies: TrustedProxies,
 ) {
     let proxies = Arc::new(proxies);
@@ -139,7 +130,7 @@ pub async fn serve(
                     stream,
                     peer,
                     service.clone(),
-                    kind.clone(),
+                    tls.clone(),
                     proxies.clone(),
                     permit,
                 ));
@@ -159,7 +150,7 @@ pub async fn serve_http(
     node: Arc<Node>,
     listener: TcpListener,
     routes: Routes,
-    kind: ListenerKind,
+    tls: Option<Arc<ClientTls>>,
     proxies: TrustedProxies,
 ) {
     let proxies = Arc::new(proxies);
@@ -170,11 +161,9 @@ pub async fn serve_http(
             Some((stream, endpoints.peer))
         }
     };
-    match kind {
-        ListenerKind::Plain => {
-            warren_management::serve_with(node, listener, routes, find_client).await
-        }
-        ListenerKind::Tls(tls) => {
+    match tls {
+        None => warren_management::serve_with(node, listener, routes, find_client).await,
+        Some(tls) => {
             let handshake = move |stream, peer| {
                 let (tls, client) = (tls.clone(), find_client(stream, peer));
                 async move {
@@ -192,7 +181,7 @@ async fn serve_connection(
     mut stream: TcpStream,
     peer: SocketAddr,
     service: Service,
-    kind: ListenerKind,
+    tls: Option<Arc<ClientTls>>,
     proxies: Arc<TrustedProxies>,
     _permit: SocketPermit,
 ) {
@@ -205,7 +194,7 @@ async fn serve_connection(
         local: Some(local),
         tls: None,
     };
-    let ListenerKind::Tls(tls) = kind else {
+    let Some(tls) = tls else {
         return service
             .serve(node, ClientStream::from(stream), origin)
             .await;

@@ -1,7 +1,7 @@
 //! The table of the server's TCP listeners, from the configuration to their accept loops.
 
 use crate::config::ConfigFile;
-use crate::listen::listener::{self, ListenerKind, Service};
+use crate::listen::listener::{self, Service};
 use crate::listen::proxy::TrustedProxies;
 use crate::listen::tls::ClientTls;
 use std::sync::Arc;
@@ -94,20 +94,20 @@ impl Listeners {
         api: &mut JoinSet<()>,
     ) -> ListenAddresses {
         for bound in self.sockets {
-            let kind = match (bound.is_tls, tls) {
-                (false, _) => ListenerKind::Plain,
-                (true, Some(tls)) => ListenerKind::Tls(tls.clone()),
+            let tls = match (bound.is_tls, tls) {
+                (false, _) => None,
+                (true, Some(tls)) => Some(tls.clone()),
                 // The configuration is invalid without `[client_tls]`.
                 (true, None) => continue,
             };
             let (node, socket, proxies) = (node.clone(), bound.socket, bound.proxies);
             match bound.handler {
                 Handler::Messaging(service) => messaging.spawn_on(
-                    listener::serve(node, socket, service, kind, proxies),
+                    listener::serve(node, socket, service, tls, proxies),
                     runtime,
                 ),
                 Handler::Http(routes) => api.spawn_on(
-                    listener::serve_http(node, socket, routes, kind, proxies),
+                    listener::serve_http(node, socket, routes, tls, proxies),
                     runtime,
                 ),
             };
