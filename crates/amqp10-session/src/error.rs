@@ -1,6 +1,5 @@
 //! The errors that end a link, a session or the connection.
 
-use crate::terminus::TerminusError;
 use warren_amqp10::{AmqpError, OwnedMap, condition};
 use warren_host::NoLease;
 use warren_model::Refusal;
@@ -31,8 +30,23 @@ impl Failure {
     }
 
     pub(crate) fn of_refusal(refusal: Refusal) -> Box<Self> {
-        let error = TerminusError::from(refusal);
-        Self::new(error.condition, error.description)
+        let condition = match refusal.code {
+            amqp091::ACCESS_REFUSED => condition::UNAUTHORIZED_ACCESS,
+            amqp091::NOT_FOUND if refusal == Refusal::queue_down() => condition::ILLEGAL_STATE,
+            amqp091::NOT_FOUND => condition::NOT_FOUND,
+            amqp091::RESOURCE_LOCKED => condition::RESOURCE_LOCKED,
+            amqp091::PRECONDITION_FAILED if refusal.is_queue_limit() => {
+                condition::RESOURCE_LIMIT_EXCEEDED
+            }
+            amqp091::PRECONDITION_FAILED => condition::PRECONDITION_FAILED,
+            amqp091::CONTENT_TOO_LARGE => condition::MESSAGE_SIZE_EXCEEDED,
+            amqp091::SYNTAX_ERROR => condition::DECODE_ERROR,
+            amqp091::RESOURCE_ERROR => condition::RESOURCE_LIMIT_EXCEEDED,
+            amqp091::NOT_ALLOWED => condition::NOT_ALLOWED,
+            amqp091::NOT_IMPLEMENTED => condition::NOT_IMPLEMENTED,
+            _ => condition::INTERNAL_ERROR,
+        };
+        Self::new(condition, refusal.text)
     }
 
     pub(crate) fn with_info(mut self: Box<Self>, info: OwnedMap) -> Box<Self> {
@@ -94,12 +108,6 @@ impl ProtocolError {
     }
 }
 
-impl From<TerminusError> for ProtocolError {
-    fn from(error: TerminusError) -> Self {
-        Self::link(error.condition, error.description)
-    }
-}
-
 impl From<Refusal> for ProtocolError {
     fn from(refusal: Refusal) -> Self {
         Self::Link(Failure::of_refusal(refusal))
@@ -115,4 +123,24 @@ impl From<NoLease> for ProtocolError {
 /// Returns the longest prefix of `text` that has at most `bytes` bytes.
 pub(crate) fn truncated(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_that_share_a_code_have_their_own_conditions() {
+        for (refusal, expected) in [
+            (Refusal::queue_deleted(), "amqp:not-found"),
+            (Refusal::queue_down(), "amqp:illegal-state"),
+            (Refusal::precondition_failed(""), "amqp:precondition-failed"),
+            (
+                Refusal::queue_limit("/", "q", 1),
+                "amqp:resource-limit-exceeded",
+            ),
+        ] {
+            assert_eq!(Failure::of_refusal(refusal).condition, expected);
+        }
+    }
 }

@@ -4,15 +4,14 @@
 //! permission to use the link is checked first, so that a refusal neither reveals nor leaves a
 //! queue. A queue that belongs to its link is exclusive, so it cannot outlive the connection.
 
-mod error;
 mod source;
 mod target;
 
-pub(crate) use error::TerminusError;
 pub(crate) use source::{ResolveSource, Source};
 pub(crate) use target::{ResolveTarget, Target, recheck_target};
 
 use crate::address::Address;
+use crate::error::ProtocolError;
 use warren_amqp10::condition;
 use warren_host::{
     Action, Completion, DeclareMode, Host, HostReply, HostRequest, NoLease, Operation,
@@ -23,6 +22,8 @@ use warren_protocol::{TableBuilder, Value as Field};
 
 /// From this combined length on, a dynamic queue's name omits the container id and the link name.
 const DYNAMIC_LABELS_MAX: usize = 150;
+/// Maximum number of bytes of an invalid address that an error repeats.
+const QUOTED_MAX: usize = 100;
 
 /// The fields of a client's source or target that select its node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,29 +66,32 @@ impl Resolution {
         &mut self,
         reply: Option<HostReply>,
         host: &mut impl Host,
-    ) -> Result<Step<Result<Completion, TerminusError>>, NoLease> {
+    ) -> Result<Step<Result<Completion, ProtocolError>>, NoLease> {
         let step = self.operation.advance(reply, host)?;
         if let Step::Request(HostRequest::Propose(Command::DeclareQueue(queue))) = &step
             && queue.exclusive
         {
             self.cleanup = Some(HostRequest::DeleteTemporary(queue.name.clone()));
         }
-        Ok(step.map(|result| result.map_err(TerminusError::from)))
+        Ok(step.map(|result| result.map_err(ProtocolError::from)))
     }
 }
 
 impl Terminus<'_> {
     /// Parses the address. Some clients send an empty one in place of null.
-    fn parse_address(&self) -> Result<Option<Address>, TerminusError> {
+    fn parse_address(&self) -> Result<Option<Address>, ProtocolError> {
         let Some(address @ [_, ..]) = self.address else {
             return Ok(None);
         };
         if self.is_dynamic {
             let description = "a dynamic terminus cannot have an address";
-            return Err(TerminusError::new(condition::NOT_IMPLEMENTED, description));
+            return Err(ProtocolError::link(condition::NOT_IMPLEMENTED, description));
         }
-        let invalid = |error| TerminusError::invalid_address(address, error);
-        Address::parse(address).map(Some).map_err(invalid)
+        Address::parse(address).map(Some).map_err(|error| {
+            let quoted = String::from_utf8_lossy(&address[..address.len().min(QUOTED_MAX)]);
+            let description = format!("invalid address '{quoted}': {error}");
+            ProtocolError::link(condition::INVALID_FIELD, description)
+        })
     }
 }
 

@@ -1,7 +1,8 @@
 //! Finds or creates the queue from which a link receives.
 
-use super::{LinkContext, Resolution, Terminus, TerminusError};
+use super::{LinkContext, Resolution, Terminus};
 use crate::address::Address;
+use crate::error::ProtocolError;
 use warren_amqp10::condition;
 use warren_host::{
     Action, Completion, Host, HostReply, HostRequest, NoLease, Step, is_reply_address,
@@ -35,7 +36,7 @@ impl ResolveSource {
         terminus: Terminus<'_>,
         link: LinkContext<'_>,
         host: &mut impl Host,
-    ) -> Result<Self, TerminusError> {
+    ) -> Result<Self, ProtocolError> {
         Ok(match terminus.parse_address()? {
             None if terminus.is_dynamic && terminus.is_volatile => {
                 Self::direct_replies(terminus, link)?
@@ -62,7 +63,7 @@ impl ResolveSource {
             }
             None | Some(Address::Exchange { .. } | Address::ExchangeV1 { .. }) => {
                 let description = "invalid source address: expected /queues/QUEUE";
-                return Err(TerminusError::new(condition::INVALID_FIELD, description));
+                return Err(ProtocolError::link(condition::INVALID_FIELD, description));
             }
         })
     }
@@ -72,7 +73,7 @@ impl ResolveSource {
         &mut self,
         reply: Option<HostReply>,
         host: &mut impl Host,
-    ) -> Result<Step<Result<Source, TerminusError>>, NoLease> {
+    ) -> Result<Step<Result<Source, ProtocolError>>, NoLease> {
         let step = self.resolution.advance(reply, host)?;
         Ok(step.map(|result| match (self.queue.clone(), result?) {
             (None, _) => Ok(Source::DirectReplies),
@@ -82,7 +83,7 @@ impl ResolveSource {
                 is_stream: found.kind == "stream",
             }),
             // An existing direct reply-to address has no description.
-            (Some(name), _) => Err(TerminusError::new(
+            (Some(name), _) => Err(ProtocolError::link(
                 condition::RESOURCE_LOCKED,
                 format!("only its creator may consume from queue '{name}'"),
             )),
@@ -97,9 +98,9 @@ impl ResolveSource {
     fn direct_replies(
         terminus: Terminus<'_>,
         link: LinkContext<'_>,
-    ) -> Result<Self, TerminusError> {
+    ) -> Result<Self, ProtocolError> {
         if !link.is_settled || !terminus.ends_with_link || terminus.is_durable {
-            return Err(TerminusError::new(
+            return Err(ProtocolError::link(
                 condition::NOT_IMPLEMENTED,
                 "a volatile queue needs settled transfers, the expiry policy link-detach, and no durability or timeout",
             ));

@@ -1,7 +1,8 @@
 //! Finds the exchange, or finds or creates the queue, to which a link sends.
 
-use super::{LinkContext, Resolution, Terminus, TerminusError};
+use super::{LinkContext, Resolution, Terminus};
 use crate::address::Address;
+use crate::error::ProtocolError;
 use warren_host::{
     Action, Completion, Host, HostReply, HostRequest, NoLease, Step, Topology as _,
     is_reply_address,
@@ -32,7 +33,7 @@ impl ResolveTarget {
         terminus: Terminus<'_>,
         link: LinkContext<'_>,
         host: &mut impl Host,
-    ) -> Result<Self, TerminusError> {
+    ) -> Result<Self, ProtocolError> {
         Ok(match terminus.parse_address()? {
             None if terminus.is_dynamic => {
                 let name = link.dynamic_name(host);
@@ -61,7 +62,7 @@ impl ResolveTarget {
         &mut self,
         reply: Option<HostReply>,
         host: &mut impl Host,
-    ) -> Result<Step<Result<Target, TerminusError>>, NoLease> {
+    ) -> Result<Step<Result<Target, ProtocolError>>, NoLease> {
         let step = self.resolution.advance(reply, host)?;
         Ok(step.map(|result| {
             let mut target = self.target.clone();
