@@ -9,7 +9,7 @@ use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, LiveFile, WriteBatch};
 use warren_storage::{FirstCorruption, Space, StorageError, StorageLocation, key};
 
 use crate::compaction::starts_paused;
-use crate::error::{io_error, to_read_error, to_storage_error};
+use crate::error::{corrupt_files, io_error, to_read_error, to_storage_error};
 use crate::manifest::ManifestMark;
 use crate::watermark::SyncWatermark;
 use crate::{RocksSettings, damage_marker, record_types, verify};
@@ -130,14 +130,8 @@ impl Database {
 
     pub(crate) fn family(&self, family: Family) -> Result<&ColumnFamily, StorageError> {
         let name = family.name();
-        self.db
-            .cf_handle(name)
-            .ok_or_else(|| StorageError::Corrupt {
-                detail: format!("column family {name} is missing"),
-                location: StorageLocation::Files {
-                    path: self.path.clone(),
-                },
-            })
+        let missing = || corrupt_files(&self.path, format!("column family {name} is missing"));
+        self.db.cf_handle(name).ok_or_else(missing)
     }
 
     /// An atomic write, durable after the next [`Database::sync`].
@@ -288,14 +282,10 @@ impl Database {
         let stored = stored.and_then(|stored| <[u8; 8]>::try_from(&stored[..]).ok());
         let recovered = stored.map_or(0, u64::from_le_bytes);
         if recovered < synced {
-            return Err(StorageError::Corrupt {
-                detail: format!(
-                    "sync {synced} of the state completed, but the write-ahead log is readable only up to sync {recovered}"
-                ),
-                location: StorageLocation::Files {
-                    path: self.path.clone(),
-                },
-            });
+            let detail = format!(
+                "sync {synced} of the state completed, but the write-ahead log is readable only up to sync {recovered}"
+            );
+            return Err(corrupt_files(&self.path, detail));
         }
         self.last_sync.lock().number = recovered;
         // This write allocates the file's space before the disk can fill up.

@@ -73,11 +73,7 @@ fn from_parts(
     let is_unreadable = (detail.contains("While pread") && detail.contains("Input/output error"))
         || (detail.contains("for random read") && detail.contains("No such file or directory"));
     if kind == ErrorKind::Corruption || is_unreadable {
-        let description = format!("failed to {operation}: {detail}");
-        return StorageError::Corrupt {
-            detail: description,
-            location: StorageLocation::Files { path },
-        };
+        return corrupt_files(&path, format!("failed to {operation}: {detail}"));
     }
     let remedy = "check the disk and the directory's permissions, then restart the node";
     StorageError::Io {
