@@ -439,12 +439,7 @@ impl Table {
             .map(|(shard, _)| *shard)
             .collect();
         for shard in overridden {
-            self.shard_overrides.remove(&shard);
-            self.erase(
-                applied,
-                record::shard_key(shard),
-                &record::shard_value(node),
-            );
+            self.erase_override(shard, applied);
         }
         self.set_lagging(node, false, applied);
         self.remove_group_members_on(node, applied);

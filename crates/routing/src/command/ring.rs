@@ -249,7 +249,7 @@ impl Table {
         Ok(())
     }
 
-    fn erase_override(&mut self, shard: ShardId, applied: &mut ApplyOutput) {
+    pub(super) fn erase_override(&mut self, shard: ShardId, applied: &mut ApplyOutput) {
         if let Some(transferred_to) = self.shard_overrides.remove(&shard) {
             let value = record::shard_value(transferred_to);
             self.erase(applied, record::shard_key(shard), &value);

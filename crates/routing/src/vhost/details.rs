@@ -14,7 +14,7 @@ use crate::table::view::QueueView;
 use std::borrow::Cow;
 use warren_model::command::{DeclareQueue, VhostDetails};
 use warren_model::{FeatureLevel, Refusal};
-use warren_protocol::{Table as FieldTable, TableBuilder, Value};
+use warren_protocol::{Table as FieldTable, Value};
 
 fn details_record(details: &VhostDetails) -> Option<Vec<u8>> {
     (*details != VhostDetails::default()).then(|| record::vhost_details_value(details))
@@ -148,10 +148,5 @@ fn accepts_default(kind: &str, flags: [bool; 3], arguments: &[u8]) -> bool {
 }
 
 pub(crate) fn with_type(raw: &[u8], kind: &str) -> Vec<u8> {
-    let mut builder = TableBuilder::new();
-    for (key, value) in FieldTable::parse(raw).unwrap_or_default().iter() {
-        builder.put_value(key.as_bytes(), &value);
-    }
-    builder.put_value(TYPE.as_bytes(), &Value::LongStr(kind.as_bytes()));
-    builder.into_bytes()
+    arguments::with_text(raw, TYPE, kind)
 }

@@ -44,7 +44,7 @@ impl Table {
 
     /// Erases the parameters of a virtual host that is being deleted.
     pub(crate) fn erase_parameters(&mut self, vhost: &str, applied: &mut ApplyOutput) {
-        let all: Vec<ParameterKey> = self.parameter_keys(vhost).cloned().collect();
+        let all: Vec<ParameterKey> = self.parameters(vhost).map(|(key, _)| key.clone()).collect();
         for parameter in all {
             self.set_link_state(&parameter, None, applied);
             if let Some(value) = self.parameters.remove(&parameter) {
@@ -53,10 +53,6 @@ impl Table {
             }
             self.erase_author(&parameter, applied);
         }
-    }
-
-    fn parameter_keys(&self, vhost: &str) -> impl Iterator<Item = &ParameterKey> {
-        self.parameters(vhost).map(|(parameter, _)| parameter)
     }
 
     pub(crate) fn parameter_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
