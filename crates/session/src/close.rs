@@ -46,6 +46,12 @@ impl Session {
         self.phase = Phase::Closing;
     }
 
+    /// Closes the connection for a reason that concerns no particular method.
+    pub(crate) fn refuse(&mut self, code: u16, reason: &str, host: &mut impl Host) {
+        let text = format!("{} - {reason}", wire::reply_name(code));
+        self.close(code, &text, (0, 0), host);
+    }
+
     fn write_close(&mut self, code: u16, text: &str, method: (u16, u16)) {
         let close = wire::ConnectionClose {
             reply_code: code,

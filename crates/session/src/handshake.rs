@@ -157,10 +157,10 @@ impl Session {
                 self.refused_login = Some(reason.to_string());
                 if self.authentication_failure_close {
                     let text = format!(
-                        "ACCESS_REFUSED - Login was refused using authentication mechanism {}. For details see the broker logfile.",
+                        "Login was refused using authentication mechanism {}. For details see the broker logfile.",
                         self.mechanism
                     );
-                    self.close(wire::ACCESS_REFUSED, &text, (0, 0), host);
+                    self.refuse(wire::ACCESS_REFUSED, &text, host);
                 } else {
                     self.phase = Phase::Closed;
                 }

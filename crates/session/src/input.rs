@@ -92,19 +92,11 @@ impl Session {
         let len = frame.wire_len();
         if frame.kind == FrameKind::Heartbeat {
             if !frame.payload.is_empty() {
-                self.close(
-                    FRAME_ERROR,
-                    "FRAME_ERROR - heartbeat frame with a payload",
-                    (0, 0),
-                    host,
-                );
+                let reason = "heartbeat frame with a payload";
+                self.refuse(FRAME_ERROR, reason, host);
             } else if frame.channel != 0 {
-                self.close(
-                    UNEXPECTED_FRAME,
-                    "UNEXPECTED_FRAME - heartbeat frame on a channel other than 0",
-                    (0, 0),
-                    host,
-                );
+                let reason = "heartbeat frame on a channel other than 0";
+                self.refuse(UNEXPECTED_FRAME, reason, host);
             }
             return Step::Consumed(len);
         }
@@ -220,10 +212,10 @@ impl Session {
         let open = self.channels.len();
         if self.channel_max != 0 && open >= usize::from(self.channel_max) {
             let text = format!(
-                "NOT_ALLOWED - number of channels opened ({open}) has reached the negotiated channel_max ({})",
+                "number of channels opened ({open}) has reached the negotiated channel_max ({})",
                 self.channel_max
             );
-            self.close(NOT_ALLOWED, &text, (0, 0), host);
+            self.refuse(NOT_ALLOWED, &text, host);
             return;
         }
         if let Err(error) = Method::decode(frame.payload) {
@@ -231,8 +223,7 @@ impl Session {
             return;
         }
         if let Err(refusal) = host.identity().open_channel(open) {
-            let text = format!("NOT_ALLOWED - {}", refusal.text);
-            self.close(NOT_ALLOWED, &text, (0, 0), host);
+            self.refuse(NOT_ALLOWED, &refusal.text, host);
             return;
         }
         self.channels.insert(Channel::new(number));

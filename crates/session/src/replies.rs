@@ -46,12 +46,7 @@ impl QueueSession for Session {
     }
 
     fn force_close(&mut self, reason: &str, host: &mut impl Host) {
-        self.close(
-            CONNECTION_FORCED,
-            &format!("CONNECTION_FORCED - {reason}"),
-            (0, 0),
-            host,
-        );
+        self.refuse(CONNECTION_FORCED, reason, host);
     }
 
     fn unfinished_bytes(&self) -> u64 {
