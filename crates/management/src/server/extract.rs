@@ -31,6 +31,25 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathPar
     }
 }
 
+/// The path parameters that narrow a request, so that one handler serves a whole collection and its
+/// parts. A field is `None` if the route has no parameter of that name.
+#[derive(serde::Deserialize)]
+pub(crate) struct Scope {
+    pub(crate) vhost: Option<String>,
+    pub(crate) user: Option<String>,
+    pub(crate) component: Option<String>,
+    pub(crate) queue: Option<String>,
+    pub(crate) name: Option<String>,
+}
+
+impl Scope {
+    /// Returns whether the scope includes an object of `user` in `vhost`.
+    pub(crate) fn includes(&self, vhost: &str, user: &str) -> bool {
+        self.vhost.as_deref().is_none_or(|only| only == vhost)
+            && self.user.as_deref().is_none_or(|only| only == user)
+    }
+}
+
 /// The query parameters, in request order.
 #[derive(Default)]
 pub(crate) struct QueryParams(Vec<(String, String)>);

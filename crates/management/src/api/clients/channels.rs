@@ -8,40 +8,23 @@ use super::consumers::consumer_rows;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::stats::channel_stats_json;
-use crate::server::extract::{NodeState, PathParams, QueryParams};
+use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
-use std::sync::Arc;
-use warren_node::{ChannelInfo, ConnectionDetail, ConnectionInfo, Node};
+use warren_node::{ChannelInfo, ConnectionDetail, ConnectionInfo};
 
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> ListResponse {
-    list_channels(&node, &access, &parameters, |_| true).await
-}
-
-pub(crate) async fn list_by_vhost(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
-) -> ListResponse {
-    list_channels(&node, &access, &parameters, |info| info.vhost == vhost).await
-}
-
-async fn list_channels(
-    node: &Arc<Node>,
-    access: &Access,
-    parameters: &QueryParams,
-    filter: impl Fn(&ConnectionInfo) -> bool,
-) -> ListResponse {
-    let listing = Listing::new(parameters)?;
+    let listing = Listing::new(&parameters)?;
+    let filter = |info: &ConnectionInfo| scope.includes(&info.vhost, &info.user);
     let (all, headers) =
-        visible_connections(node, access, ConnectionDetail::Channels, filter).await;
+        visible_connections(&node, &access, ConnectionDetail::Channels, filter).await;
     let rows = listing.apply(all.iter().flat_map(channel_rows).collect())?;
     Ok((headers, Json(rows)))
 }

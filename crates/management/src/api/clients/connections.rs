@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::json::arguments;
 use crate::json::stats::{channel_stats_json, put_counter};
 use crate::limits::PEER_TIMEOUT;
-use crate::server::extract::{NodeState, PathParams, QueryParams};
+use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -83,38 +83,13 @@ pub(crate) fn unresponsive_nodes_header(names: impl Iterator<Item = String>) -> 
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> ListResponse {
-    list_connections(&node, &access, &parameters, |_| true).await
-}
-
-pub(crate) async fn list_by_vhost(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
-) -> ListResponse {
-    list_connections(&node, &access, &parameters, |info| info.vhost == vhost).await
-}
-
-pub(crate) async fn list_by_user(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams(user): PathParams<String>,
-    parameters: QueryParams,
-) -> ListResponse {
-    list_connections(&node, &access, &parameters, |info| info.user == user).await
-}
-
-async fn list_connections(
-    node: &Arc<Node>,
-    access: &Access,
-    parameters: &QueryParams,
-    filter: impl Fn(&ConnectionInfo) -> bool,
-) -> ListResponse {
-    let listing = Listing::new(parameters)?;
+    let listing = Listing::new(&parameters)?;
+    let filter = |info: &ConnectionInfo| scope.includes(&info.vhost, &info.user);
     let (all, headers) =
-        visible_connections(node, access, ConnectionDetail::Connections, filter).await;
+        visible_connections(&node, &access, ConnectionDetail::Connections, filter).await;
     let rows = listing.apply(all.iter().map(connection_json).collect())?;
     Ok((headers, Json(rows)))
 }

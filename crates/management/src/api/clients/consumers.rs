@@ -4,7 +4,7 @@ use super::connections::{
     ListResponse, NodeConnection, channel_name, host_and_port, visible_connections,
 };
 use crate::auth::access::Access;
-use crate::server::extract::{NodeState, PathParams, QueryParams};
+use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::HeaderMap;
@@ -17,22 +17,14 @@ use warren_node::{ConnectionDetail, ConnectionInfo, ConsumerInfo, Node, NodeResp
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: QueryParams,
-) -> ListResponse {
-    let listing = Listing::new(&parameters)?;
-    let (rows, headers) = consumer_rows(&node, &access, |_| true).await;
-    Ok((headers, Json(listing.apply(rows)?)))
-}
-
-pub(crate) async fn list_by_vhost(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> ListResponse {
     let listing = Listing::new(&parameters)?;
     let (mut rows, headers) = consumer_rows(&node, &access, |_| true).await;
-    rows.retain(|row| row["queue"]["vhost"] == vhost.as_str());
+    if let Some(vhost) = scope.vhost {
+        rows.retain(|row| row["queue"]["vhost"] == vhost);
+    }
     Ok((headers, Json(listing.apply(rows)?)))
 }
 

@@ -25,17 +25,17 @@ pub(crate) fn routes() -> Vec<Route> {
             .samples(&[MessageRates]),
         get("/api/connections/{name}/sessions", sessions::list_by_connection, SelfOrMonitor, Local)
             .describe("List an AMQP 1.0 connection's sessions, with their links", List(schemas::session)),
-        get("/api/connections/username/{user}", connections::list_by_user, SelfOrMonitor, Local)
+        get("/api/connections/username/{user}", connections::list, SelfOrMonitor, Local)
             .describe("List a user's connections", List(schemas::connection))
             .samples(&[DataRates]),
         delete("/api/connections/username/{user}", connections::close_by_user, SelfOrAdministrator, Local)
             .describe("Close all connections of a user", Done),
-        get("/api/users/{user}/connections", connections::list_by_user, SelfOrMonitor, Local)
+        get("/api/users/{user}/connections", connections::list, SelfOrMonitor, Local)
             .describe("List a user's connections", List(schemas::connection))
             .samples(&[DataRates]),
         delete("/api/users/{user}/connections", connections::close_by_user, SelfOrAdministrator, Local)
             .describe("Close all connections of a user", Done),
-        get("/api/vhosts/{vhost}/connections", connections::list_by_vhost, Vhost, Local)
+        get("/api/vhosts/{vhost}/connections", connections::list, Vhost, Local)
             .describe("List connections to a virtual host", List(schemas::connection))
             .samples(&[DataRates]),
         get("/api/channels", channels::list, User, Local)
@@ -44,12 +44,12 @@ pub(crate) fn routes() -> Vec<Route> {
         get("/api/channels/{name}", channels::get, SelfOrMonitor, Local)
             .describe("Get a channel", One(schemas::channel))
             .samples(&[MessageRates]),
-        get("/api/vhosts/{vhost}/channels", channels::list_by_vhost, Vhost, Local)
+        get("/api/vhosts/{vhost}/channels", channels::list, Vhost, Local)
             .describe("List channels in a virtual host", List(schemas::channel))
             .samples(&[MessageRates]),
         get("/api/consumers", consumers::list, User, Local)
             .describe("List consumers", List(schemas::consumer)),
-        get("/api/consumers/{vhost}", consumers::list_by_vhost, VhostOrMonitor, Local)
+        get("/api/consumers/{vhost}", consumers::list, VhostOrMonitor, Local)
             .describe("List consumers in a virtual host", List(schemas::consumer)),
         put("/api/listeners/suspension", suspension::suspend, Administrator, Local)
             .describe("Refuse new AMQP and stream connections on this node, until it restarts", Done),

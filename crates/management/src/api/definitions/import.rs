@@ -25,7 +25,7 @@ use crate::api::users::permissions;
 use crate::auth::{access, administrators};
 use crate::error::Error;
 use crate::server::bounds::ResourceLimits;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Upload};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope, Upload};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -43,26 +43,17 @@ const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of attempts, each with newly chosen queue locations.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Imports definitions for the whole cluster.
-pub(crate) async fn import_cluster(
+/// Imports definitions for the whole cluster, or into the virtual host in the path.
+pub(crate) async fn post(
     State(node): NodeState,
     Extension(bounds): Extension<ResourceLimits>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
     Upload(body): Upload,
 ) -> Result<Response, Error> {
-    run_import(&node, &bounds, None, &parameters, body).await
-}
-
-/// Imports definitions into a virtual host.
-pub(crate) async fn import_vhost(
-    State(node): NodeState,
-    Extension(bounds): Extension<ResourceLimits>,
-    PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
-    Upload(body): Upload,
-) -> Result<Response, Error> {
-    permissions::check_vhost_and_user_exist(&node.metadata().table().read(), Some(&vhost), None)?;
-    run_import(&node, &bounds, Some(&vhost), &parameters, body).await
+    let vhost = scope.vhost.as_deref();
+    permissions::check_vhost_and_user_exist(&node.metadata().table().read(), vhost, None)?;
+    run_import(&node, &bounds, vhost, &parameters, body).await
 }
 
 pub(crate) async fn run_import(

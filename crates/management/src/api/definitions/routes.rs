@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .describe("Export all definitions (legacy path)", One(schemas::exported_definitions))
             .query([DOWNLOAD])
             .budget(Budget::Definitions),
-        post("/api/all-configuration", import::import_cluster, Administrator, Linearizable)
+        post("/api/all-configuration", import::post, Administrator, Linearizable)
             .describe("Import definitions (legacy path)", Imported)
             .body(schemas::definitions)
             .query(IMPORT_OPTIONS)
@@ -36,7 +36,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .describe("Export all definitions", One(schemas::exported_definitions))
             .query([DOWNLOAD])
             .budget(Budget::Definitions),
-        post("/api/definitions", import::import_cluster, Administrator, Linearizable)
+        post("/api/definitions", import::post, Administrator, Linearizable)
             .describe("Import definitions", Imported)
             .body(schemas::definitions)
             .query(IMPORT_OPTIONS)
@@ -45,7 +45,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .describe("Export the definitions of a virtual host", One(schemas::exported_definitions))
             .query([DOWNLOAD])
             .budget(Budget::Definitions),
-        post("/api/definitions/{vhost}", import::import_vhost, Administrator, Linearizable)
+        post("/api/definitions/{vhost}", import::post, Administrator, Linearizable)
             .describe("Import definitions into a virtual host", Imported)
             .body(schemas::definitions)
             .query(IMPORT_OPTIONS)

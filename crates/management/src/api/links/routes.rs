@@ -20,7 +20,7 @@ pub(crate) fn routes() -> Vec<Route> {
 #[rustfmt::skip]
 fn shovel_routes() -> Vec<Route> {
     vec![
-        get("/api/shovels", status::list_all, Monitor, Linearizable)
+        get("/api/shovels", status::list, Monitor, Linearizable)
             .describe("List shovels with their status", List(row::<Shovel>))
             .with(Selection::Shovels),
         get("/api/shovels/{vhost}", status::list, Monitor, Linearizable)
@@ -57,10 +57,10 @@ fn shovel_routes() -> Vec<Route> {
 #[rustfmt::skip]
 fn federation_routes() -> Vec<Route> {
     vec![
-        get("/api/federation-links", status::list_all, Monitor, Linearizable)
+        get("/api/federation-links", status::list, Monitor, Linearizable)
             .describe("List federation links with their status", List(row::<FederationLink>))
             .with(Selection::Federation),
-        get("/api/federation-links/state/down", status::list_all, Monitor, Linearizable)
+        get("/api/federation-links/state/down", status::list, Monitor, Linearizable)
             .describe("List the federation links that are not running", List(row::<FederationLink>))
             .with(Selection::FederationDown),
         get("/api/federation-links/{vhost}", status::list, Monitor, Linearizable)

@@ -1,10 +1,11 @@
 //! Lists shovels, federation links and upstreams. The routing table says which links exist and
 //! where they run, so each appears exactly once. The node that runs a link adds its status.
 
+use crate::api::users::permissions::check_vhost_and_user_exist;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::PEER_TIMEOUT;
-use crate::server::extract::{NodeState, PathParams, QueryParams};
+use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::{self, Listing};
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -206,19 +207,21 @@ pub(super) async fn observe(node: &Node, vhost: Option<&str>) -> Vec<Observed> {
     observed.collect()
 }
 
-async fn list_links(
-    node: &Node,
-    selection: Selection,
-    vhost: Option<&str>,
-    parameters: &QueryParams,
+pub(crate) async fn list(
+    State(node): NodeState,
+    Extension(selection): Extension<Selection>,
+    PathParams(scope): PathParams<Scope>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(parameters)?;
+    let vhost = scope.vhost.as_deref();
+    check_vhost_and_user_exist(&node.metadata().table().read(), vhost, None)?;
+    let listing = Listing::new(&parameters)?;
     let is_selected = |link: &&Observed| match selection {
         Selection::Shovels => link.id.kind == LinkKind::Shovel,
         Selection::Federation => link.id.kind != LinkKind::Shovel,
         Selection::FederationDown => link.id.kind != LinkKind::Shovel && link.state() != "running",
     };
-    let links = observe(node, vhost).await;
+    let links = observe(&node, vhost).await;
     listing
         .apply(
             links
@@ -228,26 +231,6 @@ async fn list_links(
                 .collect(),
         )
         .map(Json)
-}
-
-pub(crate) async fn list_all(
-    State(node): NodeState,
-    Extension(selection): Extension<Selection>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    list_links(&node, selection, None, &parameters).await
-}
-
-pub(crate) async fn list(
-    State(node): NodeState,
-    Extension(selection): Extension<Selection>,
-    PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    if !node.metadata().table().read().vhost_exists(&vhost) {
-        return Err(Error::no_vhost(&vhost));
-    }
-    list_links(&node, selection, Some(&vhost), &parameters).await
 }
 
 /// Lists the upstreams, including those that no policy uses.

@@ -7,18 +7,14 @@ use crate::api::clients::connections::{
 };
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::server::extract::{NodeState, PathParams, QueryParams};
+use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use warren_node::{ClientProtocol, ConnectionDetail, ConnectionInfo, Node, StreamConsumerInfo};
-
-/// The path parameters that narrow a listing: `vhost`, `queue`, and a connection's `name`.
-type Scope = BTreeMap<String, String>;
 
 pub(crate) async fn connections(
     State(node): NodeState,
@@ -52,7 +48,7 @@ pub(crate) async fn publishers(
     let mut rows = Vec::new();
     for conn in &all {
         let publishers = conn.info.live.iter().flat_map(|l| &l.stream_publishers);
-        let selected = publishers.filter(|p| scope.get("queue").is_none_or(|q| *q == p.stream));
+        let selected = publishers.filter(|p| scope.queue.as_ref().is_none_or(|q| *q == p.stream));
         rows.extend(selected.map(|publisher| {
             json!({
                 "publisher_id": publisher.id,
@@ -92,10 +88,9 @@ async fn select(
     detail: ConnectionDetail,
 ) -> Result<(Vec<NodeConnection>, HeaderMap), Error> {
     let is_selected = |info: &ConnectionInfo| {
-        info.protocol == ClientProtocol::Stream
-            && scope.get("vhost").is_none_or(|vhost| *vhost == info.vhost)
+        info.protocol == ClientProtocol::Stream && scope.includes(&info.vhost, &info.user)
     };
-    let Some(name) = scope.get("name") else {
+    let Some(name) = &scope.name else {
         return Ok(visible_connections(node, access, detail, is_selected).await);
     };
     let conn = find_connection(node, access, detail, name).await?;

@@ -14,13 +14,12 @@ use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::json::arguments;
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};
 use warren_api_types::queues::{Stream, StreamClients, StreamReader, StreamTotals, Truncated};
 use warren_model::{QueueId, QueueRef};
@@ -28,38 +27,21 @@ use warren_node::streams::{ReaderStats, StreamError, StreamStats};
 use warren_node::{Node, audit, browse};
 use warren_routing::{QueueView, STREAM, Table};
 
-pub(crate) async fn list_all(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    list_streams(&node, &access, None, &parameters).await
-}
-
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    list_streams(&node, &access, Some(&vhost), &parameters).await
-}
-
-async fn list_streams(
-    node: &Arc<Node>,
-    access: &Access,
-    vhost: Option<&str>,
-    parameters: &QueryParams,
-) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(parameters)?;
-    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
+    let listing = Listing::new(&parameters)?;
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), scope.vhost.as_deref());
     let mut streams = Vec::new();
     for vhost in &vhosts {
         let select = |queue: &QueueView<'_>| {
             let (id, location) = (queue.id, queue.place);
             streams.extend((queue.kind == STREAM).then_some(QueueRef { id, location }));
         };
-        queues::for_each(node, vhost, select).await;
+        queues::for_each(&node, vhost, select).await;
     }
     let (session, mut rows) = (node.streams().session(), Vec::new());
     for chunk in streams.chunks(CHUNK_SIZE) {
@@ -74,11 +56,11 @@ async fn list_streams(
             .zip(&all)
             .filter(|(_, stats)| matches!(stats, Ok(Ok(_))));
         let restoring =
-            find_restoring(node, responsive.map(|(stream, _)| stream.id).collect()).await;
+            find_restoring(&node, responsive.map(|(stream, _)| stream.id).collect()).await;
         let table = node.metadata().table().read();
         rows.extend(chunk.iter().zip(all).filter_map(|(stream, stats)| {
             let stats = stats.ok().and_then(Result::ok);
-            summarize(node, &table, *stream, stats.as_ref(), &restoring).map(|row| json!(row))
+            summarize(&node, &table, *stream, stats.as_ref(), &restoring).map(|row| json!(row))
         }));
     }
     listing.apply(rows).map(Json)

@@ -14,7 +14,7 @@ use warren_api_types::queues::{Stream, SuperStream, Truncated};
 #[rustfmt::skip]
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        get("/api/streams", super::list_all, User, Linearizable)
+        get("/api/streams", super::list, User, Linearizable)
             .describe("List streams with their offsets and consumer lag", List(row::<Stream>)),
         get("/api/streams/{vhost}", super::list, Vhost, Linearizable)
             .describe("List streams in a virtual host", List(row::<Stream>)),
@@ -54,7 +54,7 @@ pub(crate) fn routes() -> Vec<Route> {
         get("/api/stream/{vhost}/{queue}/tracking", offsets::tracking, Vhost, Linearizable)
             .describe("Get a stream's stored offsets and publisher sequences", One(schemas::tracking))
             .query([Query::text("type", "offset or writer; default both")]),
-        get("/api/stream/super-streams", super_streams::list_all, User, Linearizable)
+        get("/api/stream/super-streams", super_streams::list, User, Linearizable)
             .describe("List super streams", List(row::<SuperStream>)),
         get("/api/stream/super-streams/{vhost}", super_streams::list, Vhost, Linearizable)
             .describe("List super streams in a virtual host", List(row::<SuperStream>)),

@@ -3,7 +3,7 @@
 use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::limits::CHUNK_SIZE;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -11,7 +11,6 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use warren_api_types::queues;
 use warren_model::command::Destination;
-use warren_node::Node;
 use warren_node::super_streams::{self, PARTITIONS_MAX, SuperStream, SuperStreamError};
 use warren_routing::Table;
 
@@ -25,31 +24,17 @@ const PARTITION_ARGUMENTS: [&str; 6] = [
     "queue-leader-locator",
 ];
 
-pub(crate) async fn list_all(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    list_super_streams(&node, &access, None, &parameters)
-}
-
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    list_super_streams(&node, &access, Some(&vhost), &parameters)
-}
-
-fn list_super_streams(
-    node: &Node,
-    access: &Access,
-    vhost: Option<&str>,
-    parameters: &QueryParams,
-) -> Result<Json<Value>, Error> {
-    let (listing, table) = (Listing::new(parameters)?, || node.metadata().table().read());
-    let (vhosts, mut rows) = (access.listed_vhosts(&table(), vhost), Vec::new());
+    let (listing, table) = (Listing::new(&parameters)?, || {
+        node.metadata().table().read()
+    });
+    let vhosts = access.listed_vhosts(&table(), scope.vhost.as_deref());
+    let mut rows = Vec::new();
     for vhost in &vhosts {
         let names: Vec<String> = table().exchanges(vhost).map(|x| x.name.into()).collect();
         for names in names.chunks(CHUNK_SIZE) {

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::json::{arguments, phash};
 use crate::limits::CHUNK_SIZE;
 use crate::names::{check_name, exchange_name};
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::{
     FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response, run_blocking,
 };
@@ -102,35 +102,18 @@ fn implicit_binding(vhost: &Arc<str>, queue: &str) -> BindingCopy {
     }
 }
 
-pub(crate) async fn list_all(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    parameters: QueryParams,
-) -> Result<Response, Error> {
-    list_bindings(&node, &access, None, &parameters).await
-}
-
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> Result<Response, Error> {
-    list_bindings(&node, &access, Some(&vhost), &parameters).await
-}
-
-async fn list_bindings(
-    node: &Node,
-    access: &Access,
-    vhost: Option<&str>,
-    parameters: &QueryParams,
-) -> Result<Response, Error> {
-    let listing = Listing::new(parameters)?;
-    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
+    let listing = Listing::new(&parameters)?;
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), scope.vhost.as_deref());
     let mut all = Vec::new();
     for vhost in &vhosts {
-        all.extend(implicit_bindings(node, vhost).await);
-        all.extend(collect_bindings(node, vhost, BindingFilter::All).await);
+        all.extend(implicit_bindings(&node, vhost).await);
+        all.extend(collect_bindings(&node, vhost, BindingFilter::All).await);
     }
     listing_response(&listing, all).await
 }

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::json::arguments;
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
 use crate::names::{check_name, exchange_name};
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
@@ -65,32 +65,15 @@ fn exchange_json(table: &Table, exchange: &ExchangeView<'_>, stats: &ExchangeSta
     row
 }
 
-pub(crate) async fn list_all(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    parameters: QueryParams,
-) -> ExchangeResponse {
-    list_exchanges(&node, &access, None, &parameters).await
-}
-
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> ExchangeResponse {
-    list_exchanges(&node, &access, Some(&vhost), &parameters).await
-}
-
-async fn list_exchanges(
-    node: &Arc<Node>,
-    access: &Access,
-    vhost: Option<&str>,
-    parameters: &QueryParams,
-) -> ExchangeResponse {
-    let listing = Listing::new(parameters)?;
-    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
-    let (stats, headers) = fetch_stats(node, None).await;
+    let listing = Listing::new(&parameters)?;
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), scope.vhost.as_deref());
+    let (stats, headers) = fetch_stats(&node, None).await;
     let mut rows = Vec::new();
     for vhost in vhosts {
         let names = |table: &Table| -> Vec<String> {

@@ -16,7 +16,7 @@ use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::footprint::nesting_depth;
 use crate::names::check_name;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -136,49 +136,23 @@ pub(crate) fn parameter_rows(table: &Table, vhost: &str) -> Vec<Value> {
         .collect()
 }
 
-fn list_parameters(
-    node: &Node,
-    access: &Access,
-    component: Option<&str>,
-    vhost: Option<&str>,
-    parameters: &QueryParams,
+pub(crate) async fn list(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams(scope): PathParams<Scope>,
+    parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(node, parameters, |table| {
-        let vhosts = access.listed_vhosts(table, vhost);
+    listing::list_from_table(&node, &parameters, |table| {
+        let vhosts = access.listed_vhosts(table, scope.vhost.as_deref());
         let all = vhosts.iter().flat_map(|vhost| parameter_rows(table, vhost));
+        let component = scope.component.as_deref();
         let of_component =
             |row: &Value| component.is_none_or(|component| row["component"] == component);
         Ok(all
             .filter(of_component)
-            .map(|row| as_seen_by(access, row))
+            .map(|row| as_seen_by(&access, row))
             .collect())
     })
-}
-
-pub(crate) async fn list_all(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    list_parameters(&node, &access, None, None, &parameters)
-}
-
-pub(crate) async fn list_by_component(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams(component): PathParams<String>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    list_parameters(&node, &access, Some(&component), None, &parameters)
-}
-
-pub(crate) async fn list(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams((component, vhost)): PathParams<(String, String)>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    list_parameters(&node, &access, Some(&component), Some(&vhost), &parameters)
 }
 
 /// Looks up a parameter and returns it as JSON.

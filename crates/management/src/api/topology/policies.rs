@@ -11,7 +11,7 @@ use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
 use crate::names::check_name;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
@@ -378,34 +378,15 @@ fn check_federation(definition: &Map<String, Value>) -> Result<(), Error> {
     }
 }
 
-pub(crate) async fn list_all(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    Extension(kind): Extension<PolicyKind>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    list_policies(&node, &access, kind, None, &parameters)
-}
-
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     Extension(kind): Extension<PolicyKind>,
-    PathParams(vhost): PathParams<String>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    list_policies(&node, &access, kind, Some(&vhost), &parameters)
-}
-
-fn list_policies(
-    node: &Node,
-    access: &Access,
-    kind: PolicyKind,
-    vhost: Option<&str>,
-    parameters: &QueryParams,
-) -> Result<Json<Value>, Error> {
-    listing::list_from_table(node, parameters, |table| {
-        let vhosts = access.listed_vhosts(table, vhost);
+    listing::list_from_table(&node, &parameters, |table| {
+        let vhosts = access.listed_vhosts(table, scope.vhost.as_deref());
         let policies = vhosts
             .iter()
             .flat_map(|vhost| table.policies(vhost, kind.is_operator()));

@@ -18,7 +18,7 @@ use crate::json::arguments;
 use crate::json::growth::{self, GrowthTracker, RateScope};
 use crate::limits::{CHANGE_TIMEOUT, CHUNK_SIZE, PEER_TIMEOUT};
 use crate::names::check_name;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::{
     FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response,
 };
@@ -42,42 +42,23 @@ pub(crate) const QUEUE_TYPE: &str = "x-queue-type";
 /// The fields that describe the policies applied to a queue.
 const POLICY_FIELDS: [&str; 3] = ["policy", "operator_policy", "effective_policy_definition"];
 
-pub(crate) async fn list_all(
-    State(node): NodeState,
-    Extension(growth): Extension<GrowthTracker>,
-    Extension(access): Extension<Access>,
-    parameters: QueryParams,
-) -> Result<Response, Error> {
-    list_queues(&node, growth, &access, None, &parameters).await
-}
-
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(growth): Extension<GrowthTracker>,
     Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> Result<Response, Error> {
-    list_queues(&node, growth, &access, Some(&vhost), &parameters).await
-}
-
-async fn list_queues(
-    node: &Arc<Node>,
-    growth: GrowthTracker,
-    access: &Access,
-    vhost: Option<&str>,
-    parameters: &QueryParams,
-) -> Result<Response, Error> {
-    let listing = Listing::new(parameters)?;
-    let detail = StatsDetail::from_query(parameters);
-    let vhosts = access.listed_vhosts(&node.metadata().table().read(), vhost);
+    let listing = Listing::new(&parameters)?;
+    let detail = StatsDetail::from_query(&parameters);
+    let vhosts = access.listed_vhosts(&node.metadata().table().read(), scope.vhost.as_deref());
     let mut selection = Selection::default();
     for vhost in &vhosts {
         let select =
             |queue: &QueueView<'_>| selection.add(queue.id, listing.matches_name(queue.name));
-        for_each(node, vhost, select).await;
+        for_each(&node, vhost, select).await;
     }
-    let mut queues = QueueRows::without_counts(node, growth);
+    let mut queues = QueueRows::without_counts(&node, growth);
     if !listing.sorted_by().is_empty() {
         let detail = detail.required_for(listing.sorted_by());
         queues = queues.fetch_counts(&selection.items, detail).await;
@@ -100,12 +81,12 @@ async fn list_queues(
     };
     let holders = async {
         match detail {
-            StatsDetail::All => QueueHolders::for_listing(node, &selection.items, columns).await,
+            StatsDetail::All => QueueHolders::for_listing(&node, &selection.items, columns).await,
             StatsDetail::Totals | StatsDetail::Disabled => QueueHolders::default(),
         }
     };
     // Run these concurrently, because each may wait for an unresponsive node.
-    let (queues, shards, holders) = tokio::join!(counted, survey_shards(node, surveyed), holders);
+    let (queues, shards, holders) = tokio::join!(counted, survey_shards(&node, surveyed), holders);
     Ok(listing.respond(
         QueueRows {
             shards,

@@ -44,11 +44,11 @@ fn queue_routes() -> Vec<Route> {
     vec![
         get("/api/health/checks/parked-messages", queue_details::check_parked, User, Local)
             .describe("Check that no queue has parked messages", Check(row::<ParkedQueues>)),
-        get("/api/queues", queues::list_all, User, Linearizable)
+        get("/api/queues", queues::list, User, Linearizable)
             .describe("List queues", List(schemas::queue))
             .query([DISABLE_STATS, ENABLE_QUEUE_TOTALS])
             .samples(&[Lengths, MessageRates]),
-        get("/api/queues/detailed", queues::list_all, User, Linearizable)
+        get("/api/queues/detailed", queues::list, User, Linearizable)
             .describe("List queues (alias of /api/queues)", List(schemas::queue))
             .query([DISABLE_STATS, ENABLE_QUEUE_TOTALS])
             .samples(&[Lengths, MessageRates]),
@@ -77,7 +77,7 @@ fn queue_routes() -> Vec<Route> {
 #[rustfmt::skip]
 fn exchange_routes() -> Vec<Route> {
     vec![
-        get("/api/exchanges", exchanges::list_all, User, Linearizable)
+        get("/api/exchanges", exchanges::list, User, Linearizable)
             .describe("List exchanges", List(schemas::exchange))
             .samples(&[MessageRates]),
         get("/api/exchanges/{vhost}", exchanges::list, Vhost, Linearizable)
@@ -107,7 +107,7 @@ fn binding_routes() -> Vec<Route> {
         get("/api/queues/{vhost}/{queue}/bindings", bindings::list_to_queue, Vhost, Linearizable)
             .describe("List bindings to a queue", List(schemas::binding))
             .allow_missing_vhost(),
-        get("/api/bindings", bindings::list_all, User, Linearizable)
+        get("/api/bindings", bindings::list, User, Linearizable)
             .describe("List bindings", List(schemas::binding)),
         get("/api/bindings/{vhost}", bindings::list, Vhost, Linearizable)
             .describe("List bindings in a virtual host", List(schemas::binding)),
@@ -150,7 +150,7 @@ fn vhost_routes() -> Vec<Route> {
 #[rustfmt::skip]
 fn policy_routes() -> Vec<Route> {
     vec![
-        get("/api/policies", policies::list_all, User, Linearizable)
+        get("/api/policies", policies::list, User, Linearizable)
             .describe("List policies", List(schemas::policy))
             .with(PolicyKind::Policy),
         get("/api/policies/{vhost}", policies::list, Vhost, Linearizable)
@@ -166,7 +166,7 @@ fn policy_routes() -> Vec<Route> {
         delete("/api/policies/{vhost}/{name}", policies::delete, PolicymakerInVhost, Linearizable)
             .describe("Delete a policy", Done)
             .with(PolicyKind::Policy),
-        get("/api/operator-policies", policies::list_all, User, Linearizable)
+        get("/api/operator-policies", policies::list, User, Linearizable)
             .describe("List operator policies", List(schemas::policy))
             .with(PolicyKind::Operator),
         get("/api/operator-policies/{vhost}", policies::list, Vhost, Linearizable)
@@ -188,9 +188,9 @@ fn policy_routes() -> Vec<Route> {
 #[rustfmt::skip]
 fn parameter_routes() -> Vec<Route> {
     vec![
-        get("/api/parameters", parameters::list_all, Policymaker, Linearizable)
+        get("/api/parameters", parameters::list, Policymaker, Linearizable)
             .describe("List parameters", List(schemas::parameter)),
-        get("/api/parameters/{component}", parameters::list_by_component, Policymaker, Linearizable)
+        get("/api/parameters/{component}", parameters::list, Policymaker, Linearizable)
             .describe("List a component's parameters", List(schemas::parameter)),
         get("/api/parameters/{component}/{vhost}", parameters::list, PolicymakerInVhost, Linearizable)
             .describe("List a component's parameters in a virtual host", List(schemas::parameter)),

@@ -2,7 +2,7 @@
 
 use crate::api::{propose_change, put_status};
 use crate::error::Error;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing;
 use axum::Json;
 use axum::extract::State;
@@ -26,42 +26,14 @@ pub(crate) fn permission_json(permission: &Permission) -> Value {
 
 pub(crate) async fn list(
     State(node): NodeState,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     listing::list_from_table(&node, &parameters, |table| {
-        Ok(table.permissions().map(permission_json).collect())
-    })
-}
-
-pub(crate) async fn list_by_user(
-    State(node): NodeState,
-    PathParams(user): PathParams<String>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
-        check_vhost_and_user_exist(table, None, Some(&user))?;
-        let of_user = |permission: &&Permission| permission.user == user;
-        Ok(table
-            .permissions()
-            .filter(of_user)
-            .map(permission_json)
-            .collect())
-    })
-}
-
-pub(crate) async fn list_by_vhost(
-    State(node): NodeState,
-    PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
-        check_vhost_and_user_exist(table, Some(&vhost), None)?;
-        let of_vhost = |permission: &&Permission| permission.vhost == vhost;
-        Ok(table
-            .permissions()
-            .filter(of_vhost)
-            .map(permission_json)
-            .collect())
+        check_vhost_and_user_exist(table, scope.vhost.as_deref(), scope.user.as_deref())?;
+        let all = table.permissions();
+        let matching = all.filter(|permission| scope.includes(&permission.vhost, &permission.user));
+        Ok(matching.map(permission_json).collect())
     })
 }
 

@@ -58,13 +58,13 @@ fn user_routes() -> Vec<Route> {
 #[rustfmt::skip]
 fn permission_routes() -> Vec<Route> {
     vec![
-        get("/api/vhosts/{vhost}/permissions", permissions::list_by_vhost, Administrator, Linearizable)
+        get("/api/vhosts/{vhost}/permissions", permissions::list, Administrator, Linearizable)
             .describe("List permissions in a virtual host", List(schemas::permission)),
-        get("/api/vhosts/{vhost}/topic-permissions", topic_permissions::list_by_vhost, Administrator, Linearizable)
+        get("/api/vhosts/{vhost}/topic-permissions", topic_permissions::list, Administrator, Linearizable)
             .describe("List topic permissions in a virtual host", List(schemas::topic_permission)),
-        get("/api/users/{user}/permissions", permissions::list_by_user, Administrator, Linearizable)
+        get("/api/users/{user}/permissions", permissions::list, Administrator, Linearizable)
             .describe("List a user's permissions", List(schemas::permission)),
-        get("/api/users/{user}/topic-permissions", topic_permissions::list_by_user, Administrator, Linearizable)
+        get("/api/users/{user}/topic-permissions", topic_permissions::list, Administrator, Linearizable)
             .describe("List a user's topic permissions", List(schemas::topic_permission)),
         get("/api/permissions", permissions::list, Administrator, Linearizable)
             .describe("List permissions", List(schemas::permission)),
@@ -77,7 +77,7 @@ fn permission_routes() -> Vec<Route> {
             .describe("Clear a user's permissions in a virtual host", Done),
         get("/api/topic-permissions", topic_permissions::list, Administrator, Linearizable)
             .describe("List topic permissions", List(schemas::topic_permission)),
-        get("/api/topic-permissions/{vhost}/{user}", topic_permissions::get, Administrator, Linearizable)
+        get("/api/topic-permissions/{vhost}/{user}", topic_permissions::list, Administrator, Linearizable)
             .describe("List a user's topic permissions in a virtual host; 404 if there are none", List(schemas::topic_permission)),
         put("/api/topic-permissions/{vhost}/{user}", topic_permissions::put, Administrator, Linearizable)
             .describe("Set a user's topic permission for an exchange", Created)

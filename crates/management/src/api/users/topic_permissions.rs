@@ -5,7 +5,7 @@ use crate::api::users::permissions::check_vhost_and_user_exist;
 use crate::api::{propose_change, put_status};
 use crate::error::Error;
 use crate::names::{check_name, exchange_name};
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing;
 use axum::Json;
 use axum::extract::State;
@@ -13,7 +13,6 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 use warren_model::Command;
 use warren_model::command::TopicPermission;
-use warren_node::Node;
 use warren_routing::Pattern;
 
 pub(crate) fn topic_permission_json(permission: &TopicPermission) -> Value {
@@ -57,54 +56,22 @@ fn required_pattern(body: &JsonBody, key: &str) -> Result<String, Error> {
     }
 }
 
-fn list_topic_permissions(
-    node: &Node,
-    parameters: &QueryParams,
-    vhost: Option<&str>,
-    user: Option<&str>,
-) -> Result<Json<Value>, Error> {
-    listing::list_from_table(node, parameters, |table| {
-        check_vhost_and_user_exist(table, vhost, user)?;
-        let matching = table.topic_permissions().filter(|permission| {
-            vhost.is_none_or(|vhost| permission.vhost == vhost)
-                && user.is_none_or(|user| permission.user == user)
-        });
-        Ok(matching.map(topic_permission_json).collect())
-    })
-}
-
+/// Lists topic permissions. As in RabbitMQ, the response for one user in one virtual host is 404
+/// if there are none: clients read the first entry without checking.
 pub(crate) async fn list(
     State(node): NodeState,
+    PathParams(scope): PathParams<Scope>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    list_topic_permissions(&node, &parameters, None, None)
-}
-
-pub(crate) async fn list_by_user(
-    State(node): NodeState,
-    PathParams(user): PathParams<String>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    list_topic_permissions(&node, &parameters, None, Some(&user))
-}
-
-pub(crate) async fn list_by_vhost(
-    State(node): NodeState,
-    PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    list_topic_permissions(&node, &parameters, Some(&vhost), None)
-}
-
-/// Lists a user's topic permissions for all exchanges in a virtual host. As in RabbitMQ, the
-/// response is 404 if there are none: clients read the first entry without checking.
-pub(crate) async fn get(
-    State(node): NodeState,
-    PathParams((vhost, user)): PathParams<(String, String)>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    let listed = list_topic_permissions(&node, &parameters, Some(&vhost), Some(&user))?;
-    if listed.as_array().is_some_and(Vec::is_empty) {
+    let listed = listing::list_from_table(&node, &parameters, |table| {
+        check_vhost_and_user_exist(table, scope.vhost.as_deref(), scope.user.as_deref())?;
+        let all = table.topic_permissions();
+        let matching = all.filter(|permission| scope.includes(&permission.vhost, &permission.user));
+        Ok(matching.map(topic_permission_json).collect())
+    })?;
+    if let (Some(vhost), Some(user)) = (scope.vhost, scope.user)
+        && listed.as_array().is_some_and(Vec::is_empty)
+    {
         return Err(Error::not_found(format!(
             "user '{user}' has no topic permissions in vhost '{vhost}'"
         )));
