@@ -8,7 +8,7 @@ use super::consumers::consumer_rows;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::stats::channel_stats_json;
-use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
+use crate::server::extract::{NodeState, PathParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -19,9 +19,8 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> ListResponse {
-    let listing = Listing::new(&parameters)?;
     let filter = |info: &ConnectionInfo| scope.includes(&info.vhost, &info.user);
     let (all, headers) =
         visible_connections(&node, &access, ConnectionDetail::Channels, filter).await;
@@ -33,9 +32,8 @@ pub(crate) async fn list_by_connection(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(name): PathParams<String>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(&parameters)?;
     let conn = find_connection(&node, &access, ConnectionDetail::Channels, &name).await?;
     Ok(Json(listing.apply(channel_rows(&conn))?))
 }

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::json::arguments;
 use crate::json::stats::{channel_stats_json, put_counter};
 use crate::limits::PEER_TIMEOUT;
-use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
+use crate::server::extract::{NodeState, PathParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -84,9 +84,8 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> ListResponse {
-    let listing = Listing::new(&parameters)?;
     let filter = |info: &ConnectionInfo| scope.includes(&info.vhost, &info.user);
     let (all, headers) =
         visible_connections(&node, &access, ConnectionDetail::Connections, filter).await;

@@ -4,7 +4,7 @@ use super::connections::{
     ListResponse, NodeConnection, channel_name, host_and_port, visible_connections,
 };
 use crate::auth::access::Access;
-use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
+use crate::server::extract::{NodeState, PathParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::HeaderMap;
@@ -18,9 +18,8 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> ListResponse {
-    let listing = Listing::new(&parameters)?;
     let (mut rows, headers) = consumer_rows(&node, &access, |_| true).await;
     if let Some(vhost) = scope.vhost {
         rows.retain(|row| row["queue"]["vhost"] == vhost);

@@ -4,7 +4,7 @@ use super::connections::{NodeConnection, find_connection};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::PEER_TIMEOUT;
-use crate::server::extract::{NodeState, PathParams, QueryParams};
+use crate::server::extract::{NodeState, PathParams};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -15,9 +15,8 @@ pub(crate) async fn list_by_connection(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(name): PathParams<String>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(&parameters)?;
     let conn = find_connection(&node, &access, ConnectionDetail::Connections, &name).await?;
     let sessions = sessions_of(&node, &conn).await?;
     let rows = sessions.iter().map(session_json).collect();

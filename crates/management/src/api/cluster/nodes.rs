@@ -53,11 +53,7 @@ fn auth_mechanisms(process: &NodeInfo) -> Value {
     }))
 }
 
-pub(crate) async fn list(
-    State(node): NodeState,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(&parameters)?;
+pub(crate) async fn list(State(node): NodeState, listing: Listing) -> Result<Json<Value>, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let up = nodes_up(&node, &reports);
     let table = node.metadata().table().read();

@@ -3,7 +3,7 @@
 
 use super::status::{Observed, observe};
 use crate::error::Error;
-use crate::server::extract::{NodeState, PathParams, QueryParams};
+use crate::server::extract::{NodeState, PathParams};
 use crate::server::listing::Listing;
 use axum::Json;
 use axum::extract::State;
@@ -17,9 +17,8 @@ use warren_node::Node;
 pub(crate) async fn list(
     State(node): NodeState,
     PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(&parameters)?;
     // Deletions ask first, and should not wait for other nodes if no link has ever run.
     let has_links = node.metadata().table().read().has_link_states();
     let links = match has_links {

@@ -6,7 +6,7 @@ use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::PEER_TIMEOUT;
 use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
-use crate::server::listing::{self, Listing};
+use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
@@ -237,9 +237,9 @@ pub(crate) async fn list(
 pub(crate) async fn list_upstreams(
     State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         let vhosts = access.visible_vhosts(table);
         let all = vhosts.iter().flat_map(|vhost| table.parameters(vhost));
         let rows = all

@@ -7,7 +7,7 @@ use crate::api::clients::connections::{
 };
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::server::extract::{NodeState, PathParams, QueryParams, Scope};
+use crate::server::extract::{NodeState, PathParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::HeaderMap;
@@ -20,9 +20,8 @@ pub(crate) async fn connections(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> ListResponse {
-    let listing = Listing::new(&parameters)?;
     let (all, headers) = select(&node, &access, &scope, ConnectionDetail::Connections).await?;
     let rows = listing.apply(all.iter().map(connection_json).collect())?;
     Ok((headers, Json(rows)))
@@ -41,9 +40,8 @@ pub(crate) async fn publishers(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> ListResponse {
-    let listing = Listing::new(&parameters)?;
     let (all, headers) = select(&node, &access, &scope, ConnectionDetail::Consumers).await?;
     let mut rows = Vec::new();
     for conn in &all {
@@ -68,9 +66,8 @@ pub(crate) async fn consumers(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> ListResponse {
-    let listing = Listing::new(&parameters)?;
     let (all, headers) = select(&node, &access, &scope, ConnectionDetail::Consumers).await?;
     let mut rows = Vec::new();
     for conn in &all {

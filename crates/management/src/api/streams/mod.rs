@@ -14,7 +14,7 @@ use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::json::arguments;
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
+use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -31,9 +31,8 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(&parameters)?;
     let vhosts = access.listed_vhosts(&node.metadata().table().read(), scope.vhost.as_deref());
     let mut streams = Vec::new();
     for vhost in &vhosts {

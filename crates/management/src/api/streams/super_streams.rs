@@ -3,7 +3,7 @@
 use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::limits::CHUNK_SIZE;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
+use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -28,11 +28,9 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    let (listing, table) = (Listing::new(&parameters)?, || {
-        node.metadata().table().read()
-    });
+    let table = || node.metadata().table().read();
     let vhosts = access.listed_vhosts(&table(), scope.vhost.as_deref());
     let mut rows = Vec::new();
     for vhost in &vhosts {

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::json::{arguments, phash};
 use crate::limits::CHUNK_SIZE;
 use crate::names::{check_name, exchange_name};
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
+use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
 use crate::server::listing::{
     FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response, run_blocking,
 };
@@ -106,9 +106,8 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Response, Error> {
-    let listing = Listing::new(&parameters)?;
     let vhosts = access.listed_vhosts(&node.metadata().table().read(), scope.vhost.as_deref());
     let mut all = Vec::new();
     for vhost in &vhosts {
@@ -167,9 +166,9 @@ pub(crate) async fn collect_bindings(
 pub(crate) async fn list_by_source(
     State(node): NodeState,
     PathParams((vhost, exchange)): PathParams<(String, String)>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Response, Error> {
-    let (listing, source) = (Listing::new(&parameters)?, exchange_name(&exchange));
+    let source = exchange_name(&exchange);
     listing_response(&listing, bindings_from(&node, &vhost, source).await).await
 }
 
@@ -185,9 +184,8 @@ pub(crate) async fn bindings_from(node: &Node, vhost: &str, source: &str) -> Vec
 pub(crate) async fn list_to_exchange(
     State(node): NodeState,
     PathParams((vhost, exchange)): PathParams<(String, String)>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Response, Error> {
-    let listing = Listing::new(&parameters)?;
     let destination = Destination::Exchange(exchange_name(&exchange).to_owned());
     listing_response(
         &listing,
@@ -199,9 +197,8 @@ pub(crate) async fn list_to_exchange(
 pub(crate) async fn list_to_queue(
     State(node): NodeState,
     PathParams((vhost, queue)): PathParams<(String, String)>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Response, Error> {
-    let listing = Listing::new(&parameters)?;
     let destination = Destination::Queue(queue);
     listing_response(
         &listing,
@@ -213,9 +210,8 @@ pub(crate) async fn list_to_queue(
 pub(crate) async fn list_between(
     State(node): NodeState,
     PathParams(path_params): PathParams<BindingPath>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Response, Error> {
-    let listing = Listing::new(&parameters)?;
     let (vhost, source, destination) = parse_binding_path(path_params)?;
     let bindings = bindings_or_none(&node, &vhost, Some(&source), &destination).await;
     listing_response(&listing, bindings).await

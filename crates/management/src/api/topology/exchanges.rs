@@ -69,9 +69,8 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> ExchangeResponse {
-    let listing = Listing::new(&parameters)?;
     let vhosts = access.listed_vhosts(&node.metadata().table().read(), scope.vhost.as_deref());
     let (stats, headers) = fetch_stats(&node, None).await;
     let mut rows = Vec::new();

@@ -8,8 +8,8 @@ use crate::api::{propose_change, put_status};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::names::check_name;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
-use crate::server::listing;
+use crate::server::extract::{JsonBody, NodeState, PathParams};
+use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -38,11 +38,8 @@ fn serialized_value(body: &JsonBody) -> Result<String, Error> {
         .ok_or_else(|| Error::bad_request("key_missing: value"))
 }
 
-pub(crate) async fn list(
-    State(node): NodeState,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+pub(crate) async fn list(State(node): NodeState, listing: Listing) -> Result<Json<Value>, Error> {
+    listing.read_table(&node, |table| {
         Ok(table
             .global_parameters()
             .map(global_parameter_json)

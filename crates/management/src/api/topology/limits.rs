@@ -6,8 +6,8 @@
 use crate::api::propose_change;
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
-use crate::server::listing;
+use crate::server::extract::{JsonBody, NodeState, PathParams};
+use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -143,9 +143,9 @@ fn limit_from_body(name: &str, body: &JsonBody) -> Result<i64, Error> {
 pub(crate) async fn list_vhost_limits(
     State(node): NodeState,
     Extension(access): Extension<Access>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         let visible = access.visible_vhosts(table);
         let all = table.all_vhost_limits();
         let all = all.filter(|(vhost, _)| visible.iter().any(|name| name == vhost));
@@ -158,9 +158,9 @@ pub(crate) async fn list_vhost_limits(
 pub(crate) async fn get_vhost_limits(
     State(node): NodeState,
     PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         let limits = table.vhost_limits(&vhost);
         let row = |limits| json!({"vhost": vhost, "value": limits_json(&VHOST_LIMITS, limits)});
         Ok(limits.into_iter().map(row).collect())
@@ -169,9 +169,9 @@ pub(crate) async fn get_vhost_limits(
 
 pub(crate) async fn list_user_limits(
     State(node): NodeState,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         let row =
             |(user, limits)| json!({"user": user, "value": limits_json(&USER_LIMITS, limits)});
         Ok(table.all_user_limits().map(row).collect())
@@ -181,9 +181,9 @@ pub(crate) async fn list_user_limits(
 pub(crate) async fn get_user_limits(
     State(node): NodeState,
     PathParams(user): PathParams<String>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         if table.user(&user).is_none() {
             return Err(no_user(&user));
         }

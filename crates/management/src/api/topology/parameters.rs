@@ -16,8 +16,8 @@ use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::footprint::nesting_depth;
 use crate::names::check_name;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
-use crate::server::listing;
+use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
+use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -140,9 +140,9 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         let vhosts = access.listed_vhosts(table, scope.vhost.as_deref());
         let all = vhosts.iter().flat_map(|vhost| parameter_rows(table, vhost));
         let component = scope.component.as_deref();

@@ -11,8 +11,8 @@ use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
 use crate::names::check_name;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
-use crate::server::listing;
+use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
+use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
@@ -383,9 +383,9 @@ pub(crate) async fn list(
     Extension(access): Extension<Access>,
     Extension(kind): Extension<PolicyKind>,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         let vhosts = access.listed_vhosts(table, scope.vhost.as_deref());
         let policies = vhosts
             .iter()

@@ -9,8 +9,8 @@ use crate::json::growth::{GrowthTracker, RateScope};
 use crate::json::stats;
 use crate::limits::PEER_TIMEOUT;
 use crate::names::check_name;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
-use crate::server::listing;
+use crate::server::extract::{JsonBody, NodeState, PathParams};
+use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -230,10 +230,10 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(growth): Extension<GrowthTracker>,
     Extension(access): Extension<Access>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
     let vhost_stats = VhostStats::fetch(&node, growth).await;
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         let vhosts = access.visible_vhosts(table);
         let rows = vhosts
             .iter()

@@ -15,7 +15,7 @@ use crate::auth::administrators::is_administrator;
 use crate::error::Error;
 use crate::names::check_name;
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
-use crate::server::listing;
+use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -75,11 +75,8 @@ pub(crate) async fn whoami(Extension(access): Extension<Access>) -> Json<Value> 
     Json(json!({"name": access.name, "tags": access.tags, "is_internal_user": is_internal}))
 }
 
-pub(crate) async fn list(
-    State(node): NodeState,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+pub(crate) async fn list(State(node): NodeState, listing: Listing) -> Result<Json<Value>, Error> {
+    listing.read_table(&node, |table| {
         Ok(table.users().map(|user| user_json(table, user)).collect())
     })
 }
@@ -184,9 +181,9 @@ pub(crate) async fn delete(
 /// Lists the users who have no permissions in any virtual host.
 pub(crate) async fn without_permissions(
     State(node): NodeState,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         let with: BTreeSet<&str> = table.permissions().map(|p| p.user.as_str()).collect();
         let without = table.users().filter(|u| !with.contains(u.name.as_str()));
         Ok(without.map(|user| user_json(table, user)).collect())

@@ -2,8 +2,8 @@
 
 use crate::api::{propose_change, put_status};
 use crate::error::Error;
-use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
-use crate::server::listing;
+use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
+use crate::server::listing::Listing;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -27,9 +27,9 @@ pub(crate) fn permission_json(permission: &Permission) -> Value {
 pub(crate) async fn list(
     State(node): NodeState,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    listing::list_from_table(&node, &parameters, |table| {
+    listing.read_table(&node, |table| {
         check_vhost_and_user_exist(table, scope.vhost.as_deref(), scope.user.as_deref())?;
         let all = table.permissions();
         let matching = all.filter(|permission| scope.includes(&permission.vhost, &permission.user));

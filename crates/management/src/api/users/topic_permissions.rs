@@ -6,7 +6,7 @@ use crate::api::{propose_change, put_status};
 use crate::error::Error;
 use crate::names::{check_name, exchange_name};
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
-use crate::server::listing;
+use crate::server::listing::Listing;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -61,9 +61,9 @@ fn required_pattern(body: &JsonBody, key: &str) -> Result<String, Error> {
 pub(crate) async fn list(
     State(node): NodeState,
     PathParams(scope): PathParams<Scope>,
-    parameters: QueryParams,
+    listing: Listing,
 ) -> Result<Json<Value>, Error> {
-    let listed = listing::list_from_table(&node, &parameters, |table| {
+    let listed = listing.read_table(&node, |table| {
         check_vhost_and_user_exist(table, scope.vhost.as_deref(), scope.user.as_deref())?;
         let all = table.topic_permissions();
         let matching = all.filter(|permission| scope.includes(&permission.vhost, &permission.user));

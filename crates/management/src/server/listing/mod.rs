@@ -19,7 +19,9 @@ pub(crate) use rows::{
 use crate::error::Error;
 use crate::server::extract::QueryParams;
 use axum::Json;
+use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use serde_json::{Value, json};
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -52,15 +54,12 @@ struct Page {
     filter: Option<Pattern>,
 }
 
-/// Builds a list response from rows that are read under a single lock of the routing table.
-pub(crate) fn list_from_table(
-    node: &Node,
-    parameters: &QueryParams,
-    rows: impl FnOnce(&Table) -> Result<Vec<Value>, Error>,
-) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(parameters)?;
-    let rows = rows(&node.metadata().table().read())?;
-    listing.apply(rows).map(Json)
+impl<S: Send + Sync> FromRequestParts<S> for Listing {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+        Self::new(&QueryParams::from_uri(&parts.uri)?)
+    }
 }
 
 /// The items selected from a list, with the counts that a page reports.
@@ -88,6 +87,16 @@ impl Listing {
             reverse: parameters.is_true("sort_reverse"),
             columns: names("columns"),
         })
+    }
+
+    /// Builds a list response from rows that are read under a single lock of the routing table.
+    pub(crate) fn read_table(
+        &self,
+        node: &Node,
+        rows: impl FnOnce(&Table) -> Result<Vec<Value>, Error>,
+    ) -> Result<Json<Value>, Error> {
+        let rows = rows(&node.metadata().table().read())?;
+        self.apply(rows).map(Json)
     }
 
     /// Returns the fields to sort by. Empty if no sorting was requested.
