@@ -10,7 +10,6 @@ use super::refusals::Refusals;
 use super::skip::skip_unsupported_fields;
 use super::{pairs, parse_arguments};
 use crate::api::topology::policies::{self, PolicyKind, PolicySource};
-use crate::api::topology::queues::NewQueue;
 use crate::api::topology::{globals, limits, parameters, vhosts};
 use crate::api::users;
 use crate::api::users::{permissions, topic_permissions};
@@ -23,7 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_model::author::policy_key;
 use warren_model::command::{
-    Binding, DeclareExchange, Destination, ParameterKey, QueueLocation, User, VhostDetails,
+    Binding, DeclareExchange, DeclareQueue, Destination, ParameterKey, QueueLocation, User,
+    VhostDetails,
 };
 use warren_model::{Command, Definition, ShardId};
 use warren_node::Node;
@@ -129,10 +129,7 @@ pub(super) fn parse_definitions(
         parse_exchange(body).map(Definition::Exchange)
     });
     parser.add(all, "queues", |body| {
-        // The real location is chosen when the import is committed.
-        let declare =
-            parse_queue(body)?.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
-        Ok(Definition::Queue(declare))
+        parse_queue(node, body).map(Definition::Queue)
     });
     parser.add(all, "bindings", |body| {
         parse_binding(node, body).map(Definition::Binding)
@@ -450,15 +447,20 @@ fn parse_exchange(body: &JsonBody) -> Result<DeclareExchange, Error> {
     })
 }
 
-fn parse_queue(body: &JsonBody) -> Result<NewQueue, Error> {
+fn parse_queue(node: &Node, body: &JsonBody) -> Result<DeclareQueue, Error> {
     let name = name_field(body)?;
-    Ok(NewQueue {
+    Ok(DeclareQueue {
         vhost: checked_name(body, "vhost")?,
         durable: body.flag_or("durable", true)?,
         auto_delete: body.flag("auto_delete")?,
+        exclusive: false,
+        // A name that a server has generated may have the reserved prefix.
         server_named: name.starts_with("amq.gen-"),
         arguments: parse_arguments(body)?,
         name,
+        session: node.own_session(),
+        // The real location is chosen when the import is committed.
+        location: QueueLocation::Shard(ShardId(0)),
     })
 }
 

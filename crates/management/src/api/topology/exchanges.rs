@@ -2,7 +2,7 @@
 //! all nodes.
 
 use crate::api::clients::connections;
-use crate::api::topology::{effects, policies};
+use crate::api::topology::effects;
 use crate::api::{propose_if_permitted, put_status};
 use crate::auth::access::Access;
 use crate::error::Error;
@@ -55,8 +55,10 @@ fn exchange_json(table: &Table, exchange: &ExchangeView<'_>, stats: &ExchangeSta
         "arguments": arguments::to_json(exchange.arguments),
     });
     let effective = table.policy_of_exchange(exchange.vhost, exchange.name);
-    if let Some(applied) = policies::AppliedPolicies::from_effective(&effective) {
-        applied.add_to(&mut row);
+    if effective.policy.is_some() || effective.operator_policy.is_some() {
+        row["policy"] = json!(effective.policy);
+        row["operator_policy"] = json!(effective.operator_policy);
+        row["effective_policy_definition"] = arguments::to_json(&effective.definition);
     }
     let key = (exchange.vhost.to_owned(), exchange.name.to_owned());
     if let Some(stats) = stats.get(&key) {

@@ -21,7 +21,7 @@ use warren_model::command::{ApplyTo, Policy};
 use warren_model::group_by::GroupBy;
 use warren_model::{Command, Definition};
 use warren_node::Node;
-use warren_routing::{EffectivePolicy, Pattern, QUEUE_VERSION};
+use warren_routing::{Pattern, QUEUE_VERSION};
 
 /// The parameter component that holds operator policies in RabbitMQ's exports.
 pub(crate) const OPERATOR_COMPONENT: &str = "operator_policy";
@@ -194,34 +194,6 @@ pub(crate) fn as_parameter(policy: &Policy) -> Value {
             "priority": policy.priority,
         },
     })
-}
-
-/// The fields of an exchange that describe the policies applied to it.
-pub(crate) struct AppliedPolicies<'a> {
-    policy: Option<&'a str>,
-    operator_policy: Option<&'a str>,
-    effective_policy_definition: Value,
-}
-
-impl<'a> AppliedPolicies<'a> {
-    /// Returns `None` if no policy applies.
-    pub(crate) fn from_effective(effective: &EffectivePolicy<'a>) -> Option<Self> {
-        if effective.policy.is_none() && effective.operator_policy.is_none() {
-            return None;
-        }
-        Some(Self {
-            policy: effective.policy,
-            operator_policy: effective.operator_policy,
-            effective_policy_definition: arguments::to_json(&effective.definition),
-        })
-    }
-
-    /// Adds the fields to an existing JSON object.
-    pub(crate) fn add_to(self, row: &mut Value) {
-        row["policy"] = json!(self.policy);
-        row["operator_policy"] = json!(self.operator_policy);
-        row["effective_policy_definition"] = self.effective_policy_definition;
-    }
 }
 
 /// Parses and validates a policy from a request body.
