@@ -43,10 +43,7 @@ impl HistoryScope {
             access.require_vhost_access(table, vhost)?;
         }
         match (vhost, parameters.get("queue")) {
-            (Some(vhost), Some(name)) => match table.queue(vhost, name) {
-                Some(queue) => Ok(Self::Queue(queue.id)),
-                None => Err(queues::queue_not_found(vhost, name)),
-            },
+            (Some(vhost), Some(name)) => Ok(Self::Queue(queues::find(table, vhost, name)?.id)),
             (None, Some(_)) => Err(Error::bad_request(
                 "the queue parameter requires the vhost parameter",
             )),

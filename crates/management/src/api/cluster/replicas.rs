@@ -6,6 +6,7 @@
 
 use crate::api::cluster::membership;
 use crate::api::propose_change;
+use crate::api::topology::queues;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::PEER_TIMEOUT;
@@ -27,10 +28,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Returns the shard of a queue, or an error if the queue is not replicated.
 fn shard_of(table: &Table, vhost: &str, name: &str) -> Result<ShardId, Error> {
-    let queue = table
-        .queue(vhost, name)
-        .ok_or_else(|| Error::not_found(format!("no queue '{name}' in vhost '{vhost}'")))?;
-    match queue.place {
+    match queues::find(table, vhost, name)?.place {
         QueueLocation::Shard(shard) => Ok(shard),
         QueueLocation::Node(..) => Err(Error::bad_request(format!(
             "queue '{name}' in vhost '{vhost}' has no replicas: it is non-durable or exclusive, and is held in one node's memory"

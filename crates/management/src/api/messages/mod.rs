@@ -233,12 +233,7 @@ pub(crate) async fn get(
     PathParams((vhost, queue)): PathParams<(String, String)>,
     body: JsonBody,
 ) -> Result<Json<Value>, Error> {
-    {
-        let table = node.metadata().table().read();
-        table
-            .queue(&vhost, &queue)
-            .ok_or_else(|| queues::queue_not_found(&vhost, &queue))?;
-    }
+    queues::find(&node.metadata().table().read(), &vhost, &queue)?;
     let options = GetOptions::parse(&body)?;
     let mut client = LocalClient::open(&node, &login, &vhost).await?;
     let format = |fetched| options.format_message(fetched);

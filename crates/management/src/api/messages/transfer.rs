@@ -97,8 +97,7 @@ pub(crate) async fn import(
 ) -> Result<StatusCode, Error> {
     let queue = {
         let table = node.metadata().table().read();
-        let view = table.queue(&vhost, &name);
-        let view = view.ok_or_else(|| queues::queue_not_found(&vhost, &name))?;
+        let view = queues::find(&table, &vhost, &name)?;
         QueueRef {
             id: view.id,
             location: view.place,

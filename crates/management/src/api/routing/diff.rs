@@ -48,9 +48,9 @@ pub(crate) async fn diff(
     let diff = node.admin().table_diff(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
     let mut summaries: Vec<_> = diff.nodes.iter().collect();
-    summaries.sort_by_key(|(id, _)| node_name(&table, **id));
+    summaries.sort_by_key(|(id, _)| table.name_or_id(**id));
     let nodes = summaries.into_iter().map(|(id, summary)| NodeDigest {
-        node: node_name(&table, *id),
+        node: table.name_or_id(*id),
         http: table
             .node(*id)
             .map(|member| reachable_address(&member.http, &member.address)),
@@ -82,12 +82,6 @@ fn may_see(access: &Access, table: &Table, record: &DiffRecord) -> bool {
             && vhost.is_none_or(|vhost| access.can_access_vhost(table, vhost))
 }
 
-fn node_name(table: &Table, id: NodeId) -> String {
-    table
-        .node(id)
-        .map_or_else(|| id.to_string(), |member| member.name.clone())
-}
-
 fn unresponsive_reason(table: &Table, id: NodeId) -> String {
     if table.node(id).is_some_and(|member| member.up) {
         format!(
@@ -101,7 +95,7 @@ fn unresponsive_reason(table: &Table, id: NodeId) -> String {
 
 fn describe(table: &Table, difference: &Difference) -> routing::Difference {
     let names = |ids: &[NodeId]| {
-        let mut names: Vec<_> = ids.iter().map(|id| node_name(table, *id)).collect();
+        let mut names: Vec<_> = ids.iter().map(|id| table.name_or_id(*id)).collect();
         names.sort_unstable();
         names
     };

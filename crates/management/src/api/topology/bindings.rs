@@ -257,19 +257,11 @@ fn check_endpoints_exist(
     destination: &Destination,
 ) -> Result<(), Error> {
     if let Some(source) = source {
-        table
-            .exchange(vhost, source)
-            .ok_or_else(|| exchanges::exchange_not_found(vhost, source))?;
+        exchanges::find(table, vhost, source)?;
     }
     match destination {
-        Destination::Queue(name) => table
-            .queue(vhost, name)
-            .map(drop)
-            .ok_or_else(|| queues::queue_not_found(vhost, name)),
-        Destination::Exchange(name) => table
-            .exchange(vhost, name)
-            .map(drop)
-            .ok_or_else(|| exchanges::exchange_not_found(vhost, name)),
+        Destination::Queue(name) => queues::find(table, vhost, name).map(drop),
+        Destination::Exchange(name) => exchanges::find(table, vhost, name).map(drop),
     }
 }
 

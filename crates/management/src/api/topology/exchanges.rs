@@ -99,9 +99,7 @@ pub(crate) async fn get(
     let name = exchange_name(&name);
     let (stats, headers) = fetch_stats(&node, Some((&vhost, name))).await;
     let table = node.metadata().table().read();
-    let exchange = table.exchange(&vhost, name);
-    let row = exchange.map(|exchange| exchange_json(&table, &exchange, &stats));
-    let mut row = row.ok_or_else(|| exchange_not_found(&vhost, name))?;
+    let mut row = exchange_json(&table, &find(&table, &vhost, name)?, &stats);
     // RabbitMQ fills these only in its detailed rates mode.
     row["incoming"] = json!([]);
     row["outgoing"] = json!([]);
@@ -153,12 +151,7 @@ pub(crate) async fn delete(
     parameters: QueryParams,
 ) -> Result<StatusCode, Error> {
     let name = exchange_name(&name).to_owned();
-    {
-        let table = node.metadata().table().read();
-        table
-            .exchange(&vhost, &name)
-            .ok_or_else(|| exchange_not_found(&vhost, &name))?;
-    }
+    find(&node.metadata().table().read(), &vhost, &name)?;
     let delete = Command::DeleteExchange {
         vhost,
         name,
@@ -168,6 +161,11 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(crate) fn exchange_not_found(vhost: &str, name: &str) -> Error {
-    Error::not_found(format!("no exchange '{name}' in vhost '{vhost}'"))
+pub(super) fn find<'a>(
+    table: &'a Table,
+    vhost: &str,
+    name: &str,
+) -> Result<ExchangeView<'a>, Error> {
+    let exchange = table.exchange(vhost, name);
+    exchange.ok_or_else(|| Error::not_found(format!("no exchange '{name}' in vhost '{vhost}'")))
 }

@@ -52,19 +52,14 @@ pub(crate) async fn get(
     PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
     let table = node.metadata().table().read();
-    let found = table
-        .global_parameters()
-        .find(|(candidate, _)| *candidate == name);
-    found
-        .map(|parameter| Json(global_parameter_json(parameter)))
-        .ok_or_else(|| global_parameter_not_found(&name))
+    let value = table.global_parameter(&name);
+    let value = value.ok_or_else(|| global_parameter_not_found(&name))?;
+    Ok(Json(global_parameter_json((&name, value))))
 }
 
 fn parameter_exists(node: &Node, name: &str) -> bool {
     let table = node.metadata().table().read();
-    table
-        .global_parameters()
-        .any(|(candidate, _)| candidate == name)
+    table.global_parameter(name).is_some()
 }
 
 fn authorize_change(access: &Access, name: &str) -> Result<(), Error> {

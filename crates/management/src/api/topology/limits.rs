@@ -3,7 +3,8 @@
 //!
 //! A negative value is stored and means unlimited.
 
-use crate::api::propose_change;
+use crate::api::topology::vhosts;
+use crate::api::{propose_change, users};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::server::extract::{JsonBody, NodeState, PathParams};
@@ -14,7 +15,6 @@ use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
 use warren_model::Command;
 use warren_model::command::{UserLimit, VhostLimit};
-use warren_node::Node;
 use warren_routing::{Limits, Table};
 
 /// The parameter component that holds virtual host limits in RabbitMQ's exports.
@@ -184,18 +184,11 @@ pub(crate) async fn get_user_limits(
     listing: Listing,
 ) -> Result<Json<Value>, Error> {
     listing.read_table(&node, |table| {
-        if table.user(&user).is_none() {
-            return Err(no_user(&user));
-        }
+        users::find(table, &user)?;
         let limits = table.user_limits(&user);
         let row = |limits| json!({"user": user, "value": limits_json(&USER_LIMITS, limits)});
         Ok(limits.into_iter().map(row).collect())
     })
-}
-
-fn check_vhost_exists(node: &Node, vhost: &str) -> Result<(), Error> {
-    let exists = node.metadata().table().read().vhost_exists(vhost);
-    exists.then_some(()).ok_or_else(|| Error::no_vhost(vhost))
 }
 
 pub(crate) async fn put_vhost(
@@ -203,7 +196,7 @@ pub(crate) async fn put_vhost(
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: JsonBody,
 ) -> Result<StatusCode, Error> {
-    check_vhost_exists(&node, &vhost)?;
+    vhosts::check_exists(&node.metadata().table().read(), &vhost)?;
     let set = Command::SetVhostLimit {
         vhost,
         limit: parse_limit_name(&VHOST_LIMITS, &name)?,
@@ -232,7 +225,7 @@ pub(crate) async fn delete_vhost(
     State(node): NodeState,
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
-    check_vhost_exists(&node, &vhost)?;
+    vhosts::check_exists(&node.metadata().table().read(), &vhost)?;
     let clear = Command::SetVhostLimit {
         vhost,
         limit: parse_limit_name(&VHOST_LIMITS, &name)?,
@@ -254,10 +247,6 @@ pub(crate) async fn delete_user(
     };
     propose_change(&node, clear).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-fn no_user(name: &str) -> Error {
-    Error::not_found(format!("user '{name}' not found"))
 }
 
 #[cfg(test)]

@@ -393,8 +393,7 @@ pub(crate) async fn get(
 ) -> Result<Response, Error> {
     let (id, settings) = {
         let table = node.metadata().table().read();
-        let queue = table.queue(&vhost, &name);
-        let queue = queue.ok_or_else(|| queue_not_found(&vhost, &name))?;
+        let queue = find(&table, &vhost, &name)?;
         (queue.id, queue_details::settings_json(&table, &queue))
     };
     let ids = [id];
@@ -510,9 +509,7 @@ pub(crate) async fn delete(
 ) -> Result<StatusCode, Error> {
     let queue_id = {
         let table = node.metadata().table().read();
-        let queue = table
-            .queue(&vhost, &name)
-            .ok_or_else(|| queue_not_found(&vhost, &name))?;
+        let queue = find(&table, &vhost, &name)?;
         if queue.exclusive.is_some() {
             return Err(Error::bad_request(format!(
                 "cannot obtain exclusive access to locked queue '{name}' in vhost '{vhost}'"
@@ -544,19 +541,18 @@ pub(crate) async fn run_action(
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: Result<JsonBody, Error>,
 ) -> Result<StatusCode, Error> {
-    let exists = {
-        let table = node.metadata().table().read();
-        table.queue(&vhost, &name).is_some()
-    };
-    if !exists {
-        return Err(queue_not_found(&vhost, &name));
-    }
+    find(&node.metadata().table().read(), &vhost, &name)?;
     match body?.required_str("action")? {
         "sync" | "cancel_sync" => Ok(StatusCode::NO_CONTENT),
         other => Err(Error::bad_request(format!(
             "unknown action '{other}': use sync or cancel_sync"
         ))),
     }
+}
+
+pub(crate) fn find<'a>(table: &'a Table, vhost: &str, name: &str) -> Result<QueueView<'a>, Error> {
+    let queue = table.queue(vhost, name);
+    queue.ok_or_else(|| queue_not_found(vhost, name))
 }
 
 pub(crate) fn queue_not_found(vhost: &str, name: &str) -> Error {

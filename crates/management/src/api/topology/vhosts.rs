@@ -51,6 +51,12 @@ pub(crate) fn set_protection(vhost: &str, is_protected: bool) -> Command {
     }
 }
 
+/// Fails with 404 if the virtual host does not exist.
+pub(crate) fn check_exists(table: &Table, vhost: &str) -> Result<(), Error> {
+    let exists = table.vhost_exists(vhost);
+    exists.then_some(()).ok_or_else(|| Error::no_vhost(vhost))
+}
+
 fn is_protected(table: &Table, vhost: &str) -> bool {
     table.parameter(&protection_key(vhost)) == Some("true")
 }
@@ -249,9 +255,7 @@ pub(crate) async fn get(
 ) -> Result<Json<Value>, Error> {
     let vhost_stats = VhostStats::fetch(&node, growth).await;
     let table = node.metadata().table().read();
-    if !table.vhost_exists(&name) {
-        return Err(Error::no_vhost(&name));
-    }
+    check_exists(&table, &name)?;
     Ok(Json(vhost_stats.vhost_with_totals_json(&table, &name)))
 }
 
@@ -264,9 +268,7 @@ pub(crate) async fn start(
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let up = nodes_up(&node, &reports);
     let table = node.metadata().table().read();
-    if !table.vhost_exists(&vhost) {
-        return Err(Error::no_vhost(&vhost));
-    }
+    check_exists(&table, &vhost)?;
     let member = find_node(&table, &name)?;
     if up.contains(&member.id) {
         return Ok(StatusCode::NO_CONTENT);
@@ -334,9 +336,7 @@ pub(crate) async fn delete(
 ) -> Result<StatusCode, Error> {
     {
         let table = node.metadata().table().read();
-        if !table.vhost_exists(&name) {
-            return Err(Error::no_vhost(&name));
-        }
+        check_exists(&table, &name)?;
         if is_protected(&table, &name) {
             return Err(Error::precondition_failed(format!(
                 "Refusing to delete virtual host '{name}' because it is protected from deletion; set its {PROTECTED} to false first"
@@ -393,9 +393,7 @@ async fn update_protection(
     vhost: &str,
     is_protected: bool,
 ) -> Result<StatusCode, Error> {
-    if !node.metadata().table().read().vhost_exists(vhost) {
-        return Err(Error::no_vhost(vhost));
-    }
+    check_exists(&node.metadata().table().read(), vhost)?;
     propose_change(node, set_protection(vhost, is_protected)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -50,8 +50,9 @@ pub(crate) fn user_json(table: &Table, user: &User) -> Value {
     json!({"name": user.name, "password_hash": hash, "hashing_algorithm": hashing, "tags": user.tags, "limits": limits::user_limits_json(table, &user.name)})
 }
 
-fn no_user(name: &str) -> Error {
-    Error::not_found(format!("user '{name}' not found"))
+pub(crate) fn find<'a>(table: &'a Table, name: &str) -> Result<&'a User, Error> {
+    let user = table.user(name);
+    user.ok_or_else(|| Error::not_found(format!("user '{name}' not found")))
 }
 
 fn is_protected(table: &Table, name: &str) -> bool {
@@ -86,10 +87,7 @@ pub(crate) async fn get(
     PathParams(name): PathParams<String>,
 ) -> Result<Json<Value>, Error> {
     let table = node.metadata().table().read();
-    table
-        .user(&name)
-        .map(|user| Json(user_json(&table, user)))
-        .ok_or_else(|| no_user(&name))
+    Ok(Json(user_json(&table, find(&table, &name)?)))
 }
 
 /// Creates or replaces a user, and sets any `limits` and `permissions` in the body.
@@ -170,7 +168,7 @@ pub(crate) async fn delete(
 ) -> Result<StatusCode, Error> {
     {
         let table = node.metadata().table().read();
-        table.user(&name).ok_or_else(|| no_user(&name))?;
+        find(&table, &name)?;
         check_unprotected(&table, &name)?;
     }
     administrators::check_administrator_remains(&node, &parameters, [(name.as_str(), false)])?;

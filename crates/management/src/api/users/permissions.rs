@@ -1,5 +1,6 @@
 //! Handlers for users' configure, write and read permissions in virtual hosts.
 
+use crate::api::topology::vhosts;
 use crate::api::{propose_change, put_status};
 use crate::error::Error;
 use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
@@ -134,13 +135,8 @@ pub(crate) fn check_vhost_and_user_exist(
     vhost: Option<&str>,
     user: Option<&str>,
 ) -> Result<(), Error> {
-    if let Some(vhost) = vhost.filter(|vhost| !table.vhost_exists(vhost)) {
-        return Err(Error::no_vhost(vhost));
-    }
-    match user.filter(|user| table.user(user).is_none()) {
-        Some(user) => Err(Error::not_found(format!("user '{user}' not found"))),
-        None => Ok(()),
-    }
+    vhost.map_or(Ok(()), |vhost| vhosts::check_exists(table, vhost))?;
+    user.map_or(Ok(()), |user| super::find(table, user).map(drop))
 }
 
 /// Returns a required field after checking that it is a valid regular expression. An empty pattern
