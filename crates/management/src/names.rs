@@ -1,6 +1,7 @@
 //! The rules for names in paths, parameters and bodies.
 
 use crate::error::Error;
+use warren_routing::Pattern;
 
 /// Maximum length of a name, as in RabbitMQ.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
@@ -20,4 +21,11 @@ pub(crate) fn check_name(label: &str, name: &str) -> Result<(), Error> {
 /// whose name is empty.
 pub(crate) fn exchange_name(name: &str) -> &str {
     if name == "amq.default" { "" } else { name }
+}
+
+/// Compiles the regular expression that a request has in the field `key`.
+pub(crate) fn parse_pattern(key: &str, text: &str) -> Result<Pattern, Error> {
+    Pattern::new(text).map_err(|error| {
+        Error::bad_request(format!("{key} is not a valid regular expression: {error}"))
+    })
 }

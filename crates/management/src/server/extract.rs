@@ -213,6 +213,12 @@ impl JsonBody {
         }
     }
 
+    /// Returns a field that must be present, but may be null.
+    pub(crate) fn required(&self, key: &str) -> Result<&Value, Error> {
+        let value = self.0.get(key);
+        value.ok_or_else(|| Error::bad_request(format!("key_missing: {key}")))
+    }
+
     /// Returns a required string field.
     pub(crate) fn required_str(&self, key: &str) -> Result<&str, Error> {
         self.optional_str(key)?

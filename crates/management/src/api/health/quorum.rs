@@ -9,6 +9,7 @@ use crate::api::health::checks::{failed, ok};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
+use crate::names::parse_pattern;
 use crate::server::extract::{NodeState, PathParams};
 use axum::Extension;
 use axum::extract::State;
@@ -18,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, ShardId};
 use warren_node::Node;
-use warren_routing::{Pattern, QueueView};
+use warren_routing::QueueView;
 
 /// Maximum number of queues listed by a failed check.
 const LISTED_QUEUES_MAX: usize = 100;
@@ -122,11 +123,7 @@ pub(crate) async fn leaders(
     PathParams(names): PathParams<BTreeMap<String, String>>,
 ) -> Result<Response, Error> {
     let pattern = names.get("pattern").map_or("", String::as_str);
-    let pattern = Pattern::new(pattern).map_err(|error| {
-        Error::bad_request(format!(
-            "pattern is not a valid regular expression: {error}"
-        ))
-    })?;
+    let pattern = parse_pattern("pattern", pattern)?;
     let survey = node.placement().survey().await;
     let leaderless = survey.shards.iter().filter(|shard| shard.leader.is_none());
     let leaderless: BTreeSet<ShardId> = leaderless.map(|shard| shard.id).collect();

@@ -174,8 +174,7 @@ pub(crate) async fn edit_shovel(
 ) -> Result<StatusCode, Error> {
     let key = LinkId::shovel(&vhost, &name).parameter();
     check_value_depth(&body)?;
-    let value = body.0.get("value");
-    let value = value.ok_or_else(|| Error::bad_request("key_missing: value"))?;
+    let value = body.required("value")?;
     check_start(&node, &access, &key, value).await?;
     let (author, value) = (
         authorize::author_of(&node, &access).await?,

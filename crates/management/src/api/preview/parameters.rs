@@ -2,6 +2,7 @@
 
 use super::{ChangeSet, preview};
 use crate::api::links::control::{put_commands, stored_value};
+use crate::api::topology::parameters::parameter_key;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::server::extract::{JsonBody, NodeState, PathParams};
@@ -45,17 +46,12 @@ pub(super) async fn delete(
     Ok(Json(preview(&node, changes).await))
 }
 
-fn link_parameter(
-    (component, vhost, name): (String, String, String),
-) -> Result<ParameterKey, Error> {
-    if !is_startable(&component) && component != UPSTREAM_SET {
+fn link_parameter(names: (String, String, String)) -> Result<ParameterKey, Error> {
+    let key = parameter_key(names);
+    if !is_startable(&key.component) && key.component != UPSTREAM_SET {
         return Err(Error::bad_request(
             "only shovels, upstreams and their sets have a preview",
         ));
     }
-    Ok(ParameterKey {
-        vhost,
-        component,
-        name,
-    })
+    Ok(key)
 }

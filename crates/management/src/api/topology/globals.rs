@@ -28,14 +28,7 @@ pub(crate) fn global_parameter_json((name, value): (&str, &str)) -> Value {
 pub(crate) fn parse_global_parameter(body: &JsonBody) -> Result<(String, String), Error> {
     let name = body.required_str("name")?;
     check_name("parameter name", name)?;
-    Ok((name.to_owned(), serialized_value(body)?))
-}
-
-fn serialized_value(body: &JsonBody) -> Result<String, Error> {
-    let value = body.0.get("value");
-    value
-        .map(Value::to_string)
-        .ok_or_else(|| Error::bad_request("key_missing: value"))
+    Ok((name.to_owned(), body.required("value")?.to_string()))
 }
 
 pub(crate) async fn list(State(node): NodeState, listing: Listing) -> Result<Json<Value>, Error> {
@@ -83,7 +76,8 @@ pub(crate) async fn put(
     if name == Table::EVENT_VHOST_PARAMETER {
         check_name("vhost", body.required_str("value")?)?;
     }
-    let (existed, value) = (parameter_exists(&node, &name), serialized_value(&body)?);
+    let existed = parameter_exists(&node, &name);
+    let value = body.required("value")?.to_string();
     propose_change(&node, Command::PutGlobalParameter { name, value }).await?;
     Ok(put_status(existed))
 }

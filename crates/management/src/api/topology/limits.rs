@@ -133,13 +133,6 @@ pub(crate) fn parse_user_limits(user: &str, value: &Value) -> Result<Vec<Command
     parse_limits_object(value)?.iter().map(set).collect()
 }
 
-fn limit_from_body(name: &str, body: &JsonBody) -> Result<i64, Error> {
-    match body.0.get("value") {
-        Some(value) => parse_integer(name, value),
-        None => Err(Error::bad_request("key_missing: value")),
-    }
-}
-
 pub(crate) async fn list_vhost_limits(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -200,7 +193,7 @@ pub(crate) async fn put_vhost(
     let set = Command::SetVhostLimit {
         vhost,
         limit: parse_limit_name(&VHOST_LIMITS, &name)?,
-        value: Some(limit_from_body(&name, &body)?),
+        value: Some(parse_integer(&name, body.required("value")?)?),
     };
     propose_change(&node, set).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -214,7 +207,7 @@ pub(crate) async fn put_user(
     let set = Command::SetUserLimit {
         user,
         limit: parse_limit_name(&USER_LIMITS, &name)?,
-        value: Some(limit_from_body(&name, &body)?),
+        value: Some(parse_integer(&name, body.required("value")?)?),
     };
     propose_change(&node, set).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -59,8 +59,7 @@ pub(crate) fn parse_parameter(
     origin: PolicySource,
     body: &JsonBody,
 ) -> Result<Vec<Command>, Error> {
-    let value = body.0.get("value");
-    let value = value.ok_or_else(|| Error::bad_request("key_missing: value"))?;
+    let value = body.required("value")?;
     let ParameterKey {
         vhost,
         component,
@@ -162,7 +161,7 @@ fn find_parameter(table: &Table, parameter: &ParameterKey) -> Option<Value> {
         .find(|row| row["component"] == *parameter.component && row["name"] == *parameter.name)
 }
 
-fn parameter_key((component, vhost, name): (String, String, String)) -> ParameterKey {
+pub(crate) fn parameter_key((component, vhost, name): (String, String, String)) -> ParameterKey {
     ParameterKey {
         vhost,
         component,

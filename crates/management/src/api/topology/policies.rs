@@ -10,7 +10,7 @@ use crate::api::{propose_change, put_status};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
-use crate::names::check_name;
+use crate::names::{check_name, parse_pattern};
 use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
 use crate::server::listing::Listing;
 use axum::extract::State;
@@ -21,7 +21,7 @@ use warren_model::command::{ApplyTo, Policy};
 use warren_model::group_by::GroupBy;
 use warren_model::{Command, Definition};
 use warren_node::Node;
-use warren_routing::{Pattern, QUEUE_VERSION};
+use warren_routing::QUEUE_VERSION;
 
 /// The parameter component that holds operator policies in RabbitMQ's exports.
 pub(crate) const OPERATOR_COMPONENT: &str = "operator_policy";
@@ -205,11 +205,7 @@ pub(crate) fn parse_policy(
     body: &JsonBody,
 ) -> Result<Policy, Error> {
     let pattern = body.required_str("pattern")?.to_owned();
-    if let Err(error) = Pattern::new(&pattern) {
-        return Err(Error::bad_request(format!(
-            "pattern is not a valid regular expression: {error}"
-        )));
-    }
+    parse_pattern("pattern", &pattern)?;
     let requested = body.optional_str("apply-to")?.unwrap_or("all");
     let entry = APPLY_TO.iter().find(|(entry, _)| *entry == requested);
     let (_, apply_to) = entry.ok_or_else(|| {
@@ -338,16 +334,8 @@ fn check_federation(definition: &Map<String, Value>) -> Result<(), Error> {
         )));
     }
     let key = "federation-upstream-pattern";
-    match definition
-        .get(key)
-        .and_then(Value::as_str)
-        .map(Pattern::new)
-    {
-        Some(Err(error)) => Err(Error::bad_request(format!(
-            "{key} is not a valid regular expression: {error}"
-        ))),
-        Some(Ok(_)) | None => Ok(()),
-    }
+    let pattern = definition.get(key).and_then(Value::as_str);
+    pattern.map_or(Ok(()), |pattern| parse_pattern(key, pattern).map(drop))
 }
 
 pub(crate) async fn list(

@@ -3,6 +3,7 @@
 use crate::api::topology::vhosts;
 use crate::api::{propose_change, put_status};
 use crate::error::Error;
+use crate::names::parse_pattern;
 use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
 use crate::server::listing::Listing;
 use axum::Json;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use warren_model::Command;
 use warren_model::command::Permission;
 use warren_node::Node;
-use warren_routing::{Pattern, Table};
+use warren_routing::Table;
 
 pub(crate) fn permission_json(permission: &Permission) -> Value {
     let Permission {
@@ -143,10 +144,6 @@ pub(crate) fn check_vhost_and_user_exist(
 /// matches nothing.
 fn required_pattern(body: &JsonBody, key: &str) -> Result<String, Error> {
     let text = body.required_str(key)?;
-    match Pattern::new(text) {
-        Ok(_) => Ok(text.to_owned()),
-        Err(error) => Err(Error::bad_request(format!(
-            "{key} is not a valid regular expression: {error}"
-        ))),
-    }
+    parse_pattern(key, text)?;
+    Ok(text.to_owned())
 }

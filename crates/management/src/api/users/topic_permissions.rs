@@ -4,7 +4,7 @@
 use crate::api::users::permissions::check_vhost_and_user_exist;
 use crate::api::{propose_change, put_status};
 use crate::error::Error;
-use crate::names::{check_name, exchange_name};
+use crate::names::{check_name, exchange_name, parse_pattern};
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::Listing;
 use axum::Json;
@@ -13,7 +13,6 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 use warren_model::Command;
 use warren_model::command::TopicPermission;
-use warren_routing::Pattern;
 
 pub(crate) fn topic_permission_json(permission: &TopicPermission) -> Value {
     let TopicPermission {
@@ -48,12 +47,8 @@ pub(crate) fn parse_topic_permission(
 fn required_pattern(body: &JsonBody, key: &str) -> Result<String, Error> {
     let text = body.required_str(key)?;
     let expanded = text.replace("{username}", "u").replace("{vhost}", "v");
-    match Pattern::new(&expanded) {
-        Ok(_) => Ok(text.to_owned()),
-        Err(error) => Err(Error::bad_request(format!(
-            "{key} is not a valid regular expression: {error}"
-        ))),
-    }
+    parse_pattern(key, &expanded)?;
+    Ok(text.to_owned())
 }
 
 /// Lists topic permissions. As in RabbitMQ, the response for one user in one virtual host is 404
