@@ -1,14 +1,14 @@
 //! `GET /api/ring/preview/…`: predicts the moves that a drain, a revive or a rebalance would cause.
 //! Nothing is changed.
 
-use crate::api::cluster::{membership, nodes, replicas};
+use crate::api::cluster::{nodes, replicas};
 use crate::error::Error;
 use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
 use warren_api_types::ring::{DrainPreview, Move, MoveKind, MovePreview, ShareChange};
 use warren_model::{NodeId, ShardId};
-use warren_node::{Node, PlannedShard, plan_drain};
+use warren_node::{Node, PlannedShard, ReplicaCounts, plan_drain};
 use warren_routing::Table;
 
 /// Previews a drain.
@@ -16,7 +16,8 @@ pub(crate) async fn drain(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
 ) -> Result<Json<DrainPreview>, Error> {
-    membership::wait_for_failure_detection(&node).await;
+    // Other routes already show a node as down before the routing table has marked it.
+    node.admin().wait_for_failure_detection(|_| true).await;
     let table = node.metadata().table().read();
     let member = nodes::find_node(&table, &name)?;
     let before = current_placement(&node, &table);
@@ -32,7 +33,7 @@ pub(crate) async fn drain(
     Ok(Json(DrainPreview {
         preview: preview(&table, &before, &after),
         refusal: refusal.map(|refusal| refusal.text),
-        needs_force: membership::drain_needs_force(&table, member.id),
+        needs_force: ReplicaCounts::for_drain(&table, member.id).loses_redundancy(),
         queues_in_memory: exclusive + non_durable,
     }))
 }

@@ -11,11 +11,10 @@ use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use std::sync::Arc;
 use std::time::Duration;
 use warren_api_types::cluster::{ForgottenNode, Membership, NodeShare, StartedDrain};
 use warren_model::NodeId;
-use warren_node::{MembershipError, Node, ReplicaCounts, takeover_nodes};
+use warren_node::{MembershipError, Node, takeover_nodes};
 use warren_routing::Table;
 
 /// Interval for polling the routing table while waiting for a node to become leader.
@@ -50,11 +49,6 @@ pub(super) fn share_of(node: &Node, table: &Table, id: NodeId, replicas: Option<
         queues_in_memory,
         exclusive_queues,
     }
-}
-
-/// Returns whether a node can be drained only with `force=true`.
-pub(crate) fn drain_needs_force(table: &Table, id: NodeId) -> bool {
-    ReplicaCounts::for_drain(table, id).loses_redundancy()
 }
 
 /// Starts moving all replicas and leaderships off a node. Responds immediately; `GET /api/cluster`
@@ -108,21 +102,6 @@ pub(crate) async fn grow(
     }
     node.admin().revive_node(&current_actor(), &name).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-/// Waits until the routing table has marked recently failed nodes down. Other routes already show
-/// them as down.
-pub(crate) async fn wait_for_failure_detection(node: &Arc<Node>) {
-    wait_for_failure_detection_of(node, |_| true).await;
-}
-
-/// Waits until every node selected by `filter` either responds or is marked down. Returns false on
-/// timeout, when one of them is still listed as up but is unresponsive.
-pub(crate) async fn wait_for_failure_detection_of(
-    node: &Arc<Node>,
-    filter: impl Fn(NodeId) -> bool,
-) -> bool {
-    node.admin().wait_for_failure_detection(filter).await
 }
 
 async fn drain_node(node: &Node, name: &str, force: bool) -> Result<Json<StartedDrain>, Error> {

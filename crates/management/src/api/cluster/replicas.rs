@@ -115,7 +115,7 @@ pub(crate) async fn transfer_leader(
         let table = node.metadata().table().read();
         table.node(id).is_some_and(|member| member.name == to)
     };
-    let is_responsive = membership::wait_for_failure_detection_of(&node, is_target).await;
+    let is_responsive = node.admin().wait_for_failure_detection(is_target).await;
     let shard = shard_of(&node.metadata().table().read(), &vhost, &name)?;
     wait_for_placement(&node, shard, deadline).await?;
     let id = {

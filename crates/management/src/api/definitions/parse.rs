@@ -22,8 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_model::author::policy_key;
 use warren_model::command::{
-    Binding, DeclareExchange, DeclareQueue, Destination, ParameterKey, QueueLocation, User,
-    VhostDetails,
+    Binding, DeclareExchange, DeclareQueue, Destination, ParameterKey, QueueLocation, VhostDetails,
 };
 use warren_model::{Command, Definition, ShardId};
 use warren_node::Node;
@@ -224,7 +223,7 @@ impl Definitions {
     /// Adds the users and returns the commands that set their limits.
     fn add_users(&mut self, parser: &mut ImportParser<'_>, node: &Arc<Node>) -> Vec<Command> {
         let users = parser.parse_list("users", |body| {
-            let (user, password) = parse_user_entry(node, body)?;
+            let (user, password) = users::parse_user(node, name_field(body)?, body)?;
             let limits_json = body.0.get("limits").unwrap_or(&Value::Null);
             let limits = limits::parse_user_limits(&user.name, limits_json)?;
             Ok((user, password, limits))
@@ -429,10 +428,6 @@ fn parse_vhost_metadata(vhost: &str, body: &JsonBody) -> Result<Vec<Definition>,
         .into_iter()
         .chain(commands_to_definitions(protection))
         .collect())
-}
-
-fn parse_user_entry(node: &Arc<Node>, body: &JsonBody) -> Result<(User, Option<String>), Error> {
-    users::parse_user(node, name_field(body)?, body)
 }
 
 fn parse_exchange(body: &JsonBody) -> Result<DeclareExchange, Error> {
