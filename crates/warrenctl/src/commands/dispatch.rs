@@ -55,75 +55,47 @@ pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
 }
 
 fn run_once(arguments: &Arguments) -> Result<(), Failure> {
-    // These commands run locally and need no client.
-    if let Noun::Password(verb) = &arguments.noun {
-        return password::run(verb);
-    }
-    if let Noun::Completions(options) = &arguments.noun {
-        return completions::run(options);
-    }
-    if let Noun::Config(verb) = &arguments.noun {
-        return config::run(verb);
-    }
-    if let Noun::Manual(options) = &arguments.noun {
-        return manual::run(options);
-    }
-    if let Noun::Cluster(cluster::Verb::New(options)) = &arguments.noun {
-        return new_cluster::run(options, arguments.quiet);
-    }
-    if let Noun::Cert(verb) = &arguments.noun {
-        return cert::run(verb, arguments.quiet);
-    }
-    if let Noun::Backup(backup::Verb::Verify { dir }) = &arguments.noun {
-        return backup::verify::run(dir, arguments.output, arguments.quiet);
-    }
-    let context = Context {
-        client: Client::new(
-            &profile::resolve(&arguments.connection)?,
-            arguments.deadline.or_else(tool_name::default_timeout),
-        )?
-        .with_local_node(local_node::select(&arguments.connection)?),
-        format: arguments.output,
-        columns: arguments.columns.clone(),
-        sort: arguments.sort.clone(),
-        quiet: arguments.quiet,
-        headings: !arguments.quiet,
-        yes: arguments.yes,
-        has_shortened_cells: AtomicBool::new(false),
-    };
+    // Local commands must work without a valid profile or address, so the client is lazy.
+    let context = || new_context(arguments);
     let result = match &arguments.noun {
-        Noun::Doctor(options) => doctor::run(&context, options),
-        Noun::Trace(options) => trace::run(&context, options),
-        Noun::Cluster(verb) => cluster::run(&context, verb),
-        Noun::Stream(verb) => stream::run(&context, verb),
-        Noun::SuperStream(verb) => stream::run_super(&context, verb),
-        Noun::Ring(verb) => ring::run(&context, verb),
-        Noun::Routing(verb) => routing::run(&context, verb),
-        Noun::Exchange(verb) => exchange::run(&context, verb),
-        Noun::Queue(verb) => queue::run(&context, verb),
-        Noun::Binding(verb) => binding::run(&context, verb),
-        Noun::Vhost(verb) => vhost::run(&context, verb),
-        Noun::Auth(verb) => auth::run(&context, verb),
-        Noun::User(verb) => user::run(&context, verb),
-        Noun::Permission(verb) => permission::run(&context, verb),
-        Noun::TopicPermission(verb) => topic_permission::run(&context, verb),
-        Noun::Policy(verb) => policy::run(&context, policy::PolicyKind::Policy, verb),
-        Noun::OperatorPolicy(verb) => policy::run(&context, policy::PolicyKind::Operator, verb),
-        Noun::Limit(verb) => limit::run(&context, verb),
-        Noun::Parameter(verb) => parameter::run(&context, verb),
-        Noun::Shovel(verb) => links::shovel::run(&context, verb),
-        Noun::Federation(verb) => links::federation::run(&context, verb),
-        Noun::Connection(verb) => connection::run(&context, verb),
-        Noun::Channel(verb) => channel::run(&context, verb),
-        Noun::Consumer(verb) => consumer::run(&context, verb),
-        Noun::Node(verb) => node::run(&context, verb),
-        Noun::Message(verb) => message::run(&context, verb),
-        Noun::Definitions(verb) => definitions::run(&context, verb),
-        Noun::Backup(verb) => backup::run(&context, verb),
-        Noun::Migrate(verb) => migrate::run(&context, verb),
-        Noun::Check(options) => check::run(&context, options),
-        Noun::Alias(command) => rabbitmqctl::run(&context, command, &arguments.rabbitmqctl_options),
-        Noun::Log(verb) => log::run(&context, verb),
+        Noun::Doctor(options) => doctor::run(&context()?, options),
+        Noun::Trace(options) => trace::run(&context()?, options),
+        Noun::Cluster(cluster::Verb::New(options)) => new_cluster::run(options, arguments.quiet),
+        Noun::Cluster(verb) => cluster::run(&context()?, verb),
+        Noun::Stream(verb) => stream::run(&context()?, verb),
+        Noun::SuperStream(verb) => stream::run_super(&context()?, verb),
+        Noun::Ring(verb) => ring::run(&context()?, verb),
+        Noun::Routing(verb) => routing::run(&context()?, verb),
+        Noun::Exchange(verb) => exchange::run(&context()?, verb),
+        Noun::Queue(verb) => queue::run(&context()?, verb),
+        Noun::Binding(verb) => binding::run(&context()?, verb),
+        Noun::Vhost(verb) => vhost::run(&context()?, verb),
+        Noun::Auth(verb) => auth::run(&context()?, verb),
+        Noun::User(verb) => user::run(&context()?, verb),
+        Noun::Permission(verb) => permission::run(&context()?, verb),
+        Noun::TopicPermission(verb) => topic_permission::run(&context()?, verb),
+        Noun::Policy(verb) => policy::run(&context()?, policy::PolicyKind::Policy, verb),
+        Noun::OperatorPolicy(verb) => policy::run(&context()?, policy::PolicyKind::Operator, verb),
+        Noun::Limit(verb) => limit::run(&context()?, verb),
+        Noun::Parameter(verb) => parameter::run(&context()?, verb),
+        Noun::Shovel(verb) => links::shovel::run(&context()?, verb),
+        Noun::Federation(verb) => links::federation::run(&context()?, verb),
+        Noun::Connection(verb) => connection::run(&context()?, verb),
+        Noun::Channel(verb) => channel::run(&context()?, verb),
+        Noun::Consumer(verb) => consumer::run(&context()?, verb),
+        Noun::Node(verb) => node::run(&context()?, verb),
+        Noun::Message(verb) => message::run(&context()?, verb),
+        Noun::Definitions(verb) => definitions::run(&context()?, verb),
+        Noun::Backup(backup::Verb::Verify { dir }) => {
+            backup::verify::run(dir, arguments.output, arguments.quiet)
+        }
+        Noun::Backup(verb) => backup::run(&context()?, verb),
+        Noun::Migrate(verb) => migrate::run(&context()?, verb),
+        Noun::Check(options) => check::run(&context()?, options),
+        Noun::Alias(command) => {
+            rabbitmqctl::run(&context()?, command, &arguments.rabbitmqctl_options)
+        }
+        Noun::Log(verb) => log::run(&context()?, verb),
         Noun::Password(verb) => password::run(verb),
         Noun::Cert(verb) => cert::run(verb, arguments.quiet),
         Noun::Config(verb) => config::run(verb),
@@ -138,6 +110,23 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
             (failure, _) => failure,
         },
     )
+}
+
+fn new_context(arguments: &Arguments) -> Result<Context, Failure> {
+    Ok(Context {
+        client: Client::new(
+            &profile::resolve(&arguments.connection)?,
+            arguments.deadline.or_else(tool_name::default_timeout),
+        )?
+        .with_local_node(local_node::select(&arguments.connection)?),
+        format: arguments.output,
+        columns: arguments.columns.clone(),
+        sort: arguments.sort.clone(),
+        quiet: arguments.quiet,
+        headings: !arguments.quiet,
+        yes: arguments.yes,
+        has_shortened_cells: AtomicBool::new(false),
+    })
 }
 
 /// Returns a login hint for commands that set a user's password, because `--password` is easily
