@@ -35,6 +35,16 @@ pub struct Context {
 }
 
 impl Context {
+    /// Fetches and prints the object at `path`.
+    pub fn show(&self, path: &str) -> Result<(), Failure> {
+        self.print_object(&self.client.get(path, &[])?)
+    }
+
+    /// Fetches the list at `path`, and prints it with [`Self::print_narrowed_list`].
+    pub fn list(&self, path: &str, columns: &[&str], wide_only: &[&str]) -> Result<(), Failure> {
+        self.print_narrowed_list(&self.client.get(path, &[])?, path, columns, wide_only)
+    }
+
     /// Prints a list response, applying `--sort`. `columns` is the default that `--columns`
     /// overrides.
     pub fn print_list(

@@ -35,8 +35,7 @@ pub fn list(
         Some(vhost) => format!("/api/{kind}/{}", segment(vhost)),
         None => format!("/api/{kind}"),
     };
-    let response = context.client.get(&path, &[])?;
-    context.print_narrowed_list(&response, &path, columns, wide_only)
+    context.list(&path, columns, wide_only)
 }
 
 /// Arguments that identify a resource in a virtual host.

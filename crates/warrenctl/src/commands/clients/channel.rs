@@ -42,20 +42,15 @@ pub struct ChannelArg {
 /// Runs a `channel` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List(ListOptions { vhost }) => list(context, vhost.as_deref(), &COLUMNS),
+        Verb::List(ListOptions { vhost }) => {
+            let path = match vhost {
+                Some(vhost) => format!("/api/vhosts/{}/channels", segment(vhost)),
+                None => "/api/channels".to_owned(),
+            };
+            context.list(&path, &COLUMNS, &WIDE_ONLY)
+        }
         Verb::Show(ChannelArg { name }) => {
-            let path = format!("/api/channels/{}", segment(name));
-            context.print_object(&context.client.get(&path, &[])?)
+            context.show(&format!("/api/channels/{}", segment(name)))
         }
     }
-}
-
-/// Lists channels with the given columns.
-pub fn list(context: &Context, vhost: Option<&str>, columns: &[&str]) -> Result<(), Failure> {
-    let path = match vhost {
-        Some(vhost) => format!("/api/vhosts/{}/channels", segment(vhost)),
-        None => "/api/channels".to_owned(),
-    };
-    let response = context.client.get(&path, &[])?;
-    context.print_narrowed_list(&response, &path, columns, &WIDE_ONLY)
 }

@@ -101,8 +101,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
                 (None, Some(user)) => format!("/api/connections/username/{}", segment(user)),
                 (None, None) => "/api/connections".to_owned(),
             };
-            let response = context.client.get(&path, &[])?;
-            context.print_narrowed_list(&response, &path, &COLUMNS, &WIDE_ONLY)
+            context.list(&path, &COLUMNS, &WIDE_ONLY)
         }
         Verb::Show(ConnectionArg { name }) => {
             let path = format!("/api/connections/{}", segment(name));

@@ -2,9 +2,8 @@
 
 use clap::Subcommand;
 
-use crate::client::segment;
-use crate::commands::Context;
 use crate::commands::listing::ListOptions;
+use crate::commands::{Context, listing};
 use crate::failure::Failure;
 
 /// Default columns of `consumer list`.
@@ -32,16 +31,6 @@ pub enum Verb {
 /// Runs a `consumer` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List(ListOptions { vhost }) => list(context, vhost.as_deref(), &COLUMNS),
+        Verb::List(options) => listing::list(context, "consumers", options, &COLUMNS, &WIDE_ONLY),
     }
-}
-
-/// Lists consumers with the given columns.
-pub fn list(context: &Context, vhost: Option<&str>, columns: &[&str]) -> Result<(), Failure> {
-    let path = match vhost {
-        Some(vhost) => format!("/api/consumers/{}", segment(vhost)),
-        None => "/api/consumers".to_owned(),
-    };
-    let response = context.client.get(&path, &[])?;
-    context.print_narrowed_list(&response, &path, columns, &WIDE_ONLY)
 }

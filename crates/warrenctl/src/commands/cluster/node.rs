@@ -47,9 +47,6 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             }
             context.print_list(&response, "/api/nodes", &COLUMNS)
         }
-        Verb::Show(NodeArg { name }) => {
-            let path = format!("/api/nodes/{}", segment(name));
-            context.print_object(&context.client.get(&path, &[])?)
-        }
+        Verb::Show(NodeArg { name }) => context.show(&format!("/api/nodes/{}", segment(name))),
     }
 }

@@ -86,7 +86,7 @@ fn path(exchange: &VhostResource) -> String {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "exchanges", options, &COLUMNS, &WIDE_ONLY),
-        Verb::Show(exchange) => context.print_object(&context.client.get(&path(exchange), &[])?),
+        Verb::Show(exchange) => context.show(&path(exchange)),
         Verb::Declare(declare) => {
             let body = json!({
                 "type": declare.kind,

@@ -173,8 +173,7 @@ pub fn list(context: &Context, kind: LimitScope, target: Option<&str>) -> Result
         Some(name) => format!("{}/{}", kind.path(), segment(name)),
         None => kind.path().to_owned(),
     };
-    let response = context.client.get(&path, &[])?;
-    context.print_list(&response, &path, &kind.columns())
+    context.list(&path, &kind.columns(), &[])
 }
 
 fn path(kind: LimitScope, name: &str, limit: &str) -> String {

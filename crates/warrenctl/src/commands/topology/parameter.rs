@@ -99,9 +99,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::List(List { component, vhost }) => {
             list_for_component(context, component.as_deref(), vhost.as_deref())
         }
-        Verb::Show(ParameterArgs { name, of }) => {
-            context.print_object(&context.client.get(&of.scope().path(name), &[])?)
-        }
+        Verb::Show(ParameterArgs { name, of }) => context.show(&of.scope().path(name)),
         Verb::Set(ScopedSet { set: options, of }) => set(context, of.scope(), options),
         Verb::Clear(ParameterArgs { name, of }) => {
             of.scope().warn_of_deletion(context, name)?;
@@ -193,7 +191,7 @@ pub fn clear(context: &Context, scope: ParameterScope<'_>, name: &str) -> Result
 /// Lists global parameters.
 pub fn list_global(context: &Context) -> Result<(), Failure> {
     let path = "/api/global-parameters";
-    context.print_list(&context.client.get(path, &[])?, path, &["name", "value"])
+    context.list(path, &["name", "value"], &[])
 }
 
 /// Lists component parameters, optionally filtered by component and virtual host.

@@ -6,9 +6,9 @@ use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 use warren_api_types::preview::Preview;
 
-use crate::client::{Method, Request, Typed, segment};
+use crate::client::{Method, Request, Typed};
 use crate::commands::listing::{ListOptions, VhostResource};
-use crate::commands::{Context, arguments, preview};
+use crate::commands::{Context, arguments, listing, preview};
 use crate::failure::Failure;
 use crate::output;
 
@@ -125,10 +125,8 @@ impl PolicyKind {
 /// Runs a `policy` or `operator-policy` subcommand.
 pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List(options) => list(context, kind, options.vhost.as_deref()),
-        Verb::Show(policy) => {
-            context.print_object(&context.client.get(&policy.path(kind.path()), &[])?)
-        }
+        Verb::List(options) => listing::list(context, kind.path(), options, &COLUMNS, &[]),
+        Verb::Show(policy) => context.show(&policy.path(kind.path())),
         Verb::Declare(options) => {
             let definition = arguments::object(&options.definition);
             let body = json!({
@@ -157,16 +155,6 @@ pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failu
             send_deletion(context, kind, policy)
         }
     }
-}
-
-/// Lists policies.
-pub fn list(context: &Context, kind: PolicyKind, vhost: Option<&str>) -> Result<(), Failure> {
-    let path = match vhost {
-        Some(vhost) => format!("/api/{}/{}", kind.path(), segment(vhost)),
-        None => format!("/api/{}", kind.path()),
-    };
-    let response = context.client.get(&path, &[])?;
-    context.print_list(&response, &path, &COLUMNS)
 }
 
 /// Creates or replaces a policy from its JSON representation.

@@ -241,7 +241,7 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "queues", options, &COLUMNS, &WIDE_ONLY),
-        Verb::Show(queue) => context.print_object(&context.client.get(&queue.path("queues"), &[])?),
+        Verb::Show(queue) => context.show(&queue.path("queues")),
         Verb::Declare(declare) => {
             let body = json!({
                 "durable": !declare.transient,
@@ -283,8 +283,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 fn list_groups(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
     let columns = ["key", "reason", "consumer", "age_ms", "count", "connection"];
     let path = format!("{}/groups", queue.path("queues"));
-    let response = context.client.get(&path, &[])?;
-    context.print_narrowed_list(&response, &path, &columns, &["connection"])
+    context.list(&path, &columns, &["connection"])
 }
 
 fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {

@@ -169,9 +169,7 @@ impl StoredOffset {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "streams", options, &COLUMNS, &["arguments"]),
-        Verb::Show(stream) => {
-            context.print_object(&context.client.get(&stream.path("streams"), &[])?)
-        }
+        Verb::Show(stream) => context.show(&stream.path("streams")),
         Verb::Peek(options) => messages::peek(context, options),
         Verb::Tail(options) => messages::tail(context, options),
         Verb::Lag(stream) => print_clients(context, stream, &CONSUMER_COLUMNS, |all| {

@@ -62,10 +62,8 @@ pub struct VhostArg {
 /// Runs a `vhost` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List => list(context, &COLUMNS),
-        Verb::Show(VhostArg { name }) => {
-            context.print_object(&context.client.get(&path(name), &[])?)
-        }
+        Verb::List => context.list("/api/vhosts", &COLUMNS, &[]),
+        Verb::Show(VhostArg { name }) => context.show(&path(name)),
         Verb::Declare(options) => declare(context, options),
         Verb::Delete(VhostArg { name }) => {
             Links::All.warn_of_deletion(context, name)?;
@@ -77,12 +75,6 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 
 fn path(name: &str) -> String {
     format!("/api/vhosts/{}", segment(name))
-}
-
-/// Lists virtual hosts with the given columns.
-pub fn list(context: &Context, columns: &[&str]) -> Result<(), Failure> {
-    let response = context.client.get("/api/vhosts", &[])?;
-    context.print_list(&response, "/api/vhosts", columns)
 }
 
 /// Creates a virtual host or updates its metadata.

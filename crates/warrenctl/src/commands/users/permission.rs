@@ -70,11 +70,14 @@ pub struct Clear {
 /// Runs a `permission` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List(list) => match (&list.vhost, &list.of_user) {
-            (Some(vhost), _) => list_for_vhost(context, vhost, &COLUMNS),
-            (None, Some(user)) => list_for_user(context, user, &COLUMNS),
-            (None, None) => print(context, "/api/permissions", &COLUMNS),
-        },
+        Verb::List(List { vhost, of_user }) => {
+            let path = match (vhost, of_user) {
+                (Some(vhost), _) => format!("/api/vhosts/{}/permissions", segment(vhost)),
+                (None, Some(user)) => format!("/api/users/{}/permissions", segment(user)),
+                (None, None) => "/api/permissions".to_owned(),
+            };
+            context.list(&path, &COLUMNS, &[])
+        }
         Verb::Set(options) => {
             let patterns = [&options.configure, &options.write, &options.read];
             set(context, &options.name, &options.vhost, patterns)
@@ -90,23 +93,6 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 
 fn path(user: &str, vhost: &str) -> String {
     format!("/api/permissions/{}/{}", segment(vhost), segment(user))
-}
-
-fn print(context: &Context, path: &str, columns: &[&str]) -> Result<(), Failure> {
-    let response = context.client.get(path, &[])?;
-    context.print_list(&response, path, columns)
-}
-
-/// Lists the permissions in a virtual host with the given columns.
-pub fn list_for_vhost(context: &Context, vhost: &str, columns: &[&str]) -> Result<(), Failure> {
-    let path = format!("/api/vhosts/{}/permissions", segment(vhost));
-    print(context, &path, columns)
-}
-
-/// Lists a user's permissions with the given columns.
-pub fn list_for_user(context: &Context, user: &str, columns: &[&str]) -> Result<(), Failure> {
-    let path = format!("/api/users/{}/permissions", segment(user));
-    print(context, &path, columns)
 }
 
 /// Sets a user's configure, write and read patterns in a virtual host.

@@ -105,7 +105,7 @@ pub fn list(context: &Context, vhost: Option<&str>, user: Option<&str>) -> Resul
         (None, Some(user)) => format!("/api/users/{}/topic-permissions", segment(user)),
         (None, None) => "/api/topic-permissions".to_owned(),
     };
-    context.print_list(&context.client.get(&path, &[])?, &path, &COLUMNS)
+    context.list(&path, &COLUMNS, &[])
 }
 
 fn path(user: &str, vhost: &str) -> String {

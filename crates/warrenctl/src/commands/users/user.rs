@@ -141,10 +141,8 @@ pub struct SetTags {
 /// Runs a `user` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List => list(context, &COLUMNS),
-        Verb::Show(UserArg { name }) => {
-            context.print_object(&context.client.get(&path(name), &[])?)
-        }
+        Verb::List => context.list("/api/users", &COLUMNS, &[]),
+        Verb::Show(UserArg { name }) => context.show(&path(name)),
         Verb::Declare(options) => {
             let mut body = json!({"tags": options.tags});
             let mut done = format!("user '{}' declared", options.name);
@@ -205,12 +203,6 @@ fn keep_password(body: &mut Value, existing: &Value) {
     for key in ["password_hash", "hashing_algorithm"] {
         body[key] = existing[key].clone();
     }
-}
-
-/// Lists users with the given columns.
-pub fn list(context: &Context, columns: &[&str]) -> Result<(), Failure> {
-    let response = context.client.get("/api/users", &[])?;
-    context.print_list(&response, "/api/users", columns)
 }
 
 /// Creates a user with a password or a password hash.
