@@ -267,20 +267,18 @@ impl Client {
     /// Sends `GET path?query` and returns the JSON body. `path` must already be encoded (see
     /// [`segment`]); `query` must not.
     pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, Failure> {
-        let response = self.send_raw(&Request {
+        self.send_request(&Request {
             query,
             ..Request::new(Method::Get, path)
-        })?;
-        self.parse_response(response)
+        })
     }
 
     /// Sends a change and returns the JSON body, or null if the response has none.
     pub fn send(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
-        let response = self.send_raw(&Request {
+        self.send_request(&Request {
             body,
             ..Request::new(method, path)
-        })?;
-        self.parse_response(response)
+        })
     }
 
     /// Sends `request` and returns the JSON body, or null if the response has none.
@@ -292,16 +290,12 @@ impl Client {
     /// Returns a client for the same node with other credentials.
     pub fn as_user(&self, user: &str, password: &str) -> Self {
         Self {
-            agent: self.agent.clone(),
-            is_connection_stale: Arc::clone(&self.is_connection_stale),
-            timeouts: self.timeouts,
-            addresses: self.addresses.clone(),
             authorization: authorization(user, password),
             user: user.to_owned(),
             // No node has accepted this password yet, so a failed login may mean that it is wrong.
             is_other_node: false,
-            local: self.local.clone(),
             is_anonymous: false,
+            ..self.clone()
         }
     }
 

@@ -63,12 +63,6 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Move(options) => browse::move_to(context, options),
         Verb::Return(options) => browse::return_dead_letters(context, options),
         Verb::Import(options) => import::run(context, options),
-        Verb::Purge(queue) => {
-            context.confirm(&format!(
-                "Purge all ready, delayed and parked messages from queue '{}' in vhost '{}'",
-                queue.name, queue.vhost
-            ))?;
-            queue::purge(context, queue)
-        }
+        Verb::Purge(queue) => queue::confirm_and_purge(context, queue),
     }
 }

@@ -47,10 +47,7 @@ use crate::tool_name::is_rabbitmq_tool;
 
 impl From<&QueueInVhost> for VhostResource {
     fn from(queue: &QueueInVhost) -> Self {
-        Self {
-            name: queue.name.clone(),
-            vhost: queue.vhost.vhost.clone(),
-        }
+        in_vhost(&queue.vhost, &queue.name)
     }
 }
 

@@ -31,9 +31,8 @@ pub fn set_disk_free(context: &Context, args: &[String]) -> Result<(), Failure> 
 
 fn set(context: &Context, key: &str, amount: Option<Value>, usage: &str) -> Result<(), Failure> {
     let amount = amount.ok_or_else(|| Failure::Usage(usage.to_owned()))?;
-    let overview = context.client.get("/api/overview", &[])?;
-    let node = overview["node"].as_str().unwrap_or_default();
-    let path = format!("/api/nodes/{}/watermarks", segment(node));
+    let node = super::probes::node_name(context)?;
+    let path = format!("/api/nodes/{}/watermarks", segment(&node));
     let done = format!("limit set on {node} until its next restart");
     context.send_change(Method::Put, &path, Some(&json!({key: amount})), &done)
 }

@@ -270,13 +270,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Groups(queue) => list_groups(context, queue),
         Verb::AwaitSettled(options) => await_settled::run(context, options),
         Verb::Parked(options) => browse::parked(context, options),
-        Verb::Purge(queue) => {
-            context.confirm(&format!(
-                "Purge all ready, delayed and parked messages from queue '{}' in vhost '{}'",
-                queue.name, queue.vhost
-            ))?;
-            purge(context, queue)
-        }
+        Verb::Purge(queue) => confirm_and_purge(context, queue),
     }
 }
 
@@ -317,6 +311,15 @@ pub fn delete_now(
         if_unused,
     };
     delete(context, &options)
+}
+
+/// Purges a queue after prompting.
+pub fn confirm_and_purge(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
+    context.confirm(&format!(
+        "Purge all ready, delayed and parked messages from queue '{}' in vhost '{}'",
+        queue.name, queue.vhost
+    ))?;
+    purge(context, queue)
 }
 
 /// Purges a queue without prompting.
