@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use warren_model::link::MIGRATION_OPTIONS;
 
 use super::links::Links;
-use super::{delete, list, setting, text};
+use super::{delete, list_in_vhost, setting, text};
 use crate::client::{Client, segment};
 use crate::failure::Failure;
 
@@ -37,14 +37,10 @@ impl Copies {
         only: Option<&str>,
         links: &Links,
     ) -> Result<Self, Failure> {
-        let read = |path: &str, query: &[(&str, &str)]| {
-            let mut rows = list::<Value>(client, path, query)?;
-            rows.retain(|row| only.is_none_or(|vhost| row["vhost"] == vhost));
-            Ok::<_, Failure>(rows)
-        };
-        let mut records = read(&format!("/api/parameters/{COMPONENT}"), &[])?;
+        let path = format!("/api/parameters/{COMPONENT}");
+        let mut records = list_in_vhost(client, &path, &[], only)?;
         records.retain(|row| row["name"] != MIGRATION_OPTIONS);
-        let queues = read("/api/queues", &[("columns", COLUMNS)])?;
+        let queues = list_in_vhost(client, "/api/queues", &[("columns", COLUMNS)], only)?;
         Ok(Self::new(queues, &records, |vhost| links.exist_in(vhost)))
     }
 

@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::copies::QueueName;
+use super::copies::{QueueName, name_of};
 use super::link_status::LinkStatuses;
 use super::progress::QueueProgress;
 use super::routes::{Protocol, Routes};
 use super::topology::QueueKind;
-use super::{delete, import, list, name_queues, text};
+use super::{delete, import, list_in_vhost, name_queues, text};
 use crate::client::{Client, segment};
 use crate::failure::Failure;
 
@@ -57,11 +57,7 @@ pub(super) struct Links {
 
 impl Links {
     pub(super) fn read(client: &Client, only: Option<&str>) -> Result<Self, Failure> {
-        let read = |path| {
-            let mut rows = list::<Value>(client, path, &[])?;
-            rows.retain(|row| only.is_none_or(|vhost| row["vhost"] == vhost));
-            Ok::<_, Failure>(rows)
-        };
+        let read = |path| list_in_vhost(client, path, &[], only);
         Ok(Self::new(read("/api/policies")?, &read("/api/parameters")?))
     }
 
@@ -80,15 +76,12 @@ impl Links {
         let own = own.map(path_of).collect();
         let shovels = of(SHOVEL).filter(|row| is_own(text(row, "name")));
         let shovels = shovels
-            .map(|row| (key_of(row), row["value"].clone()))
+            .map(|row| (name_of(row), row["value"].clone()))
             .collect();
         let (mut policies, mut unfederable) =
             (BTreeMap::<_, BTreeMap<_, _>>::new(), BTreeSet::new());
         for policy in all_policies {
-            let (vhost, name) = (
-                text(&policy, "vhost").to_owned(),
-                text(&policy, "name").to_owned(),
-            );
+            let (vhost, name) = name_of(&policy);
             if federates_exchanges_widely(&policy) {
                 unfederable.insert(vhost.clone());
             }
@@ -125,9 +118,9 @@ impl Links {
         let (policies, mut parameters) =
             self.define(wanted, |queue| routes.of_queue(&queue.vhost, &queue.name));
         let kept = policies.iter().chain(&parameters).map(path_of).collect();
-        let unchanged =
-            (parameters.iter()).filter(|row| self.shovels.get(&key_of(row)) == Some(&row["value"]));
-        self.check_none_is_stalled(client, &unchanged.map(key_of).collect())?;
+        let unchanged = (parameters.iter())
+            .filter(|row| self.shovels.get(&name_of(row)) == Some(&row["value"]));
+        self.check_none_is_stalled(client, &unchanged.map(name_of).collect())?;
         parameters.extend(records);
         let definitions = json!({"policies": policies, "parameters": parameters});
         import(client, &definitions, &[("start_links", "true")])?;
@@ -313,10 +306,6 @@ fn shovel(queue: &QueueProgress, protocol: Protocol, uri: &str) -> Value {
         value["src-consumer-args"] = json!({"x-stream-offset": "first"});
     }
     json!({"component": SHOVEL, "vhost": queue.vhost, "name": shovel_name(&queue.name), "value": value})
-}
-
-fn key_of(row: &Value) -> QueueName {
-    (text(row, "vhost").to_owned(), text(row, "name").to_owned())
 }
 
 /// Returns the API path of a parameter or policy.

@@ -443,6 +443,18 @@ fn list<T: DeserializeOwned>(
     Ok(response.body)
 }
 
+/// Lists the objects of this cluster in the virtual host `only`, or in all if it is `None`.
+fn list_in_vhost(
+    client: &Client,
+    path: &str,
+    query: &[(&str, &str)],
+    only: Option<&str>,
+) -> Result<Vec<Value>, Failure> {
+    let mut rows = list::<Value>(client, path, query)?;
+    rows.retain(|row| only.is_none_or(|vhost| row["vhost"] == vhost));
+    Ok(rows)
+}
+
 /// Posts definitions to this cluster.
 fn import(client: &Client, definitions: &Value, query: &[(&str, &str)]) -> Result<Value, Failure> {
     client.send_request(&Request {

@@ -13,7 +13,7 @@ use warren_model::link::MIGRATION_OPTIONS;
 
 use super::copies::COMPONENT;
 use super::links::is_own;
-use super::{delete, list, text};
+use super::{delete, list_in_vhost, text};
 use crate::client::{Client, segment};
 use crate::failure::Failure;
 
@@ -46,8 +46,7 @@ pub(super) struct StoredOptions {
 
 impl StoredOptions {
     pub(super) fn read(client: &Client, only: Option<&str>) -> Result<Self, Failure> {
-        let mut rows = list::<Value>(client, "/api/parameters", &[])?;
-        rows.retain(|row| only.is_none_or(|vhost| row["vhost"] == vhost));
+        let rows = list_in_vhost(client, "/api/parameters", &[], only)?;
         let stored = rows
             .iter()
             .filter(|row| row["component"] == COMPONENT && row["name"] == MIGRATION_OPTIONS);
