@@ -117,6 +117,12 @@ impl Ledger {
         self.notify(true);
     }
 
+    /// Charges the part of the process's size that no owner has charged. Only one task may call it.
+    pub fn set_process_size(&self, bytes: u64) {
+        let other = bytes.saturating_sub(self.variable_bytes() + self.total(Kind::Fixed));
+        self.record(Pool::Other, self.used(Pool::Other), other);
+    }
+
     /// Returns the sum of a pool's charges.
     pub fn used(&self, pool: Pool) -> u64 {
         self.used[pool as usize].load(SeqCst)

@@ -7,9 +7,7 @@
 //! Two rules take precedence, because they prevent deadlocks: a pool always gets its minimum, and an
 //! owner that holds nothing may take one message of any allowed size.
 //!
-//! The memory above the ceiling is also for what no pool counts: the program and its allocator, the
-//! routing table, the fixed cost of each connection, queue and stream, frames that wait to be sent to
-//! peers, and the message or query that each thread is working on.
+//! The memory above the ceiling is for those exceptions, for short peaks and for the program's code.
 
 use crate::Ledger;
 use std::ops::RangeInclusive;
@@ -39,6 +37,8 @@ pub(crate) enum Kind {
     Cache,
     /// Its owners wait, refuse or evict at the limit. Blocking publishers would not free it.
     Limited,
+    /// Has no limit of its own, but leaves less of the ceiling to the others.
+    Measured,
     /// Always counts in full.
     Fixed,
 }
@@ -95,6 +95,9 @@ pools! {
     Replay, "replay", Fixed;
     /// Log lines that wait for a slow destination.
     Logging, "logging", Fixed;
+    /// The rest of the process's heap and stacks, measured each second: the routing table, the fixed
+    /// cost of connections and queues, frames for peers, and the allocator's overhead.
+    Other, "other", Measured;
 }
 
 impl Ledger {
@@ -127,6 +130,7 @@ impl Ledger {
             Pool::HttpWork => (encoded_message, 512 * MIB),
             Pool::Storage => exactly(LOG_CACHE_BYTES + WRITE_BUFFER_BYTES + BLOCK_CACHE_BYTES),
             Pool::Replay => exactly(REPLAY_READS * REPLAY_READ_BYTES),
+            Pool::Other => (0, self.ceiling()),
             Pool::Logging => exactly(2 * LOG_SINK_BYTES),
         };
         minimum..=maximum.max(minimum)
@@ -135,10 +139,10 @@ impl Ledger {
     /// Returns the size that a pool may have now: what the other pools leave, within its bounds.
     pub fn limit(&self, pool: Pool) -> u64 {
         let (messages, limited) = (self.message_bytes(), self.total(Kind::Limited));
-        let (bounds, shared) = (self.bounds(pool), self.ceiling() - self.total(Kind::Fixed));
+        let (bounds, shared) = (self.bounds(pool), self.shared_bytes());
         let (room, taken) = match (pool, pool.kind()) {
             // An evicted key is lost, so the other pools make room for keys.
-            (Pool::Keys, _) | (_, Kind::Fixed) => return *bounds.end(),
+            (Pool::Keys, _) | (_, Kind::Fixed | Kind::Measured) => return *bounds.end(),
             // These reserve their memory, and stop short of raising the alarm.
             (Pool::Deliveries | Pool::Backups, _) => (low_mark(self.message_limit()), messages),
             // Only growth completes a publish, so it may pass the watermark.
@@ -156,20 +160,20 @@ impl Ledger {
     }
 
     /// Returns the limit on the pools that count towards the alarm. It is the watermark, unless the
-    /// limited pools leave less of the ceiling.
+    /// other pools leave less of the ceiling.
     pub fn message_limit(&self) -> u64 {
-        let (watermark, taken) = (
-            self.watermark(),
-            self.total(Kind::Fixed) + self.total(Kind::Limited),
-        );
-        self.ceiling()
-            .saturating_sub(taken)
-            .clamp(watermark / 4, watermark)
+        let left = (self.shared_bytes()).saturating_sub(self.total(Kind::Limited));
+        let watermark = self.watermark();
+        left.clamp(watermark / 4, watermark)
     }
 
     /// Returns whether caches and windows must shrink.
     pub fn is_scarce(&self) -> bool {
-        self.variable_bytes() >= low_mark(self.watermark())
+        self.variable_bytes() >= low_mark(self.watermark().min(self.shared_bytes()))
+    }
+
+    fn shared_bytes(&self) -> u64 {
+        (self.ceiling() - self.total(Kind::Fixed)).saturating_sub(self.used(Pool::Other))
     }
 }
 

@@ -20,7 +20,8 @@ fn fill(ledger: &Arc<Ledger>, pool: Pool) -> Charge {
 
 /// Returns the pools that the node cannot shrink.
 fn held_pools() -> Vec<Pool> {
-    let held = (POOLS.iter()).filter(|(.., kind)| ![Kind::Cache, Kind::Fixed].contains(kind));
+    let held = (POOLS.iter())
+        .filter(|(.., kind)| ![Kind::Cache, Kind::Measured, Kind::Fixed].contains(kind));
     held.map(|(pool, ..)| *pool).collect()
 }
 
@@ -110,5 +111,24 @@ fn watermark_of_zero_blocks_publishers_and_shrinks_nothing() {
     ledger.set_watermark(Amount::Bytes(0));
     assert_eq!(ledger.update_alarm(), MemoryAlarm::Queues);
     assert!(!ledger.is_scarce());
+    assert_eq!(ledger.usage(), container(512).usage());
+}
+
+#[test]
+fn uncharged_memory_takes_room_under_the_ceiling() {
+    let ledger = container(512);
+    let mut queues = ledger.charge(Pool::Queues);
+    queues.set(100 * MIB);
+    for (size, alarm) in [
+        (409, MemoryAlarm::Clear),
+        (410, MemoryAlarm::Queues),
+        (900, MemoryAlarm::Queues),
+    ] {
+        ledger.set_process_size(size * MIB);
+        assert_eq!((ledger.update_alarm(), ledger.is_scarce()), (alarm, true));
+    }
+    drop(queues);
+    assert_eq!(ledger.update_alarm(), MemoryAlarm::Clear);
+    ledger.set_process_size(50 * MIB);
     assert_eq!(ledger.usage(), container(512).usage());
 }

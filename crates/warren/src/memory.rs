@@ -10,12 +10,16 @@ use warren_memory::Ledger;
 
 /// The value assumed if the machine's memory cannot be determined.
 pub(crate) const FALLBACK_BYTES: u64 = 1 << 30;
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the ledger's limits in line with a container that is resized while the node runs.
+/// Reports the process's size to the ledger, and the limit of a container that is resized.
 pub(crate) async fn follow_limit(ledger: Arc<Ledger>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
+        let status = read(Path::new("/proc/self/status")).unwrap_or_default();
+        if let Some(bytes) = parse_size(&status, "RssAnon:") {
+            ledger.set_process_size(bytes);
+        }
         if let Some(bytes) = available().filter(|bytes| *bytes != ledger.available()) {
             ledger.set_available(bytes);
             let (watermark, ceiling) = (ledger.watermark(), ledger.ceiling());
@@ -34,8 +38,8 @@ pub fn available() -> Option<u64> {
 }
 
 fn memory_limit(meminfo: &Path, own_cgroup: &Path, groups: &Path) -> Option<u64> {
-    let machine = parse_mem_total(&read(meminfo)?).unwrap_or(FALLBACK_BYTES);
-    Some(cgroup_limits(&read(own_cgroup)?, groups)?.fold(machine, u64::min))
+    let machine = parse_size(&read(meminfo)?, "MemTotal:").unwrap_or(FALLBACK_BYTES);
+    Some(cgroup_limit(&read(own_cgroup)?, groups)?.min(machine))
 }
 
 /// Reads a missing or forbidden file as empty. A lack of descriptors must not appear to lift a limit.
@@ -46,16 +50,14 @@ fn read(file: &Path) -> Option<String> {
     }
 }
 
-fn parse_mem_total(meminfo: &str) -> Option<u64> {
-    let line = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+fn parse_size(text: &str, key: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kib * 1024)
 }
 
-/// Returns the memory limits of the process's cgroup and its ancestors.
-fn cgroup_limits(own_cgroup: &str, groups: &Path) -> Option<impl Iterator<Item = u64>> {
+/// Returns the lowest memory limit of the process's cgroup and its ancestors.
+fn cgroup_limit(own_cgroup: &str, groups: &Path) -> Option<u64> {
     // Each line is `id:controllers:/path`. The cgroup v2 hierarchy names no controller.
     let path_of = |controller: &str| {
         own_cgroup.lines().find_map(|line| {
@@ -78,12 +80,10 @@ fn cgroup_limits(own_cgroup: &str, groups: &Path) -> Option<impl Iterator<Item =
         files.extend(ancestors.map(|group| root.join(group).join(file)));
     }
     // A missing file, or one that contains `max`, sets no limit.
-    let texts: Vec<_> = files.iter().map(|file| read(file)).collect::<Option<_>>()?;
-    Some(
-        texts
-            .into_iter()
-            .filter_map(|text| text.trim().parse().ok()),
-    )
+    let limit = |file| Some(read(file)?.trim().parse().unwrap_or(u64::MAX));
+    files.iter().try_fold(u64::MAX, |lowest, file| {
+        Some(lowest.min(limit(file.as_path())?))
+    })
 }
 
 #[cfg(test)]
@@ -123,14 +123,14 @@ mod tests {
     fn cgroup_v1_limit_applies() {
         let dir = tempfile::tempdir().unwrap();
         let own_cgroup = "5:cpu,cpuacct:/other\n4:memory:/docker/abc\n0::/\n";
-        let lowest = || cgroup_limits(own_cgroup, dir.path()).unwrap().min();
+        let lowest = || cgroup_limit(own_cgroup, dir.path());
         let limit = |group: &str, bytes: &str| {
             let group = dir.path().join(group);
             fs::create_dir_all(&group).unwrap();
             fs::write(group.join("memory.limit_in_bytes"), bytes).unwrap();
         };
         limit("memory/other", "1\n");
-        assert_eq!(lowest(), None);
+        assert_eq!(lowest(), Some(u64::MAX));
         limit("memory", "4096\n");
         assert_eq!(lowest(), Some(4096), "as seen from within a container");
         limit("memory/docker/abc", "2048\n");

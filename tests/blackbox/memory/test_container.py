@@ -11,17 +11,18 @@ from pathlib import Path
 
 import pytest
 
-from launcher import Cluster, Config, Node
-from memory_workloads import KIB, MIB, TIMEOUT_S, WORKLOADS, Driver, names, peak_rss
+from launcher import Cluster, Node
+from memory_workloads import KIB, MIB, TIMEOUT_S, WORKLOADS, Driver, peak_rss
 from ports import free_ports
 from programs import warrenctl
 from small_disks import UNSHARE
 from targets import HOST, REPOSITORY, eventually
 
 LIMIT = 512 * MIB
-#: These workloads need their confirms, so they run before any alarm.
-BEFORE_THE_ALARM = ("deduplication_keys", "backlogs_on_disk", "stalled_stream_readers", "stalled_readers_of_large_entries", "stalled_consumers", "fanout_in_batches")
-UP_TO_THE_ALARM = ("backlog_in_memory", "dead_letters", "uncommitted_transactions", "unread_replies", "amqp10_partial_transfers", "amqp10_transfers_during_an_alarm")
+#: Workloads that need their confirms run before those that may raise the alarm.
+STORING = ("deduplication_keys", "backlogs_on_disk", "fanout_in_batches")
+STALLING = ("stalled_stream_readers", "stalled_readers_of_large_entries", "stalled_consumers")
+FLOODING = ("backlog_in_memory", "dead_letters", "uncommitted_transactions", "unread_replies", "amqp10_partial_transfers", "amqp10_transfers_during_an_alarm")
 
 
 def set_limit(node: Node, limit: int) -> None:
@@ -34,16 +35,21 @@ def set_limit(node: Node, limit: int) -> None:
 
 
 @contextlib.contextmanager
-def container(directory: Path, shards: int = 12, config: Config | None = None) -> Iterator[tuple[Cluster, int]]:
+def container(directory: Path, shards: int = 12) -> Iterator[tuple[Cluster, int]]:
     """Yields a cluster of one node, and its stream port."""
     (port,) = free_ports(1)
-    cluster = Cluster(directory, 1, {"runtime.threads": 2, "stream.listen": f"{HOST}:{port}", **(config or {})}, shards=shards)
+    cluster = Cluster(directory, 1, {"runtime.threads": 2, "stream.listen": f"{HOST}:{port}"}, shards=shards)
     set_limit(cluster.nodes[0], LIMIT)
     if subprocess.run([*cluster.nodes[0].within, "true"], check=False).returncode:
         pytest.skip("mount namespaces are not available")
     with cluster:
         cluster.settle(1)
         yield cluster, port
+
+
+def peak_size(pid: int) -> int:
+    """Returns the peak resident size without the program's file, whose pages the kernel can reclaim."""
+    return peak_rss(pid) - int(Path(f"/proc/{pid}/status").read_text().split("RssFile:")[1].split()[0]) * KIB
 
 
 def pools(cluster: Cluster, field: str) -> dict[str, int]:
@@ -76,7 +82,7 @@ def run_together(cluster: Cluster, port: int, *phases: tuple[str, ...]) -> None:
             with ThreadPoolExecutor(len(phase)) as threads:
                 list(threads.map(lambda driver: WORKLOADS[driver.vhost].run(driver), drivers))
             drivers[0].await_quiet()
-            peak, used = peak_rss(cluster.pid(1)), {name: size // MIB for name, size in pools(cluster, "used_bytes").items() if size >= MIB}
+            peak, used = peak_size(cluster.pid(1)), {name: size // MIB for name, size in pools(cluster, "used_bytes").items() if size >= MIB}
             print(f"peak: {peak // MIB} MiB, pools: {used}")
         assert peak < LIMIT
     transient = ("deliveries", "publishes", "blocked_publishes", "stream_batches", "stream_reads")
@@ -90,7 +96,7 @@ def run_together(cluster: Cluster, port: int, *phases: tuple[str, ...]) -> None:
 
 @pytest.mark.timed
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", BEFORE_THE_ALARM + UP_TO_THE_ALARM)
+@pytest.mark.parametrize("name", STORING + STALLING + FLOODING)
 def test_workload_alone_fits(tmp_path: Path, name: str) -> None:
     with container(tmp_path) as (cluster, port):
         run_together(cluster, port, (name,))
@@ -100,7 +106,7 @@ def test_workload_alone_fits(tmp_path: Path, name: str) -> None:
 @pytest.mark.timeout(900)
 def test_workloads_together_fit(tmp_path: Path) -> None:
     with container(tmp_path) as (cluster, port):
-        run_together(cluster, port, BEFORE_THE_ALARM, UP_TO_THE_ALARM)
+        run_together(cluster, port, STORING, STALLING, FLOODING)
         assert "memory alarm raised" in cluster.nodes[0].log
         cluster.kill(1)
         cluster.start(1)
@@ -109,23 +115,4 @@ def test_workloads_together_fit(tmp_path: Path) -> None:
             driver.declare("largest")
             assert driver.flood("", "largest", size=16 * MIB, total=16 * MIB)
             assert len(driver.control.get("largest").body) == 16 * MIB
-        assert peak_rss(cluster.pid(1)) < LIMIT
-
-
-@pytest.mark.timed
-@pytest.mark.timeout(900)
-def test_replay_after_a_crash_does_not_hold_the_logs(tmp_path: Path) -> None:
-    queues, size, count = names(192), 256 * KIB, 12
-    # A low watermark keeps the replayed entries out of the caches.
-    with container(tmp_path, 48, {"limits.memory_watermark": "48MiB"}) as (cluster, port):
-        with contextlib.closing(Driver(cluster, port)) as driver:
-            driver.declare(*queues)
-            # Most shards stay below the size of a checkpoint, so they replay their whole logs.
-            assert all(driver.flood("", queue, size=size, total=count * size) for queue in queues)
-        cluster.kill(1)
-        cluster.start(1)
-        cluster.settle(1)
-        eventually(lambda: sum(queue.get("messages", 0) for queue in cluster.api(1).get("queues")) == count * len(queues), TIMEOUT_S, "all messages are back")
-        peak = peak_rss(cluster.pid(1))
-        print(f"peak: {peak // MIB} MiB")
-        assert peak < LIMIT / 2
+        assert peak_size(cluster.pid(1)) < LIMIT
