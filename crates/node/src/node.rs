@@ -250,6 +250,11 @@ impl Node {
         &self.registry.sockets
     }
 
+    /// Returns whether large deliveries have waited long for the memory of unread ones.
+    pub fn has_delivery_alarm(&self) -> bool {
+        self.connections.unread.has_alarm()
+    }
+
     /// Returns the handle for publishing to the event exchange.
     pub fn events(&self) -> &Events {
         &self.cluster.events

@@ -60,6 +60,12 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     let help = "1 if this node refuses clients because too few file descriptors are left";
     let is_full = !node.sockets().has_room(SocketKind::Amqp);
     out.gauge(name, help, u8::from(is_full));
+    let help = "1 if large deliveries wait for the memory of unread ones";
+    out.gauge(
+        "warren_delivery_alarm",
+        help,
+        u8::from(node.has_delivery_alarm()),
+    );
     let name = "warren_publishers_blocked";
     let help = "1 if publishers are blocked by a resource alarm on any node";
     out.gauge(name, help, u8::from(process.alarm));

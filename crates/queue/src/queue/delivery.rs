@@ -199,10 +199,12 @@ impl Queue {
         if !self.can_deliver() || self.is_recounting() {
             return;
         }
+        self.waive_reservations_on_overflow();
         if self.is_grouped() {
             return self.dispatch_grouped(context);
         }
         while self.ready.len() > 0
+            && self.may_read_head(context)
             && let Some(index) = self.consumers.next_receiver()
             && let Some(info) = self.peek_next(context)
             && let Some(index) = self.claim_receiver(index, &info, context)

@@ -78,6 +78,7 @@ impl Amqp091 {
             queues.drained_node = link.drained_node;
             if let Some(routing) = link.routing {
                 session.carry_native_parts();
+                queues.unread.assign_to_link();
                 queues.publisher.ignores_cc = routing == LocalRouting::KeyOnly;
                 queues.link_routing = Some(routing);
             }
@@ -193,7 +194,7 @@ impl Protocol for Amqp091 {
     }
 
     fn make_reservations(&mut self, is_reading: bool) {
-        self.queues.make_reservations(is_reading);
+        self.queues.make_reservations(&self.session, is_reading);
     }
 
     fn end_iteration(&mut self, _: Wakeup) {

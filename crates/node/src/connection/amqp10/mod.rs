@@ -204,7 +204,7 @@ impl Protocol for Amqp10 {
     }
 
     fn make_reservations(&mut self, is_reading: bool) {
-        self.queues.make_reservations(is_reading);
+        self.queues.make_reservations(&self.connection, is_reading);
     }
 
     fn end_iteration(&mut self, _: Wakeup) {

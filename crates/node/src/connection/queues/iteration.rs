@@ -37,7 +37,7 @@ impl QueueClient {
         self.follow_event_bindings(session, false);
         self.set_reading(is_reading);
         // Small deliveries may fill the output again before the iteration ends.
-        self.make_reservations(is_reading);
+        self.make_reservations(session, is_reading);
     }
 
     pub(crate) fn handle_message<S>(
@@ -99,7 +99,8 @@ impl QueueClient {
                 session.return_permits(consumer, unused, self)
             }
             ToSession::Reserve { consumer, bytes } => {
-                self.handle_reserve(consumer, bytes, socket.client_is_reading(session.out()))
+                let is_reading = socket.client_is_reading(session.out());
+                self.handle_reserve(session, consumer, bytes, is_reading)
             }
             ToSession::Cancelled { consumer } => self.handle_cancelled(session, consumer),
             ToSession::Link(notice) => self.handle_link_notice(session, *notice),

@@ -233,7 +233,7 @@ impl Protocol for StreamProtocol {
     }
 
     fn make_reservations(&mut self, is_reading: bool) {
-        self.unread.reserve_next(is_reading, |_| true);
+        self.unread.reserve_next(is_reading, |_| true, |_| false);
     }
 
     fn end_iteration(&mut self, wakeup: Wakeup) {

@@ -24,6 +24,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection may have this fraction of the limit reserved at once, plus one message.
 const RESERVED_DIVISOR: u64 = 8;
+/// This much of a link's unread deliveries counts as held by the link, and so raises no alarm.
+const LINK_BYTES: u64 = 1 << 20;
 /// What a connection writes from streams at a time while the node is congested.
 const STREAM_PIECE_BYTES: usize = 16 << 10;
 /// Stream entries up to this size never need a reservation.
@@ -52,7 +54,7 @@ pub(crate) struct Allowance {
 /// The reason to close a connection that does not read.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the client has read nothing for {seconds} s, and its {bytes} bytes of unread deliveries keep the {alarm} alarm raised; lower its prefetch count, or read while it works"
+    "the client has read nothing for {seconds} s, and its {bytes} bytes of unread deliveries cause the {alarm} alarm; lower its prefetch count, or read while it works"
 )]
 pub(crate) struct Stalled {
     seconds: u64,
@@ -66,6 +68,10 @@ pub(crate) struct UnreadAccount {
     inbox: mpsc::UnboundedSender<InboxMessage>,
     /// The unread and the reserved bytes.
     charge: Charge,
+    /// Set for a link of this node, which is never closed, because that could lose its messages.
+    link_charge: Option<Charge>,
+    /// Whether that link empties a queue that refuses publishes, on which other links may be stalled.
+    pub(crate) unblocks_links: bool,
     unread_bytes: u64,
     /// This account's part of the node's stalled bytes.
     stalled_bytes: u64,
@@ -98,6 +104,8 @@ impl UnreadAccount {
             handles,
             session,
             inbox,
+            link_charge: None,
+            unblocks_links: false,
             unread_bytes: 0,
             stalled_bytes: 0,
             reply_bytes: Arc::default(),
@@ -111,6 +119,11 @@ impl UnreadAccount {
             check_at: now,
             memory_alarm_since: None,
         }
+    }
+
+    /// Marks the connection as one that a link has opened within this process.
+    pub(crate) fn assign_to_link(&mut self) {
+        self.link_charge = Some(self.handles.alarms.memory.charge(Pool::Links));
     }
 
     /// Records the total that the socket has accepted, and when the client last sent anything.
@@ -130,7 +143,11 @@ impl UnreadAccount {
         if bytes == 0 {
             self.set_stalled(0);
         }
-        let (before, total) = (self.charge.bytes(), bytes + self.reserved_bytes());
+        let (before, mut total) = (self.charge.bytes(), bytes + self.reserved_bytes());
+        if let Some(charge) = &mut self.link_charge {
+            charge.set(bytes.min(LINK_BYTES));
+            total -= charge.bytes();
+        }
         self.charge.set(total);
         if let Some((lane, lent)) = self.loan.filter(|(_, lent)| total < *lent) {
             self.loan = (total > 0).then_some((lane, total));
@@ -172,6 +189,7 @@ impl UnreadAccount {
         &mut self,
         is_reading: bool,
         exists: impl Fn(Recipient) -> bool,
+        has_unsettled: impl FnOnce(Recipient) -> bool,
     ) -> Option<(Recipient, u32)> {
         self.reservations.retain(|recipient, _| exists(*recipient));
         while let Some(gone) = self.order.front().copied().filter(|first| !exists(*first)) {
@@ -185,7 +203,10 @@ impl UnreadAccount {
             self.leave_line();
             return None;
         }
-        if !self.change_line(|account, line| account.take_turn(line, bytes.into(), now)) {
+        let is_prefetch = self.is_congested() && has_unsettled(recipient);
+        if !self
+            .change_line(|account, line| account.take_turn(line, bytes.into(), is_prefetch, now))
+        {
             return None;
         }
         self.waiting_since = None;
@@ -200,12 +221,22 @@ impl UnreadAccount {
     }
 
     /// Joins the line, and charges `bytes` if this connection is next.
-    fn take_turn(&mut self, line: &mut Line, bytes: u64, now: Instant) -> bool {
+    fn take_turn(&mut self, line: &mut Line, bytes: u64, is_prefetch: bool, now: Instant) -> bool {
         let since = *self.waiting_since.get_or_insert(now);
+        let (is_link, may_borrow) = (self.link_charge.is_some(), self.loan.is_none());
+        let is_prefetch =
+            is_prefetch && (is_link || !self.progress.check_awake(since, self.heard_at, now));
+        // Stalled links must leave a lane to those who empty their destinations.
+        let heard_at = if is_link {
+            self.unblocks_links.then_some(now)
+        } else {
+            Some(self.heard_at)
+        };
         let waiter = Waiter {
             bytes,
-            is_reader: self.progress.check_reader(since, now),
-            heard_at: self.loan.is_none().then_some(self.heard_at),
+            is_prefetch,
+            is_reader: may_borrow && (is_prefetch || self.progress.check_reader(since, now)),
+            heard_at: heard_at.filter(|_| may_borrow && !is_prefetch),
             inbox: self.inbox.clone(),
         };
         let ticket = (since, self.session);
@@ -278,9 +309,14 @@ impl UnreadAccount {
         self.set_unread(self.unread_bytes);
         let bytes = self.unread_bytes + self.reply_bytes.get();
         let stalled = now - self.progress.read_at;
-        self.set_stalled(if stalled >= ALARM_DELAY { bytes } else { 0 });
+        self.set_stalled(if stalled >= ALARM_DELAY && self.link_charge.is_none() {
+            bytes
+        } else {
+            0
+        });
         if let Some(alarm) = self.find_alarm(now)
             && stalled >= STALL_TIMEOUT
+            && self.stalled_bytes > 0
             && self.is_main_holder()
         {
             return Err(Stalled {

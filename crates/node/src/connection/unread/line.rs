@@ -4,6 +4,9 @@
 //! sent a message, and each then keeps its memory for 30 s, so a healthy client could wait for minutes
 //! behind them. The top of the pool therefore forms two [`Lane`]s that bypass the line.
 //!
+//! A worker asks for its next message while it is busy with the last. On a congested node, such a
+//! *prefetch* only gets a lane and raises no alarm, so workers do not fill the pool or close each other.
+//!
 //! Invariant: an empty lane admits a message of any size, and lanes never delay the oldest waiter.
 //!
 //! Cost: O(log waiters) per operation.
@@ -42,8 +45,10 @@ pub(super) type Ticket = (Instant, u64);
 
 pub(super) struct Waiter {
     pub(super) bytes: u64,
+    pub(super) is_prefetch: bool,
+    /// Whether it may use [`Lane::Readers`].
     pub(super) is_reader: bool,
-    /// When the client last sent anything. `None` bars it from the lanes.
+    /// When the client last sent anything, if it may use [`Lane::Latest`].
     pub(super) heard_at: Option<Instant>,
     pub(super) inbox: mpsc::UnboundedSender<InboxMessage>,
 }
@@ -51,23 +56,25 @@ pub(super) struct Waiter {
 #[derive(Default)]
 pub(super) struct Line {
     waiters: BTreeMap<Ticket, Waiter>,
+    /// The waiters without the prefetches.
+    idle: BTreeSet<Ticket>,
     readers: BTreeSet<Ticket>,
     by_last_heard: BTreeSet<(Instant, Ticket)>,
     /// The bytes in use in each lane.
     lent: [u64; 2],
     /// The last time that the pool had room for all requests.
     filled_at: Option<Instant>,
-    has_logged_alarm: bool,
+    pub(super) has_alarm: bool,
 }
 
 impl Line {
     /// Adds a waiter, or updates it.
     pub(super) fn join(&mut self, ticket: Ticket, waiter: Waiter) {
         self.leave(ticket);
-        if let Some(heard_at) = waiter.heard_at {
-            self.by_last_heard.insert((heard_at, ticket));
-            self.readers.extend(waiter.is_reader.then_some(ticket));
-        }
+        self.idle.extend((!waiter.is_prefetch).then_some(ticket));
+        self.readers.extend(waiter.is_reader.then_some(ticket));
+        self.by_last_heard
+            .extend(waiter.heard_at.map(|at| (at, ticket)));
         self.waiters.insert(ticket, waiter);
     }
 
@@ -78,17 +85,20 @@ impl Line {
             .and_then(|waiter| waiter.heard_at)
         {
             self.by_last_heard.remove(&(heard_at, ticket));
-            self.readers.remove(&ticket);
         }
+        self.readers.remove(&ticket);
+        self.idle.remove(&ticket);
     }
 
     /// Returns the waiter that may reserve now, and the lane if it needs one.
     pub(super) fn next(&self, usage: Usage) -> Option<(Ticket, Option<Lane>)> {
         let lane_bytes = usage.limit / LANE_DIVISOR;
-        let (&oldest, Waiter { bytes, .. }) = self.waiters.first_key_value()?;
         let used = usage.used.saturating_sub(self.lent.iter().sum());
         // The headroom keeps a frozen client in a lane from raising the memory alarm.
-        if used <= 2 * lane_bytes || used + bytes + (2 * lane_bytes).max(*bytes) <= usage.limit {
+        let fits = |bytes: u64| used + bytes + bytes.max(2 * lane_bytes) <= usage.limit;
+        if let Some(&oldest) = self.idle.first()
+            && (used <= 2 * lane_bytes || fits(self.waiters[&oldest].bytes))
+        {
             return Some((oldest, None));
         }
         let latest = (self.by_last_heard.last())
@@ -108,7 +118,7 @@ impl Line {
     pub(super) fn admit(&mut self, ticket: Ticket, lane: Option<Lane>, now: Instant) {
         match lane {
             Some(lane) => self.lent[lane as usize] += self.waiters[&ticket].bytes,
-            None if self.waiters.len() == 1 => self.filled_at = Some(now),
+            None if self.idle.len() == 1 => self.filled_at = Some(now),
             None => {}
         }
         self.leave(ticket);
@@ -125,7 +135,8 @@ impl Line {
             let _ = self.waiters[&ticket]
                 .inbox
                 .send(InboxMessage::AlarmsChanged);
-        } else if self.waiters.is_empty() && std::mem::take(&mut self.has_logged_alarm) {
+        }
+        if self.idle.is_empty() && std::mem::take(&mut self.has_alarm) {
             tracing::info!("delivery alarm cleared");
         }
         !self.waiters.is_empty()
@@ -133,10 +144,12 @@ impl Line {
 
     /// Returns whether the delivery alarm is raised, and logs its start.
     pub(super) fn check_alarm(&mut self, usage: Usage, now: Instant) -> bool {
-        let is_raised = (self.waiters.keys().next())
+        let is_raised = self
+            .idle
+            .first()
             .is_some_and(|(since, _)| now >= *since + ALARM_DELAY)
             && !matches!(self.next(usage), Some((_, None)));
-        if is_raised && !std::mem::replace(&mut self.has_logged_alarm, true) {
+        if is_raised && !std::mem::replace(&mut self.has_alarm, true) {
             tracing::warn!(
                 bytes = usage.used,
                 limit = usage.limit,

@@ -36,3 +36,9 @@ pub(crate) struct UnreadTotals {
     /// Each credit window holds a clone, which counts it.
     pub(super) windows: Arc<()>,
 }
+
+impl UnreadTotals {
+    pub(crate) fn has_alarm(&self) -> bool {
+        self.line.lock().has_alarm
+    }
+}

@@ -7,6 +7,8 @@ use tokio::time::Instant;
 const PROOF_BYTES: u64 = 8 << 20;
 /// A reader that has waited this long for memory may have frozen meanwhile.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
+/// A worker's other frames, such as its result, are this close to its settlement.
+const TASK_END: Duration = Duration::from_secs(1);
 /// A client that keeps its AMQP 1.0 window closed still takes heartbeats.
 const HEARTBEAT_BYTES: u64 = 8;
 
@@ -19,6 +21,9 @@ pub(super) struct ReadProgress {
     sent_bytes: u64,
     unproven_bytes: u64,
     proven_at: Option<Instant>,
+    settled_at: Instant,
+    /// When a waiting client was first heard after its last settlement.
+    awake_at: Option<Instant>,
 }
 
 impl ReadProgress {
@@ -29,6 +34,8 @@ impl ReadProgress {
             sent_bytes: 0,
             unproven_bytes: 0,
             proven_at: None,
+            settled_at: now,
+            awake_at: None,
         }
     }
 
@@ -39,10 +46,22 @@ impl ReadProgress {
         if has_settled || new > HEARTBEAT_BYTES || !has_unread {
             self.read_at = now;
         }
+        if has_settled {
+            (self.settled_at, self.awake_at) = (now, None);
+        }
         self.unproven_bytes += new;
         if has_settled || self.unproven_bytes >= PROOF_BYTES {
             (self.proven_at, self.unproven_bytes) = (Some(now), 0);
         }
+    }
+
+    /// Returns whether a client with unsettled deliveries is not busy with them, because it sends frames
+    /// while it waits. It may be collecting a batch.
+    pub(super) fn check_awake(&mut self, since: Instant, heard_at: Instant, now: Instant) -> bool {
+        if heard_at >= since.max(self.settled_at) + TASK_END {
+            self.awake_at.get_or_insert(heard_at);
+        }
+        self.awake_at.is_some_and(|at| now >= at + TASK_END)
     }
 
     /// Returns whether a client that has been waiting for memory `since` then is known to read.

@@ -32,7 +32,7 @@ fn account(node: &Node, session: u64, unread: u64) -> UnreadAccount {
 /// Puts a large message into the output, if there is memory for it.
 fn receive(account: &mut UnreadAccount) -> bool {
     account.request(CONSUMER, LARGE);
-    let is_reserved = account.reserve_next(true, |_| true).is_some();
+    let is_reserved = account.reserve_next(true, |_| true, |_| false).is_some();
     account.release(CONSUMER);
     account.set_unread(u64::from(is_reserved) * u64::from(LARGE));
     is_reserved
@@ -132,8 +132,36 @@ async fn stream_entry_needs_a_reservation_while_congested_which_expires() {
     };
     assert!(!admits(&reader) && reader.stream_allowance(true, 1).bytes == 0);
     reader.record_stream_turn(0, Some(LARGE as usize));
-    assert_eq!(reader.reserve_next(false, |_| true), None);
-    assert!(reader.reserve_next(true, |_| true).is_some() && admits(&reader));
+    assert_eq!(reader.reserve_next(false, |_| true, |_| false), None);
+    assert!(reader.reserve_next(true, |_| true, |_| false).is_some() && admits(&reader));
     assert_eq!(closed_after(&mut reader, 0, false), None);
     assert!(!admits(&reader) && reader.deadline().is_none());
+}
+
+#[tokio::test]
+async fn prefetches_of_busy_workers_leave_room_and_close_nobody() {
+    let node = start().await;
+    let mut workers: Vec<_> = (0..40).map(|session| account(&node, session, 0)).collect();
+    for worker in &mut workers {
+        worker.request(CONSUMER, LARGE);
+        if worker.reserve_next(true, |_| true, |_| true).is_some() {
+            worker.release(CONSUMER);
+            worker.set_unread(LARGE.into());
+        }
+    }
+    assert!(
+        workers
+            .iter_mut()
+            .all(|worker| closed_after(worker, 0, false).is_none())
+    );
+    assert!(receive(&mut account(&node, 40, 0)) && !node.has_delivery_alarm());
+}
+
+#[tokio::test]
+async fn link_of_this_node_is_never_closed() {
+    let node = start().await;
+    let mut frozen = freeze(&node, 5);
+    frozen[0].assign_to_link();
+    assert_eq!(closed_after(&mut frozen[0], 0, false), None);
+    assert!(node.has_delivery_alarm());
 }

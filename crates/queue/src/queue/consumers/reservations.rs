@@ -11,9 +11,7 @@ use crate::queue::{MessageInfo, Queue, QueueEnv};
 use warren_model::ConsumerId;
 
 /// A message with a shorter TTL could expire during the round trip, so it needs no reservation.
-const TTL_MIN_MS: u64 = 1000;
-/// Likewise, a queue whose limits admit fewer large messages could overflow.
-const LENGTH_MIN: u64 = 4;
+const TTL_MIN_MS: u64 = 100;
 
 /// The memory that a consumer has for its next large message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,20 +31,56 @@ impl Queue {
         info: &MessageInfo,
         context: &mut impl QueueEnv,
     ) -> Option<u32> {
-        match self.reservation_for(info, context) {
-            None => Some(next),
-            Some(bytes) => self.claim_reservation(bytes, context),
+        let Some(bytes) = self.reservation_for(info, context) else {
+            return Some(next);
+        };
+        let index = self.find_reservation(bytes, context)?;
+        self.consumers.get_mut(index)?.reservation = Reservation::None;
+        Some(index)
+    }
+
+    /// Returns false if the first message is large and only on disk, and no consumer has memory for it.
+    /// Many queues could otherwise read their messages at once, only to wait.
+    #[inline]
+    pub(in crate::queue) fn may_read_head(&mut self, context: &mut impl QueueEnv) -> bool {
+        // Backlogs of small messages skip the lookups.
+        if self.ready.bytes
+            <= self
+                .ready
+                .len()
+                .saturating_mul((context.unreserved_bytes_max() / 16).into())
+        {
+            return true;
+        }
+        let head = self
+            .ready
+            .first()
+            .filter(|head| !self.records.contains(*head));
+        let bytes = head
+            .and_then(|head| self.reservation_for(&self.lookup_in_index(head, context)?, context));
+        bytes.is_none_or(|bytes| self.find_reservation(bytes, context).is_some())
+    }
+
+    /// Stops waiting for answers if a length limit would drop a message during their round trip.
+    #[inline]
+    pub(in crate::queue) fn waive_reservations_on_overflow(&mut self) {
+        while let Some(&index) = self.consumers.unanswered.first()
+            && self
+                .settings
+                .exceeds_limits(self.ready.len(), self.ready.bytes)
+        {
+            self.consumers.grant_reservation(index, u32::MAX);
         }
     }
 
+    /// Returns the next consumer that has a reservation of this size, and asks those before it.
     #[cold]
-    fn claim_reservation(&mut self, bytes: u32, context: &mut impl QueueEnv) -> Option<u32> {
+    fn find_reservation(&mut self, bytes: u32, context: &mut impl QueueEnv) -> Option<u32> {
         loop {
             let (index, has_asked_enough) =
                 (self.consumers.next_receiver()?, self.awaits_reservations());
             let consumer = self.consumers.get_mut(index)?;
             if matches!(consumer.reservation, Reservation::Granted(granted) if granted >= bytes) {
-                consumer.reservation = Reservation::None;
                 return Some(index);
             }
             if has_asked_enough {
@@ -55,6 +89,7 @@ impl Queue {
             consumer.reservation = Reservation::Requested;
             context.reserve(consumer.id, bytes);
             self.consumers.unanswered.insert(index);
+            self.waive_reservations_on_overflow();
         }
     }
 
@@ -77,9 +112,7 @@ impl Queue {
         let bytes = info.metadata.body_bytes;
         let is_needed = bytes > context.unreserved_bytes_max()
             && self.deadline_ms(info) >= self.waiting_since_ms(info).saturating_add(TTL_MIN_MS)
-            && !self
-                .settings
-                .exceeds_limits(LENGTH_MIN, LENGTH_MIN * u64::from(bytes));
+            && !self.settings.exceeds_limits(1, bytes.into());
         is_needed.then_some(bytes)
     }
 

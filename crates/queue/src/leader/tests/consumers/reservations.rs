@@ -102,3 +102,32 @@ fn each_large_get_needs_a_reservation() {
         }
     }
 }
+
+#[test]
+fn short_queue_reserves_unless_it_would_drop_the_message() {
+    let settings = QueueSettings {
+        length_max: Some(1),
+        ..QueueSettings::default()
+    };
+    for mut rig in rigs(&settings, 1) {
+        rig.publish([plain(100)]);
+        assert_eq!(rig.delivered(), []);
+        rig.publish([plain(101)]);
+        assert_eq!(rig.delivered(), [(1, 100)]);
+        rig.control(1, ReservationDelayed);
+        rig.publish([plain(102)]);
+        assert_eq!(rig.delivered(), []);
+    }
+}
+
+#[test]
+fn large_message_is_read_only_after_its_reservation() {
+    let [_, mut rig] = rigs(&QueueSettings::default(), 0);
+    rig.publish([plain(100)]);
+    rig.fail_over();
+    let reads = rig.reads;
+    rig.consume(1, 0, 0);
+    assert_eq!((take_requests(&mut rig), rig.reads), (vec![(1, 3)], reads));
+    rig.control(1, Reserved(3));
+    assert_eq!(rig.delivered(), [(1, 100)]);
+}
