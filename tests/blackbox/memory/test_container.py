@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from launcher import Cluster, Node
-from memory_workloads import KIB, MIB, TIMEOUT_S, WORKLOADS, Driver, peak_rss
+from memory_workloads import KIB, MIB, TIMEOUT_S, WORKLOADS, Driver, names, peak_rss
 from ports import free_ports
 from programs import warrenctl
 from small_disks import UNSHARE
@@ -116,3 +116,16 @@ def test_workloads_together_fit(tmp_path: Path) -> None:
             assert driver.flood("", "largest", size=16 * MIB, total=16 * MIB)
             assert len(driver.control.get("largest").body) == 16 * MIB
         assert peak_size(cluster.pid(1)) < LIMIT
+
+
+@pytest.mark.timed
+@pytest.mark.timeout(900)
+def test_many_publishers_of_large_messages_fit(tmp_path: Path) -> None:
+    queues, body = names(60), bytes(8 * MIB)
+    with container(tmp_path) as (cluster, port), contextlib.closing(Driver(cluster, port)) as driver, ThreadPoolExecutor(len(queues)) as threads:
+        driver.declare(*queues)
+        channels = [driver.channel() for _ in queues]
+        assert all(threads.map(lambda channel, queue: all(channel.routed("", queue, body, timeout=TIMEOUT_S) for _ in range(2)), channels, queues))
+        peak = peak_size(cluster.pid(1))
+        print(f"peak: {peak // MIB} MiB")
+        assert peak < LIMIT

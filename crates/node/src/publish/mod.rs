@@ -145,6 +145,7 @@ pub(crate) struct Publisher {
     /// The items that are in flight or in a batch that is being assembled.
     unfinished_items: usize,
     memory: Charge,
+    excess: Charge,
     /// Whether memory was scarce at the last flush.
     is_memory_scarce: bool,
     /// See [`FanoutItem::message`].
@@ -167,6 +168,7 @@ impl Publisher {
         Self {
             route: handles.cluster.new_route(id.number),
             memory: handles.alarms.memory.charge(Pool::Buffers),
+            excess: handles.alarms.memory.charge(Pool::Publishes),
             is_memory_scarce: false,
             ignores_cc: false,
             handles,

@@ -2,7 +2,7 @@
 //!
 //! The window limits bytes and *items*, of which a message has one for each of its queues. With a
 //! large fanout, the items take far more memory than the records. Both limits shrink while memory is
-//! scarce. A publisher's memory is reclaimable, because outcomes arrive without any consumer.
+//! scarce. A large message passes any window, so the excess counts towards the memory alarm.
 
 use super::Publisher;
 use super::batches::OutgoingBatch;
@@ -53,7 +53,10 @@ impl Publisher {
     /// Updates the node's count, and adapts the window to the memory that the node has left.
     pub(super) fn report_memory(&mut self) {
         let bytes = self.in_flight_bytes + self.unfinished_items * ITEM_BYTES + self.spare_bytes();
-        self.memory.set(round_down(bytes as u64));
+        let excess = self.in_flight_bytes.saturating_sub(self.limit(BYTES_MAX));
+        self.memory.set(round_down((bytes - excess) as u64));
+        // The log entry is a second copy.
+        self.excess.set(round_down(2 * excess as u64));
         self.is_memory_scarce = self.handles.alarms.memory.is_scarce();
     }
 
