@@ -49,8 +49,8 @@ pub struct Supervisor {
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     turns: PublishTurns,
     batches: Batches,
-    /// The allowance of each virtual host that has limited links.
-    allowances: Mutex<BTreeMap<String, Allowance>>,
+    /// The allowance of each virtual host that has limited links, and that of the other links.
+    allowances: Mutex<BTreeMap<Option<String>, Allowance>>,
     wake: Notify,
     is_stopping: AtomicBool,
 }
@@ -180,7 +180,7 @@ impl Supervisor {
             totals: self.totals.clone(),
             turns: self.turns.clone(),
             batches: self.batches.clone(),
-            allowance: (link.authority.is_limited).then(|| self.allowance_of(&id.vhost)),
+            allowance: self.allowance_of(link.authority.is_limited.then(|| id.vhost.clone())),
         });
         let handle = match link.definition.clone() {
             Ok(definition) => tokio::spawn(task.clone().run_while_permitted(definition)),
@@ -193,9 +193,9 @@ impl Supervisor {
         }
     }
 
-    fn allowance_of(&self, vhost: &str) -> Allowance {
-        let mut allowances = self.allowances.lock();
-        allowances.entry(vhost.to_owned()).or_default().clone()
+    fn allowance_of(&self, vhost: Option<String>) -> Allowance {
+        let new = Allowance::new(vhost.is_some());
+        self.allowances.lock().entry(vhost).or_insert(new).clone()
     }
 
     fn abort_all(&self) {

@@ -1,13 +1,14 @@
 //! How much memory a node can use.
 //!
-//! All pools together stay under the *ceiling*: 80% of the memory of the machine or container. If the
+//! The pools share the *ceiling*: 80% of the memory of the machine or container. If the
 //! *watermark* (60% by default) and the 80 MiB of fixed pools need more, the ceiling is their sum.
-//! A container of 512 MiB thus has a watermark of 307 MiB and a ceiling of 410 MiB.
+//! A container of 512 MiB thus has a watermark of 307 MiB and a ceiling of 409 MiB.
 //!
-//! Two rules take precedence, because they prevent deadlocks: a pool always gets its minimum, and an
-//! owner that holds nothing may take one message of any allowed size.
-//!
-//! The memory above the ceiling is for those exceptions, for short peaks and for the program's code.
+//! The memory above the ceiling is for the program's code, for short peaks, and for these exceptions,
+//! which prevent deadlocks:
+//! - A pool always gets its [minimum](Ledger::bounds), and may pass its limit by one message.
+//! - Links may take [allowances](Ledger::link_allowance) for large messages, and 128 KiB each.
+//! - Each connection keeps its socket buffers and its smallest publish and delivery windows.
 
 use crate::Ledger;
 use std::ops::RangeInclusive;
@@ -63,7 +64,7 @@ pools! {
     Backups, "backups", Queued;
     /// Deliveries and direct replies that clients have not read.
     Deliveries, "deliveries", Buffered;
-    /// Partly received and uncommitted publishes.
+    /// Partly received and uncommitted publishes, and those in flight beyond their publisher's window.
     Publishes, "publishes", Buffered;
     /// Cached messages and log entries of durable queues.
     Caches, "caches", Cache;
@@ -127,7 +128,7 @@ impl Ledger {
             Pool::BlockedPublishes => (16 * MIB, watermark / 4),
             Pool::Links => (4 * MIB, (self.ceiling() / 8).min(256 * MIB)),
             Pool::HttpBodies => (encoded_message, 128 * MIB),
-            Pool::HttpWork => (encoded_message, 512 * MIB),
+            Pool::HttpWork => (encoded_message, (self.ceiling() / 3 * 2).min(512 * MIB)),
             Pool::Storage => exactly(LOG_CACHE_BYTES + WRITE_BUFFER_BYTES + BLOCK_CACHE_BYTES),
             Pool::Replay => exactly(REPLAY_READS * REPLAY_READ_BYTES),
             Pool::Other => (0, self.ceiling()),
@@ -149,6 +150,8 @@ impl Ledger {
             (Pool::Publishes, _) => (shared + self.message_max, messages + limited),
             (_, Kind::Queued | Kind::Buffered) => (self.message_limit(), messages),
             (_, Kind::Cache) => (shared, self.variable_bytes()),
+            // Requests are short, so they may borrow what is promised below.
+            (Pool::HttpBodies | Pool::HttpWork, _) => (shared, messages + limited),
             (_, Kind::Limited) => {
                 // Keys can still claim half of the watermark, and messages a quarter.
                 let promised = (self.watermark() / 4 * 3).saturating_sub(self.used(Pool::Keys));
@@ -165,6 +168,15 @@ impl Ledger {
         let left = (self.shared_bytes()).saturating_sub(self.total(Kind::Limited));
         let watermark = self.watermark();
         left.clamp(watermark / 4, watermark)
+    }
+
+    /// Returns what the links of administrators, or the limited links of one virtual host, may hold
+    /// beyond a full pool. Those that empty a full queue get as much again.
+    pub fn link_allowance(&self, is_limited: bool) -> u64 {
+        match is_limited {
+            true => self.bounds(Pool::Links).end() / 2,
+            false => self.ceiling() / 8,
+        }
     }
 
     /// Returns whether caches and windows must shrink.

@@ -29,9 +29,11 @@ proptest! {
     #[test]
     fn full_pools_exceed_the_ceiling_only_by_minimums(
         mebibytes in 128..16_384_u64,
-        order in Just(held_pools()).prop_shuffle(),
+        mut order in Just(held_pools()).prop_shuffle(),
     ) {
         let (ledger, mut charges, mut excess) = (container(mebibytes), Vec::new(), MESSAGE_MAX);
+        // A request ends before keys or messages claim the room that it has borrowed.
+        order.sort_by_key(|pool| [Pool::HttpBodies, Pool::HttpWork].contains(pool));
         for pool in order {
             let mut charge = fill(&ledger, pool);
             // Keys grow only by publishing, which ends at the alarm.
@@ -131,4 +133,9 @@ fn uncharged_memory_takes_room_under_the_ceiling() {
     assert_eq!(ledger.update_alarm(), MemoryAlarm::Clear);
     ledger.set_process_size(50 * MIB);
     assert_eq!(ledger.usage(), container(512).usage());
+}
+
+#[test]
+fn idle_node_lends_its_room_to_an_import() {
+    assert!(container(512).charge(Pool::HttpWork).try_set(256 * MIB));
 }

@@ -2,8 +2,8 @@
 //!
 //! A link below [`LINK_BYTES_MIN`] may always read small messages. Above that, it reads while the
 //! node has room. Otherwise it may still take one large message, so that no link waits for the
-//! destination of another. Limited links can be many, so they take that message from their virtual
-//! host's [`Allowance`]. Stalled links can use that up, so a long wait is reported as a failure.
+//! destination of another. Links can be many, so they take that message from an [`Allowance`].
+//! Stalled links can use that up, so a long wait is reported as a failure.
 //! Links whose sources refuse publishes have a second allowance, because the stalled links may be
 //! waiting for them.
 
@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use warren_memory::{Charge, Ledger, Pool, round_down};
 
-const LINK_BYTES_MIN: usize = 128 * 1024;
+pub(super) const LINK_BYTES_MIN: usize = 128 * 1024;
 pub(super) const LINK_BYTES_MAX: usize = 16 << 20;
 /// An allowance has a fixed number of permits, because its size follows the node's memory.
 const ALLOWANCE_PERMITS: u32 = 1 << 20;
@@ -26,24 +26,25 @@ pub(super) const ALLOWANCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a link that waits for the allowance checks whether the node has room again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The memory for large messages that the limited links of one virtual host share on a full node.
+/// The memory for large messages that links share on a full node. The limited links of each virtual
+/// host have one, and all other links another.
 #[derive(Clone)]
 pub(crate) struct Allowance {
     ordinary: Arc<Semaphore>,
     draining: Arc<Semaphore>,
+    is_limited: bool,
 }
 
-impl Default for Allowance {
-    fn default() -> Self {
+impl Allowance {
+    pub(crate) fn new(is_limited: bool) -> Self {
         let new = || Arc::new(Semaphore::new(ALLOWANCE_PERMITS as usize));
         Self {
             ordinary: new(),
             draining: new(),
+            is_limited,
         }
     }
-}
 
-impl Allowance {
     /// Returns whether another clone exists.
     pub(crate) fn is_shared(&self) -> bool {
         Arc::strong_count(&self.ordinary) > 1
@@ -99,15 +100,14 @@ pub(super) struct HeldBytes {
     /// The size of the incomplete message that the link may finish. The node's total includes it.
     arriving: usize,
     charge: Charge,
-    /// `None` if the link is not limited.
-    allowance: Option<Allowance>,
+    allowance: Allowance,
     /// Whether the link empties a queue that refuses publishes.
     is_draining: bool,
     claim: Claim,
 }
 
 impl HeldBytes {
-    pub(super) fn new(memory: &Arc<Ledger>, allowance: Option<Allowance>) -> Self {
+    pub(super) fn new(memory: &Arc<Ledger>, allowance: Allowance) -> Self {
         Self {
             link: 0,
             arriving: 0,
@@ -119,7 +119,7 @@ impl HeldBytes {
     }
 
     pub(super) fn allowance_bytes(&self) -> u64 {
-        self.charge.ledger().bounds(Pool::Links).end() / 2
+        (self.charge.ledger()).link_allowance(self.allowance.is_limited)
     }
 
     fn update_charge(&mut self) {
@@ -127,13 +127,9 @@ impl HeldBytes {
             .set(round_down((self.link + self.arriving) as u64));
     }
 
-    pub(super) fn is_limited(&self) -> bool {
-        self.allowance.is_some()
-    }
-
     /// Returns whether an incomplete message of this size may have to wait for the allowance.
     pub(super) fn may_need_allowance(&self, incomplete: usize) -> bool {
-        self.allowance.is_some() && self.arriving == 0 && incomplete >= LINK_BYTES_MIN
+        self.arriving == 0 && incomplete >= LINK_BYTES_MIN
     }
 
     pub(super) fn set_draining(&mut self, is_draining: bool) {
@@ -211,8 +207,9 @@ impl HeldBytes {
     }
 
     fn poll_allowance(&mut self, cx: &mut Context<'_>, bytes: usize) -> Room {
-        if let (Claim::None, Some(allowance)) = (&self.claim, &self.allowance) {
-            self.claim = allowance.request(bytes as u64, self.allowance_bytes(), self.is_draining);
+        if matches!(self.claim, Claim::None) {
+            let total = self.allowance_bytes();
+            self.claim = (self.allowance).request(bytes as u64, total, self.is_draining);
         }
         let Claim::Requested {
             permit,
@@ -254,26 +251,24 @@ pub(super) mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn limited_links_share_an_allowance_once_the_node_is_full() {
-        let (node, allowance) = (ledger(), Allowance::default());
+        let (node, allowance) = (ledger(), Allowance::new(true));
         let new = |allowance| HeldBytes::new(&node, allowance);
-        let mut links: Vec<_> = (0..60).map(|_| new(Some(allowance.clone()))).collect();
+        let mut links: Vec<_> = (0..60).map(|_| new(allowance.clone())).collect();
         let mut admitted = 0;
         for link in &mut links {
             admitted += usize::from(may_read(link, LARGE).await);
         }
         let allowed = ALLOWANCE_BYTES / LARGE;
         assert_eq!(admitted, NODE_BYTES_MAX.div_ceil(LARGE) + allowed);
-        assert!(may_read(&mut new(Some(allowance.clone())), 1024).await);
-        assert!(may_read(&mut new(Some(Allowance::default())), 1 << 40).await);
-        assert!(may_read(&mut new(None), LARGE).await);
+        assert!(may_read(&mut new(allowance.clone()), 1024).await);
+        assert!(may_read(&mut new(Allowance::new(true)), 1 << 40).await);
+        assert!(may_read(&mut new(Allowance::new(false)), LARGE).await);
 
         let [holder, next] = links.get_disjoint_mut([admitted - 1, admitted]).unwrap();
         holder.add(LARGE);
         holder.end_arrival();
         assert!(!may_read(next, LARGE).await);
-        let mut draining: Vec<_> = (0..=allowed)
-            .map(|_| new(Some(allowance.clone())))
-            .collect();
+        let mut draining: Vec<_> = (0..=allowed).map(|_| new(allowance.clone())).collect();
         for (index, link) in draining.iter_mut().enumerate() {
             assert!(!may_read(link, LARGE).await);
             link.set_draining(true);
@@ -293,13 +288,24 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn links_of_administrators_hold_a_quarter_of_a_small_ceiling() {
+        let node = Ledger::new(512 << 20, warren_memory::Amount::Fraction(0.6), 16 << 20);
+        let allowance = Allowance::new(false);
+        let mut links = [(); 60].map(|()| HeldBytes::new(&node, allowance.clone()));
+        for link in &mut links {
+            may_read(link, LARGE).await;
+        }
+        assert_eq!(node.used(Pool::Links), (6 + 5) * LARGE as u64);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn waiting_link_notices_that_the_node_has_room_again() {
         let node = ledger();
         let mut others = node.charge(Pool::Links);
         others.set(NODE_BYTES_MAX as u64);
-        let allowance = Allowance::default();
+        let allowance = Allowance::new(true);
         allowance.ordinary.forget_permits(usize::MAX);
-        let mut link = HeldBytes::new(&node, Some(allowance));
+        let mut link = HeldBytes::new(&node, allowance);
         let start = Instant::now();
         let room = poll_fn(|cx| {
             let room = link.poll_room(cx, LARGE);

@@ -68,8 +68,8 @@ pub(crate) struct Task {
     pub(crate) totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     pub(crate) turns: PublishTurns,
     pub(crate) batches: Batches,
-    /// For a limited link, the memory for large messages that it shares with its virtual host.
-    pub(crate) allowance: Option<Allowance>,
+    /// The memory for large messages that the link shares with others.
+    pub(crate) allowance: Allowance,
 }
 
 /// A URI with the virtual host to open.

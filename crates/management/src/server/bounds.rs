@@ -76,10 +76,13 @@ impl ParsedJsonBudget {
     pub(crate) fn reserve_for(&self, text: &str) -> Result<(), Error> {
         let size = crate::json::footprint::parsed_size(text);
         let size_max = PARSED_BYTES_ANY_RATIO.max(text.len() * PARSED_RATIO_MAX);
+        let mut charge = self.0.lock();
+        let size_max = size_max.min(*charge.ledger().bounds(Pool::HttpWork).end() as usize);
         if size > size_max {
             let reason = format!(
-                "the body has too many JSON values: parsing it would take {} MiB; send it in smaller parts",
-                size >> 20
+                "the body has too many JSON values: parsing it would take {} MiB, and the limit is {} MiB; send it in smaller parts",
+                size >> 20,
+                size_max >> 20
             );
             return Err(Error::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
@@ -88,7 +91,7 @@ impl ParsedJsonBudget {
             ));
         }
         // Rounding admits small requests to a full node.
-        reserve(&mut self.0.lock(), round_down(size as u64), "requests")
+        reserve(&mut charge, round_down(size as u64), "requests")
     }
 }
 

@@ -7,7 +7,7 @@ use crate::cluster::rpc::{AdminRequest, WatermarkUpdate};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_memory::{Ledger, MemoryAlarm, Observer, Pool};
+use warren_memory::{Ledger, MemoryAlarm, Observer, Pool, low_mark};
 use warren_model::NodeId;
 
 impl Alarms {
@@ -70,18 +70,15 @@ impl Observer for Alarms {
 fn log_memory_alarm(is_raised: bool, memory: &Ledger) {
     let (bytes, limit) = (memory.message_bytes(), memory.alarm_threshold());
     let buffered = memory.used(Pool::Deliveries) + memory.used(Pool::Publishes);
-    if is_raised && limit > 0 && buffered > limit / 10 {
-        tracing::warn!(
-            bytes,
-            limit,
-            "memory alarm raised: queued messages, unread deliveries and incomplete publishes reached the memory watermark; connections that keep it raised by not reading are closed after 30 s"
-        );
-    } else if is_raised {
-        tracing::warn!(
-            bytes,
-            limit,
-            "memory alarm raised: queued messages reached the memory watermark; consume or purge the longest queues (`warrenctl queue list --sort=-messages`)"
-        );
+    let warning = if (1..low_mark(memory.watermark())).contains(&limit) {
+        "memory alarm raised: other pools leave messages less than the memory watermark; find the largest with `warrenctl node show`"
+    } else if limit > 0 && buffered > limit / 10 {
+        "memory alarm raised: queued messages, unread deliveries and incomplete publishes reached the memory watermark; connections that keep it raised by not reading are closed after 30 s"
+    } else {
+        "memory alarm raised: queued messages reached the memory watermark; consume or purge the longest queues (`warrenctl queue list --sort=-messages`)"
+    };
+    if is_raised {
+        tracing::warn!(bytes, limit, "{warning}");
     } else {
         tracing::info!(bytes, limit, "memory alarm cleared");
     }

@@ -19,7 +19,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-use super::held_bytes::{HeldBytes, LINK_BYTES_MAX, Room};
+use super::held_bytes::{HeldBytes, LINK_BYTES_MAX, LINK_BYTES_MIN, Room};
 use super::publish_turns::{PublishTurns, Turn};
 use super::queue_room::Batch;
 use super::subscription::{Retention, Subscription};
@@ -239,11 +239,9 @@ impl Pump {
                 is_ready |= destination.poll_io(cx, true)?.is_ready();
             }
             if let Some(source) = &mut self.source {
-                // A claim on the allowance cannot grow.
-                let incomplete = match self.held_bytes.is_limited() {
-                    true => source.incomplete_size_max(),
-                    false => source.incomplete_size(),
-                };
+                // A claim on the allowance cannot grow, and a small message needs none.
+                let is_large = source.incomplete_size() >= LINK_BYTES_MIN;
+                let incomplete = usize::from(is_large) * source.incomplete_size_max();
                 let room = self.held_bytes.poll_room(cx, incomplete);
                 let has_room = room == Room::Available && source.output_len() < LINK_BYTES_MAX;
                 is_ready |= room == Room::TimedOut;

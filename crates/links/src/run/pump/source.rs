@@ -268,7 +268,7 @@ impl Pump {
     pub(in crate::run) fn lack_of_memory(&self) -> Option<Failure> {
         let source = (self.source.as_ref()).filter(|_| self.held_bytes.is_overdue())?;
         Some(source.failure(format_args!(
-            "no memory for a message of {} bytes; other links hold the {} MiB that the links of this virtual host's policymakers may use for large messages",
+            "no memory for a message of {} bytes; other links hold the {} MiB that this link shares with them for large messages",
             source.incomplete_size(),
             self.held_bytes.allowance_bytes() >> 20
         )))

@@ -85,11 +85,11 @@ impl Rig {
     fn subscribed(ack_mode: AckMode, unroutable: Unroutable, subscription: Subscription) -> Self {
         let [(from, source), (to, destination)] =
             [End::Source, End::Destination].map(Broker::connect);
-        let (memory, allowance) = (ledger(), Allowance::default());
+        let (memory, allowance) = (ledger(), Allowance::new(true));
         let mut pump = Pump::new(
             ack_mode,
             unroutable,
-            HeldBytes::new(&memory, Some(allowance.clone())),
+            HeldBytes::new(&memory, allowance.clone()),
         );
         pump.attach_source(from, subscription);
         pump.destination = Some(to);
@@ -107,7 +107,7 @@ impl Rig {
     /// Fills the node, and returns another link that holds the whole allowance.
     async fn exhaust_memory(&mut self) -> HeldBytes {
         self.other_links.set(NODE_BYTES_MAX as u64);
-        let mut other = HeldBytes::new(&self.memory, Some(self.allowance.clone()));
+        let mut other = HeldBytes::new(&self.memory, self.allowance.clone());
         let room = poll_fn(|cx| Poll::Ready(other.poll_room(cx, ALLOWANCE_BYTES)));
         assert_eq!(room.await, Room::Available);
         other
