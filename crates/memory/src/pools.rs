@@ -7,7 +7,7 @@
 //! The memory above the ceiling is for the program's code, for short peaks, and for these exceptions,
 //! which prevent deadlocks:
 //! - A pool always gets its [minimum](Ledger::bounds), and may pass its limit by one message.
-//! - Links may take [allowances](Ledger::link_allowance) for large messages, and 128 KiB each.
+//! - Links may take [allowances](Ledger::link_allowance) for large messages, and up to 1 MiB each.
 //! - Each connection keeps its socket buffers and its smallest publish and delivery windows.
 
 use crate::Ledger;
@@ -109,13 +109,14 @@ impl Ledger {
 
     /// Returns a pool's minimum and maximum. The maximums overlap, and [`Self::limit`] settles that.
     pub fn bounds(&self, pool: Pool) -> RangeInclusive<u64> {
-        let watermark = self.watermark();
+        let (watermark, ceiling) = (self.watermark(), self.ceiling());
         let encoded_message = (self.message_max / 2 * 3).clamp(4 * MIB, 128 * MIB);
         let exactly = |bytes: usize| (bytes as u64, bytes as u64);
         let (minimum, maximum) = match pool {
             Pool::Queues | Pool::PeerFrames | Pool::Caches | Pool::Buffers => (0, watermark),
             Pool::Backups => (watermark / 16, watermark),
-            Pool::Deliveries => ((watermark / 4).max(8 * MIB), watermark),
+            // A delivery briefly has a second copy.
+            Pool::Deliveries => ((watermark / 4).max(8 * MIB), watermark.min(ceiling / 3)),
             Pool::Publishes => (2 * self.message_max, watermark / 4 * 5 + self.message_max),
             Pool::SharedBodies if self.is_scarce() => (0, watermark / 128),
             Pool::SharedBodies => (0, (watermark / 16).min(32 * MIB)),
@@ -126,12 +127,12 @@ impl Ledger {
             Pool::StreamReads => (16 * MIB, 16 * MIB),
             Pool::Keys => (4 * MIB, watermark / 2),
             Pool::BlockedPublishes => (16 * MIB, watermark / 4),
-            Pool::Links => (4 * MIB, (self.ceiling() / 8).min(256 * MIB)),
+            Pool::Links => (4 * MIB, (ceiling / 8).min(256 * MIB)),
             Pool::HttpBodies => (encoded_message, 128 * MIB),
-            Pool::HttpWork => (encoded_message, (self.ceiling() / 3 * 2).min(512 * MIB)),
+            Pool::HttpWork => (encoded_message, (ceiling / 3 * 2).min(512 * MIB)),
             Pool::Storage => exactly(LOG_CACHE_BYTES + WRITE_BUFFER_BYTES + BLOCK_CACHE_BYTES),
             Pool::Replay => exactly(REPLAY_READS * REPLAY_READ_BYTES),
-            Pool::Other => (0, self.ceiling()),
+            Pool::Other => (0, ceiling),
             Pool::Logging => exactly(2 * LOG_SINK_BYTES),
         };
         minimum..=maximum.max(minimum)

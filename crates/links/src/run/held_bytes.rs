@@ -1,8 +1,7 @@
 //! Limits the memory of the messages that links are receiving or have not yet forwarded.
 //!
 //! A link below [`LINK_BYTES_MIN`] may always read small messages. Above that, it reads while the
-//! node has room. Otherwise it may still take one large message, so that no link waits for the
-//! destination of another. Links can be many, so they take that message from an [`Allowance`].
+//! node has room. Otherwise it may still take one large message from an [`Allowance`].
 //! Stalled links can use that up, so a long wait is reported as a failure.
 //! Links whose sources refuse publishes have a second allowance, because the stalled links may be
 //! waiting for them.
@@ -17,6 +16,8 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use warren_memory::{Charge, Ledger, Pool, round_down};
 
 pub(super) const LINK_BYTES_MIN: usize = 128 * 1024;
+/// An administrator's link takes one smaller message without the allowance, which stalled links may hold.
+const EXEMPT_BYTES_MAX: usize = 1 << 20;
 pub(super) const LINK_BYTES_MAX: usize = 16 << 20;
 /// An allowance has a fixed number of permits, because its size follows the node's memory.
 const ALLOWANCE_PERMITS: u32 = 1 << 20;
@@ -207,7 +208,8 @@ impl HeldBytes {
     }
 
     fn poll_allowance(&mut self, cx: &mut Context<'_>, bytes: usize) -> Room {
-        if matches!(self.claim, Claim::None) {
+        let is_exempt = !self.allowance.is_limited && bytes < EXEMPT_BYTES_MAX;
+        if matches!(self.claim, Claim::None) && !is_exempt {
             let total = self.allowance_bytes();
             self.claim = (self.allowance).request(bytes as u64, total, self.is_draining);
         }
@@ -296,6 +298,7 @@ pub(super) mod tests {
             may_read(link, LARGE).await;
         }
         assert_eq!(node.used(Pool::Links), (6 + 5) * LARGE as u64);
+        assert!(may_read(&mut HeldBytes::new(&node, allowance), 200 << 10).await);
     }
 
     #[tokio::test(start_paused = true)]
