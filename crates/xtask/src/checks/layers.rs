@@ -123,7 +123,8 @@ fn check_crate(source: &Path, layers: &[&str]) -> Result<Vec<String>> {
 /// Checks one file, given the components of its path without the extension.
 fn check_module(layers: &[&str], file: &[&str], text: &str) -> Vec<String> {
     let layer = match file {
-        [] | ["lib" | "testing"] | [.., "tests"] | [.., "tests", _] => return Vec::new(),
+        [] | ["lib" | "testing"] => return Vec::new(),
+        _ if file.contains(&"tests") => return Vec::new(),
         [layer, ..] => layer,
     };
     let Some(rank) = layers.iter().position(|name| name == layer) else {
