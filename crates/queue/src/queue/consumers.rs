@@ -142,6 +142,8 @@ pub(super) struct Consumers {
     permit_seekers: BTreeSet<u32>,
     /// Consumers whose sessions have yet to answer a request for a reservation.
     unanswered: BTreeSet<u32>,
+    /// Consumers that may have kept a reservation for a message that was not yet deliverable.
+    reserved: BTreeSet<u32>,
     /// Links that may be waiting for a report.
     report_seekers: BTreeSet<u32>,
     /// The number of subscribed consumers that need permits.

@@ -213,6 +213,7 @@ impl Queue {
             self.records.preload_after(info.position);
             self.deliver_detached(index, &info, context);
         }
+        self.return_reservations_if_empty(context);
         // Do not request permits for a message that waits for the disk or the log, since they would
         // only be returned.
         if self.consumers.any_needs_permits()

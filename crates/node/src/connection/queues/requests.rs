@@ -390,6 +390,8 @@ impl QueueClient {
             && let Some(attachment) = self.attachments.get_mut(&consumer)
         {
             attachment.address = Some(address);
+            // An attached consumer starts without a reservation.
+            self.unread.release(Recipient::Consumer(consumer));
             if let Some(leader) = attachment
                 .shard()
                 .and_then(|s| self.handles.cluster.leaders().get(s))

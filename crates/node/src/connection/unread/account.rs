@@ -20,9 +20,13 @@ use warren_memory::{Charge, Pool, low_mark};
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a connection that holds or awaits memory checks its state.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// An unused reservation expires, because its queue's leader may be gone.
-const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection may have this fraction of the limit reserved at once, plus one message.
+/// An unused reservation expires, because its queue's leader may be gone. It must outlast a slow
+/// read of the message.
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(20);
+/// A stream reader checks its reservation when it writes, so an early expiry is safe.
+const STREAM_RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection may have this fraction of the limit reserved at once, plus one message. It is also the
+/// share of all links.
 const RESERVED_DIVISOR: u64 = 8;
 /// This much of a link's unread deliveries counts as held by the link, and so raises no alarm.
 const LINK_BYTES: u64 = 1 << 20;
@@ -148,7 +152,7 @@ impl UnreadAccount {
             charge.set(bytes.min(LINK_BYTES));
             total -= charge.bytes();
         }
-        self.charge.set(total);
+        self.set_charge(total);
         if let Some((lane, lent)) = self.loan.filter(|(_, lent)| total < *lent) {
             self.loan = (total > 0).then_some((lane, total));
             self.change_line(|_, line| line.repay(lane, lent - total));
@@ -211,8 +215,11 @@ impl UnreadAccount {
         }
         self.waiting_since = None;
         self.withdraw(recipient);
-        self.reservations
-            .insert(recipient, (bytes, now + RESERVATION_TIMEOUT));
+        let timeout = match recipient {
+            Recipient::Consumer(_) | Recipient::Get(_) => RESERVATION_TIMEOUT,
+            Recipient::Streams => STREAM_RESERVATION_TIMEOUT,
+        };
+        self.reservations.insert(recipient, (bytes, now + timeout));
         if recipient == Recipient::Streams {
             // The connection owns the receiver, so this cannot fail.
             let _ = self.inbox.send(InboxMessage::AlarmsChanged);
@@ -226,6 +233,11 @@ impl UnreadAccount {
         let (is_link, may_borrow) = (self.link_charge.is_some(), self.loan.is_none());
         let is_prefetch =
             is_prefetch && (is_link || !self.progress.check_awake(since, self.heard_at, now));
+        // No close frees the memory of links, so they get only a part of the pool.
+        let exceeds_share = is_link
+            && !self.unblocks_links
+            && self.handles.unread.link_bytes.load(SeqCst) > self.usage().limit / RESERVED_DIVISOR;
+        let is_prefetch = is_prefetch || exceeds_share;
         // Stalled links must leave a lane to those who empty their destinations.
         let heard_at = if is_link {
             self.unblocks_links.then_some(now)
@@ -248,7 +260,7 @@ impl UnreadAccount {
         };
         line.admit(ticket, lane, now);
         self.loan = self.loan.or(lane.map(|lane| (lane, bytes)));
-        self.charge.set(self.charge.bytes() + bytes);
+        self.set_charge(self.charge.bytes() + bytes);
         true
     }
 
@@ -374,6 +386,14 @@ impl UnreadAccount {
             .values()
             .map(|(bytes, _)| u64::from(*bytes))
             .sum()
+    }
+
+    fn set_charge(&mut self, bytes: u64) {
+        if self.link_charge.is_some() && bytes != self.charge.bytes() {
+            let change = bytes.wrapping_sub(self.charge.bytes());
+            self.handles.unread.link_bytes.fetch_add(change, SeqCst);
+        }
+        self.charge.set(bytes);
     }
 
     fn set_stalled(&mut self, bytes: u64) {

@@ -23,7 +23,7 @@ pub(super) use account::{Allowance, Recipient, UnreadAccount};
 
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// The state that a node's accounts share.
 #[derive(Default)]
@@ -33,6 +33,8 @@ pub(crate) struct UnreadTotals {
     has_waiters: AtomicBool,
     /// The number of accounts that have stopped reading, and their unread bytes.
     stalled: Mutex<(u64, u64)>,
+    /// The part of the pool that belongs to this node's links.
+    link_bytes: AtomicU64,
     /// Each credit window holds a clone, which counts it.
     pub(super) windows: Arc<()>,
 }

@@ -165,3 +165,14 @@ async fn link_of_this_node_is_never_closed() {
     assert_eq!(closed_after(&mut frozen[0], 0, false), None);
     assert!(node.has_delivery_alarm());
 }
+
+#[tokio::test]
+async fn stalled_links_leave_room_for_the_link_that_unblocks_them() {
+    let node = start().await;
+    let mut links: Vec<_> = (0..20).map(|session| account(&node, session, 0)).collect();
+    for (index, link) in links.iter_mut().enumerate() {
+        link.assign_to_link();
+        link.unblocks_links = index == 19;
+        assert_eq!(receive(link), index < 2 || index == 19);
+    }
+}

@@ -136,9 +136,26 @@ impl Queue {
         // The record or the permit could be gone again by the time of another reservation.
         let is_coming =
             consumer.permits_requested || (consumer.can_receive() && self.awaits_head(context));
-        if !is_coming && let Some(consumer) = self.consumers.get_mut(index) {
+        if is_coming {
+            self.consumers.reserved.insert(index);
+        } else if let Some(consumer) = self.consumers.get_mut(index) {
             consumer.reservation = Reservation::None;
             context.reserve(id, 0);
+        }
+    }
+
+    /// Returns the reservations for which no message is left.
+    #[inline]
+    pub(in crate::queue) fn return_reservations_if_empty(&mut self, context: &mut impl QueueEnv) {
+        while self.ready.len() == 0
+            && let Some(index) = self.consumers.reserved.pop_first()
+        {
+            if let Some(consumer) = self.consumers.get_mut(index)
+                && matches!(consumer.reservation, Reservation::Granted(_))
+            {
+                consumer.reservation = Reservation::None;
+                context.reserve(consumer.id, 0);
+            }
         }
     }
 

@@ -47,6 +47,7 @@ impl Queue {
         {
             self.deliver_detached(index, &info, context);
         }
+        self.return_reservations_if_empty(context);
         if self.consumers.may_seek_permits()
             && !self.awaits_horizon()
             && !self.awaits_reservations()
