@@ -106,6 +106,7 @@ fn main() -> ExitCode {
     if let Err(error) = enable_mutant_from_env() {
         return fail(EX_CONFIG, &error);
     }
+    restart::configure_allocator();
     let arguments = Arguments::parse();
     let environment = std::env::vars_os().collect();
     let path = arguments.config.as_deref();

@@ -15,6 +15,21 @@ const PROCESS_NAME: &str = "/proc/self/comm";
 pub(crate) fn restart() -> anyhow::Error {
     tracing::warn!("restarting");
     logging::flush();
+    execute(None)
+}
+
+/// Makes the allocator of a small node return freed pages at once. Those of one second of large
+/// messages would not fit above its memory ceiling. jemalloc reads its options before `main`.
+pub(crate) fn configure_allocator() {
+    const OPTIONS: &str = "_RJEM_MALLOC_CONF";
+    let is_small = crate::memory::available().is_some_and(|bytes| bytes < 1 << 30);
+    if is_small && env::var_os(OPTIONS).is_none() {
+        let error = execute(Some((OPTIONS, "dirty_decay_ms:0")));
+        eprintln!("warren: keeping the allocator's default options: {error:#}");
+    }
+}
+
+fn execute(variable: Option<(&str, &str)>) -> anyhow::Error {
     // The kernel reports a replaced file under a name that does not exist.
     let program = env::current_exe().ok().filter(|path| path.exists());
     let program = program.unwrap_or_else(|| PathBuf::from(RUNNING_PROGRAM));
@@ -22,7 +37,7 @@ pub(crate) fn restart() -> anyhow::Error {
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
-    let error = anyhow::Error::from(command.args(arguments).exec());
+    let error = anyhow::Error::from(command.args(arguments).envs(variable).exec());
     error.context(format!("failed to restart {}", program.display()))
 }
 

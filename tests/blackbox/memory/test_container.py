@@ -63,6 +63,7 @@ def test_pools_are_shown_and_follow_the_containers_limit(tmp_path: Path) -> None
         for name in pools(cluster, "used_bytes"):
             assert f"`{name}`" in manual and f'warren_memory_pool_limit_bytes{{pool="{name}"}}' in metrics
             assert re.search(rf"^ +{name} .*B .*MiB", shown, re.MULTILINE), shown
+        assert b"dirty_decay_ms:0" in Path(f"/proc/{cluster.pid(1)}/environ").read_bytes()
         for limit in 4 * LIMIT, LIMIT:
             set_limit(node, limit)
             eventually(lambda limit=limit: pools(cluster, "limit_bytes")["keys"] == int(limit * 0.6) // 2, 30, "the node notices the limit")
