@@ -30,6 +30,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use warren_memory::Ledger;
 use warren_model::{FeatureLevel, NodeId};
 use warren_storage::Storage;
@@ -120,6 +121,8 @@ pub struct Alarms {
     exhaustion: exhaustion::Exhaustion,
     idle_values: Mutex<evictable::IdleValues>,
     turn: Mutex<Option<buffers::Turn>>,
+    /// When a begun publish last finished during a buffer alarm.
+    pub(crate) publish_finished_at: Mutex<Option<Instant>>,
     /// The node's memory ledger.
     pub memory: Arc<Ledger>,
     /// Notified for each change while memory is scarce.
@@ -146,6 +149,7 @@ impl Alarms {
             exhaustion: exhaustion::Exhaustion::default(),
             idle_values: Mutex::default(),
             turn: Mutex::default(),
+            publish_finished_at: Mutex::default(),
             cluster,
             messenger,
             storage,

@@ -119,6 +119,9 @@ impl QueueClient {
                 })
             }),
         };
+        if publish.was_buffered && receivers.is_ok() && self.handles.alarms.is_buffer_alarm() {
+            *self.handles.alarms.publish_finished_at.lock() = Some(Instant::now());
+        }
         let histories = self.publisher.take_history_count();
         match receivers {
             Ok(0) => {
@@ -233,6 +236,9 @@ impl QueueClient {
         let since = self
             .blocked_since
             .filter(|_| self.handles.alarms.is_active())?;
+        // While other publishes finish, this one only waits for its turn.
+        let finished_at = *self.handles.alarms.publish_finished_at.lock();
+        let since = since.max(finished_at.unwrap_or(since));
         // Many small publishes can exhaust the memory for finishing any of them.
         let bytes_max = if self.handles.alarms.has_too_many_unfinished() {
             0
