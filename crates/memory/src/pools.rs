@@ -9,6 +9,10 @@
 //! - A pool always gets its [minimum](Ledger::bounds), and may pass its limit by one message.
 //! - Links may take [allowances](Ledger::link_allowance) for large messages, and up to 1 MiB each.
 //! - Each connection keeps its socket buffers and its smallest publish and delivery windows.
+//!
+//! Short peaks are counted only by the next measurement of [`Pool::Other`]: each shard's read from the
+//! disk, the copies that threads are working on, and freed pages that the allocator still has. With
+//! many messages of 8 MiB, they can take a node in a container of 512 MiB beyond that size.
 
 use crate::Ledger;
 use std::ops::RangeInclusive;
