@@ -23,7 +23,7 @@ impl Amount {
         }
     }
 
-    /// Whether the amount is zero, whatever the total.
+    /// Whether the amount is zero, for any total.
     pub fn is_zero(self) -> bool {
         self == Self::Bytes(0) || self == Self::Fraction(0.0)
     }

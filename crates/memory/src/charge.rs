@@ -33,7 +33,7 @@ impl Charge {
         &self.ledger
     }
 
-    /// Replaces the size, whatever the pool's limit.
+    /// Replaces the size, even beyond the pool's limit.
     #[inline]
     pub fn set(&mut self, bytes: u64) {
         let before = std::mem::replace(&mut self.bytes, bytes);

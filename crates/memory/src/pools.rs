@@ -142,7 +142,7 @@ impl Ledger {
         minimum..=maximum.max(minimum)
     }
 
-    /// Returns the size that a pool may have now: what the other pools leave, within its bounds.
+    /// Returns the size that a pool may have now: the room that the others leave, within its bounds.
     pub fn limit(&self, pool: Pool) -> u64 {
         let (messages, limited) = (self.message_bytes(), self.total(Kind::Limited));
         let (bounds, shared) = (self.bounds(pool), self.shared_bytes());
@@ -155,7 +155,7 @@ impl Ledger {
             (Pool::Publishes, _) => (shared + self.message_max, messages + limited),
             (_, Kind::Queued | Kind::Buffered) => (self.message_limit(), messages),
             (_, Kind::Cache) => (shared, self.variable_bytes()),
-            // Requests are short, so they may borrow what is promised below.
+            // Requests are short, so they may borrow the memory that is promised below.
             (Pool::HttpBodies | Pool::HttpWork, _) => (shared, messages + limited),
             (_, Kind::Limited) => {
                 // Keys can still claim half of the watermark, and messages a quarter.
@@ -175,7 +175,7 @@ impl Ledger {
         left.clamp(watermark / 4, watermark)
     }
 
-    /// Returns what the links of administrators, or the limited links of one virtual host, may hold
+    /// Returns the bytes that the links of administrators, or the limited links of one virtual host, may hold
     /// beyond a full pool. Those that empty a full queue get as much again.
     pub fn link_allowance(&self, is_limited: bool) -> u64 {
         match is_limited {

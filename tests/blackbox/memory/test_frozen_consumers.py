@@ -82,7 +82,7 @@ def test_large_messages_stay_in_their_queue_until_consumers_read(tmp_path):
 
 @pytest.mark.suite("scenarios")
 @pytest.mark.parametrize(("nodes", "size", "count"), [(1, LARGE, 100), (3, LARGE, 100), (1, 64 * KIB, 60)])
-def test_frozen_consumers_of_every_kind_block_nobody(tmp_path, nodes, size, count):
+def test_frozen_consumers_of_every_kind_block_no_other_client(tmp_path, nodes, size, count):
     with start(tmp_path, nodes) as driver:
         healthy = start_healthy_consumer(driver)
         driver.declare("s", arguments=STREAM)

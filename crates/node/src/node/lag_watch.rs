@@ -1,7 +1,7 @@
 //! The timers of a node that has no lease while a peer has one. It keeps its clients for as long as a
 //! peer keeps confirming that it is alive, and for its grace period if none responds.
 //!
-//! Such a node gives up the work that others can do, and keeps what only it has. Its links move first. It then
+//! Such a node gives up the work that others can do, and keeps its clients and queues. Its links move first. It then
 //! hands its shards over, refuses new connections, and closes those of consumer group members so that their
 //! turns pass on. Below feature level 9, it is marked down like a silent node.
 

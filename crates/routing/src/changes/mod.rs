@@ -9,7 +9,7 @@
 //!
 //! - Nodes that have applied the same entries have the same blocks, whenever they wrote or loaded
 //!   them.
-//! - Nodes compare the id of their newest change, so a change to what is recorded needs a feature level.
+//! - Nodes compare the id of their newest change, so recording other changes needs a feature level.
 //! - An undo carries the expected and the restored records, so applying it reads no history.
 //! - No block contains a password hash, a parameter's value, or a hash of such a value.
 

@@ -3,7 +3,7 @@
 //! Invariant: the charge falls only in [`UnreadAccount::set_unread`], so a message stays counted while
 //! it passes from its reservation to the output.
 
-use super::line::{ALARM_DELAY, Lane, Line, Usage, Waiter};
+use super::line::{ALARM_DELAY, Bypass, Line, Usage, Waiter};
 use super::progress::ReadProgress;
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
@@ -30,12 +30,12 @@ const STREAM_RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
 const RESERVED_DIVISOR: u64 = 8;
 /// This much of a link's unread deliveries counts as held by the link, and so raises no alarm.
 const LINK_BYTES: u64 = 1 << 20;
-/// What a connection writes from streams at a time while the node is congested.
+/// The bytes that a connection writes from streams at a time while the node is congested.
 const STREAM_PIECE_BYTES: usize = 16 << 10;
 /// Stream entries up to this size never need a reservation.
 const SMALL_ENTRY_BYTES: usize = 128 << 10;
 
-/// What a reservation is for.
+/// The purpose of a reservation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Recipient {
     Consumer(u32),
@@ -45,7 +45,7 @@ pub(crate) enum Recipient {
     Streams,
 }
 
-/// What a connection may write from streams in one iteration.
+/// The amount that a connection may write from streams in one iteration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     /// No further entry is written once the new output has this size.
@@ -87,8 +87,8 @@ pub(crate) struct UnreadAccount {
     waiting_since: Option<Instant>,
     /// The size and expiry of each reservation.
     reservations: BTreeMap<Recipient, (u32, Instant)>,
-    /// The part of the charge that belongs to a lane.
-    loan: Option<(Lane, u64)>,
+    /// The part of the charge that belongs to a bypass.
+    loan: Option<(Bypass, u64)>,
     progress: ReadProgress,
     heard_at: Instant,
     check_at: Instant,
@@ -153,9 +153,9 @@ impl UnreadAccount {
             total -= charge.bytes();
         }
         self.set_charge(total);
-        if let Some((lane, lent)) = self.loan.filter(|(_, lent)| total < *lent) {
-            self.loan = (total > 0).then_some((lane, total));
-            self.change_line(|_, line| line.repay(lane, lent - total));
+        if let Some((bypass, lent)) = self.loan.filter(|(_, lent)| total < *lent) {
+            self.loan = (total > 0).then_some((bypass, total));
+            self.change_line(|_, line| line.repay(bypass, lent - total));
         } else if total < before && self.handles.unread.has_waiters.load(SeqCst) {
             self.change_line(|_, _| ());
         }
@@ -238,7 +238,7 @@ impl UnreadAccount {
             && !self.unblocks_links
             && self.handles.unread.link_bytes.load(SeqCst) > self.usage().limit / RESERVED_DIVISOR;
         let is_prefetch = is_prefetch || exceeds_share;
-        // Stalled links must leave a lane to those who empty their destinations.
+        // Stalled links must leave a bypass to those who empty their destinations.
         let heard_at = if is_link {
             self.unblocks_links.then_some(now)
         } else {
@@ -255,11 +255,11 @@ impl UnreadAccount {
         line.join(ticket, waiter);
         // Set before the usage is read, so that a concurrent release is either seen or wakes the line.
         self.handles.unread.has_waiters.store(true, SeqCst);
-        let Some((_, lane)) = line.next(self.usage()).filter(|(next, _)| *next == ticket) else {
+        let Some((_, bypass)) = line.next(self.usage()).filter(|(next, _)| *next == ticket) else {
             return false;
         };
-        line.admit(ticket, lane, now);
-        self.loan = self.loan.or(lane.map(|lane| (lane, bytes)));
+        line.admit(ticket, bypass, now);
+        self.loan = self.loan.or(bypass.map(|bypass| (bypass, bytes)));
         self.set_charge(self.charge.bytes() + bytes);
         true
     }
@@ -277,7 +277,7 @@ impl UnreadAccount {
         }
     }
 
-    /// Returns what the connection may write from streams, which is `bytes` unless the node is
+    /// Returns the allowance for streams, which is `bytes` unless the node is
     /// congested. `is_behind` is whether earlier deliveries wait for the client.
     pub(crate) fn stream_allowance(&self, is_behind: bool, bytes: usize) -> Allowance {
         let Usage { used, limit } = self.usage();

@@ -2,12 +2,12 @@
 //!
 //! Connections are served in order of arrival. Frozen clients look like any other until they have been
 //! sent a message, and each then keeps its memory for 30 s, so a healthy client could wait for minutes
-//! behind them. The top of the pool therefore forms two [`Lane`]s that bypass the line.
+//! behind them. The top of the pool therefore forms two kinds of [`Bypass`] around the line.
 //!
 //! A worker asks for its next message while it is busy with the last. On a congested node, such a
-//! *prefetch* only gets a lane and raises no alarm, so workers do not fill the pool or close each other.
+//! *prefetch* only gets a bypass and raises no alarm, so workers do not fill the pool or close each other.
 //!
-//! Invariant: an empty lane admits a message of any size, and lanes never delay the oldest waiter.
+//! Invariant: an empty bypass admits a message of any size, and bypasses never delay the oldest waiter.
 //!
 //! Cost: O(log waiters) per operation.
 
@@ -17,8 +17,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Each lane has this fraction of the pool's limit.
-const LANE_DIVISOR: u64 = 16;
+/// Each bypass has this fraction of the pool's limit.
+const BYPASS_DIVISOR: u64 = 16;
 /// Clients that were last heard this soon after the pool filled are like those that filled it.
 const SAME_WAVE: Duration = Duration::from_secs(1);
 /// The wait that raises the delivery alarm.
@@ -26,7 +26,7 @@ pub(super) const ALARM_DELAY: Duration = Duration::from_secs(5);
 
 /// A part of the pool for clients that are likely to read.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Lane {
+pub(super) enum Bypass {
     /// For clients that have shown that they read, oldest request first.
     Readers,
     /// For the client that was last heard, such as a new consumer.
@@ -46,9 +46,9 @@ pub(super) type Ticket = (Instant, u64);
 pub(super) struct Waiter {
     pub(super) bytes: u64,
     pub(super) is_prefetch: bool,
-    /// Whether it may use [`Lane::Readers`].
+    /// Whether it may use [`Bypass::Readers`].
     pub(super) is_reader: bool,
-    /// When the client last sent anything, if it may use [`Lane::Latest`].
+    /// When the client last sent anything, if it may use [`Bypass::Latest`].
     pub(super) heard_at: Option<Instant>,
     pub(super) inbox: mpsc::UnboundedSender<InboxMessage>,
 }
@@ -60,7 +60,7 @@ pub(super) struct Line {
     idle: BTreeSet<Ticket>,
     readers: BTreeSet<Ticket>,
     by_last_heard: BTreeSet<(Instant, Ticket)>,
-    /// The bytes in use in each lane.
+    /// The bytes in use in each bypass.
     lent: [u64; 2],
     /// The last time that the pool had room for all requests.
     filled_at: Option<Instant>,
@@ -90,42 +90,42 @@ impl Line {
         self.idle.remove(&ticket);
     }
 
-    /// Returns the waiter that may reserve now, and the lane if it needs one.
-    pub(super) fn next(&self, usage: Usage) -> Option<(Ticket, Option<Lane>)> {
-        let lane_bytes = usage.limit / LANE_DIVISOR;
+    /// Returns the waiter that may reserve now, and the bypass if it needs one.
+    pub(super) fn next(&self, usage: Usage) -> Option<(Ticket, Option<Bypass>)> {
+        let bypass_bytes = usage.limit / BYPASS_DIVISOR;
         let used = usage.used.saturating_sub(self.lent.iter().sum());
-        // The headroom keeps a frozen client in a lane from raising the memory alarm.
-        let fits = |bytes: u64| used + bytes + bytes.max(2 * lane_bytes) <= usage.limit;
+        // The headroom keeps a frozen client in a bypass from raising the memory alarm.
+        let fits = |bytes: u64| used + bytes + bytes.max(2 * bypass_bytes) <= usage.limit;
         if let Some(&oldest) = self.idle.first()
-            && (used <= 2 * lane_bytes || fits(self.waiters[&oldest].bytes))
+            && (used <= 2 * bypass_bytes || fits(self.waiters[&oldest].bytes))
         {
             return Some((oldest, None));
         }
         let latest = (self.by_last_heard.last())
             .filter(|(heard_at, _)| self.filled_at.is_none_or(|at| *heard_at >= at + SAME_WAVE));
         let candidates = [
-            (self.readers.first(), Lane::Readers),
-            (latest.map(|(_, ticket)| ticket), Lane::Latest),
+            (self.readers.first(), Bypass::Readers),
+            (latest.map(|(_, ticket)| ticket), Bypass::Latest),
         ];
-        candidates.into_iter().find_map(|(ticket, lane)| {
-            let (ticket, lent) = (*ticket?, self.lent[lane as usize]);
-            (lent == 0 || lent + self.waiters[&ticket].bytes <= lane_bytes)
-                .then_some((ticket, Some(lane)))
+        candidates.into_iter().find_map(|(ticket, bypass)| {
+            let (ticket, lent) = (*ticket?, self.lent[bypass as usize]);
+            (lent == 0 || lent + self.waiters[&ticket].bytes <= bypass_bytes)
+                .then_some((ticket, Some(bypass)))
         })
     }
 
     /// Removes the waiter that [`Self::next`] has returned.
-    pub(super) fn admit(&mut self, ticket: Ticket, lane: Option<Lane>, now: Instant) {
-        match lane {
-            Some(lane) => self.lent[lane as usize] += self.waiters[&ticket].bytes,
+    pub(super) fn admit(&mut self, ticket: Ticket, bypass: Option<Bypass>, now: Instant) {
+        match bypass {
+            Some(bypass) => self.lent[bypass as usize] += self.waiters[&ticket].bytes,
             None if self.idle.len() == 1 => self.filled_at = Some(now),
             None => {}
         }
         self.leave(ticket);
     }
 
-    pub(super) fn repay(&mut self, lane: Lane, bytes: u64) {
-        self.lent[lane as usize] -= bytes;
+    pub(super) fn repay(&mut self, bypass: Bypass, bytes: u64) {
+        self.lent[bypass as usize] -= bytes;
     }
 
     /// Wakes the waiter that may reserve now. Returns whether there are any waiters.

@@ -139,7 +139,7 @@ async fn stream_entry_needs_a_reservation_while_congested_which_expires() {
 }
 
 #[tokio::test]
-async fn prefetches_of_busy_workers_leave_room_and_close_nobody() {
+async fn prefetches_of_busy_workers_leave_room_and_close_no_connection() {
     let node = start().await;
     let mut workers: Vec<_> = (0..40).map(|session| account(&node, session, 0)).collect();
     for worker in &mut workers {
