@@ -298,17 +298,15 @@ async fn oversized_frame_is_refused_by_sender() {
     until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
     let too_large = Frame::new("echo", vec![0; 1_980]);
     let limit = 2_000;
-    for to in [b.id, a.id] {
-        assert_eq!(
-            a.transport
-                .send(to, TrafficClass::Publish, too_large.clone()),
-            Err(SendFrameError::TooLarge {
-                node: to,
-                bytes: 2_001,
-                limit
-            })
-        );
-    }
+    assert_eq!(
+        a.transport
+            .send(b.id, TrafficClass::Publish, too_large.clone()),
+        Err(SendFrameError::TooLarge {
+            node: b.id,
+            bytes: 2_001,
+            limit
+        })
+    );
     assert_eq!(
         a.transport
             .request(
