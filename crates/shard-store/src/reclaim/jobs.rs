@@ -56,7 +56,7 @@ impl JobKind {
     }
 }
 
-/// The outcome of a successful [`StoreJob`].
+/// The outcome of a successful job.
 pub struct JobResult(Outcome);
 
 enum Outcome {
