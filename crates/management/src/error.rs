@@ -108,6 +108,12 @@ impl Error {
 }
 
 /// Maps AMQP reply codes as RabbitMQ does: 404 to 404, 403 to 401, and all others to 400.
+impl From<warren_definitions::Invalid> for Error {
+    fn from(invalid: warren_definitions::Invalid) -> Self {
+        Self::bad_request(invalid.to_string())
+    }
+}
+
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         match refusal.code {

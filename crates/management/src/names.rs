@@ -1,31 +1,16 @@
-//! The rules for names in paths, parameters and bodies.
+//! The rules for names in paths, parameters and bodies, with the API's error type.
 
 use crate::error::Error;
+use warren_definitions::names;
+pub(crate) use warren_definitions::names::{NAME_BYTES_MAX, exchange_name};
 use warren_routing::Pattern;
-
-/// Maximum length of a name, as in RabbitMQ.
-pub(crate) const NAME_BYTES_MAX: usize = 255;
 
 /// Rejects a name that does not fit in an AMQP short string. `label` names it in the error.
 pub(crate) fn check_name(label: &str, name: &str) -> Result<(), Error> {
-    if name.len() <= NAME_BYTES_MAX {
-        return Ok(());
-    }
-    Err(Error::bad_request(format!(
-        "the {label} is too long: {} bytes, maximum {NAME_BYTES_MAX}",
-        name.len()
-    )))
-}
-
-/// Resolves an exchange name from a path or parameter: `amq.default` denotes the default exchange,
-/// whose name is empty.
-pub(crate) fn exchange_name(name: &str) -> &str {
-    if name == "amq.default" { "" } else { name }
+    Ok(names::check_name(label, name)?)
 }
 
 /// Compiles the regular expression that a request has in the field `key`.
 pub(crate) fn parse_pattern(key: &str, text: &str) -> Result<Pattern, Error> {
-    Pattern::new(text).map_err(|error| {
-        Error::bad_request(format!("{key} is not a valid regular expression: {error}"))
-    })
+    Ok(names::parse_pattern(key, text)?)
 }

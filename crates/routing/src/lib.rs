@@ -66,6 +66,7 @@ pub use record::RoutingRecordError;
 pub use record::describe::{RecordDescription, describe_record};
 pub use record::events::ChangeEvent;
 pub use record_scope::{is_binding_record, is_record_in_scope};
+pub use route::cc_keys;
 pub use route::explain::{BindingExplanation, ReachedVia, RouteExplanation, RouteStep};
 pub use route::origin::Locality;
 pub use route::{Publish, Route, RouteError, RouteTarget};

@@ -12,6 +12,7 @@ use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::sync::Arc;
+use warren_definitions::Fields;
 use warren_node::Node;
 
 /// Extractor for the node, which is the state shared by all handlers.
@@ -219,54 +220,27 @@ impl JsonBody {
         value.ok_or_else(|| Error::bad_request(format!("key_missing: {key}")))
     }
 
-    /// Returns a required string field.
+    pub(crate) fn fields(&self) -> Fields<'_> {
+        Fields(&self.0)
+    }
+
     pub(crate) fn required_str(&self, key: &str) -> Result<&str, Error> {
-        self.optional_str(key)?
-            .ok_or_else(|| Error::bad_request(format!("key_missing: {key}")))
+        Ok(self.fields().required_str(key)?)
     }
 
-    /// Returns an optional string field.
     pub(crate) fn optional_str(&self, key: &str) -> Result<Option<&str>, Error> {
-        match self.0.get(key) {
-            None | Some(Value::Null) => Ok(None),
-            Some(Value::String(text)) => Ok(Some(text)),
-            Some(_) if warren_model::redact::is_secret_key(key) => {
-                Err(Error::bad_request(format!("{key} must be a string")))
-            }
-            Some(other) => Err(Error::bad_request(format!(
-                "{key} must be a string, not {other}"
-            ))),
-        }
+        Ok(self.fields().optional_str(key)?)
     }
 
-    /// Returns a boolean field, which may also be given as a string. Defaults to false.
     pub(crate) fn flag(&self, key: &str) -> Result<bool, Error> {
         self.flag_or(key, false)
     }
 
-    /// Returns a boolean field, which may also be given as a string, or `default` if it is absent.
     pub(crate) fn flag_or(&self, key: &str, default: bool) -> Result<bool, Error> {
-        match self.0.get(key) {
-            None | Some(Value::Null) => Ok(default),
-            Some(Value::Bool(value)) => Ok(*value),
-            Some(Value::String(text)) if text == "true" => Ok(true),
-            Some(Value::String(text)) if text == "false" => Ok(false),
-            Some(other) => Err(Error::bad_request(format!(
-                "{key} must be true or false, not {other}"
-            ))),
-        }
+        Ok(self.fields().flag_or(key, default)?)
     }
 
-    /// Returns the `arguments` field, encoded as raw field table entries.
     pub(crate) fn arguments(&self) -> Result<Vec<u8>, Error> {
-        match self.0.get("arguments") {
-            None | Some(Value::Null) => Ok(Vec::new()),
-            Some(Value::Object(fields)) => crate::json::arguments::to_table(fields),
-            // PHP encodes an empty map as an empty array.
-            Some(Value::Array(items)) if items.is_empty() => Ok(Vec::new()),
-            Some(other) => Err(Error::bad_request(format!(
-                "arguments must be an object, not {other}"
-            ))),
-        }
+        Ok(self.fields().table("arguments")?)
     }
 }

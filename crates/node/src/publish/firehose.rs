@@ -5,7 +5,6 @@
 //!
 //! Cost: while the firehose is off or unbound, one comparison of routing table versions.
 
-use super::routing::cc_keys;
 use super::routing::routes::Hop;
 use super::{Hops, OutgoingMessage, Publisher, PublishingUser};
 use crate::events::encode_within_frame;
@@ -14,7 +13,7 @@ use warren_model::QueueId;
 use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordFlags;
 use warren_protocol::{OwnedTable, OwnedValue, Properties};
-use warren_routing::{RouteError, TRACE_EXCHANGE};
+use warren_routing::{RouteError, TRACE_EXCHANGE, cc_keys};
 
 /// Copies are dropped while a session has this many bytes in flight. The publisher's window is much
 /// smaller, but does not hold deliveries back.

@@ -3,7 +3,6 @@
 //!
 //! Cost: a route and its permissions are looked up once per routing table version, and then cached.
 
-pub(super) mod cc_keys;
 pub(super) mod routes;
 
 use super::outcomes::ItemOutcome;
@@ -22,7 +21,7 @@ use warren_model::metadata::RecordFlags;
 use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_queue::death::names_queue;
-use warren_routing::Table;
+use warren_routing::{Table, cc_keys};
 
 /// The user who publishes. Cached routes reflect this user's permissions, so call
 /// [`Publisher::forget_routes`] when the principal changes.

@@ -12,6 +12,7 @@
 //! Cost: the sum of the visited matchers' costs. Routing does not allocate once the caller's
 //! [`Route`] has reached its usual capacity.
 
+pub mod cc_keys;
 pub(crate) mod explain;
 pub(crate) mod origin;
 

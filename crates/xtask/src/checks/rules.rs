@@ -73,8 +73,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("warren-api-types", &[]),
     (
+        "warren-definitions",
+        &["warren-routing", "warren-api-types"],
+    ),
+    (
         "warren-management",
-        &["warren-node", "warren-client", "warren-api-types"],
+        &["warren-node", "warren-client", "warren-definitions"],
     ),
     (
         "warren",

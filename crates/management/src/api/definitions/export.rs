@@ -7,7 +7,6 @@
 //! of its endpoints was exported or is built in.
 
 use super::authors::with_author;
-use super::put_arguments;
 use crate::api::restore::links::with_progress;
 use crate::api::topology::bindings::{collect_bindings, put_destination};
 use crate::api::topology::{globals, parameters, policies, vhosts};
@@ -27,6 +26,7 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use std::ops::Deref;
 use std::sync::Arc;
+use warren_definitions::exact_arguments::put_arguments;
 use warren_node::{COMPATIBLE_VERSION, Node};
 use warren_routing::{BindingCopy, BindingFilter, Table};
 

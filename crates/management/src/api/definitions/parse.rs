@@ -6,25 +6,23 @@
 //! exporting RabbitMQ cluster are skipped and listed in the report.
 
 use super::authors::parse_author;
+use super::pairs;
 use super::refusals::Refusals;
 use super::skip::skip_unsupported_fields;
-use super::{pairs, parse_arguments};
 use crate::api::topology::policies::{self, PolicyKind, PolicySource};
 use crate::api::topology::{globals, limits, parameters, vhosts};
 use crate::api::users;
 use crate::api::users::{permissions, topic_permissions};
 use crate::auth::administrators::{has_administrator_tag, is_administrator};
 use crate::error::Error;
-use crate::names::check_name;
 use crate::server::extract::JsonBody;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_definitions::objects::{is_native_export, parse_binding, parse_exchange, parse_queue};
 use warren_model::author::policy_key;
-use warren_model::command::{
-    Binding, DeclareExchange, DeclareQueue, Destination, ParameterKey, QueueLocation, VhostDetails,
-};
-use warren_model::{Command, Definition, ShardId};
+use warren_model::command::{ParameterKey, VhostDetails};
+use warren_model::{Command, Definition};
 use warren_node::Node;
 
 /// Lists that do not apply to an import into one virtual host.
@@ -97,11 +95,8 @@ pub(super) fn parse_definitions(
             parser.record_unsupported(name);
         }
     }
-    let has = |field: &str| parser.lists.contains_key(field);
-    let is_native_export =
-        (has("rabbit_version") || has("rabbitmq_version")) && !has("lavinmq_version");
     let mut definitions = Definitions {
-        is_native_export,
+        is_native_export: is_native_export(&parser.lists),
         dropped: skip_unsupported_fields(&node.metadata().table().read(), &mut parser.lists),
         ..Definitions::default()
     };
@@ -125,13 +120,17 @@ pub(super) fn parse_definitions(
         .map(Definition::TopicPermission)
     });
     parser.add(all, "exchanges", |body| {
-        parse_exchange(body).map(Definition::Exchange)
+        let exchange = parse_exchange(checked_name(body, "vhost")?, body.fields())?;
+        Ok(Definition::Exchange(exchange))
     });
+    let session = node.own_session();
     parser.add(all, "queues", |body| {
-        parse_queue(node, body).map(Definition::Queue)
+        let queue = parse_queue(session, checked_name(body, "vhost")?, body.fields())?;
+        Ok(Definition::Queue(queue))
     });
     parser.add(all, "bindings", |body| {
-        parse_binding(node, body).map(Definition::Binding)
+        let binding = parse_binding(session, checked_name(body, "vhost")?, body.fields())?;
+        Ok(Definition::Binding(binding))
     });
     for (name, value) in parser.parse_list("global_parameters", globals::parse_global_parameter) {
         let is_cluster_identity = CLUSTER_IDENTITY_PARAMETERS.contains(&name.as_str())
@@ -402,9 +401,7 @@ fn name_field(body: &JsonBody) -> Result<String, Error> {
 }
 
 fn checked_name(body: &JsonBody, key: &str) -> Result<String, Error> {
-    let name = body.required_str(key)?;
-    check_name(key, name)?;
-    Ok(name.to_owned())
+    Ok(body.fields().name(key)?)
 }
 
 /// Parses a virtual host's metadata. RabbitMQ exports it next to the name, under `metadata`, or in
@@ -428,54 +425,4 @@ fn parse_vhost_metadata(vhost: &str, body: &JsonBody) -> Result<Vec<Definition>,
         .into_iter()
         .chain(commands_to_definitions(protection))
         .collect())
-}
-
-fn parse_exchange(body: &JsonBody) -> Result<DeclareExchange, Error> {
-    Ok(DeclareExchange {
-        vhost: checked_name(body, "vhost")?,
-        name: name_field(body)?,
-        kind: body.required_str("type")?.to_owned(),
-        durable: body.flag_or("durable", true)?,
-        auto_delete: body.flag("auto_delete")?,
-        internal: body.flag("internal")?,
-        arguments: parse_arguments(body)?,
-    })
-}
-
-fn parse_queue(node: &Node, body: &JsonBody) -> Result<DeclareQueue, Error> {
-    let name = name_field(body)?;
-    Ok(DeclareQueue {
-        vhost: checked_name(body, "vhost")?,
-        durable: body.flag_or("durable", true)?,
-        auto_delete: body.flag("auto_delete")?,
-        exclusive: false,
-        // A name that a server has generated may have the reserved prefix.
-        server_named: name.starts_with("amq.gen-"),
-        arguments: parse_arguments(body)?,
-        name,
-        session: node.own_session(),
-        // The real location is chosen when the import is committed.
-        location: QueueLocation::Shard(ShardId(0)),
-    })
-}
-
-fn parse_binding(node: &Node, body: &JsonBody) -> Result<Binding, Error> {
-    let destination = checked_name(body, "destination")?;
-    let destination = match body.required_str("destination_type")? {
-        "queue" => Destination::Queue(destination),
-        "exchange" => Destination::Exchange(destination),
-        other => {
-            return Err(Error::bad_request(format!(
-                "destination_type must be queue or exchange, not '{other}'"
-            )));
-        }
-    };
-    Ok(Binding {
-        vhost: checked_name(body, "vhost")?,
-        source: checked_name(body, "source")?,
-        destination,
-        key: checked_name(body, "routing_key")?.into_bytes(),
-        arguments: parse_arguments(body)?,
-        session: node.own_session(),
-    })
 }

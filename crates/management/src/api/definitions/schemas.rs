@@ -1,9 +1,9 @@
 //! The schemas of exports and imports.
 
-use super::EXACT_ARGUMENTS_FIELD;
 use crate::api::topology::schemas as topology;
 use crate::api::users::schemas as users;
 use crate::route::schema::{Schema, array, boolean, choice, either, object, table, text};
+use warren_definitions::exact_arguments::EXACT_ARGUMENTS_FIELD;
 
 #[rustfmt::skip]
 pub(crate) fn exported_definitions() -> Schema {

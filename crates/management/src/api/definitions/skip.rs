@@ -16,23 +16,22 @@
 use super::pairs::rows;
 use super::parse::Definitions;
 use crate::api::cluster::nodes::EXCHANGE_TYPES;
-use crate::api::topology::queues::{QUEUE_TYPE, remove_unset_type};
 use crate::api::users;
 use crate::limits::CHUNK_SIZE;
 use serde_json::{Map, Value as Json};
 use std::collections::{HashMap, HashSet};
+use warren_definitions::objects::{MQTT, QUEUE_TYPE, normalize_queue_type, translate};
 use warren_model::Definition;
 use warren_model::FeatureLevel;
 use warren_model::command::{Binding, DeclareExchange, Destination};
 use warren_node::Node;
 use warren_protocol::{Table as FieldTable, Value};
-use warren_routing::{STREAM, Table, is_predeclared, system_exchanges};
+use warren_routing::{Table, is_predeclared, system_exchanges};
 
 /// The name prefix of built-in exchanges.
 const BUILT_IN_PREFIX: &str = "amq.";
 /// The prefix of plugin exchange types. An unknown type without it is a typo and is refused.
 const PLUGIN_TYPE_PREFIX: &str = "x-";
-const MQTT: &str = "rabbit_mqtt_qos0_queue";
 const MD5: &str = "rabbit_password_hashing_md5";
 
 /// The decision on whether a definition stays in the import.
@@ -67,20 +66,7 @@ pub(super) fn skip_unsupported_fields(
         .iter_mut()
         .filter(|row| row.is_object())
     {
-        let implied = match queue["type"].as_str() {
-            Some(STREAM | "rabbit_stream_queue") => Some(STREAM),
-            Some(MQTT) => Some(MQTT),
-            Some(_) | None => None,
-        };
-        if queue["arguments"].is_null() && implied.is_some() {
-            queue["arguments"] = Map::new().into();
-        }
-        if let Some(Json::Object(arguments)) = queue.get_mut("arguments") {
-            remove_unset_type(arguments);
-            if let Some(kind) = implied {
-                arguments.entry(QUEUE_TYPE).or_insert_with(|| kind.into());
-            }
-        }
+        normalize_queue_type(queue);
     }
     for user in rows(file, "users") {
         if user["hashing_algorithm"] != MD5 || !user["password_hash"].is_string() {
@@ -136,28 +122,6 @@ pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions)
         tokio::task::yield_now().await;
     }
     definitions.all = kept;
-}
-
-/// Translates LavinMQ's spellings. Returns a note if a declaration of the exchange would be refused.
-/// An import keeps it, because an export of a cluster that has such an exchange must be restorable.
-///
-/// A restore or a migration must not start to drop, delay or reroute messages, so a native export is
-/// translated only to match an exchange that a client has already declared.
-fn translate(table: &Table, definition: &mut Definition, is_native_export: bool) -> Option<String> {
-    if let Definition::Queue(queue) = definition
-        && !is_native_export
-    {
-        table.translate_queue(queue);
-    } else if let Definition::Exchange(exchange) = definition
-        && (!is_native_export
-            || exchange.kind == warren_routing::DELAYED_ALIAS
-            || table.exchange(&exchange.vhost, &exchange.name).is_some())
-    {
-        table.translate_exchange(exchange);
-        let refusal = table.check_supported_exchange(exchange).err()?;
-        return Some(format!("argument ignored: {}", refusal.text));
-    }
-    None
 }
 
 impl ImportedObjects {

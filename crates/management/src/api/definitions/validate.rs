@@ -12,23 +12,15 @@ use crate::limits::CHUNK_SIZE;
 use crate::server::extract::JsonBody;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+pub(super) use warren_definitions::scratch::PLACEHOLDER_SESSION;
+use warren_definitions::scratch::{PLACEHOLDER_NODE, cluster_commands};
 use warren_model::command::{
-    DeclareExchange, DeclareQueue, Destination, NodeUp, QueueLocation, VhostLimit,
+    DeclareExchange, DeclareQueue, Destination, QueueLocation, VhostLimit,
 };
-use warren_model::{
-    Command, CommandOutcome, Definition, Incarnation, NodeId, Refusal, SessionId, ShardId,
-};
+use warren_model::{Command, CommandOutcome, Definition, Refusal, ShardId};
 use warren_node::Node;
 use warren_routing::{ApplyOutput, Table, group_by_argument};
 
-/// The node that represents the whole cluster in the scratch table.
-const PLACEHOLDER_NODE: (NodeId, Incarnation) = (NodeId(1), Incarnation(1));
-/// The session that owns all exclusive queues in the scratch table.
-pub(super) const PLACEHOLDER_SESSION: SessionId = SessionId {
-    node: PLACEHOLDER_NODE.0,
-    incarnation: PLACEHOLDER_NODE.1,
-    number: 1,
-};
 const SHARD: QueueLocation = QueueLocation::Shard(ShardId(0));
 
 /// Applies `definitions` to a scratch table and records the refusals.
@@ -197,20 +189,7 @@ async fn seed_commands(node: &Node, definitions: &[Definition]) -> Vec<Command> 
     let mut builder = SeedBuilder {
         node,
         looked_up: 0,
-        commands: vec![
-            Command::BootstrapCluster {
-                cluster: 1,
-                shards: 1,
-            },
-            Command::NodeUp(NodeUp {
-                node: PLACEHOLDER_NODE.0,
-                name: "stand-in".into(),
-                address: String::new(),
-                amqp: String::new(),
-                http: String::new(),
-                incarnation: PLACEHOLDER_NODE.1,
-            }),
-        ],
+        commands: cluster_commands(),
     };
     {
         let table = node.metadata().table().read();

@@ -7,14 +7,13 @@ use crate::names::{check_name, exchange_name};
 use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
 use axum::{Extension, Json};
-use warren_api_types::routing::{
-    self, BindingMatch, DestinationType, Explanation, RoutedQueue, Step,
+use warren_api_types::routing::{Explanation, RoutedQueue};
+use warren_definitions::explanation::{
+    describe_step, format_refusal, properties_with, unroutable_reason,
 };
-use warren_model::Refusal;
-use warren_model::command::Destination;
 use warren_node::Principal;
-use warren_protocol::{OwnedTable, Properties, Table as FieldTable, reply_name};
-use warren_routing::{BindingExplanation, Publish, ReachedVia, RouteError, RouteStep};
+use warren_protocol::OwnedTable;
+use warren_routing::{Publish, RouteError};
 
 /// Explains to which queues a message would be routed, and why.
 pub(crate) async fn explain(
@@ -104,64 +103,6 @@ fn encode_headers(parameters: &QueryParams) -> Result<(Vec<u8>, Vec<u8>), Error>
         headers.put(name, arguments::from_text(value));
     }
     let headers = headers.to_bytes();
-    let mut properties = Vec::new();
-    if let Ok(headers) = FieldTable::parse(&headers)
-        && !headers.is_empty()
-    {
-        Properties {
-            headers: Some(headers),
-            ..Properties::default()
-        }
-        .encode(&mut properties);
-    }
+    let properties = properties_with(&headers);
     Ok((headers, properties))
-}
-
-/// Explains why a permitted message reaches no queue, with one reason for each exchange at which no
-/// binding matched.
-fn unroutable_reason(vhost: &str, key: &str, steps: &[RouteStep]) -> String {
-    let is_dead_end = |step: &&RouteStep| !step.bindings.iter().any(|binding| binding.matched);
-    let reason = |step: &RouteStep| match (step.exchange.as_str(), step.bindings.is_empty()) {
-        ("", _) => format!("there is no queue '{key}' in vhost '{vhost}'"),
-        (exchange, true) => format!("exchange '{exchange}' has no bindings"),
-        (exchange, false) => format!("no binding of exchange '{exchange}' matches"),
-    };
-    let reasons: Vec<String> = steps.iter().filter(is_dead_end).map(reason).collect();
-    reasons.join("; ")
-}
-
-fn format_refusal(refusal: &Refusal) -> String {
-    format!("{} - {}", reply_name(refusal.code), refusal.text)
-}
-
-fn describe_step(step: RouteStep) -> Step {
-    Step {
-        exchange: step.exchange,
-        kind: step.kind.to_owned(),
-        random: step.is_random,
-        remembers: step.remembers,
-        via: match step.via {
-            ReachedVia::Publish => routing::ReachedVia::Publish,
-            ReachedVia::Binding { from } => routing::ReachedVia::BindingFrom(from),
-            ReachedVia::Alternate { of } => routing::ReachedVia::AlternateOf(of),
-        },
-        bindings: step.bindings.into_iter().map(describe_binding).collect(),
-        alternate: step.alternate,
-        alternate_outcome: step.alternate_outcome.map(str::to_owned),
-    }
-}
-
-fn describe_binding(binding: BindingExplanation) -> BindingMatch {
-    let (destination_type, destination) = match binding.destination {
-        Destination::Queue(name) => (DestinationType::Queue, name),
-        Destination::Exchange(name) => (DestinationType::Exchange, name),
-    };
-    BindingMatch {
-        matched: binding.matched,
-        why: binding.why,
-        destination_type,
-        destination,
-        routing_key: String::from_utf8_lossy(&binding.key).into_owned(),
-        arguments: arguments::to_json(&binding.arguments),
-    }
 }

@@ -10,7 +10,7 @@
 use crate::api::clients::consumers;
 use crate::api::messages::amqp::LocalClient;
 use crate::api::topology::queue_holders::QueueHolders;
-use crate::api::topology::{effects, queue_details, vhosts};
+use crate::api::topology::{effects, queue_details};
 use crate::api::{propose_if_permitted, put_status};
 use crate::auth::access::{Access, HttpLogin};
 use crate::error::Error;
@@ -26,10 +26,11 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::Instant;
+use warren_definitions::objects::remove_unset_type;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, CommandOutcome, Definition, QueueId, ShardId};
 use warren_node::{
@@ -37,8 +38,6 @@ use warren_node::{
 };
 use warren_routing::{NodeRecord, QUORUM, QueueView, Table};
 
-/// The argument that selects a queue's type.
-pub(crate) const QUEUE_TYPE: &str = "x-queue-type";
 /// The fields that describe the policies applied to a queue.
 const POLICY_FIELDS: [&str; 3] = ["policy", "operator_policy", "effective_policy_definition"];
 
@@ -467,11 +466,6 @@ pub(crate) async fn put(
     let is_new = declare_queue(&node, &access, declared.clone()).await?;
     let headers = effects::without_effect_header(&Definition::Queue(declared));
     Ok((put_status(!is_new), headers))
-}
-
-/// Removes `x-queue-type: undefined`, which RabbitMQ exports and treats as no type.
-pub(crate) fn remove_unset_type(arguments: &mut Map<String, Value>) {
-    arguments.retain(|key, value| key != QUEUE_TYPE || *value != vhosts::UNSET);
 }
 
 /// Chooses a location for the queue and declares it. Returns whether the queue is new.

@@ -18,14 +18,13 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
+use warren_definitions::objects::UNSET;
 use warren_model::command::{ParameterKey, Permission, VhostDetails};
 use warren_model::{Command, FeatureLevel, NodeId};
 use warren_node::audit::Actor;
 use warren_node::{Node, VhostTotals};
 use warren_routing::{Table, queue_types, tracing_key};
 
-/// The value that older RabbitMQ releases use for an unset default queue type.
-pub(crate) const UNSET: &str = "undefined";
 /// RabbitMQ 3.11's name for `default_queue_type`, which some clients still send.
 const LEGACY_TYPE_FIELD: &str = "defaultqueuetype";
 

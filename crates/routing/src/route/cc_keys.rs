@@ -8,14 +8,15 @@ use warren_model::Refusal;
 use warren_protocol::{Table, Value};
 
 /// Packed, length-prefixed routing keys.
-pub(in crate::publish) type CcKeys = SmallVec<[u8; 128]>;
+pub type CcKeys = SmallVec<[u8; 128]>;
 
 /// Extracts the keys from a message's headers. As in RabbitMQ, array items that are not strings are
 /// ignored.
 ///
 /// # Errors
 /// 406 if either header is not an array.
-pub(in crate::publish) fn from_headers(headers: Table<'_>) -> Result<CcKeys, Refusal> {
+#[inline]
+pub fn from_headers(headers: Table<'_>) -> Result<CcKeys, Refusal> {
     let mut packed = CcKeys::new();
     for name in ["CC", "BCC"] {
         let Some(value) = headers.get(name) else {
@@ -41,7 +42,8 @@ pub(in crate::publish) fn from_headers(headers: Table<'_>) -> Result<CcKeys, Ref
 }
 
 /// Iterates over packed keys.
-pub(in crate::publish) fn keys(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> {
+#[inline]
+pub fn keys(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = packed.split_first()?;
         let (key, rest) = rest.split_at_checked(usize::from(*length))?;
