@@ -12,6 +12,7 @@ mod fields;
 pub mod names;
 pub mod objects;
 pub mod policies;
+pub mod routing_tests;
 pub mod scratch;
 
 pub use fields::Fields;

@@ -129,3 +129,12 @@ pub fn translate(
     }
     None
 }
+
+/// Whether the exchange or binding exists without a declaration. Some exports list such objects.
+pub fn is_built_in(definition: &Definition) -> bool {
+    if let Definition::Exchange(exchange) = definition {
+        return exchange.name.is_empty() || exchange.name.starts_with("amq.");
+    }
+    matches!(definition, Definition::Binding(Binding { source, key, destination: Destination::Queue(name), .. })
+        if source.is_empty() && name.as_bytes() == key)
+}

@@ -65,6 +65,9 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Stream(verb) => stream::run(&context()?, verb),
         Noun::SuperStream(verb) => stream::run_super(&context()?, verb),
         Noun::Ring(verb) => ring::run(&context()?, verb),
+        Noun::Routing(routing::Verb::Test(options)) => {
+            routing::test::run(options, arguments.output)
+        }
         Noun::Routing(verb) => routing::run(&context()?, verb),
         Noun::Exchange(verb) => exchange::run(&context()?, verb),
         Noun::Queue(verb) => queue::run(&context()?, verb),

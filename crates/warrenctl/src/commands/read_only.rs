@@ -59,7 +59,7 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
         Noun::Routing(verb) => {
             use routing::Verb::*;
             match verb {
-                Digest(_) | Diff(_) | Explain(_) | History(_) => true,
+                Digest(_) | Diff(_) | Explain(_) | Test(_) | History(_) => true,
                 Undo(_) => false,
             }
         }

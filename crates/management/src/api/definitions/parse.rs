@@ -87,6 +87,8 @@ pub(super) fn parse_definitions(
     };
     parser.check_has_lists();
     pairs::restore_objects(&mut parser.lists);
+    // The tests describe the file, and nothing of them is stored.
+    parser.lists.remove(warren_definitions::routing_tests::LIST);
     for name in ignored {
         parser.lists.remove(*name);
     }

@@ -20,7 +20,7 @@ use crate::api::users;
 use crate::limits::CHUNK_SIZE;
 use serde_json::{Map, Value as Json};
 use std::collections::{HashMap, HashSet};
-use warren_definitions::objects::{MQTT, QUEUE_TYPE, normalize_queue_type, translate};
+use warren_definitions::objects::{MQTT, QUEUE_TYPE, is_built_in, normalize_queue_type, translate};
 use warren_model::Definition;
 use warren_model::FeatureLevel;
 use warren_model::command::{Binding, DeclareExchange, Destination};
@@ -28,8 +28,6 @@ use warren_node::Node;
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{Table, is_predeclared, system_exchanges};
 
-/// The name prefix of built-in exchanges.
-const BUILT_IN_PREFIX: &str = "amq.";
 /// The prefix of plugin exchange types. An unknown type without it is a typo and is refused.
 const PLUGIN_TYPE_PREFIX: &str = "x-";
 const MD5: &str = "rabbit_password_hashing_md5";
@@ -147,6 +145,9 @@ impl ImportedObjects {
         } else if let Definition::Queue(new) = definition {
             (&new.vhost, &new.name)
         } else if let Definition::Binding(new) = definition {
+            if is_built_in(definition) && self.has_vhost(table, &new.vhost) {
+                return SkipDecision::BuiltIn;
+            }
             return self.decide_binding(table, new);
         } else {
             return SkipDecision::Keep;
@@ -160,7 +161,7 @@ impl ImportedObjects {
         let by_vhost = if let Definition::Queue(_) = definition {
             &mut self.queues
         } else {
-            if name.is_empty() || name.starts_with(BUILT_IN_PREFIX) {
+            if is_built_in(definition) {
                 return SkipDecision::BuiltIn;
             }
             &mut self.exchanges
@@ -194,9 +195,6 @@ impl ImportedObjects {
         };
         let has_destination = match &new.destination {
             Destination::Exchange(name) => has_exchange(name),
-            Destination::Queue(name) if source.is_empty() && name.as_bytes() == new.key => {
-                return SkipDecision::BuiltIn;
-            }
             Destination::Queue(name) => {
                 let existing = table.queue(vhost, name);
                 is_imported(&self.queues, name)

@@ -3,7 +3,9 @@
 //! Unless `--yes` is set, an import starts with a dry run and prompts if it would change existing
 //! objects. Exported files are readable only by their owner, because they contain secrets.
 
+pub mod file;
 pub mod rabbitmq_export;
+mod syntax;
 
 use std::fs::{File, Permissions};
 use std::io::Write as _;
@@ -20,7 +22,7 @@ use super::{Context, preview};
 use crate::client::{Method, Request, Typed, segment};
 use crate::failure::Failure;
 use crate::output;
-use crate::text;
+use file::DefinitionsFile;
 
 /// Response timeout for exports and imports, which are slow for large definitions.
 const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(130);
@@ -189,14 +191,9 @@ pub fn import(
     options: &[(&str, &str)],
     force: Force,
 ) -> Result<(), Failure> {
-    let (name, read) = match file_path(file) {
-        Some(file) => (file.display().to_string(), text::read_file(file)),
-        None => ("standard input".to_owned(), text::read_stdin()),
-    };
-    let text = read.map_err(|error| Failure::Input(format!("failed to read {name}: {error}")))?;
-    let definitions: Value = serde_json::from_str(&text)
-        .map_err(|error| Failure::Data(format!("{name} is not JSON: {error}")))?;
-    if path == CLUSTER_DEFINITIONS_PATH && is_single_vhost_export(&definitions) {
+    let file = DefinitionsFile::read_for_import(file)?;
+    let (name, definitions) = (&file.name, &file.json);
+    if path == CLUSTER_DEFINITIONS_PATH && is_single_vhost_export(definitions) {
         return Err(Failure::Data(format!(
             "{name} contains the definitions of one virtual host but does not name it; select the target with --vhost"
         )));
@@ -209,7 +206,7 @@ pub fn import(
             .with_progress(&format!("{action} the definitions in {name}"), || {
                 context.client.send_request(&Request {
                     query: &query,
-                    body: Some(&definitions),
+                    body: Some(definitions),
                     timeout: Some(DEFINITIONS_TIMEOUT),
                     ..Request::new(Method::Post, path)
                 })

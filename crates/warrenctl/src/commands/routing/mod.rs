@@ -1,5 +1,5 @@
 //! `warrenctl routing`: checks that all nodes have the same routing table, explains how a message is
-//! routed, and lists and undoes changes.
+//! routed, tests a file's routing, and lists and undoes changes.
 
 pub(super) mod changed_objects;
 mod diff;
@@ -7,6 +7,7 @@ mod digest;
 mod explain;
 mod history;
 mod route_tree;
+pub(super) mod test;
 mod undo;
 
 use std::time::Duration;
@@ -41,6 +42,13 @@ Example: warrenctl routing diff node1 node3"
         after_help = "Example: warrenctl routing explain amq.topic orders.eu.new --header priority=high"
     )]
     Explain(explain::Options),
+    /// Run the routing_tests of a definitions file, without a broker.
+    #[command(
+        after_help = "Exits with 65 when a test fails, the file is invalid, or it has no tests.
+
+Example: warrenctl routing test shop.json"
+    )]
+    Test(test::Options),
     /// Show who changed which exchange, queue, binding or policy, newest first.
     #[command(after_help = "Example: warrenctl routing history --queue orders --since 2h")]
     History(history::Options),
@@ -59,6 +67,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Digest(options) => digest::run(context, options),
         Verb::Diff(options) => diff::run(context, options),
         Verb::Explain(options) => explain::run(context, options),
+        Verb::Test(options) => test::run(options, context.format),
         Verb::History(options) => history::run(context, options),
         Verb::Undo(options) => undo::run(context, options),
     }

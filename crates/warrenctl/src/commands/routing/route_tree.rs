@@ -14,12 +14,27 @@ const DEPTH_MAX: usize = 32;
 
 /// Formats the explanation. `is_wide` shows all bindings, however many there are.
 pub fn format(response: &Explanation, is_wide: bool) -> String {
-    let steps = &response.steps;
+    let Explanation {
+        vhost,
+        routing_key,
+        steps,
+        queues,
+        ..
+    } = response;
+    format_steps(vhost, routing_key, steps, queues, is_wide) + &output::wrap("", &result(response))
+}
+
+/// Formats the tree alone. Those destinations that are in `queues` are shown with their leaders.
+pub fn format_steps(
+    vhost: &str,
+    routing_key: &str,
+    steps: &[Step],
+    queues: &[RoutedQueue],
+    is_wide: bool,
+) -> String {
     let mut tree = RouteTree {
         unvisited: steps.iter().map(|s| (&*s.exchange, s)).collect(),
-        queues: (response.queues.iter())
-            .map(|queue| (&*queue.name, queue))
-            .collect(),
+        queues: queues.iter().map(|queue| (&*queue.name, queue)).collect(),
         bindings_max: if is_wide { usize::MAX } else { BINDINGS_MAX },
         out: String::new(),
     };
@@ -27,14 +42,14 @@ pub fn format(response: &Explanation, is_wide: bool) -> String {
         tree.unvisited.remove(&*first.exchange);
         tree.out = format!(
             "routing key {} → {} in vhost {}\n",
-            quoted(&response.routing_key),
+            quoted(routing_key),
             exchange_label(first),
-            quoted(&response.vhost)
+            quoted(vhost)
         );
         tree.write_branches(first, "", 0);
         tree.out.push('\n');
     }
-    tree.out + &output::wrap("", &result(response))
+    tree.out
 }
 
 struct RouteTree<'a> {

@@ -1,0 +1,246 @@
+//! Runs the `routing_tests` of a definitions file.
+//!
+//! The tests see only the file's objects and the built-in exchanges, so their result is the same on
+//! any cluster and without one. Messages take the code path of a publish. Where an exchange chooses at
+//! random, a test expects every queue that the exchange can choose.
+//!
+//! Cost: that of an import, plus one route per test. An explanation visits every binding of the
+//! exchanges on the route, so only the first failures get one.
+
+#[cfg(test)]
+mod tests;
+mod topology;
+
+use crate::explanation::{describe_step, format_refusal, properties_with};
+use crate::names::{check_name, exchange_name};
+use crate::{Fields, Invalid};
+use serde::Serialize;
+use serde_json::{Map, Value};
+use std::collections::BTreeSet;
+use topology::Topology;
+use warren_api_types::routing::Step;
+use warren_routing::{Publish, Route, Table, cc_keys};
+
+/// The list that holds the tests.
+pub const LIST: &str = "routing_tests";
+const FIELDS: [&str; 6] = [
+    "name",
+    "vhost",
+    "exchange",
+    "routing_key",
+    "headers",
+    "queues",
+];
+const EXPLAINED_FAILURES_MAX: usize = 100;
+
+/// The results of a file's tests.
+#[derive(Debug, Default, Serialize)]
+pub struct Report {
+    /// The number of tests that passed.
+    pub passed: usize,
+    /// The tests that failed.
+    pub failures: Vec<Failure>,
+    /// The bindings that were left out, because the file lacks their source or destination.
+    pub skipped_bindings: Vec<String>,
+}
+
+/// A test whose message did not reach exactly the expected queues.
+#[derive(Debug, Serialize)]
+pub struct Failure {
+    /// The test's place in the file, such as `routing_tests[2]`.
+    pub entry: String,
+    /// The test's name, if it has one.
+    pub name: Option<String>,
+    /// The virtual host.
+    pub vhost: String,
+    /// The exchange to which the message is published.
+    pub exchange: String,
+    /// The message's routing key.
+    pub routing_key: String,
+    /// The expected queues that the message does not reach.
+    pub missing: Vec<String>,
+    /// The queues that the message reaches although the test does not list them.
+    pub unexpected: Vec<String>,
+    /// The AMQP error with which the publish is refused.
+    pub error: Option<String>,
+    /// The exchanges that the message passes. Empty for all but the first failures.
+    pub steps: Vec<Step>,
+}
+
+/// Returns the number of tests in `file`.
+///
+/// # Errors
+/// If a test fails, or [`run`] fails.
+pub fn check(file: &Map<String, Value>, vhost: Option<&str>) -> Result<usize, Invalid> {
+    let report = run(file, vhost)?;
+    match report.failures.first() {
+        None => Ok(report.passed),
+        Some(first) => Err(Invalid::new(format!("{}; {first}", report.summary()))),
+    }
+}
+
+/// Runs the tests in `file`. Entries that name no virtual host belong to `vhost`.
+///
+/// # Errors
+/// If the file has tests, and a test, exchange, queue, binding or policy is invalid.
+pub fn run(file: &Map<String, Value>, vhost: Option<&str>) -> Result<Report, Invalid> {
+    let mut report = Report::default();
+    if entries(file, LIST)?.is_empty() {
+        return Ok(report);
+    }
+    let topology = Topology::new(file, vhost)?;
+    for_each_entry(file, LIST, |position, fields| {
+        let test = Test::parse(&topology.default_vhost, fields)?;
+        let explains = report.failures.len() < EXPLAINED_FAILURES_MAX;
+        match test.run(&topology.table, position, explains)? {
+            Some(failure) => report.failures.push(failure),
+            None => report.passed += 1,
+        }
+        Ok(())
+    })?;
+    report.skipped_bindings = topology.skipped_bindings;
+    Ok(report)
+}
+
+fn entries<'a>(file: &'a Map<String, Value>, list: &str) -> Result<&'a [Value], Invalid> {
+    match file.get(list) {
+        None | Some(Value::Null) => Ok(&[]),
+        Some(Value::Array(entries)) => Ok(entries),
+        Some(_) => Err(Invalid::new(format!("{list} must be a list"))),
+    }
+}
+
+/// Visits the entries of `list` with their positions. An error names its entry.
+fn for_each_entry(
+    file: &Map<String, Value>,
+    list: &str,
+    mut visit: impl FnMut(usize, Fields<'_>) -> Result<(), Invalid>,
+) -> Result<(), Invalid> {
+    for (position, entry) in entries(file, list)?.iter().enumerate() {
+        let visited = match entry.as_object() {
+            Some(fields) => visit(position, Fields(fields)),
+            None => Err(Invalid::new(format!("must be an object, not {entry}"))),
+        };
+        visited.map_err(|error| Invalid::new(format!("{list}[{position}]: {error}")))?;
+    }
+    Ok(())
+}
+
+struct Test<'a> {
+    name: Option<&'a str>,
+    vhost: &'a str,
+    exchange: &'a str,
+    routing_key: &'a str,
+    headers: Vec<u8>,
+    queues: BTreeSet<&'a str>,
+}
+
+impl<'a> Test<'a> {
+    fn parse(default_vhost: &'a str, fields: Fields<'a>) -> Result<Self, Invalid> {
+        // With a misspelled field, the test would pass for another message than its author's.
+        if let Some(unknown) = fields.0.keys().find(|key| !FIELDS.contains(&key.as_str())) {
+            let known = FIELDS.join(", ");
+            return Err(Invalid::new(format!(
+                "unknown field '{unknown}'; a test has {known}"
+            )));
+        }
+        let routing_key = match fields.0.get("routing_key") {
+            Some(_) => fields.required_str("routing_key")?,
+            None => "",
+        };
+        check_name("routing key", routing_key)?;
+        let queues = fields.0.get("queues").and_then(Value::as_array);
+        let queues = queues.and_then(|names| names.iter().map(Value::as_str).collect());
+        Ok(Self {
+            name: fields.optional_str("name")?,
+            vhost: fields.optional_str("vhost")?.unwrap_or(default_vhost),
+            exchange: exchange_name(fields.required_str("exchange")?),
+            routing_key,
+            headers: fields.table("headers")?,
+            queues: queues.ok_or_else(|| {
+                Invalid::new("queues must be a list of names, or [] for an unroutable message")
+            })?,
+        })
+    }
+
+    fn run(
+        &self,
+        table: &Table,
+        position: usize,
+        explains: bool,
+    ) -> Result<Option<Failure>, Invalid> {
+        let headers = warren_protocol::Table::parse(&self.headers).unwrap_or_default();
+        let cc = cc_keys::from_headers(headers).map_err(|refusal| Invalid::new(refusal.text))?;
+        let keys = std::iter::once(self.routing_key.as_bytes()).chain(cc_keys::keys(&cc));
+        let publish = Publish {
+            vhost: self.vhost,
+            exchange: self.exchange.as_bytes(),
+            routing_keys: &Vec::from_iter(keys),
+            properties: &properties_with(&self.headers),
+        };
+        let mut route = Route::of_all_candidates();
+        let error = table.route(&publish, &mut route).err();
+        let reached: BTreeSet<&str> = (route.queues.iter())
+            .filter(|target| !route.histories().contains(&target.id))
+            .filter_map(|target| Some(table.queue_by_id(target.id)?.name))
+            .collect();
+        if error.is_none() && reached == self.queues {
+            return Ok(None);
+        }
+        let steps = explains.then(|| table.explain(&publish).steps);
+        Ok(Some(Failure {
+            entry: format!("{LIST}[{position}]"),
+            name: self.name.map(str::to_owned),
+            vhost: self.vhost.to_owned(),
+            exchange: self.exchange.to_owned(),
+            routing_key: self.routing_key.to_owned(),
+            missing: self
+                .queues
+                .difference(&reached)
+                .map(|name| (*name).to_owned())
+                .collect(),
+            unexpected: reached
+                .difference(&self.queues)
+                .map(|name| (*name).to_owned())
+                .collect(),
+            error: error.map(|error| format_refusal(&error.refusal())),
+            steps: steps.into_iter().flatten().map(describe_step).collect(),
+        }))
+    }
+}
+
+impl Report {
+    /// States how many tests failed, or that all passed.
+    pub fn summary(&self) -> String {
+        let total = self.passed + self.failures.len();
+        let tests = format!("{total} routing test{}", if total == 1 { "" } else { "s" });
+        match self.failures.len() {
+            0 => format!("{tests} passed"),
+            failed => format!("{failed} of {tests} failed"),
+        }
+    }
+}
+
+impl std::fmt::Display for Failure {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(&self.entry)?;
+        if let Some(name) = &self.name {
+            write!(out, " '{name}'")?;
+        }
+        if let Some(error) = &self.error {
+            return write!(out, ": the publish is refused: {error}");
+        }
+        let parts = [
+            ("does not reach", &self.missing),
+            ("unexpectedly reaches", &self.unexpected),
+        ];
+        let parts = (parts.iter())
+            .filter(|(_, queues)| !queues.is_empty())
+            .map(|(verb, queues)| format!("{verb} '{}'", queues.join("', '")));
+        write!(
+            out,
+            ": the message {}",
+            Vec::from_iter(parts).join(", and ")
+        )
+    }
+}
