@@ -34,7 +34,7 @@
 //! formats are immutable, which the golden tests enforce.
 
 use crate::command::Command;
-use crate::{QueueId, SessionId};
+use crate::{Definition, QueueId, SessionId};
 
 /// A version of the cluster-wide formats and protocols.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -198,6 +198,8 @@ impl FeatureLevel {
     pub const STEADY_CLOCKS: FeatureLevel = FeatureLevel(10);
     /// Enables requests for the messages that a change would remove from a queue.
     pub const PREVIEWS: FeatureLevel = FeatureLevel(10);
+    /// Enables [`Command::UpdateArguments`] and the records of previous arguments.
+    pub const ARGUMENT_UPDATES: FeatureLevel = FeatureLevel(10);
     /// A new or shorter TTL of a queue applies only to later messages.
     pub const FIXED_DEADLINES: FeatureLevel = FeatureLevel(10);
     /// An undo accepts objects that were declared again, and skips temporary ones that have gone.
@@ -260,11 +262,15 @@ impl Command {
             | Command::SetUserLimit { .. } => FeatureLevel::FIRST,
             Command::Ring(command) => command.level(),
             Command::Import { definitions } => {
-                match (definitions.iter()).any(|d| matches!(d, crate::Definition::Author(_))) {
-                    true => FeatureLevel::LINK_AUTHORS,
-                    false => FeatureLevel::IMPORTS,
+                if (definitions.iter()).any(|d| matches!(d, Definition::Arguments(_))) {
+                    FeatureLevel::ARGUMENT_UPDATES
+                } else if (definitions.iter()).any(|d| matches!(d, Definition::Author(_))) {
+                    FeatureLevel::LINK_AUTHORS
+                } else {
+                    FeatureLevel::IMPORTS
                 }
             }
+            Command::UpdateArguments(_) => FeatureLevel::ARGUMENT_UPDATES,
             Command::RaiseLevel { .. } => FeatureLevel(2),
             Command::Barrier => FeatureLevel::BARRIERS,
             Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,

@@ -40,4 +40,4 @@ pub use feature_level::FeatureLevel;
 pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 pub use outcome::{CommandOutcome, Refusal};
 pub use queue_settings::QueueSettings;
-pub use table::{author, change, command, consumer_group, definition, link, outcome, ring};
+pub use table::{author, change, command, consumer_group, definition, link, outcome, ring, update};

@@ -130,6 +130,28 @@ pub struct DelayedRetry {
 const QUORUM_DEFAULT_PRIORITY: u8 = 4;
 const QUORUM_PRIORITY_MAX: u8 = 31;
 
+/// The priorities that a queue distinguishes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PriorityScale {
+    /// From 0 to this maximum.
+    Classic(u8),
+    /// Those of a quorum queue.
+    Quorum,
+}
+
+impl PriorityScale {
+    /// See [`QueueSettings::priority`].
+    #[inline]
+    pub fn priority(self, property: Option<u8>) -> i16 {
+        match self {
+            Self::Classic(max) => property.unwrap_or(0).min(max).into(),
+            Self::Quorum => property.map_or(0, |own| {
+                i16::from(own.min(QUORUM_PRIORITY_MAX)) - i16::from(QUORUM_DEFAULT_PRIORITY)
+            }),
+        }
+    }
+}
+
 impl QueueSettings {
     /// Whether a message may stay in memory if it arrives after `length` ready messages with
     /// `bytes` body bytes.
@@ -145,12 +167,15 @@ impl QueueSettings {
     /// later ones.
     #[inline]
     pub fn priority(&self, property: Option<u8>) -> i16 {
-        match (self.quorum, self.priority_max) {
-            (true, _) => property.map_or(0, |own| {
-                i16::from(own.min(QUORUM_PRIORITY_MAX)) - i16::from(QUORUM_DEFAULT_PRIORITY)
-            }),
-            (false, Some(max)) => property.unwrap_or(0).min(max).into(),
-            (false, None) => 0,
+        self.priority_scale().priority(property)
+    }
+
+    /// Returns how the queue maps `priority` properties.
+    #[inline]
+    pub fn priority_scale(&self) -> PriorityScale {
+        match self.quorum {
+            true => PriorityScale::Quorum,
+            false => PriorityScale::Classic(self.priority_max.unwrap_or(0)),
         }
     }
 

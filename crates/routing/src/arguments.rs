@@ -31,9 +31,14 @@ pub(crate) fn with_text(raw: &[u8], name: &str, text: &str) -> Vec<u8> {
 
 /// Copies all arguments except `name`.
 pub(crate) fn without(raw: &[u8], name: &str) -> TableBuilder {
+    retain(raw, |key| key != name.as_bytes())
+}
+
+/// Copies the arguments whose names `keeps` accepts.
+pub(crate) fn retain(raw: &[u8], keeps: impl Fn(&[u8]) -> bool) -> TableBuilder {
     let mut builder = TableBuilder::new();
     for (key, value) in Table::parse(raw).unwrap_or_default().iter() {
-        if key.as_bytes() != name.as_bytes() {
+        if keeps(key.as_bytes()) {
             builder.put_value(key.as_bytes(), &value);
         }
     }

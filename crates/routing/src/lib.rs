@@ -36,6 +36,7 @@ mod record_scope;
 mod route;
 mod table;
 mod text;
+mod update;
 mod vhost;
 
 pub use command::aliases::{ARGUMENT_ALIASES, ArgumentAlias, DELAYED_ALIAS};
@@ -74,6 +75,7 @@ pub use table::Table;
 pub use table::binding_scan::{BindingCopy, BindingFilter, BindingScan};
 pub use table::dependencies::Dependencies;
 pub use table::view::{BindingView, ExchangeView, QueueView, properties_key};
+pub use update::changed_arguments;
 pub use vhost::limits::Limits;
 pub use vhost::link_progress::LinkProgress;
 pub use vhost::links::LinkState;

@@ -1,6 +1,7 @@
 //! Selects the stored records from which a table of one virtual host or queue can be rebuilt.
 
 use crate::record::{Record, kind};
+use warren_model::command::Destination;
 
 /// Whether a record is a binding.
 pub fn is_binding_record(key: &[u8]) -> bool {
@@ -15,6 +16,13 @@ pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&
     match Record::decode(key, value) {
         Ok(Record::Exchange(exchange)) => exchange.vhost == vhost,
         Ok(Record::History { vhost: of, .. }) => of == vhost,
+        Ok(Record::PreviousArguments(of, target, _)) => {
+            of == vhost
+                && match target {
+                    Destination::Queue(name) => queue.is_none_or(|queue| queue == name),
+                    Destination::Exchange(_) => true,
+                }
+        }
         Ok(Record::Queue {
             vhost: of, name, ..
         }) => of == vhost && queue.is_none_or(|queue| queue == name),

@@ -236,6 +236,7 @@ fn import_is_equivalent_to_single_commands() {
             Definition::UserLimit { user, limit, value } => {
                 Command::SetUserLimit { user, limit, value }
             }
+            Definition::Arguments(update) => Command::UpdateArguments(update),
             Definition::Author(_) => unreachable!("no command records only an author"),
         };
         other.run(command);

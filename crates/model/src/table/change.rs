@@ -176,6 +176,7 @@ impl Command {
             Self::DeclareQueue(queue) if queue.exclusive || queue.server_named => return None,
             Self::DeclareQueue(_) => "queue.declare",
             Self::DeleteQueue { .. } => "queue.delete",
+            Self::UpdateArguments(update) => update.action(),
             Self::Bind(_) => "binding.declare",
             Self::Unbind(_) => "binding.delete",
             Self::PutPolicy(policy) => policy_set(policy.operator),

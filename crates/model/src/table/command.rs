@@ -220,6 +220,8 @@ pub enum Command {
     Attributed(Box<crate::change::Attributed>),
     /// Reverses a change of the routing history atomically.
     Undo(Box<crate::change::Undo>),
+    /// Changes the arguments of a queue or an exchange in place.
+    UpdateArguments(Box<crate::update::ArgumentUpdate>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by

@@ -6,6 +6,7 @@ use crate::command::{
     Binding, Command, DeclareExchange, DeclareQueue, Destination, ParameterKey, Permission, Policy,
     TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
 };
+use crate::update::ArgumentUpdate;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::fmt;
 
@@ -72,6 +73,8 @@ pub enum Definition {
     },
     /// The author of a link's parameter or policy.
     Author(Box<ImportedAuthor>),
+    /// New arguments for an existing queue or exchange.
+    Arguments(Box<ArgumentUpdate>),
 }
 
 /// Converts a command to the equivalent definition. A command that defines nothing is returned as
@@ -88,6 +91,7 @@ impl TryFrom<Command> for Definition {
             Command::SetTopicPermission(permission) => Self::TopicPermission(permission),
             Command::DeclareExchange(declare) => Self::Exchange(declare),
             Command::DeclareQueue(declare) => Self::Queue(declare),
+            Command::UpdateArguments(update) => Self::Arguments(update),
             Command::Bind(binding) => Self::Binding(binding),
             Command::PutPolicy(policy) => Self::Policy(policy),
             Command::PutGlobalParameter { name, value } => Self::GlobalParameter { name, value },
@@ -187,6 +191,7 @@ impl fmt::Display for Definition {
             }
             Self::VhostLimit { vhost, .. } => write!(f, "a limit of vhost '{vhost}'"),
             Self::UserLimit { user, .. } => write!(f, "a limit of user '{user}'"),
+            Self::Arguments(update) => write!(f, "{update}"),
             Self::Author(imported) => {
                 let ParameterKey { vhost, name, .. } = &imported.key;
                 write!(f, "the author of '{name}' in vhost '{vhost}'")

@@ -8,3 +8,4 @@ pub mod definition;
 pub mod link;
 pub mod outcome;
 pub mod ring;
+pub mod update;

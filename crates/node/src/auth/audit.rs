@@ -19,7 +19,7 @@ use warren_model::command::{Destination, Policy};
 use warren_model::link::LinkAction;
 use warren_model::ring::RingCommand;
 use warren_model::{Command, CommandOutcome, Definition, NodeId, QueueId};
-use warren_routing::Table;
+use warren_routing::{Table, changed_arguments};
 
 /// The tracing target of audit records.
 pub const TARGET: &str = "audit";
@@ -400,6 +400,16 @@ impl AuditAction {
             Command::DeleteExchange { vhost, name, .. } => {
                 Self::new("exchange.delete", vhost, name, nothing())
             }
+            Command::UpdateArguments(update) => {
+                let changed =
+                    Vec::from_iter(changed_arguments(&update.expected, &update.arguments));
+                Self::new(
+                    update.action(),
+                    &update.vhost,
+                    update.name(),
+                    changed.join(", "),
+                )
+            }
             Command::DeclareQueue(q) => Self::new("queue.declare", &q.vhost, &q.name, nothing()),
             Command::DeleteQueue { vhost, name, .. } => {
                 Self::new("queue.delete", vhost, name, nothing())
@@ -514,6 +524,7 @@ fn summarize_import(definitions: &[Definition]) -> String {
             Definition::GlobalParameter { .. } => "global parameters",
             Definition::Parameter { .. } => "parameters",
             Definition::VhostLimit { .. } | Definition::UserLimit { .. } => "limits",
+            Definition::Arguments(_) => "argument updates",
             Definition::Author(_) => "link authors",
         };
         *counts.entry(kind).or_insert(0_usize) += 1;

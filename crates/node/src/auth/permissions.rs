@@ -17,6 +17,7 @@ pub(crate) use warren_auth::Access;
 use warren_auth::Question;
 use warren_links::End;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
+use warren_model::update::ArgumentUpdate;
 use warren_model::{Command, Refusal};
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{
@@ -154,14 +155,24 @@ impl Principal {
         declare: &DeclareExchange,
     ) -> Result<(), Refusal> {
         check_exchange_declared(declare)?;
-        let may = |access, name: &str| self.check(table, vhost, access, "exchange", name);
-        may(Access::Configure, &declare.name)?;
+        self.check(table, vhost, Access::Configure, "exchange", &declare.name)?;
         if table.exchange(vhost, &declare.name).is_some() {
             return Ok(());
         }
-        let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
+        self.check_alternate(table, vhost, &declare.name, &declare.arguments)
+    }
+
+    fn check_alternate(
+        &self,
+        table: &Table,
+        vhost: &str,
+        exchange: &str,
+        arguments: &[u8],
+    ) -> Result<(), Refusal> {
+        let may = |access, name: &str| self.check(table, vhost, access, "exchange", name);
+        let arguments = FieldTable::parse(arguments).unwrap_or_default();
         if let Some(Value::LongStr(alternate)) = arguments.get("alternate-exchange") {
-            may(Access::Read, &declare.name)?;
+            may(Access::Read, exchange)?;
             may(Access::Write, &String::from_utf8_lossy(alternate))?;
         }
         Ok(())
@@ -191,14 +202,51 @@ impl Principal {
         queue_write_checks: bool,
     ) -> Result<(), Refusal> {
         check_queue_declared(declare)?;
-        let may = |access, kind, name: &str| self.check(table, vhost, access, kind, name);
-        may(Access::Configure, "queue", &declare.name)?;
+        self.check(table, vhost, Access::Configure, "queue", &declare.name)?;
         if table.queue(vhost, &declare.name).is_some() {
             return Ok(());
         }
-        let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
+        self.check_dead_lettering(
+            table,
+            vhost,
+            &declare.name,
+            &declare.arguments,
+            queue_write_checks,
+        )
+    }
+
+    /// Authorizes (403) an update like the declaration of a new object with its arguments.
+    fn check_update(
+        &self,
+        table: &Table,
+        update: &ArgumentUpdate,
+        queue_write_checks: bool,
+    ) -> Result<(), Refusal> {
+        let (vhost, arguments) = (&update.vhost, &update.arguments);
+        match &update.target {
+            Destination::Queue(name) => {
+                self.check(table, vhost, Access::Configure, "queue", name)?;
+                self.check_dead_lettering(table, vhost, name, arguments, queue_write_checks)
+            }
+            Destination::Exchange(name) => {
+                self.check(table, vhost, Access::Configure, "exchange", name)?;
+                self.check_alternate(table, vhost, name, arguments)
+            }
+        }
+    }
+
+    fn check_dead_lettering(
+        &self,
+        table: &Table,
+        vhost: &str,
+        queue: &str,
+        arguments: &[u8],
+        queue_write_checks: bool,
+    ) -> Result<(), Refusal> {
+        let may = |access, kind, name: &str| self.check(table, vhost, access, kind, name);
+        let arguments = FieldTable::parse(arguments).unwrap_or_default();
         if let Some(Value::LongStr(exchange)) = arguments.get("x-dead-letter-exchange") {
-            may(Access::Read, "queue", &declare.name)?;
+            may(Access::Read, "queue", queue)?;
             may(
                 Access::Write,
                 "exchange",
@@ -592,6 +640,8 @@ impl AccessControl {
             } else if let Command::DeclareQueue(declare) = command {
                 let checks = self.cluster.settings().queue_write_checks;
                 user.check_queue(&table, &declare.vhost, declare, checks)
+            } else if let Command::UpdateArguments(update) = command {
+                user.check_update(&table, update, self.cluster.settings().queue_write_checks)
             } else if let Command::DeleteQueue { vhost, name, .. } = command {
                 user.check(&table, vhost, Access::Configure, "queue", name)
             } else if let Command::Bind(binding) | Command::Unbind(binding) = command {

@@ -132,10 +132,18 @@ impl<'a> Change<'a> {
     }
 }
 
+/// Whether a record is stored only so that an undo can restore it with its object.
+pub(super) fn is_hidden(key: &[u8]) -> bool {
+    matches!(
+        key.first(),
+        Some(&(kind::AUTHOR | kind::PREVIOUS_ARGUMENTS))
+    )
+}
+
 impl<'a> ObjectChange<'a> {
     /// Returns false for the author of a policy, which is kept only so that an undo can restore it.
     pub fn is_visible(&self) -> bool {
-        self.key.first() != Some(&kind::AUTHOR)
+        !is_hidden(&self.key)
     }
 
     pub(super) fn has_effect(&self) -> bool {

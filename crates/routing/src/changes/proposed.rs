@@ -10,6 +10,10 @@ use warren_model::{Definition, QueueId};
 impl Table {
     /// Describes the import of a definition that creates or updates its object.
     pub fn describe_put(&self, definition: &Definition) -> Option<ObjectChange<'static>> {
+        if let Definition::Arguments(update) = definition {
+            let [before, after] = self.definitions_around(update)?;
+            return between(Some(&before), Some(&after));
+        }
         between(
             self.replaced_definition(definition).as_ref(),
             Some(definition),
@@ -107,6 +111,6 @@ fn to_record(definition: &Definition) -> Option<(Vec<u8>, Vec<u8>)> {
             record::user_limits_key(user),
             record::user_limits_value(&Limits::from_iter(value.map(|max| (*limit, max)))),
         ),
-        Definition::Author(_) => return None,
+        Definition::Author(_) | Definition::Arguments(_) => return None,
     })
 }

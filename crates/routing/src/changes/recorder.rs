@@ -188,7 +188,11 @@ fn deleted_queues(records: &[RecordChange]) -> DeletedQueues<'_> {
     deleted
 }
 
-fn is_recorded_kind(RecordChange { key, .. }: &RecordChange) -> bool {
+fn is_recorded_kind(RecordChange { key, value, .. }: &RecordChange) -> bool {
+    if key[0] == kind::PREVIOUS_ARGUMENTS {
+        // They return with a deleted object. The undo of an update is an update itself.
+        return value.is_none();
+    }
     if key[0] != kind::AUTHOR {
         return kind_name(key[0]).is_some();
     }

@@ -33,7 +33,7 @@ const HASH_HEADER: ArgumentAlias = ArgumentAlias {
     alias: "x-hash-on",
     native: "hash-header",
 };
-pub(super) const ALTERNATE: ArgumentAlias = ArgumentAlias {
+pub(crate) const ALTERNATE: ArgumentAlias = ArgumentAlias {
     alias: "x-alternate-exchange",
     native: "alternate-exchange",
 };
@@ -97,7 +97,7 @@ impl ArgumentAlias {
     }
 
     /// Returns the value of the alias if it is valid and the native argument is absent.
-    pub(super) fn untranslated(self, arguments: &[u8]) -> Option<&str> {
+    pub(crate) fn untranslated(self, arguments: &[u8]) -> Option<&str> {
         as_name(&argument(arguments, self.alias)?)
             .filter(|_| argument(arguments, self.native).is_none())
     }
@@ -118,6 +118,6 @@ fn hashes_routing_key(declare: &DeclareExchange) -> bool {
     kind == Some("x-consistent-hash") && get("hash-header").or(get("hash-property")).is_none()
 }
 
-pub(super) fn argument<'a>(arguments: &'a [u8], name: &str) -> Option<Value<'a>> {
+pub(crate) fn argument<'a>(arguments: &'a [u8], name: &str) -> Option<Value<'a>> {
     FieldTable::parse(arguments).ok()?.get(name)
 }

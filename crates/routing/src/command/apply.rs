@@ -90,7 +90,7 @@ pub enum TableEvent {
     },
     /// A user or virtual host limit changed. Nodes may have to start exchanging connection counts.
     LimitsChanged,
-    /// Policies or the cluster's feature level changed, so queue settings must be recomputed.
+    /// Policies, arguments or the feature level changed, so queue settings must be recomputed.
     QueueSettingsChanged,
     /// The state of a shovel or federation upstream changed.
     LinksChanged,
@@ -237,6 +237,7 @@ impl Table {
                     .delete_queue_command(vhost, name, *only, *session, applied)
                     .unwrap_or_else(CommandOutcome::Refused);
             }
+            Command::UpdateArguments(update) => self.update_arguments(update, applied),
             Command::Bind(binding) => self.bind(binding, applied),
             Command::Unbind(binding) => self.unbind(binding, applied),
             Command::SessionClosed { session } => self.session_closed(*session, applied),

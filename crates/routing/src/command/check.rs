@@ -22,7 +22,7 @@ use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination}
 use warren_model::{CommandOutcome, Refusal, SessionId};
 
 /// Name prefix reserved for the broker.
-const RESERVED_PREFIX: &str = "amq.";
+pub(crate) const RESERVED_PREFIX: &str = "amq.";
 
 /// The predicted result of applying a command to the current table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,12 +177,10 @@ impl Table {
         check_field_equivalent("durable", &resource, *durable, existing.durable)?;
         check_field_equivalent("auto_delete", &resource, *auto_delete, existing.auto_delete)?;
         check_field_equivalent("internal", &resource, *internal, existing.internal)?;
-        check_arguments_equivalent(
-            &["alternate-exchange"],
-            &resource,
-            arguments,
-            &existing.arguments,
-        )?;
+        let previous = || self.previous_arguments(vhost, &Destination::Exchange(name.clone()));
+        check_current_or_previous(&existing.arguments, previous, |stored| {
+            check_arguments_equivalent(&["alternate-exchange"], &resource, arguments, stored)
+        })?;
         Ok(CheckResult::Equivalent(CommandOutcome::Done))
     }
 
@@ -254,12 +252,11 @@ impl Table {
         let resource = text::queue(vhost, name);
         check_field_equivalent("durable", &resource, *durable, existing.durable)?;
         check_field_equivalent("auto_delete", &resource, *auto_delete, existing.auto_delete)?;
-        check_arguments_equivalent(
-            &queue_arguments::compared_arguments(&existing.arguments, self.level()),
-            &resource,
-            arguments,
-            &existing.arguments,
-        )?;
+        let previous = || self.previous_arguments(vhost, &Destination::Queue(name.clone()));
+        check_current_or_previous(&existing.arguments, previous, |stored| {
+            let compared = queue_arguments::compared_arguments(stored, self.level());
+            check_arguments_equivalent(&compared, &resource, arguments, stored)
+        })?;
         Ok(CheckResult::Equivalent(CommandOutcome::Queue {
             id: existing.id,
             location: existing.place,
@@ -388,6 +385,16 @@ fn check_field_equivalent<T: PartialEq + std::fmt::Display>(
         &format!("'{received}'"),
         &format!("'{current}'"),
     ))
+}
+
+/// Passes if `check` accepts an object's current arguments, or those before its last update. The
+/// refusal refers to the current ones.
+fn check_current_or_previous<'a>(
+    current: &[u8],
+    previous: impl FnOnce() -> Option<&'a [u8]>,
+    check: impl Fn(&[u8]) -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    check(current).or_else(|refusal| previous().and_then(|old| check(old).ok()).ok_or(refusal))
 }
 
 fn check_arguments_equivalent(

@@ -127,11 +127,9 @@ impl Table {
             let queue = self.unindex_queue(slot);
             let vhost = self.vhost_name(queue.vhost).to_string();
             let name = queue.name.to_string();
-            self.erase(
-                applied,
-                record::queue_key(&vhost, &name),
-                &record::queue_value(&queue.as_record()),
-            );
+            let key = record::queue_key(&vhost, &name);
+            self.set_previous_arguments(&key, None, applied);
+            self.erase(applied, key, &record::queue_value(&queue.as_record()));
             applied.events.push(TableEvent::QueueDeleted {
                 id: queue.id,
                 vhost,
@@ -180,11 +178,9 @@ impl Table {
         self.delete_history(slot, applied);
         let exchange = self.unindex_exchange(slot);
         let vhost = self.vhost_name(exchange.vhost).to_string();
-        self.erase(
-            applied,
-            record::exchange_key(&vhost, &exchange.name),
-            &exchange.to_value(),
-        );
+        let key = record::exchange_key(&vhost, &exchange.name);
+        self.set_previous_arguments(&key, None, applied);
+        self.erase(applied, key, &exchange.to_value());
         applied.events.push(TableEvent::ExchangeDeleted {
             vhost,
             name: exchange.name.to_string(),

@@ -11,6 +11,7 @@ use crate::LinkState;
 use crate::command::apply::ApplyOutput;
 use crate::command::check::CheckResult;
 use crate::table::Table;
+use crate::update::ArgumentState;
 use crate::vhost::authors::Authorship;
 use warren_model::command::{Binding, ParameterKey, TopicPermission};
 use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, QueueId, Refusal};
@@ -34,6 +35,8 @@ enum Undo<'a> {
     Binding(&'a Binding),
     /// Restores the record of an author, and the state of the link.
     Author(&'a ParameterKey, Option<Authorship>, Option<LinkState>),
+    /// Restores the current and the previous arguments of a queue or an exchange.
+    Arguments(ArgumentState),
 }
 
 /// Returns the maximum number of queue ids that an import needs.
@@ -116,6 +119,7 @@ impl Table {
                 .declare_exchange(declare, applied)
                 .map(|()| self.create_history(id, declare, applied)),
             Definition::Queue(declare) => return self.declare_queue(id, declare, applied),
+            Definition::Arguments(update) => self.update_arguments(update, applied),
             Definition::Binding(binding) => self.bind(binding, applied),
             Definition::Policy(policy) => self.put_policy(policy, applied),
             Definition::GlobalParameter { name, value } => self.put_global(name, value, applied),
@@ -198,6 +202,9 @@ impl Table {
                     session: new.session,
                 },
             },
+            Definition::Arguments(update) => {
+                return self.argument_state(update).ok().map(Undo::Arguments);
+            }
             Definition::Binding(new) => match self.check_bind(new) {
                 CheckResult::New => return Some(Undo::Binding(new)),
                 CheckResult::Equivalent(_) | CheckResult::Refused(_) => return None,
@@ -251,7 +258,7 @@ impl Table {
     pub(crate) fn replaced_definition(&self, definition: &Definition) -> Option<Definition> {
         match self.prepare_undo(definition)? {
             Undo::Command(command) => command.try_into().ok(),
-            Undo::Binding(_) | Undo::Author(..) => None,
+            Undo::Binding(_) | Undo::Author(..) | Undo::Arguments(_) => None,
         }
     }
 
@@ -274,6 +281,7 @@ impl Table {
                         self.set_link_state(key, link, discarded);
                     }
                 }
+                Undo::Arguments(state) => self.set_argument_state(state, discarded),
                 Undo::Binding(binding) => {
                     if let Ok(Some(number)) = self.find_binding(binding) {
                         self.drop_binding(number, &mut Vec::new(), discarded);
@@ -329,6 +337,7 @@ impl Table {
                 .map(|before| before == new)),
             Definition::Exchange(declare) => declared(self.check_exchange(declare)),
             Definition::Queue(declare) => declared(self.check_queue(declare)),
+            Definition::Arguments(update) => put(Some(self.has_updated_arguments(update))),
             Definition::Binding(binding) => declared(self.check_bind(binding)),
             Definition::Policy(new) => put(self
                 .policy(&new.vhost, new.operator, &new.name)

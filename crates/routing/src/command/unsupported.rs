@@ -22,24 +22,10 @@ impl Table {
     /// 406 if the exchange is new and asks for deduplication, or has an alias that the cluster
     /// cannot translate yet.
     pub fn check_supported_exchange(&self, declare: &DeclareExchange) -> Result<(), Refusal> {
-        const UPGRADE: &str = "it requires a newer release on all nodes";
-        let deduplication = argument(&declare.arguments, DEDUPLICATION);
-        let (name, reason) = if deduplication.is_some_and(|value| value != Value::Bool(false)) {
-            (DEDUPLICATION, DEDUPLICATION_ADVICE)
-        } else if has_untranslated_delay(declare) {
-            (DELAYED_ALIAS, UPGRADE)
-        } else if ALTERNATE.untranslated(&declare.arguments).is_some() {
-            (ALTERNATE.alias, UPGRADE)
-        } else {
-            return Ok(());
-        };
         if self.exchange(&declare.vhost, &declare.name).is_some() {
             return Ok(());
         }
-        let exchange = text::exchange(&declare.vhost, &declare.name);
-        Err(Refusal::precondition_failed(format!(
-            "invalid arg '{name}' for {exchange}: {reason}"
-        )))
+        check_exchange_values(declare)
     }
 
     /// Checks that the destination of a binding can delay messages if its source asks for that.
@@ -61,6 +47,25 @@ impl Table {
         }
         Ok(())
     }
+}
+
+/// Refuses (406) the arguments of an exchange that would have no effect.
+pub(crate) fn check_exchange_values(declare: &DeclareExchange) -> Result<(), Refusal> {
+    const UPGRADE: &str = "it requires a newer release on all nodes";
+    let deduplication = argument(&declare.arguments, DEDUPLICATION);
+    let (name, reason) = if deduplication.is_some_and(|value| value != Value::Bool(false)) {
+        (DEDUPLICATION, DEDUPLICATION_ADVICE)
+    } else if has_untranslated_delay(declare) {
+        (DELAYED_ALIAS, UPGRADE)
+    } else if ALTERNATE.untranslated(&declare.arguments).is_some() {
+        (ALTERNATE.alias, UPGRADE)
+    } else {
+        return Ok(());
+    };
+    let exchange = text::exchange(&declare.vhost, &declare.name);
+    Err(Refusal::precondition_failed(format!(
+        "invalid arg '{name}' for {exchange}: {reason}"
+    )))
 }
 
 pub(crate) fn delayed_stream_refusal(vhost: &str, exchange: &str, stream: &str) -> Refusal {

@@ -6,8 +6,9 @@
 
 use super::queue_arguments::{STREAM, TYPE, invalid};
 use crate::arguments::{as_text, parse};
+use crate::command::aliases::argument;
 use crate::table::Table;
-use warren_model::command::{DeclareQueue, Policy};
+use warren_model::command::{DeclareQueue, Destination, Policy};
 use warren_model::group_by::GroupBy;
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table as FieldTable;
@@ -51,10 +52,12 @@ impl Table {
         let Some(value) = arguments.get(GroupBy::ARGUMENT) else {
             return Ok(());
         };
-        if let Some(existing) = self.queue(&declare.vhost, &declare.name)
-            && let Some(stored) = parse(existing.arguments)?.get(GroupBy::ARGUMENT)
-            && crate::arguments::equivalent(&stored, &value)
-        {
+        let current = (self.queue(&declare.vhost, &declare.name)).map(|queue| queue.arguments);
+        let previous =
+            self.previous_arguments(&declare.vhost, &Destination::Queue(declare.name.clone()));
+        let mut stored = (current.into_iter().chain(previous))
+            .filter_map(|raw| argument(raw, GroupBy::ARGUMENT));
+        if stored.any(|stored| crate::arguments::equivalent(&stored, &value)) {
             return Ok(());
         }
         let reason = match group_by_argument(parse(&self.with_default_type(declare).arguments)?) {

@@ -1,6 +1,7 @@
-//! Computes queue settings under policies that have not been applied, for previews. It works on
-//! copies, because a proposed pattern may be slow and must not hold the table's lock.
+//! Computes queue settings under policies and arguments that have not been applied, for previews. It
+//! works on copies, because a proposed pattern may be slow and must not hold the table's lock.
 
+use super::queue_arguments::type_name;
 use super::queue_settings::settings_of;
 use super::{CompiledPolicy, Policies, PolicyTarget};
 use crate::table::Table;
@@ -23,7 +24,6 @@ pub struct QueueCopy {
     pub reference: QueueRef,
     /// The queue's name.
     pub name: String,
-    kind: &'static str,
     arguments: Vec<u8>,
     is_migrating: bool,
     /// The settings of a restored copy, to which no policy applies.
@@ -50,7 +50,6 @@ impl Table {
                 location: queue.place,
             },
             name: queue.name.to_owned(),
-            kind: queue.kind,
             arguments: queue.arguments.to_vec(),
             is_migrating: self.is_migrating(queue),
             fixed_settings: (self.is_inert_copy(queue)).then(|| self.queue_settings(queue).into()),
@@ -74,15 +73,17 @@ impl ProposedPolicies {
         self.after.of_kind(policy.operator).remove(&policy.name);
     }
 
-    /// Returns a queue's settings before and after the change.
-    pub fn settings(&self, queue: &QueueCopy) -> [QueueSettings; 2] {
-        [&self.before, &self.after].map(|policies| {
+    /// Returns a queue's settings before and after the change, which may give it `new_arguments`.
+    pub fn settings(&self, queue: &QueueCopy, new_arguments: Option<&[u8]>) -> [QueueSettings; 2] {
+        [(&self.before, None), (&self.after, new_arguments)].map(|(policies, arguments)| {
             if let Some(settings) = &queue.fixed_settings {
                 return QueueSettings::clone(settings);
             }
-            let target = PolicyTarget::Queue(&queue.name, queue.kind, self.level);
+            let arguments = arguments.unwrap_or(&queue.arguments);
+            let kind = type_name(arguments);
+            let target = PolicyTarget::Queue(&queue.name, kind, self.level);
             let definition = policies.effective(target).definition;
-            let mut settings = settings_of(queue.kind, &queue.arguments, &definition, self.level);
+            let mut settings = settings_of(kind, arguments, &definition, self.level);
             settings.expires_ms.take_if(|_| queue.is_migrating);
             settings
         })

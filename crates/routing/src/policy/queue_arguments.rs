@@ -291,7 +291,7 @@ fn unsupported_version(version: i128) -> Reason {
     format!("\"unsupported queue version '{version}'\"")
 }
 
-pub(super) fn invalid(declare: &DeclareQueue, argument: &str, reason: &str) -> Refusal {
+pub(crate) fn invalid(declare: &DeclareQueue, argument: &str, reason: &str) -> Refusal {
     let queue = text::queue(&declare.vhost, &declare.name);
     Refusal::precondition_failed(format!("invalid arg '{argument}' for {queue}: {reason}"))
 }

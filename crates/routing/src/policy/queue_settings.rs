@@ -34,8 +34,7 @@ enum MergeRule {
     Higher,
     Argument,
     PolicyIfQuorum,
-    /// Policies cannot set the key, because it must not change while the queue has messages and
-    /// consumers.
+    /// Policies cannot set the key, as in RabbitMQ. Only an update of the queue changes it.
     ArgumentOnly,
 }
 

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use warren_model::author::{Author, ExternalAuthor, ExternalRights};
 use warren_model::command::{
-    ApplyTo, DeclareExchange, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation,
-    TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
+    ApplyTo, DeclareExchange, Destination, ParameterKey, PasswordHashing, Permission, Policy,
+    QueueLocation, TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
 };
 use warren_model::link::{Halt, RequeueCause, SourceFailures, StreamPosition};
 use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
@@ -168,6 +168,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
         ),
         kind::VHOST_DETAILS => Record::VhostDetails(k.text()?.into_owned(), read_vhost_details(v)?),
         kind::VHOST_CREATION => Record::VhostCreation(k.text()?.into_owned(), v.u64()?),
+        kind::PREVIOUS_ARGUMENTS => read_previous_arguments(k, v)?,
         kind::PARAMETER => Record::Parameter(read_parameter_key(k)?, v.sized_text()?),
         kind::LINK => Record::Link(read_parameter_key(k)?, read_link(v)?),
         kind::AUTHOR => Record::Author(
@@ -184,6 +185,16 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
         _ => return None,
     };
     Some(record)
+}
+
+fn read_previous_arguments<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
+    let (owner, vhost, name) = (k.u8()?, k.text()?.into_owned(), k.text()?.into_owned());
+    let target = match owner {
+        kind::EXCHANGE => Destination::Exchange(name),
+        kind::QUEUE => Destination::Queue(name),
+        _ => return None,
+    };
+    Some(Record::PreviousArguments(vhost, target, v.rest()))
 }
 
 fn read_binding<'a>(k: &mut Reader<'a>) -> Option<BindingKey<'a>> {

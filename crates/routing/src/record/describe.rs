@@ -2,7 +2,7 @@
 //! two nodes. Password hashes are omitted.
 
 use crate::record::{QueueValue, Record, RoutingRecordError};
-use warren_model::command::QueueLocation;
+use warren_model::command::{Destination, QueueLocation};
 use warren_model::{NodeId, redact};
 
 /// A human-readable description of a record.
@@ -219,6 +219,14 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ),
             ],
         ),
+        Record::PreviousArguments(vhost, target, previous) => {
+            arguments = Some(previous.to_vec());
+            let object = match target {
+                Destination::Queue(name) => ("queue", name),
+                Destination::Exchange(name) => ("exchange", name),
+            };
+            ("previous_arguments", vec![("vhost", vhost), object])
+        }
         Record::VhostCreation(vhost, index) => (
             "vhost_creation",
             vec![("vhost", vhost), ("index", index.to_string())],

@@ -172,6 +172,15 @@ pub(crate) fn queue_value(queue: &QueueValue<'_>) -> Vec<u8> {
     out
 }
 
+/// `owner` is the key of a queue or an exchange.
+pub(crate) fn previous_arguments_key(owner: &[u8]) -> Vec<u8> {
+    prefixed(kind::PREVIOUS_ARGUMENTS, owner)
+}
+
+pub(crate) fn previous_arguments_value(arguments: &[u8]) -> Vec<u8> {
+    prefixed(VERSION, arguments)
+}
+
 pub(crate) fn binding_key(binding: &BindingKey<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(
         12 + binding.vhost.len()

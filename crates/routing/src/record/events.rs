@@ -66,11 +66,23 @@ impl RecordChange {
             (None, Some(Record::User(user))) => {
                 vec![user_event("user.created", &user).with_tags(&user.tags)]
             }
+            (Some(_), Some(record @ Record::Queue { .. })) => {
+                update_events("queue.updated", record)
+            }
+            (Some(_), Some(record @ Record::Exchange(_))) => {
+                update_events("exchange.updated", record)
+            }
             (_, Some(record)) => describe(record, true).into_iter().collect(),
             (Some(record), None) => describe(record, false).into_iter().collect(),
             (None, None) => Vec::new(),
         }
     }
+}
+
+/// An update has the headers of the object's creation.
+fn update_events(key: &'static str, record: Record<'_>) -> Vec<ChangeEvent> {
+    let created = describe(record, true).into_iter();
+    created.map(|event| ChangeEvent { key, ..event }).collect()
 }
 
 /// Describes a record that was written if `exists`, or else deleted.

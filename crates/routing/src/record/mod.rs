@@ -19,8 +19,8 @@ pub(crate) use encode::*;
 
 use std::borrow::Cow;
 use warren_model::command::{
-    DeclareExchange, ParameterKey, Permission, Policy, QueueLocation, TopicPermission, User,
-    UserLimit, VhostDetails, VhostLimit,
+    DeclareExchange, Destination, ParameterKey, Permission, Policy, QueueLocation, TopicPermission,
+    User, UserLimit, VhostDetails, VhostLimit,
 };
 use warren_model::{FeatureLevel, NodeId, QueueId, SessionId, ShardId};
 
@@ -67,6 +67,7 @@ pub(crate) mod kind {
     pub const AUTHOR: u8 = 31;
     pub const LINK_PROGRESS: u8 = 32;
     pub const VHOST_CREATION: u8 = 33;
+    pub const PREVIOUS_ARGUMENTS: u8 = 34;
     pub const CONSUMER_GROUP: u8 = 45;
 }
 
@@ -136,6 +137,8 @@ pub(crate) enum Record<'a> {
     VhostDetails(String, VhostDetails),
     /// The log index at which a virtual host was created.
     VhostCreation(String, u64),
+    /// The virtual host, a queue or an exchange, and its arguments before its last update.
+    PreviousArguments(String, Destination, &'a [u8]),
     Parameter(ParameterKey, String),
     Link(ParameterKey, LinkState),
     Author(ParameterKey, Authorship),

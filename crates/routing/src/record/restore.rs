@@ -82,6 +82,7 @@ impl Table {
             .chain(self.author_records())
             .chain(self.link_progress_records())
             .chain(self.vhost_creation_records())
+            .chain(self.previous_argument_records())
             .chain(self.consumer_group_records())
     }
 
@@ -240,6 +241,9 @@ impl Table {
             }
             Record::VhostDetails(vhost, details) => self.load_vhost_details(&vhost, details),
             Record::VhostCreation(vhost, index) => self.load_vhost_creation(&vhost, index),
+            Record::PreviousArguments(vhost, target, arguments) => {
+                self.load_previous_arguments(&vhost, &target, arguments)
+            }
             Record::Parameter(parameter, value) => {
                 self.loaded_vhost(&parameter.vhost)?;
                 reject_duplicate(self.parameters.insert(parameter, value).is_some())

@@ -94,6 +94,8 @@ pub struct Table {
     pub(crate) pending_replays: BTreeSet<QueueId>,
     /// The single active consumer groups of streams, by stream and name.
     pub(crate) consumer_groups: BTreeMap<(QueueId, String), crate::ConsumerGroup>,
+    /// The arguments of updated queues and exchanges before their last update, by their record keys.
+    pub(crate) previous_arguments: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) names: Interner,
     pub(crate) bindings: Bindings,
 }

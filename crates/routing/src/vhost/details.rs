@@ -6,6 +6,7 @@
 
 use crate::arguments;
 use crate::command::apply::ApplyOutput;
+use crate::command::check::CheckResult;
 use crate::policy::queue_arguments;
 use crate::policy::queue_arguments::{DEFAULT_TYPE, TYPE};
 use crate::record::{self, restore::reject_duplicate};
@@ -118,11 +119,21 @@ impl Table {
             && accepts_default(kind, flags, &declare.arguments)
             && (self.vhost_details(&declare.vhost))
                 .is_none_or(|details| details.default_queue_type.is_none())
-            && self
-                .queue(&declare.vhost, &declare.name)
-                .is_none_or(has_kind)
         {
-            declare.arguments = with_type(&declare.arguments, kind);
+            let mut other = DeclareQueue {
+                arguments: with_type(&declare.arguments, kind),
+                ..declare.clone()
+            };
+            if (self.queue(&declare.vhost, &declare.name)).is_none_or(has_kind) {
+                std::mem::swap(declare, &mut other);
+            }
+            // The queue may have had the other type before its last update.
+            let is_equivalent = |queue: &DeclareQueue| {
+                matches!(self.check_queue(queue), CheckResult::Equivalent(_))
+            };
+            if is_equivalent(&other) && !is_equivalent(declare) {
+                *declare = other;
+            }
         }
     }
 

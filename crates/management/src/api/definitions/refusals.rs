@@ -90,6 +90,7 @@ fn dependencies(definition: &Definition) -> impl Iterator<Item = String> {
             };
             (Some(vhost), vec![exchange(source, vhost), destination])
         }
+        Definition::Arguments(update) => (Some(&update.vhost), vec![update.to_string()]),
         Definition::Policy(policy) => (Some(&policy.vhost), vec![]),
         Definition::Parameter { parameter, .. } => (Some(&parameter.vhost), vec![]),
         Definition::Author(imported) => (Some(&imported.key.vhost), vec![]),

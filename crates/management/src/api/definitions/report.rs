@@ -33,6 +33,7 @@ fn kind(definition: &Definition) -> &'static str {
         Definition::VhostLimit { .. } | Definition::UserLimit { .. } => "limits",
         // The report has no count for these.
         Definition::Author(_) => "authors",
+        Definition::Arguments(_) => "arguments",
     }
 }
 

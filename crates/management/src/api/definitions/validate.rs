@@ -262,6 +262,9 @@ impl<'a> SeedBuilder<'a> {
         if let Definition::Queue(queue) = definition {
             self.add_queue(&queue.vhost, &queue.name).await;
         }
+        if let Definition::Arguments(update) = definition {
+            self.add_destination(&update.vhost, &update.target).await;
+        }
         if let Definition::Binding(binding) = definition {
             self.add_exchange(&binding.vhost, &binding.source).await;
             self.add_destination(&binding.vhost, &binding.destination)
@@ -292,6 +295,7 @@ impl<'a> SeedBuilder<'a> {
                         arguments: existing.arguments.to_vec(),
                     })
                 }));
+            self.add_last_update(&table, vhost, Destination::Exchange(name.to_owned()));
         }
         self.yield_periodically().await;
     }
@@ -316,8 +320,14 @@ impl<'a> SeedBuilder<'a> {
                         },
                     })
                 }));
+            self.add_last_update(&table, vhost, Destination::Queue(name.to_owned()));
         }
         self.yield_periodically().await;
+    }
+
+    fn add_last_update(&mut self, table: &Table, vhost: &str, target: Destination) {
+        let update = table.last_update(vhost, target).map(Box::new);
+        self.commands.extend(update.map(Command::UpdateArguments));
     }
 
     async fn yield_periodically(&mut self) {

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_api_types::preview::{Accuracy, QueueLoss};
-use warren_model::command::Policy;
+use warren_model::command::Destination;
 use warren_model::queue_settings::DeadLetterTarget;
 use warren_model::{Definition, FeatureLevel, QueueId, QueueRef};
 use warren_node::Node;
@@ -23,6 +23,8 @@ struct VhostChange {
     vhost: String,
     policies: ProposedPolicies,
     deleted_queues: BTreeSet<String>,
+    /// The new arguments of updated queues, by name.
+    arguments: BTreeMap<String, Vec<u8>>,
     level: FeatureLevel,
 }
 
@@ -35,10 +37,11 @@ pub(super) struct Candidate {
     pub(super) dead_letters: Option<DeadLetterTarget>,
 }
 
-/// Returns the losses if these policies were set and these objects removed, the largest first.
+/// Returns the losses if these policies and arguments were set and these objects removed, the
+/// largest first.
 pub(super) async fn forecast(
     node: &Node,
-    policies: &[&Policy],
+    settings: &[&Definition],
     removed: &[Definition],
 ) -> Vec<QueueLoss> {
     let mut changes = BTreeMap::new();
@@ -53,12 +56,21 @@ pub(super) async fn forecast(
                 .insert(queue.name.clone());
         }
     }
-    for policy in policies {
-        // The table would refuse an invalid policy too, so it removes no message.
-        let _ = change_of(&mut changes, node, &policy.vhost)
-            .policies
-            .put(policy);
-        tokio::task::yield_now().await;
+    for definition in settings {
+        if let Definition::Policy(policy) = definition {
+            // The table would refuse an invalid policy too, so it removes no message.
+            let _ = change_of(&mut changes, node, &policy.vhost)
+                .policies
+                .put(policy);
+            tokio::task::yield_now().await;
+        } else if let Definition::Arguments(update) = definition
+            && let Destination::Queue(name) = &update.target
+        {
+            let change = change_of(&mut changes, node, &update.vhost);
+            change
+                .arguments
+                .insert(name.clone(), update.arguments.clone());
+        }
     }
     let changes: SharedChanges = changes
         .into_iter()
@@ -129,6 +141,7 @@ fn change_of<'a>(
             vhost: vhost.to_owned(),
             policies: table.propose_policies(vhost),
             deleted_queues: BTreeSet::new(),
+            arguments: BTreeMap::new(),
             level: table.level(),
         }
     })
@@ -161,7 +174,8 @@ async fn find_candidates(node: &Node, change: Arc<VhostChange>) -> Vec<Candidate
 
 impl VhostChange {
     fn candidate(&self, queue: QueueCopy, arrivals: Option<(u64, u64)>) -> Option<Candidate> {
-        let [before, after] = self.policies.settings(&queue);
+        let arguments = self.arguments.get(&queue.name).map(Vec::as_slice);
+        let [before, after] = self.policies.settings(&queue, arguments);
         let stays = !self.deleted_queues.contains(&queue.name);
         let own = Restriction::of(&before, stays.then_some(&after), self.level);
         Some(Candidate {

@@ -1,5 +1,5 @@
 //! Computes the effects of a set of changes: the objects that it adds, changes and removes, and the
-//! messages that each queue would lose. Policies, imports, restores and undo all use [`preview`].
+//! messages that each queue would lose. Policies, updates, imports, restores and undo use [`preview`].
 //! [`restore`] adds the messages that a backup brings.
 //!
 //! A preview changes nothing and reserves nothing, so clients can make the outcome differ.
@@ -40,7 +40,7 @@ pub(crate) async fn preview(node: &Node, changes: ChangeSet<'_>) -> Preview {
     };
     let removals = changes.remove.iter().take(Preview::OBJECTS_MAX);
     let mut listed: Vec<_> = removals.filter_map(ObjectChange::removal).collect();
-    let (mut added, mut policies) = (Vec::new(), Vec::new());
+    let (mut added, mut settings) = (Vec::new(), Vec::new());
     for chunk in changes.put.chunks(CHUNK_SIZE) {
         tokio::task::yield_now().await;
         let table = node.metadata().table().read();
@@ -57,15 +57,15 @@ pub(crate) async fn preview(node: &Node, changes: ChangeSet<'_>) -> Preview {
             if list.len() < Preview::OBJECTS_MAX {
                 list.extend(table.describe_put(definition));
             }
-            if let Definition::Policy(policy) = definition {
-                policies.push(policy);
+            if let Definition::Policy(_) | Definition::Arguments(_) = definition {
+                settings.push(definition);
             }
         }
     }
     listed.append(&mut added);
     let page = ObjectPage::new(&listed, 0).objects;
     preview.objects = page.iter().filter_map(describe_object).collect();
-    preview.queues = losses::forecast(node, &policies, changes.remove).await;
+    preview.queues = losses::forecast(node, &settings, changes.remove).await;
     preview
         .queues
         .extend(backlogs::forecast(node, changes.put, changes.remove).await);

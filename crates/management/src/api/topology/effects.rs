@@ -69,6 +69,7 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
         | Definition::Binding(_)
         | Definition::GlobalParameter { .. }
         | Definition::VhostLimit { .. }
+        | Definition::Arguments(_)
         | Definition::Author(_)
         | Definition::UserLimit { .. } => Vec::new(),
     }

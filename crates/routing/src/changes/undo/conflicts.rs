@@ -3,9 +3,10 @@
 //! Objects are compared by value, so a series of changes can be undone from the newest backwards.
 
 use super::skips::is_redeclared;
-use super::{refusal, to_definition};
+use super::{refusal, to_definition, to_update};
 use crate::changes::describe::describe;
 use crate::changes::filter::KeyNames;
+use crate::changes::format::is_hidden;
 use crate::command::unsupported::delayed_stream_refusal;
 use crate::exchange::Exchange;
 use crate::policy::queue_arguments::type_name;
@@ -18,6 +19,7 @@ use warren_model::command::{
     Binding, DeclareExchange, DeclareQueue, Destination, IMPORTED_QUEUES_MAX, Permission, Policy,
     TopicPermission, VhostLimit,
 };
+use warren_model::update::ArgumentUpdate;
 use warren_model::{Definition, FeatureLevel, Refusal};
 
 /// The number of conflicts that a refusal names.
@@ -61,7 +63,7 @@ pub(super) fn check(table: &Table, undo: &Undo) -> Result<(), Refusal> {
         queues_by_vhost: BTreeMap::new(),
         queue_ids: 0,
     };
-    let objects = (undo.records.iter()).filter(|record| record.key.first() != Some(&kind::AUTHOR));
+    let objects = (undo.records.iter()).filter(|record| !is_hidden(&record.key));
     // Clients may declare more objects after the undo was planned. If nothing else is left, the
     // proposer must find out whether another undo came first.
     let accepts_equal = table.level() >= FeatureLevel::TOLERANT_UNDO
@@ -130,6 +132,16 @@ struct UndoCheck<'a> {
 )]
 impl UndoCheck<'_> {
     fn record(&mut self, record: &UndoRecord) -> Result<(), Conflict> {
+        if let Some(update) = to_update(record) {
+            return self
+                .table
+                .check_update(&update)
+                .map_err(|refusal| match refusal.code {
+                    Refusal::NOT_FOUND => Conflict::Deleted,
+                    ArgumentUpdate::CONFLICT => Conflict::Changed,
+                    _ => refusal.into(),
+                });
+        }
         let value = record.restored.as_ref().or(record.expected.as_ref());
         let definition = value.and_then(|value| to_definition(&record.key, value));
         let definition = definition.ok_or(Conflict::NotCovered)?;

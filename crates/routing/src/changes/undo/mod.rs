@@ -18,6 +18,7 @@ use crate::{ApplyOutput, Table};
 use std::borrow::Cow;
 use warren_model::change::{Undo, UndoRecord};
 use warren_model::command::{Binding, DeclareQueue, Destination, QueueLocation};
+use warren_model::update::ArgumentUpdate;
 use warren_model::{CommandOutcome, Definition, QueueId, Refusal, SessionId, mutant};
 
 /// The code of the refusal of an undo. No AMQP client receives it.
@@ -25,8 +26,40 @@ pub const UNDO_CONFLICT: u16 = 409;
 
 /// Returns the objects that an undo restores, in dependency order.
 pub(crate) fn restored_definitions(undo: &Undo) -> Vec<Definition> {
-    let restored = |record: &UndoRecord| to_definition(&record.key, record.restored.as_ref()?);
-    undo.records.iter().filter_map(restored).collect()
+    undo.records
+        .iter()
+        .filter_map(restored_definition)
+        .collect()
+}
+
+fn restored_definition(record: &UndoRecord) -> Option<Definition> {
+    match to_update(record) {
+        Some(update) => Some(Definition::Arguments(update.into())),
+        None => to_definition(&record.key, record.restored.as_ref()?),
+    }
+}
+
+/// Returns the update that reverts a record, if the change has updated a queue or an exchange.
+fn to_update(record: &UndoRecord) -> Option<ArgumentUpdate> {
+    let values = [record.expected.as_ref()?, record.restored.as_ref()?];
+    match values.map(|value| to_definition(&record.key, value)) {
+        [Some(Definition::Queue(from)), Some(Definition::Queue(to))] => Some(ArgumentUpdate {
+            vhost: to.vhost,
+            target: Destination::Queue(to.name),
+            expected: from.arguments,
+            arguments: to.arguments,
+        }),
+        [
+            Some(Definition::Exchange(from)),
+            Some(Definition::Exchange(to)),
+        ] => Some(ArgumentUpdate {
+            vhost: to.vhost,
+            target: Destination::Exchange(to.name),
+            expected: from.arguments,
+            arguments: to.arguments,
+        }),
+        [_, _] => None,
+    }
 }
 
 /// How a change is reversed.
@@ -88,6 +121,7 @@ impl Table {
         for object in &change.objects {
             let mut restored = object.before.clone().map(Cow::into_owned);
             if object.key.first() == Some(&kind::QUEUE)
+                && object.after.is_none()
                 && let Some(value) = &restored
                 && let Some(Definition::Queue(queue)) = to_definition(&object.key, value)
             {
@@ -156,7 +190,7 @@ impl Table {
         outcome
     }
 
-    /// Does the part of an undo that an import cannot: removes an object, or resets an author.
+    /// Does the part of an undo that an import cannot: removes an object, or resets a hidden record.
     fn finish_reverting(&mut self, record: &UndoRecord, applied: &mut ApplyOutput) {
         let Some(value) = record.restored.as_ref().or(record.expected.as_ref()) else {
             return;
@@ -164,6 +198,10 @@ impl Table {
         if let Ok(Record::Author(key, author)) = Record::decode(&record.key, value) {
             let exists = record.restored.is_some() && self.authored_value_hash(&key).is_some();
             self.set_author(&key, exists.then_some(author), applied);
+        } else if let Ok(Record::PreviousArguments(vhost, target, arguments)) =
+            Record::decode(&record.key, value)
+        {
+            self.revive_previous_arguments(&vhost, &target, arguments, applied);
         } else if record.restored.is_none()
             && let Some(definition) = to_definition(&record.key, value)
         {

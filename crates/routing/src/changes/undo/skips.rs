@@ -1,10 +1,11 @@
 //! Finds the objects that an undo leaves out instead of reporting a conflict, because clients keep
 //! working after an accident: they declare their objects again, and subscribers leave.
 
-use super::to_definition;
+use super::{restored_definition, to_definition};
 use crate::changes::filter::KeyNames;
 use crate::changes::{ChangeError, ChangeReader, ObjectChange};
 use crate::record::{self, kind};
+use crate::update::previous::owner_key;
 use crate::{ImportEffect, Table};
 use std::collections::BTreeSet;
 use warren_model::Definition;
@@ -108,11 +109,19 @@ pub(super) fn extract(
 ) -> Vec<(ObjectChange<'static>, SkipReason)> {
     // An object that the change itself deleted returns, even if a successor has come and gone.
     let mut gone = departures.0.clone();
-    for record in records.iter().filter(|record| record.restored.is_some()) {
+    for record in records.iter().filter(|record| record.expected.is_none()) {
         gone.remove(&record.key);
     }
     let (mut skipped, mut kept_authors) = (Vec::new(), BTreeSet::new());
     for record in std::mem::take(records) {
+        // Previous arguments sort after their object, and return only with it.
+        if owner_key(&record.key).is_some_and(|owner| {
+            records
+                .binary_search_by(|kept| kept.key.as_slice().cmp(owner))
+                .is_err()
+        }) {
+            continue;
+        }
         let reason = if let Some(definition) = already_restored(table, &record) {
             if let Definition::Policy(policy) = definition
                 && !policy.operator
@@ -145,6 +154,6 @@ pub(super) fn is_redeclared(table: &Table, record: &UndoRecord) -> bool {
 }
 
 fn already_restored(table: &Table, record: &UndoRecord) -> Option<Definition> {
-    to_definition(&record.key, record.restored.as_ref()?)
+    restored_definition(record)
         .filter(|definition| table.import_effect(definition) == ImportEffect::Unchanged)
 }
