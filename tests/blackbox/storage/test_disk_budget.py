@@ -181,5 +181,6 @@ def test_large_declares_and_their_snapshot_fit_small_disks(tmp_path: Path) -> No
         cluster.start(3)
         oldest = [cluster.api(node).request("GET", "routing", "history", query="limit=1")[1]["oldest_id"] for node in (1, 3)]
         assert oldest[0] == oldest[1] > 1
-        assert "disk alarm raised" not in cluster.nodes[2].log
+        # Without the colon, this would also match the report of an alarm on another node.
+        assert "disk alarm raised:" not in cluster.nodes[2].log
         eventually(lambda: not any(has_disk_alarm(cluster, node) for node in (1, 2, 3)), 90, "the space returns")
