@@ -88,7 +88,7 @@ CASES = {
     "ring pin": Case("0 nobody", **NONE), "ring unpin": Case("0"), "ring set": Case("replicas 3 --yes"),
     "ring retire": Case("0 --yes", **NONE), "ring recover": Case("0 --yes", **NONE),
     "routing digest": Case(code=UNAVAILABLE), "routing diff": Case(code=UNAVAILABLE), "routing explain": Case("amq.topic k"),
-    "routing history": Case(), "routing undo": Case("0 --yes", **NONE),
+    "routing history": Case(), "routing undo": Case("0 --yes", **NONE), "routing test": Case("{folder}/tested.yaml", **ALONE),
     "exchange list": Case(), "exchange show": Case("amq.topic"), "exchange declare": Case(f"e {IN}"), "exchange delete": Case(f"gone --yes {IN}", first=(EXCHANGE,)),
     "queue list": Case(), "queue show": Case(f"q {IN}"), "queue declare": Case(f"q2 {IN}"), "queue delete": Case(f"gone --yes {IN}", first=(QUEUE,)),
     "queue quorum-status": Case(f"q {IN}"), "queue transfer-leader": Case(f"q node2 {IN}"), "queue grow": Case("node2"), "queue shrink": Case("node2 --yes", DATA),
@@ -175,6 +175,7 @@ def told(admin_cluster, tmp_path_factory):
     admin_cluster.heal()
     run = admin_cluster.run
     folder = tmp_path_factory.mktemp("complete")
+    (folder / "tested.yaml").write_text("routing_tests: [{exchange: amq.topic, queues: []}]")
     (folder / "messages.jsonl").write_text('{"vhost": "complete", "queue": "q", "exchange": "", "routing_key": "q", "properties": {}, "payload": "x", "payload_encoding": "string"}')
     (folder / "new.json").write_text('{"vhosts": [{"name": "complete"}]}')
     for command in ("vhost declare complete", f"queue declare q --type quorum {IN}", f"queue declare s --type stream {IN}",
