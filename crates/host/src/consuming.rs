@@ -93,6 +93,8 @@ pub trait ConsumerSession {
     fn mark_settlements_ignored(&mut self, _settlements: &[(u32, u64)]) {}
     /// Handles a consumer that its queue has cancelled for exceeding the acknowledgement timeout.
     fn handle_consumer_timeout(&mut self, consumer: u32, timeout_ms: u64, host: &mut impl Host);
+    /// Takes the prefetch permits for up to `count` offered messages, and returns their number.
+    fn accept_offer(&mut self, consumer: u32, count: u32) -> u32;
     /// Handles a queue leader's request for prefetch permits for a consumer.
     fn request_permits(&mut self, consumer: u32, host: &mut impl Host);
     /// Takes back unused prefetch permits. After a leader change, which may have lost permits, pass

@@ -145,6 +145,8 @@ impl FeatureLevel {
     pub const DELIVERY_HORIZONS: FeatureLevel = FeatureLevel(7);
     /// Lets a session attach a consumer with less than the full credit window.
     pub const INITIAL_CREDIT: FeatureLevel = FeatureLevel(7);
+    /// Enables the offers with which consumers that share a prefetch limit keep their turns.
+    pub const CONSUMER_TURNS: FeatureLevel = FeatureLevel(10);
     /// Makes login tickets encrypt their passwords with an AEAD.
     pub const AEAD_TICKETS: FeatureLevel = FeatureLevel(7);
     /// Nodes report the message counts of replicas that they do not lead.

@@ -88,6 +88,7 @@ mutants! {
     UsesForgotten "uses-forgotten" "a get or a declare does not postpone a queue's expiry",
     UnusedKept "unused-kept" "an unused queue does not expire",
     ConsumersUnranked "consumers-unranked" "consumers are served round-robin regardless of their priorities",
+    TurnsSkipped "turns-skipped" "a queue does not wait for the consumer whose turn it is to get its permits",
     TimeoutsIgnored "timeouts-ignored" "a consumer does not time out",
     RetriesAtOnce "retries-at-once" "a requeued message skips its retry delay",
     CheckpointBeforeSync "checkpoint-before-sync" "a checkpoint refers to entries that are not yet synced to the local disk",

@@ -426,6 +426,12 @@ pub enum ToSession {
         consumer: u32,
         bytes: u32,
     },
+    /// The queue holds `count` messages for a consumer until the session answers with
+    /// [`ControlAction::GrantPermits`], which it does even if it has none. Requires feature level 10.
+    Offer {
+        consumer: u32,
+        count: u32,
+    },
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Default, Debug)]

@@ -117,9 +117,9 @@ impl ConsumerEntry {
 /// The channel-wide prefetch limit (basic.qos with `global`): at most `limit` unacked deliveries
 /// over all consumers of a channel.
 ///
-/// Queue leaders request permits. All free permits go to one consumer at a time, whose leader
-/// immediately returns those it cannot use. No-ack consumers do not count against the limit, but
-/// like the others they wait while it is exhausted.
+/// A queue leader's offer gets the permits that it names, as far as they are free. A request waits
+/// for free permits and gets all of them. Leaders return those that they cannot use. No-ack consumers do
+/// not count against the limit, but like the others they wait while it is exhausted.
 ///
 /// Invariant: `granted` is the sum of `granted` over the channel's consumers, so removing a
 /// consumer frees its permits.
@@ -395,6 +395,23 @@ impl ConsumerSession for Session {
                 host,
             );
         }
+    }
+
+    fn accept_offer(&mut self, consumer: u32, count: u32) -> u32 {
+        let entry = self.core.consumers.get_mut(&consumer);
+        let Some(entry) = entry.filter(|entry| entry.active && entry.needs_permits) else {
+            return 0;
+        };
+        let Some(channel) = self.channels.get_mut(entry.channel) else {
+            return 0;
+        };
+        let accepted = count.min(match channel.global_prefetch.free_permits() {
+            1.. if entry.no_ack => u16::MAX.into(),
+            free => free,
+        });
+        entry.granted += accepted;
+        channel.global_prefetch.granted += accepted;
+        accepted
     }
 
     fn request_permits(&mut self, consumer: u32, host: &mut impl Host) {

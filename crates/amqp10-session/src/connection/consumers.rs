@@ -155,6 +155,10 @@ impl ConsumerSession for Connection {
     /// Links use link credit instead of permits.
     fn request_permits(&mut self, _: u32, _: &mut impl Host) {}
 
+    fn accept_offer(&mut self, _: u32, _: u32) -> u32 {
+        0
+    }
+
     fn return_permits(&mut self, _: u32, _: u32, _: &mut impl Host) {}
 }
 

@@ -308,6 +308,7 @@ fn deliveries_of(event: &mut ToSession) -> Option<&mut Deliveries> {
         ToSession::Published { .. }
         | ToSession::Response { .. }
         | ToSession::RequestPermits { .. }
+        | ToSession::Offer { .. }
         | ToSession::ReturnPermits { .. }
         | ToSession::Reserve { .. }
         | ToSession::Activity { .. }

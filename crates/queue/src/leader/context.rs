@@ -265,6 +265,12 @@ impl EventSink for QueueContext<'_> {
             .push(to.session, ToSession::RequestPermits { consumer });
     }
 
+    fn offer(&mut self, to: ConsumerId, count: u32) {
+        let consumer = to.number;
+        self.outbox()
+            .push(to.session, ToSession::Offer { consumer, count });
+    }
+
     fn return_permits(&mut self, to: ConsumerId, unused: u32) {
         let consumer = to.number;
         self.outbox()

@@ -226,8 +226,14 @@ impl Queue {
         self.track_deadline(&info);
         if self.is_grouped() {
             self.scan_arrival((&info, record), context);
-        } else if self.consumers.any_needs_permits() && self.can_deliver() {
-            self.consumers.request_permits(context);
+        }
+        // Messages that wait for one consumer's permits must not overflow while another has capacity.
+        if self.consumers.any_needs_permits()
+            && self
+                .settings
+                .exceeds_limits(self.ready.len(), self.ready.bytes)
+        {
+            self.dispatch(context);
         }
         if self.has_priorities {
             // Drop the current head now, rather than the highest-priority message of the whole

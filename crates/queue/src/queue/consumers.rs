@@ -1,12 +1,10 @@
 //! The consumers of one queue, and the choice of which one receives the next message.
 //!
 //! `rotation` lists the consumers that can take a message, by priority and then round-robin. A
-//! consumer drops out when it runs out of byte credit, link credit, prefetch or permits, and rejoins
-//! when it gets more. Large messages also need [`reservations`].
+//! consumer drops out when it runs out of byte credit, link credit or prefetch, and rejoins when it
+//! gets more. A channel-wide prefetch limit also needs [`permits`], and large messages [`reservations`].
 //!
-//! *Permits* implement a channel-wide prefetch limit: the queue must request them from
-//! the consumer's session. A *getter* is an unsubscribed entry that holds the unacked messages of
-//! `basic.get`.
+//! A *getter* is an unsubscribed entry that holds the unacked messages of `basic.get`.
 //!
 //! Invariant: `Consumer::in_rotation` is true exactly if the consumer is in `rotation`.
 //!
@@ -15,15 +13,17 @@
 mod demand;
 mod election;
 mod links;
+mod permits;
 mod reservations;
 
 pub(super) use links::Supply;
 
+use super::ConsumeError;
 use super::delivery::unacked::UnackedSet;
-use super::{ConsumeError, EventSink};
 use crate::protocol::link::LinkGrant;
 use election::Seniority;
 use links::Link;
+use permits::Permits;
 use reservations::Reservation;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -57,8 +57,7 @@ pub(super) struct Consumer {
     credit: i64,
     reservation: Reservation,
     link: Option<Box<Link>>,
-    permits: u32,
-    permits_requested: bool,
+    permits: Permits,
     in_rotation: bool,
     /// False for getters and cancelled consumers, which stay listed while they have unacked
     /// messages.
@@ -70,6 +69,19 @@ pub(super) struct Consumer {
 
 impl Consumer {
     fn can_receive(&self) -> bool {
+        self.permits.allow_delivery() && self.wants_messages()
+    }
+
+    fn takes_turns(&self) -> bool {
+        self.permits.allow_turn() && self.wants_messages()
+    }
+
+    fn seeks_permits(&self) -> bool {
+        self.permits == Permits::Spent && self.wants_messages()
+    }
+
+    /// Whether the consumer could receive a message if it had a permit.
+    fn wants_messages(&self) -> bool {
         #[cfg(test)]
         crate::testing::count_step();
         self.subscribed
@@ -77,7 +89,6 @@ impl Consumer {
             && !self.standby
             && self.has_room()
             && self.link_credit() > 0
-            && (!self.subscription.needs_permits || self.permits > 0)
             && self.below_prefetch()
     }
 
@@ -107,17 +118,9 @@ impl Consumer {
         self.prefetch().is_none_or(|max| self.unacked.len() < max)
     }
 
-    fn should_request_permits(&self) -> bool {
-        #[cfg(test)]
-        crate::testing::count_step();
-        self.subscribed
-            && !self.disconnected
-            && !self.standby
-            && self.subscription.needs_permits
-            && self.permits == 0
-            && !self.permits_requested
-            && self.has_room()
-            && self.below_prefetch()
+    fn prefetch_left(&self) -> u32 {
+        self.prefetch()
+            .map_or(u32::MAX, |max| max.saturating_sub(self.unacked.len()))
     }
 }
 
@@ -140,6 +143,10 @@ pub(super) struct Consumers {
     contenders: BTreeSet<u32>,
     /// Consumers that may have to request permits.
     permit_seekers: BTreeSet<u32>,
+    /// Consumers that may have unused permits.
+    permit_holders: BTreeSet<u32>,
+    /// When the next consumer loses its turn, if the last dispatch stopped to wait for its permits.
+    pub(super) turn_ends_ms: Option<u64>,
     /// Consumers whose sessions have yet to answer a request for a reservation.
     unanswered: BTreeSet<u32>,
     /// Consumers that may have kept a reservation for a message that was not yet deliverable.
@@ -242,11 +249,10 @@ impl Consumers {
         let candidates =
             (self.rotation.iter()).filter_map(|(_, i)| self.list[*i as usize].as_ref());
         let mut sum = 0;
-        for consumer in candidates.filter(|consumer| consumer.can_receive()) {
+        for consumer in candidates.filter(|c| c.permits == Permits::Unneeded && c.can_receive()) {
             let by_credit = (consumer.credit as u64).div_ceil(Credit::cost(len) as u64);
             let by_credit = by_credit.min(consumer.link_credit());
-            let by_prefetch = consumer.prefetch().map(|max| max - consumer.unacked.len());
-            sum += by_credit.min(by_prefetch.map_or(u64::MAX, u64::from));
+            sum += by_credit.min(consumer.prefetch_left().into());
             if sum >= max {
                 return max;
             }
@@ -293,8 +299,7 @@ impl Consumers {
             credit: i64::from(credit),
             reservation: Reservation::None,
             link: None,
-            permits: 0,
-            permits_requested: false,
+            permits: Permits::new(subscription.needs_permits),
             in_rotation: false,
             subscribed,
             disconnected: false,
@@ -398,14 +403,21 @@ impl Consumers {
         Some(unacked)
     }
 
-    /// Returns the consumer that should receive the next message.
+    /// Returns the consumer that should receive the next message, unless it needs permits first.
     #[inline]
     pub(super) fn next_receiver(&mut self) -> Option<u32> {
+        self.next_in_turn()
+            .filter(|index| self.get(*index).permits.allow_delivery())
+    }
+
+    /// Returns the consumer whose turn it is.
+    #[inline]
+    pub(super) fn next_in_turn(&mut self) -> Option<u32> {
         loop {
             let (_, index) = *self.rotation.front()?;
             if let Some(consumer) = self.get_mut(index) {
                 debug_assert!(consumer.in_rotation);
-                if consumer.can_receive() {
+                if consumer.takes_turns() {
                     return Some(index);
                 }
                 consumer.in_rotation = false;
@@ -431,7 +443,10 @@ impl Consumers {
             if let Some(link) = &mut consumer.link {
                 link.sent += 1;
             }
-            consumer.permits -= u32::from(consumer.subscription.needs_permits);
+            if consumer.use_permit() {
+                self.permit_holders.remove(&index);
+                self.permit_seekers.insert(index);
+            }
         }
         if self.rotation.len() > 1
             && let Some((priority, index)) = self.rotation.pop_front()
@@ -442,15 +457,12 @@ impl Consumers {
 
     /// Lets a consumer receive messages or request permits, if a change has made that possible.
     fn join_rotation(&mut self, index: u32) {
-        if self
-            .get_mut(index)
-            .is_some_and(|c| c.should_request_permits())
-        {
+        if self.get_mut(index).is_some_and(|c| c.seeks_permits()) {
             self.permit_seekers.insert(index);
         }
         if let Some(consumer) = self.get_mut(index)
             && !consumer.in_rotation
-            && consumer.can_receive()
+            && consumer.takes_turns()
         {
             consumer.in_rotation = true;
             let priority = consumer.options.priority;
@@ -488,78 +500,6 @@ impl Consumers {
         }
         self.join_rotation(index);
         true
-    }
-
-    /// Adds prefetch permits. Returns false if the consumer cannot use them, in which case the
-    /// caller must return them.
-    pub(super) fn grant_permits(&mut self, id: ConsumerId, count: u32) -> bool {
-        let Some(index) = self.index_of(id) else {
-            return false;
-        };
-        let Some(consumer) = self.get_mut(index) else {
-            return false;
-        };
-        if !consumer.subscribed || !consumer.subscription.needs_permits {
-            return false;
-        }
-        consumer.permits += count;
-        consumer.permits_requested = false;
-        self.join_rotation(index);
-        true
-    }
-
-    /// Returns permits that could not be used immediately, so that other consumers of the channel
-    /// can have them.
-    pub(super) fn return_unused_permits(&mut self, id: ConsumerId, sink: &mut impl EventSink) {
-        if let Some(index) = self.index_of(id)
-            && let Some(consumer) = self.get_mut(index)
-        {
-            let unused = std::mem::take(&mut consumer.permits);
-            if unused > 0 {
-                sink.return_permits(id, unused);
-            }
-            self.join_rotation(index);
-        }
-    }
-
-    pub(super) fn any_needs_permits(&self) -> bool {
-        self.permit_consumers > 0
-    }
-
-    /// Whether [`Self::request_permits`] may have anything to request.
-    pub(super) fn may_seek_permits(&self) -> bool {
-        !self.permit_seekers.is_empty()
-    }
-
-    /// Requests permits for each consumer that could use them and has no request pending.
-    pub(super) fn request_permits(&mut self, sink: &mut impl EventSink) {
-        while let Some(index) = self.permit_seekers.pop_first() {
-            if let Some(consumer) = self.get_mut(index).filter(|c| c.should_request_permits()) {
-                consumer.permits_requested = true;
-                sink.request_permits(consumer.id);
-            }
-        }
-    }
-
-    pub(super) fn set_needs_permits(&mut self, id: ConsumerId, needs_permits: bool) {
-        let Some(index) = self.index_of(id) else {
-            return;
-        };
-        let Some(consumer) = self.get_mut(index) else {
-            return;
-        };
-        if !consumer.subscribed || consumer.subscription.needs_permits == needs_permits {
-            return;
-        }
-        consumer.subscription.needs_permits = needs_permits;
-        consumer.permits = 0;
-        consumer.permits_requested = false;
-        if needs_permits {
-            self.permit_consumers += 1;
-        } else {
-            self.permit_consumers -= 1;
-        }
-        self.join_rotation(index);
     }
 
     /// Updates a consumer after messages were taken from it: it rejoins the rotation, or is removed

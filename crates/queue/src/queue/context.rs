@@ -21,6 +21,8 @@ pub(crate) trait EventSink {
     /// Requests permits for a consumer whose channel has a shared prefetch limit, because messages
     /// are ready. They are granted through [`super::Queue::grant_permits`].
     fn request_permits(&mut self, to: ConsumerId);
+    /// Like [`Self::request_permits`], but for at most `count` permits, and with an immediate answer.
+    fn offer(&mut self, to: ConsumerId, count: u32);
     /// Returns unused prefetch permits to the channel.
     fn return_permits(&mut self, to: ConsumerId, unused: u32);
     /// Requests memory for a large body, or returns an unused reservation if `bytes` is 0.

@@ -108,33 +108,6 @@ impl Queue {
         }
     }
 
-    /// Grants `count` permits that were requested through [`EventSink::request_permits`].
-    pub(crate) fn grant_permits(
-        &mut self,
-        id: ConsumerId,
-        count: u32,
-        context: &mut impl QueueEnv,
-    ) {
-        if !self.consumers.grant_permits(id, count) {
-            return context.return_permits(id, count);
-        }
-        self.dispatch(context);
-        self.consumers.return_unused_permits(id, context);
-        self.dispatch(context);
-    }
-
-    /// Sets whether a consumer needs permits, after a global `basic.qos` limit was set or lifted on
-    /// its channel.
-    pub(crate) fn set_needs_permits(
-        &mut self,
-        id: ConsumerId,
-        needs_permits: bool,
-        context: &mut impl QueueEnv,
-    ) {
-        self.consumers.set_needs_permits(id, needs_permits);
-        self.dispatch(context);
-    }
-
     /// Serves a `basic.get` and returns false if no message is available. The message stays unacked
     /// by `id` unless `no_ack` is set. In a replicated queue it stays unacked even then, because a
     /// message removed here would be lost if this leader failed.
@@ -196,9 +169,17 @@ impl Queue {
         {
             self.log(QueueChange::Active(active));
         }
+        self.consumers.turn_ends_ms = None;
         if !self.can_deliver() || self.is_recounting() {
-            return;
+            return self.consumers.release_permits(context);
         }
+        self.deliver_ready(context);
+        while self.consumers.any_needs_permits() && self.exchange_permits(context) {
+            self.deliver_ready(context);
+        }
+    }
+
+    fn deliver_ready(&mut self, context: &mut impl QueueEnv) {
         self.waive_reservations_on_overflow();
         if self.is_grouped() {
             return self.dispatch_grouped(context);
@@ -214,15 +195,6 @@ impl Queue {
             self.deliver_detached(index, &info, context);
         }
         self.return_reservations_if_empty(context);
-        // Do not request permits for a message that waits for the disk or the log, since they would
-        // only be returned.
-        if self.consumers.any_needs_permits()
-            && !self.awaits_horizon()
-            && !self.awaits_reservations()
-            && (self.ready.first()).is_some_and(|head| !self.awaited().contains(&head))
-        {
-            self.consumers.request_permits(context);
-        }
     }
 
     /// Delivers a detached message whose record is in memory.

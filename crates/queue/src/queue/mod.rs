@@ -215,6 +215,7 @@ impl Queue {
         self.debug_assert_totals();
         self.records.compact_if_due();
         if self.mode == ServiceMode::Suspended {
+            self.consumers.release_permits(context);
             return None;
         }
         let now_ms = context.now_ms();
@@ -236,6 +237,7 @@ impl Queue {
             self.is_busy().then_some(now_ms),
             due_ms.filter(|due_ms| !self.is_behind || *due_ms > now_ms),
             self.expiry.timeout_ms,
+            self.consumers.turn_ends_ms,
             self.unreadable_retry_ms(now_ms),
             self.evict_idle_records(now_ms),
             self.sweep_keys(now_ms),

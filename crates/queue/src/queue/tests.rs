@@ -34,6 +34,9 @@ impl EventSink for RecordingSink {
     fn request_permits(&mut self, to: ConsumerId) {
         self.permit_requests.push(to.number);
     }
+    fn offer(&mut self, to: ConsumerId, _: u32) {
+        self.permit_requests.push(to.number);
+    }
     fn return_permits(&mut self, to: ConsumerId, unused: u32) {
         self.returned_permits.push((to.number, unused));
     }
@@ -282,6 +285,7 @@ fn global_prefetch_requests_once_and_returns_unused_permits() {
     .unwrap();
     assert!(out.permit_requests.is_empty(), "nothing to deliver yet");
     publish(&mut q, 0..4, &mut out);
+    q.tick(&mut out);
     assert_eq!(out.permit_requests, [1]);
     q.grant_permits(id(1), 3, &mut out);
     assert_eq!(

@@ -123,6 +123,19 @@ fn ack_or_higher_limit_grants_permits_immediately() {
 }
 
 #[test]
+fn offers_of_several_queues_share_the_limit() {
+    let mut peer = Peer::open();
+    peer.method(1, qos(5, true));
+    let (a, ..) = subscribe(&mut peer, "a", false);
+    let (b, ..) = subscribe(&mut peer, "b", false);
+    let (no_ack, ..) = subscribe(&mut peer, "c", true);
+    let accepted = [u32::MAX, a, b, a, no_ack].map(|number| peer.session.accept_offer(number, 3));
+    assert_eq!(accepted, [0, 3, 2, 0, 0]);
+    peer.session.return_permits(b, 1, &mut peer.host);
+    assert_eq!(peer.session.accept_offer(no_ack, 9), 9);
+}
+
+#[test]
 fn no_ack_consumer_waits_for_permits_without_using_limit() {
     let mut peer = Peer::open();
     peer.method(1, qos(2, true));

@@ -7,7 +7,7 @@ use crate::cluster::wire::ToSession;
 use crate::connection::driver::socket::ClientSocket;
 use crate::publish::replies;
 use tokio::time::Instant;
-use warren_host::QueueSession;
+use warren_host::{Consuming as _, QueueSession};
 use warren_model::message::Message;
 
 impl QueueClient {
@@ -95,6 +95,13 @@ impl QueueClient {
             } => self.publisher.handle_outcome(shard, number, &refused),
             ToSession::Response { id, response } => self.handle_response(session, id, response),
             ToSession::RequestPermits { consumer } => session.request_permits(consumer, self),
+            ToSession::Offer { consumer, count } => {
+                let accepted = match socket.client_is_reading(session.out()) {
+                    true => session.accept_offer(consumer, count),
+                    false => 0,
+                };
+                self.grant(consumer, accepted);
+            }
             ToSession::ReturnPermits { consumer, unused } => {
                 session.return_permits(consumer, unused, self)
             }

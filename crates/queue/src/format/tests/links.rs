@@ -85,7 +85,7 @@ pub(super) fn requests() -> [(&'static str, Vec<u8>); 4] {
     ]
 }
 
-pub(super) fn reservations() -> [(&'static str, Vec<u8>); 4] {
+pub(super) fn reservations() -> [(&'static str, Vec<u8>); 5] {
     let control = |action| {
         let session = SESSION;
         to_leader(ToQueueLeader::Consumer(ConsumerControl {
@@ -96,6 +96,13 @@ pub(super) fn reservations() -> [(&'static str, Vec<u8>); 4] {
     };
     let response = QueueResponse::NeedsReservation(8);
     [
+        (
+            "offer-10",
+            to_session(ToSession::Offer {
+                consumer: 4,
+                count: 8,
+            }),
+        ),
         (
             "reserve-10",
             to_session(ToSession::Reserve {

@@ -332,6 +332,7 @@ impl Rig {
                 self.deleted_items = flagged;
             }
             ToSession::RequestPermits { .. }
+            | ToSession::Offer { .. }
             | ToSession::ReturnPermits { .. }
             | ToSession::Reserve { .. }
             | ToSession::Cancelled { .. }

@@ -87,7 +87,7 @@ impl Queue {
             oldest_age_ms: context.now_ms() - oldest_ms,
             active_ms: 0,
             paused: self.paused,
-            has_capacity: self.consumers.next_receiver().is_some(),
+            has_capacity: self.consumers.next_in_turn().is_some(),
             has_demand: self.has_demand(context.now_ms()),
             head_timestamp: self.head_timestamp(heads, context),
             deduplication: self.settings.deduplication.map(|_| DeduplicationStats {

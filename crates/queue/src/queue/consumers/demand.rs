@@ -46,17 +46,10 @@ impl Consumers {
 
     /// Another queue's link is no demand, because two queues may federate each other.
     fn has_demand(&mut self, now_ms: u64) -> bool {
-        let next = self.next_receiver().and_then(|_| self.rotation.front());
-        let is_wanted = match next {
+        let next = self.next_in_turn().and_then(|_| self.rotation.front());
+        match next {
             Some((priority, _)) => *priority != FEDERATION_PRIORITY,
             None => (self.polled_ms).is_some_and(|at| at.abs_diff(now_ms) < POLL_DEMAND_MS),
-        };
-        let mut seekers = (self.permit_seekers.iter())
-            .filter_map(|index| self.list.get(*index as usize)?.as_ref());
-        is_wanted
-            || seekers.any(|consumer| {
-                consumer.options.priority != FEDERATION_PRIORITY
-                    && consumer.should_request_permits()
-            })
+        }
     }
 }

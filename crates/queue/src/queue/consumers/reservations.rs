@@ -135,7 +135,7 @@ impl Queue {
         };
         // The record or the permit could be gone again by the time of another reservation.
         let is_coming =
-            consumer.permits_requested || (consumer.can_receive() && self.awaits_head(context));
+            consumer.permits.are_awaited() || (consumer.can_receive() && self.awaits_head(context));
         if is_coming {
             self.consumers.reserved.insert(index);
         } else if let Some(consumer) = self.consumers.get_mut(index) {
@@ -175,7 +175,7 @@ impl Consumers {
             return;
         };
         consumer.reservation = Reservation::Granted(bytes);
-        if consumer.in_rotation || !consumer.can_receive() {
+        if consumer.in_rotation || !consumer.takes_turns() {
             return self.join_rotation(index);
         }
         consumer.in_rotation = true;

@@ -48,13 +48,6 @@ impl Queue {
             self.deliver_detached(index, &info, context);
         }
         self.return_reservations_if_empty(context);
-        if self.consumers.may_seek_permits()
-            && !self.awaits_horizon()
-            && !self.awaits_reservations()
-            && self.search(context).is_ok()
-        {
-            self.consumers.request_permits(context);
-        }
     }
 
     /// Detaches the oldest deliverable message. Its record is in memory afterwards.
@@ -71,7 +64,16 @@ impl Queue {
         &mut self,
         context: &mut impl QueueEnv,
     ) -> Option<MessageInfo> {
-        self.search(context).ok().filter(|info| self.reach(info))
+        self.find_deliverable(context)
+            .filter(|info| self.reach(info))
+    }
+
+    /// Like [`Self::peek_deliverable`], but ignores the delivery horizon.
+    pub(in crate::queue) fn find_deliverable(
+        &mut self,
+        context: &mut impl QueueEnv,
+    ) -> Option<MessageInfo> {
+        self.search(context).ok()
     }
 
     /// Whether a get must wait, because a message may soon be deliverable.

@@ -252,10 +252,7 @@ fn blocked_queue_requests_no_permits() {
         rig.consume_with_permits();
         rig.publish([10, 11].map(message));
         for number in [10, 11] {
-            assert!(matches!(
-                rig.other_events[..],
-                [ToSession::RequestPermits { .. }]
-            ));
+            assert!(matches!(rig.other_events[..], [ToSession::Offer { .. }]));
             rig.other_events.clear();
             rig.grant_permit();
             rig.publish([message(number + 2)]);
@@ -514,7 +511,12 @@ fn constant_drops_do_not_starve_a_consumer_that_needs_permits() {
         rig.commit();
         rig.act(|_, _| ());
         // From round 200, the channel's window is full.
-        let is_request = |event: &ToSession| matches!(event, ToSession::RequestPermits { .. });
+        let is_request = |event: &ToSession| {
+            matches!(
+                event,
+                ToSession::RequestPermits { .. } | ToSession::Offer { .. }
+            )
+        };
         if round < 200 && std::mem::take(&mut rig.other_events).iter().any(is_request) {
             rig.grant_permit();
         }

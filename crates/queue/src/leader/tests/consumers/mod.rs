@@ -8,3 +8,4 @@ mod modifications;
 mod redelivery;
 mod reservations;
 mod silent_nodes;
+mod turns;

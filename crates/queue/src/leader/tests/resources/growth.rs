@@ -56,8 +56,13 @@ fn consumers_with_global_prefetch_subscribe_in_linear_steps() {
             needs_permits: true,
             ..prefetch(0)
         };
-        let steps = steps_of(|| (0..count).for_each(|n| consume(&mut rig, n, subscription)));
-        assert_eq!(rig.other_events.len(), count as usize);
+        let steps = steps_of(|| {
+            (0..count).for_each(|n| consume(&mut rig, n, subscription));
+            (0..count)
+                .for_each(|n| rig.control(n, crate::protocol::ControlAction::GrantPermits(0)));
+        });
+        // Each consumer declines an offer, and then gets a request.
+        assert_eq!(rig.other_events.len(), 2 * count as usize);
         steps
     });
 }
