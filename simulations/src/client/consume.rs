@@ -14,7 +14,9 @@ use std::fmt::Arguments;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_client::request;
-use warren_protocol::{BasicCancel, BasicConsume, BasicGet, BasicReject, OwnedTable, Table};
+use warren_protocol::{
+    BasicCancel, BasicConsume, BasicGet, BasicQos, BasicReject, OwnedTable, Table,
+};
 
 /// Time within which a healthy node notices that a connection has ended.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -42,7 +44,36 @@ impl Client {
             links.consume(queue, prefetch_count, false);
             return self.complete("attach").await;
         }
-        self.prefetch(prefetch_count).await?;
+        self.consume_with_qos(tag, queue, request::prefetch(prefetch_count), arguments)
+            .await
+    }
+
+    /// Like [`Self::consume`], but over AMQP 0-9-1 the prefetch limit is that of the channel.
+    pub(crate) async fn consume_shared(
+        &mut self,
+        queue: &str,
+        prefetch_count: u16,
+    ) -> ClientResult<()> {
+        if self.is_amqp10() {
+            return self.consume(queue, prefetch_count).await;
+        }
+        let qos = BasicQos {
+            global: true,
+            ..request::prefetch(prefetch_count)
+        };
+        self.consume_with_qos(CONSUMER_TAG, queue, qos, &OwnedTable::new())
+            .await
+    }
+
+    /// Starts an AMQP 0-9-1 consumer.
+    pub(crate) async fn consume_with_qos(
+        &mut self,
+        tag: &str,
+        queue: &str,
+        qos: BasicQos,
+        arguments: &OwnedTable,
+    ) -> ClientResult<()> {
+        self.call(qos).await?;
         let arguments = arguments.to_bytes();
         let consume = BasicConsume {
             arguments: Table::parse(&arguments).unwrap_or_default(),

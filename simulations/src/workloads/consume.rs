@@ -59,7 +59,12 @@ async fn consume_with_acks(
         0 if !slow.is_zero() => 5,
         prefetch => prefetch,
     };
-    client.consume(queue, prefetch).await?;
+    // The client's number decides, so that the workload's other choices stay independent of this.
+    if client.publisher().is_multiple_of(4) {
+        client.consume_shared(queue, prefetch).await?;
+    } else {
+        client.consume(queue, prefetch).await?;
+    }
     let until = pick_disconnect_time(ctx);
     let ack_batch = *ctx.pick(&[1, 1, 4]);
     // Some consumers keep messages unacked for a while, so that unacked state exists when leaders

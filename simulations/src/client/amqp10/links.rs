@@ -116,6 +116,10 @@ impl Links {
         self.receive(queue, no_ack, Demand::Prefetch(prefetch_count));
     }
 
+    pub(crate) fn consume_with_credit(&mut self, queue: &str, credit: u16) {
+        self.receive(queue, false, Demand::Total(credit));
+    }
+
     pub(crate) fn get(&mut self, queue: &str, no_ack: bool) {
         self.receive(queue, no_ack, Demand::One);
     }

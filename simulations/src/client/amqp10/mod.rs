@@ -81,6 +81,16 @@ impl Client {
         queue.ok_or_else(|| self.report_protocol_error("a dynamic terminus without its address"))
     }
 
+    /// Attaches a receiver with credit that is never renewed, and waits until the queue knows of it.
+    pub(crate) async fn consume_with_credit(
+        &mut self,
+        queue: &str,
+        credit: u16,
+    ) -> ClientResult<()> {
+        self.links().consume_with_credit(queue, credit);
+        self.complete("attach").await
+    }
+
     /// Detaches the senders and receivers, which requeues all unsettled deliveries.
     pub(crate) async fn detach(&mut self) -> ClientResult<()> {
         self.record_settlement(0, true, true);

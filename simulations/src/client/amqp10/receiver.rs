@@ -13,6 +13,8 @@ const UNLIMITED_CREDIT: u32 = 100;
 pub(super) enum Demand {
     /// Up to this many unsettled messages at a time; 0 means unlimited.
     Prefetch(u16),
+    /// Up to this many messages in all.
+    Total(u16),
     /// One message, if one is ready.
     One,
     /// No more messages. The link may still have credit.
@@ -36,6 +38,7 @@ impl Receiver {
         let wanted = match self.demand {
             Demand::Prefetch(0) => UNLIMITED_CREDIT,
             Demand::Prefetch(count) => u32::from(count).saturating_sub(self.unsettled.len() as u32),
+            Demand::Total(count) => return self.finish(count.into(), CreditMode::Echo),
             Demand::One => return self.finish(1, CreditMode::Drain),
             Demand::Stop if rng.random() => return self.finish(credit, CreditMode::Drain),
             Demand::Stop => return self.finish(0, CreditMode::Echo),

@@ -1,5 +1,4 @@
-//! Scenarios for consumer settings: single active consumer, consumer priority, consumer timeout and
-//! delayed retry.
+//! Scenarios for consumer settings: single active consumer, consumer timeout and delayed retry.
 
 use super::{POLL_INTERVAL, Scenario, ScenarioResult, WAIT, WAIT_MS};
 use crate::client::{Client, Event};
@@ -32,32 +31,6 @@ pub(super) async fn single_active(
     if collect_consumer_tags(&mut client, 2 * WAIT).await?.len() > 1 {
         let verdict = Breach::always("two consumers were active at once".into());
         scenario.report_unless_faulted(&client, since, verdict);
-    }
-    client.close().await
-}
-
-/// Checks that the low-priority consumer receives a message only when the other's prefetch window
-/// is full. This holds only in steady state, because consumers reattach one at a time over a new
-/// link.
-pub(super) async fn priority(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
-    let mut client = scenario.client(ctx, &OwnedTable::new()).await?;
-    let since = scenario.oracle.now();
-    for (tag, priority) in [("low", 0), ("high", 1)] {
-        let arguments = OwnedTable::from_iter([("x-priority", priority)]);
-        client
-            .consume_as(tag, &scenario.queue, 2, &arguments)
-            .await?;
-    }
-    for _ in 0..3 {
-        client.publish("", &scenario.queue, false).await?;
-    }
-    let mut tags = collect_consumer_tags(&mut client, Deadline::LATE_MAX).await?;
-    tags.sort();
-    if tags != ["high", "high", "low"] {
-        scenario.report(Breach::in_steady_state(
-            since,
-            format!("deliveries went to consumers {tags:?}"),
-        ));
     }
     client.close().await
 }

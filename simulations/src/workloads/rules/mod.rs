@@ -11,6 +11,7 @@ mod lost_node;
 mod queue_expiry;
 mod replies;
 mod trace;
+mod turns;
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError};
@@ -108,7 +109,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         let outcome = match scenario.kind {
             Trace(case) => trace::run(&scenario, case, ctx).await,
             SingleActive => consumers::single_active(&scenario, ctx).await,
-            ConsumerPriority => consumers::priority(&scenario, ctx).await,
+            ConsumerPriority => turns::run(&scenario, ctx).await,
             ConsumerTimeout => consumers::timeout(&scenario, ctx).await,
             DelayedRetry => consumers::delayed_retry(&scenario, ctx).await,
             Unused => queue_expiry::run(&scenario, ctx).await,
