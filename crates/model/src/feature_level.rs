@@ -50,6 +50,8 @@ impl FeatureLevel {
     /// Enables the check, before a node comes up, of whether the cluster has run without
     /// interruption.
     pub const CONTINUITY: FeatureLevel = FeatureLevel(2);
+    /// Enables [`crate::ring::RingCommand::KeepExchanges`] and its record.
+    pub const KEPT_EXCHANGES: FeatureLevel = FeatureLevel(10);
     /// Enables [`Command::ChangeLink`], requests for the status of shovels and federation links,
     /// and the exchange type `x-federation-upstream`.
     pub const LINKS: FeatureLevel = FeatureLevel(8);

@@ -145,6 +145,8 @@ pub struct Settings {
     pub unroutable_wait: Duration,
     /// How long a silent node keeps its in-memory queues and its connections.
     pub grace_period: Duration,
+    /// Whether non-durable exchanges survive a restart of all nodes. One node with this setting suffices.
+    pub keep_non_durable_exchanges: bool,
     /// The prefetch count of a quorum queue's consumers that set no limit. 0 means unlimited.
     pub quorum_default_prefetch: u32,
     /// The consumer timeout of queues that have none of their own.
@@ -286,6 +288,7 @@ impl Default for Settings {
             limits: Limits::default(),
             unroutable_wait: Duration::from_secs(5),
             grace_period: warren_transport::Timing::GRACE_PERIOD,
+            keep_non_durable_exchanges: false,
             quorum_default_prefetch: 2000,
             consumer_timeout_ms: None,
             default_queue_type: "classic",

@@ -516,6 +516,35 @@ fn full_restart_deletes_non_durable_exchanges() {
 }
 
 #[test]
+fn non_durable_exchange_stays_while_any_member_keeps_it() {
+    let node = warren_model::NodeId(2);
+    let keep = |keeps| {
+        Command::Ring(Box::new(warren_model::ring::RingCommand::KeepExchanges {
+            node,
+            keeps,
+        }))
+    };
+    for end in [keep(false), Command::NodeForgotten { node }] {
+        let mut world = TableFixture::new();
+        world.run_ok(node_up(2, 1));
+        world.run_ok(keep(true));
+        world.run_ok(Command::DeclareExchange(DeclareExchange {
+            durable: false,
+            ..exchange("t", "fanout")
+        }));
+        world.queue("q").bind("t", "", "q");
+        world.run_ok(node_down(2, 1));
+        world.run_ok(node_up(1, 2));
+        assert_eq!(world.binding_count(), 1);
+        world.assert_consistent();
+        world.run_ok(end);
+        world.run_ok(node_up(1, 3));
+        assert!(!exists(&world, "t"));
+        world.assert_consistent();
+    }
+}
+
+#[test]
 fn deleting_vhost_deletes_its_contents() {
     let mut world = TableFixture::new();
     world.run_ok(Command::PutVhost { name: "v".into() });

@@ -143,6 +143,7 @@ pub(crate) fn node_config(
                 message_max: limits.message_bytes_max,
             },
             grace_period: Duration::from_millis(file.cluster.grace_period_ms),
+            keep_non_durable_exchanges: file.cluster.keep_non_durable_exchanges,
             unroutable_wait: Duration::from_millis(limits.unroutable_wait_ms),
             quorum_default_prefetch: limits.quorum_default_prefetch,
             consumer_timeout_ms: Some(limits.consumer_timeout_ms).filter(|ms| *ms > 0),

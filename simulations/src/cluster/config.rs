@@ -49,6 +49,11 @@ impl Cluster {
             lease_clock: crate::faults::suspend::lease_clock(number),
             stripe_bytes: tuning.stripe_bytes,
             grace_period: tuning.grace_period,
+            keep_non_durable_exchanges: tuning.may_keep_exchanges
+                && start
+                    >= options
+                        .draws()
+                        .within(&format!("node {number} keeps exchanges"), 0..4),
             retained_bytes_max: tuning.retained_bytes_max,
             restore_replicas_after: tuning.restore_replicas_after,
             ..Settings::default()

@@ -88,6 +88,7 @@ impl Options {
         options.shards = draws.pick("shards", &[1, 1, 2, 2, 3, 3, 4, 4, 8, 16]);
         options.tuning.grace_period =
             Duration::from_secs(draws.pick("grace period", &[0, 5, 10, 10]));
+        options.tuning.may_keep_exchanges = draws.chance("kept exchanges", 0.3);
         if draws.chance("small allowance", 0.2) {
             options.tuning.retained_bytes_max = SMALL_ALLOWANCE_BYTES;
         }

@@ -93,6 +93,8 @@ pub(crate) struct Tuning {
     pub(crate) shared_body_bytes_min: usize,
     pub(crate) stripe_bytes: usize,
     pub(crate) grace_period: Duration,
+    /// Whether each node keeps non-durable exchanges from a random one of its starts on.
+    pub(crate) may_keep_exchanges: bool,
     pub(crate) retained_bytes_max: u64,
     pub(crate) restore_replicas_after: Option<Duration>,
     /// Whether nodes treat every start as a possible restore from backup, and so wait for all peers.
@@ -186,6 +188,7 @@ impl Options {
                 shared_body_bytes_min: defaults.shared_body_bytes_min,
                 stripe_bytes: defaults.stripe_bytes,
                 grace_period: defaults.grace_period,
+                may_keep_exchanges: false,
                 retained_bytes_max: defaults.retained_bytes_max,
                 restore_replicas_after: defaults.restore_replicas_after,
                 awaits_all: false,

@@ -61,6 +61,8 @@ pub struct Config {
     pub lag_max: Duration,
     /// How long a node may be silent, from its last contact, until it is marked down.
     pub grace_period: Duration,
+    /// Whether non-durable exchanges survive a restart of all nodes. One node with this setting suffices.
+    pub keep_non_durable_exchanges: bool,
     /// Number of entries after which a snapshot is taken and the log before it is purged.
     pub snapshot_every: u64,
     /// Number of entries kept before a snapshot, for nodes that lag slightly.
@@ -111,6 +113,7 @@ impl Config {
             node_down_after: timing.node_down_after,
             lag_max: Timing::LAG_MAX,
             grace_period: Timing::GRACE_PERIOD,
+            keep_non_durable_exchanges: false,
             snapshot_every: 50_000,
             log_kept: 5_000,
             lease_clock: LeaseClock::SYSTEM,

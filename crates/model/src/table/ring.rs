@@ -102,6 +102,14 @@ pub enum RingCommand {
         /// Its current incarnation.
         incarnation: Incarnation,
     },
+    /// Records whether a member is configured to keep non-durable exchanges. They survive a restart of
+    /// all nodes while any member is.
+    KeepExchanges {
+        /// The node.
+        node: NodeId,
+        /// Its setting.
+        keeps: bool,
+    },
 }
 
 impl RingCommand {
@@ -115,6 +123,7 @@ impl RingCommand {
             | Self::Grow { .. }
             | Self::Pin { .. }
             | Self::Retire(_) => FeatureLevel::BALANCED_PLACEMENT,
+            Self::KeepExchanges { .. } => FeatureLevel::KEPT_EXCHANGES,
             Self::MarkAbsent { .. } => FeatureLevel::ABSENT_NODES,
             Self::SetLagging { .. } => FeatureLevel::LAGGING_NODES,
             Self::MarkSilent { .. } | Self::EndGracePeriod { .. } => FeatureLevel::GRACE_PERIODS,

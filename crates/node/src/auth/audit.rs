@@ -290,6 +290,7 @@ impl AuditAction {
             | RingCommand::DescribeNode { .. }
             | RingCommand::MarkAbsent { .. }
             | RingCommand::SetLagging { .. }
+            | RingCommand::KeepExchanges { .. }
             | RingCommand::MarkSilent { .. }
             | RingCommand::EndGracePeriod { .. }
             | RingCommand::FinishRecovery { .. } => None,

@@ -9,7 +9,8 @@
 //! Non-durable exchanges and non-durable replicated queues survive as long as any node is up or
 //! silent. The first `NodeUp` that finds all other nodes down deletes them, because every incarnation
 //! that could have seen them has ended. If all nodes are killed at once, the consensus layer marks
-//! each as down or silent before the first may come up.
+//! each as down or silent before the first may come up. The exchanges stay if any member is configured
+//! to keep them.
 //!
 //! A node that was marked down during a partition may come up again with the same incarnation. Its
 //! sessions then find that their queues have been deleted.
@@ -402,6 +403,7 @@ impl Table {
         self.mark_down(node, applied);
         self.erase_draining(node, applied);
         self.set_profile(node, None, applied);
+        self.set_keeps_exchanges(node, false, applied);
         self.set_absent(node, false, applied);
         if let Some(member) = self.nodes.remove(&node) {
             self.erase(
@@ -503,7 +505,7 @@ impl Table {
         self.recompile_policies();
     }
 
-    /// Deletes all non-durable queues and exchanges.
+    /// Deletes all non-durable queues, and the non-durable exchanges unless a member keeps them.
     fn drop_transients(&mut self, applied: &mut ApplyOutput) {
         let vhosts: Vec<u32> = self.vhost_numbers.values().copied().collect();
         for vhost in vhosts {
@@ -516,6 +518,9 @@ impl Table {
                 .map(|queue| queue.id)
                 .collect();
             self.delete_queues(&queues, applied);
+            if !self.exchange_keepers().is_empty() {
+                continue;
+            }
             let exchanges: Vec<u32> = self.vhosts[vhost].exchanges.values().copied().collect();
             for slot in exchanges {
                 // Deleting an earlier exchange may have cascaded to this one.

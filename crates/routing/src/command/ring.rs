@@ -77,6 +77,9 @@ impl Table {
                     self.set_lagging(node, is_lagging, applied);
                 }
             }
+            RingCommand::KeepExchanges { node, keeps } => {
+                self.set_keeps_exchanges(node, keeps && self.node(node).is_some(), applied);
+            }
             RingCommand::MarkSilent { node, incarnation } => {
                 if self.is_up(node, incarnation) {
                     self.set_silent(node, true, applied);
@@ -184,6 +187,19 @@ impl Table {
         self.ring.absent.extend(is_absent.then_some(node));
         let [before, after] =
             [was_absent, is_absent].map(|is| is.then_some(RingRecord::Absent(node)));
+        self.write_ring_record(before, after, applied);
+    }
+
+    pub(crate) fn set_keeps_exchanges(
+        &mut self,
+        node: NodeId,
+        keeps: bool,
+        applied: &mut ApplyOutput,
+    ) {
+        let kept = self.ring.exchange_keepers.remove(&node);
+        self.ring.exchange_keepers.extend(keeps.then_some(node));
+        let [before, after] =
+            [kept, keeps].map(|is| is.then_some(RingRecord::KeepsExchanges(node)));
         self.write_ring_record(before, after, applied);
     }
 

@@ -89,6 +89,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             },
         )),
         kind::ABSENT_NODE => Record::Ring(RingRecord::Absent(NodeId(k.u64()?))),
+        kind::KEEPS_EXCHANGES => Record::Ring(RingRecord::KeepsExchanges(NodeId(k.u64()?))),
         kind::LAGGING_NODE => Record::Ring(RingRecord::Lagging(NodeId(k.u64()?))),
         kind::FORMER_MEMBER => Record::Ring(RingRecord::FormerMember {
             name: k.text()?.into_owned(),

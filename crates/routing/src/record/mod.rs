@@ -69,6 +69,7 @@ pub(crate) mod kind {
     pub const VHOST_CREATION: u8 = 33;
     pub const PREVIOUS_ARGUMENTS: u8 = 34;
     pub const CONSUMER_GROUP: u8 = 45;
+    pub const KEEPS_EXCHANGES: u8 = 46;
 }
 
 /// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer

@@ -84,6 +84,7 @@ impl Table {
             .chain(self.vhost_creation_records())
             .chain(self.previous_argument_records())
             .chain(self.consumer_group_records())
+            .chain(self.ring.exchange_keeper_records())
     }
 
     fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {

@@ -13,6 +13,7 @@ pub(crate) enum RingRecord {
     Options(ShardId, ShardOptions),
     Absent(NodeId),
     Lagging(NodeId),
+    KeepsExchanges(NodeId),
     Recovery(ShardId, ShardRecovery),
     FormerMember { name: String, address: String },
 }
@@ -37,6 +38,9 @@ impl RingRecord {
                 value.push(pool.code());
                 put_sized(&mut value, pinned_to.as_deref().unwrap_or("").as_bytes());
                 [&[kind::SHARD_OPTIONS][..], &shard.0.to_be_bytes()].concat()
+            }
+            Self::KeepsExchanges(node) => {
+                [&[kind::KEEPS_EXCHANGES][..], &node.0.to_be_bytes()].concat()
             }
             Self::Lagging(node) => [&[kind::LAGGING_NODE][..], &node.0.to_be_bytes()].concat(),
             Self::Absent(node) => [&[kind::ABSENT_NODE][..], &node.0.to_be_bytes()].concat(),
@@ -73,6 +77,7 @@ impl RingRecord {
                     ("initial_shards", settings.initial_shards.to_string()),
                 ],
             ),
+            Self::KeepsExchanges(node) => ("keeps_exchanges", vec![("node", node.to_string())]),
             Self::Lagging(node) => ("lagging_node", vec![("node", node.to_string())]),
             Self::Absent(node) => ("absent_node", vec![("node", node.to_string())]),
             Self::FormerMember { name, address } => {
@@ -102,7 +107,7 @@ impl RingRecord {
 }
 
 impl RingState {
-    /// Returns all records except those of former and lagging members, sorted by key.
+    /// Returns the records that have no method of their own below, sorted by key.
     pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         let profiles = self.profiles.iter();
         let profiles = profiles.map(|(node, profile)| RingRecord::Profile(*node, profile.clone()));
@@ -126,6 +131,11 @@ impl RingState {
         (self.lagging.iter()).map(|node| RingRecord::Lagging(*node).encode())
     }
 
+    /// Returns the records of the members that keep non-durable exchanges, sorted by key.
+    pub(crate) fn exchange_keeper_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
+        (self.exchange_keepers.iter()).map(|node| RingRecord::KeepsExchanges(*node).encode())
+    }
+
     /// Adds a stored record. Returns whether it is a duplicate.
     pub(crate) fn load(&mut self, record: RingRecord) -> bool {
         match record {
@@ -133,6 +143,7 @@ impl RingState {
             RingRecord::Settings(settings) => self.settings.replace(settings).is_some(),
             RingRecord::Options(shard, options) => self.options.insert(shard, options).is_some(),
             RingRecord::Absent(node) => !self.absent.insert(node),
+            RingRecord::KeepsExchanges(node) => !self.exchange_keepers.insert(node),
             RingRecord::Lagging(node) => !self.lagging.insert(node),
             RingRecord::Recovery(shard, last) => self.recoveries.insert(shard, last).is_some(),
             RingRecord::FormerMember { name, address } => {

@@ -21,6 +21,8 @@ pub(crate) struct RingState {
     pub absent: BTreeSet<NodeId>,
     /// The members that are up, but lag behind the metadata log.
     pub lagging: BTreeSet<NodeId>,
+    /// The members that are configured to keep non-durable exchanges.
+    pub exchange_keepers: BTreeSet<NodeId>,
     /// Only shards that have been recovered.
     pub recoveries: BTreeMap<ShardId, ShardRecovery>,
     /// The address of each node that was forgotten without a drain, by name.
@@ -70,6 +72,12 @@ impl Table {
     /// Returns whether a member is up, but has lost its lease because it lags behind the metadata log.
     pub fn is_lagging(&self, node: NodeId) -> bool {
         self.ring.lagging.contains(&node)
+    }
+
+    /// Returns the members that are configured to keep non-durable exchanges. Without any, a restart of
+    /// all nodes deletes those exchanges.
+    pub fn exchange_keepers(&self) -> &BTreeSet<NodeId> {
+        &self.ring.exchange_keepers
     }
 
     /// Returns the address of a node that was forgotten without a drain, unless its name is in use

@@ -289,6 +289,8 @@ pub struct ClusterSection {
     /// How long a silent node keeps its in-memory queues and its connections.
     #[serde(deserialize_with = "units::milliseconds")]
     pub grace_period_ms: u64,
+    /// Whether non-durable exchanges survive a restart of all nodes. One node with this setting suffices.
+    pub keep_non_durable_exchanges: bool,
 }
 
 impl Default for ClusterSection {
@@ -307,6 +309,7 @@ impl Default for ClusterSection {
             shards_per_node: None,
             replicas: None,
             restore_replicas_after_s: 600,
+            keep_non_durable_exchanges: false,
         }
     }
 }

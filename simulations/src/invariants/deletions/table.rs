@@ -26,6 +26,7 @@ struct Summary {
     has_recovered_shard: bool,
     members: Vec<NodeRecord>,
     absent: BTreeSet<NodeId>,
+    exchange_keepers: BTreeSet<NodeId>,
     non_durable: BTreeSet<String>,
 }
 
@@ -40,6 +41,7 @@ impl Summary {
             has_recovered_shard: table.recoveries().next().is_some(),
             members: table.nodes().cloned().collect(),
             absent: ids.filter(|id| table.is_absent(*id)).collect(),
+            exchange_keepers: table.exchange_keepers().clone(),
             non_durable: non_durable
                 .map(|exchange| exchange.name.to_owned())
                 .collect(),
@@ -96,6 +98,14 @@ impl TableChanges {
                 incarnations
                     .check_outage(id, settings.restore_replicas_after.unwrap_or(Duration::MAX))
                     .map_err(|early| format!("{name} was marked absent {early}"))?;
+            }
+            if let Some(exchange) = vanished
+                && before.exchange_keepers.contains(&id)
+                && table.exchange_keepers().contains(&id)
+            {
+                return Err(format!(
+                    "non-durable exchange '{exchange}' was deleted, although {name} keeps it"
+                ));
             }
             if let Some(exchange) = vanished
                 && member.is_alive()

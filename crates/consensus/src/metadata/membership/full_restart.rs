@@ -18,16 +18,42 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_model::ring::RingCommand;
+use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_routing::NodeRecord;
 
+use super::presence::PROPOSE_TIMEOUT;
 use crate::metadata::{DUTIES, MetadataCore};
 use crate::raft::messages::{Reply, Request};
+use crate::recovery::RollbackStatus;
 
 /// Delay before a node repeats a refused `NodeUpCheck` request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl MetadataCore {
+    /// Records in the table whether this member keeps non-durable exchanges, so that all nodes decide
+    /// alike. A new setting must precede `NodeUp`, which may delete them. Returns true if the table
+    /// needed no change, and otherwise sleeps for `RETRY_INTERVAL`.
+    pub(super) async fn record_exchange_setting(&self) -> bool {
+        let (node, keeps) = (self.me(), self.config.keep_non_durable_exchanges);
+        let is_outdated = {
+            let table = self.machine.table().read();
+            table.level() >= FeatureLevel::KEPT_EXCHANGES
+                && table.node(node).is_some()
+                && table.exchange_keepers().contains(&node) != keeps
+        };
+        if !is_outdated {
+            return true;
+        }
+        let has_leader = self.leader.borrow().is_some();
+        if has_leader && self.generations.rollback_status() == RollbackStatus::Participating {
+            let command = Command::Ring(Box::new(RingCommand::KeepExchanges { node, keeps }));
+            self.propose(command, PROPOSE_TIMEOUT).await;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        false
+    }
+
     /// Whether this node may propose `NodeUp` now. Checks with the leader if necessary, and sleeps
     /// for `RETRY_INTERVAL` before returning false.
     pub(crate) async fn may_propose_node_up(&self) -> bool {

@@ -20,7 +20,7 @@ use crate::metadata::{MetadataCore, PRESENCE};
 use crate::raft::messages::Request;
 use crate::recovery::RollbackStatus;
 
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node that is shutting down waits for the cluster to mark it down.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff before a flapping node is marked up again. It doubles from the minimum to the maximum
@@ -54,6 +54,9 @@ impl MetadataCore {
                     wire.set_cluster(cluster);
                 }
                 known_cluster = Some(cluster);
+            }
+            if !self.record_exchange_setting().await {
+                continue;
             }
             if let Some(up) = self.pending_node_up() {
                 if !self.may_propose_node_up().await {

@@ -56,6 +56,7 @@ pub(super) enum Check {
     UnroutableMessages,
     DeadLetterExchangeMissing,
     AlternateExchangeMissing,
+    ExchangeNotDurable,
     ArgumentIgnored,
     DelayIgnored,
     MessagesParked,

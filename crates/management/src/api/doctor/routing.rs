@@ -1,4 +1,5 @@
-//! Checks for messages that reach no queue, and for settings that name a missing exchange.
+//! Checks for messages that reach no queue, for settings that name a missing exchange, and for
+//! bindings that a restart deletes.
 
 use super::arguments::{IgnoredArguments, check_delays};
 use super::finding::{Check, Finding, Findings};
@@ -96,17 +97,31 @@ fn describe_bindings(table: &Table, vhost: &str, exchange: &str) -> String {
     }
 }
 
-/// The objects that refer to each missing exchange: their number, and the first one's name. One
+/// The objects that refer to each exchange: their number, and the first one's name. One
 /// policy may affect thousands of objects, which is still one mistake.
 #[derive(Default)]
-struct MissingExchanges(BTreeMap<String, (u64, String)>);
+struct ExchangeReferrers(BTreeMap<String, (u64, String)>);
 
-impl MissingExchanges {
+impl ExchangeReferrers {
     fn add_if_missing(&mut self, table: &Table, vhost: &str, exchange: &str, referrer: &str) {
         if table.exchange(vhost, exchange).is_none() {
-            let entry = self.0.entry(exchange.to_owned());
-            entry.or_insert_with(|| (0, referrer.to_owned())).0 += 1;
+            self.add(exchange, referrer);
         }
+    }
+
+    /// Adds the exchanges that lead to a queue, and that a restart deletes without it.
+    fn add_non_durable_sources(&mut self, table: &Table, queue: &QueueView<'_>) {
+        if queue.durable && queue.exclusive.is_none() && table.exchange_keepers().is_empty() {
+            let sources = table.exchanges_leading_to(queue.id, FOLLOWED_BINDINGS_MAX);
+            for source in sources.iter().filter(|source| !source.durable) {
+                self.add(source.name, queue.name);
+            }
+        }
+    }
+
+    fn add(&mut self, exchange: &str, referrer: &str) {
+        let entry = self.0.entry(exchange.to_owned());
+        entry.or_insert_with(|| (0, referrer.to_owned())).0 += 1;
     }
 }
 
@@ -145,13 +160,15 @@ pub(super) async fn check_objects(
     ignored: &mut IgnoredArguments,
     findings: &mut Findings,
 ) -> Fallbacks {
-    let (mut fallbacks, mut missing) = (Fallbacks::default(), MissingExchanges::default());
+    let (mut fallbacks, mut missing) = (Fallbacks::default(), ExchangeReferrers::default());
+    let mut non_durable = ExchangeReferrers::default();
     scan_by_name(node, |table, after| {
         let queues = table.queues_after(vhost, after).take(CHUNK_SIZE);
         let queues = queues.inspect(|queue| {
             let settings = table.queue_settings(queue);
             ignored.add_queue(queue, &settings);
             check_delays(table, queue, findings);
+            non_durable.add_non_durable_sources(table, queue);
             if let Some(target) = settings.dead_letters {
                 let exchange = String::from_utf8_lossy(&target.exchange);
                 missing.add_if_missing(table, vhost, &exchange, queue.name);
@@ -164,6 +181,7 @@ pub(super) async fn check_objects(
         queues.last().map(|queue| queue.name.to_owned())
     })
     .await;
+    report_non_durable_exchanges(vhost, non_durable, findings);
     report_dead_letter_exchanges(vhost, std::mem::take(&mut missing), findings);
     scan_by_name(node, |table, after| {
         let exchanges = table.exchanges_after(vhost, after).take(CHUNK_SIZE);
@@ -181,7 +199,21 @@ pub(super) async fn check_objects(
     fallbacks
 }
 
-fn report_dead_letter_exchanges(vhost: &str, missing: MissingExchanges, findings: &mut Findings) {
+fn report_non_durable_exchanges(vhost: &str, found: ExchangeReferrers, findings: &mut Findings) {
+    for (exchange, (number, first)) in found.0 {
+        let summary = format!(
+            "Exchange '{exchange}' in vhost '{vhost}' is not durable, but routes to {}. A restart \
+             of all nodes deletes the exchange and its bindings.",
+            describe_referrers("durable queue", &first, number)
+        );
+        let remedy = "Set cluster.keep_non_durable_exchanges = true on the nodes, or delete the \
+                      exchange and have its clients declare it as durable.";
+        let finding = Finding::warning(Check::ExchangeNotDurable, summary, remedy);
+        findings.add(finding.on_exchange(vhost, &exchange).with_weight(number));
+    }
+}
+
+fn report_dead_letter_exchanges(vhost: &str, missing: ExchangeReferrers, findings: &mut Findings) {
     for (exchange, (number, first)) in missing.0 {
         let summary = format!(
             "Exchange '{exchange}' in vhost '{vhost}' does not exist, but it is the dead-letter \
@@ -200,7 +232,7 @@ fn report_dead_letter_exchanges(vhost: &str, missing: MissingExchanges, findings
     }
 }
 
-fn report_alternate_exchanges(vhost: &str, missing: MissingExchanges, findings: &mut Findings) {
+fn report_alternate_exchanges(vhost: &str, missing: ExchangeReferrers, findings: &mut Findings) {
     for (alternate, (number, first)) in missing.0 {
         let summary = format!(
             "Exchange '{alternate}' in vhost '{vhost}' does not exist, but it is the alternate \

@@ -34,6 +34,7 @@ pub(super) fn collect(
     let mut notes = unlinked_queue_notes(&topology.queues);
     notes.extend(linked_queue_notes(&linked, &source.list("consumers")?));
     notes.extend(routing_notes(definitions));
+    notes.extend(non_durable_exchange_note(topology));
     notes.extend(protocol_notes(&source.list("connections")?));
     // RabbitMQ responds with 404 for a user from another backend, such as LDAP.
     let user_limits = source.get(&format!("/api/user-limits/{}", segment(source.user())));
@@ -167,6 +168,24 @@ fn routing_notes(definitions: &Value) -> Vec<String> {
     exchanges.chain(policies).collect()
 }
 
+fn non_durable_exchange_note(topology: &Topology) -> Option<String> {
+    let lasting = (topology.queues.iter())
+        .filter(|row| row["durable"] == true && QueueKind::of(row) != QueueKind::Temporary);
+    let upstream = topology.upstream_of(lasting.map(Object::queue));
+    let non_durable = topology
+        .exchanges
+        .iter()
+        .filter(|row| row["durable"] == false);
+    let named = first_and_more(
+        non_durable
+            .map(Object::exchange)
+            .filter(|exchange| upstream.contains(exchange)),
+    )?;
+    Some(format!(
+        "{named}: not durable, but routes to a durable queue; a restart of all Warren nodes deletes such an exchange and its bindings, unless cluster.keep_non_durable_exchanges is set"
+    ))
+}
+
 fn protocol_notes(connections: &[Value]) -> Vec<String> {
     let mut counts = BTreeMap::<&str, usize>::new();
     for protocol in connections.iter().map(|row| text(row, "protocol")) {
@@ -222,6 +241,8 @@ fn size_notes(queues: &[Value], message_max: u64) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
     use super::*;
     use serde_json::json;
 
@@ -248,6 +269,27 @@ mod tests {
             notes[0].starts_with("queue 'large' in vhost '/': "),
             "{notes:?}"
         );
+    }
+
+    #[test]
+    fn non_durable_exchange_is_named_if_it_leads_to_a_durable_queue() {
+        let object = |name, durable| json!({"vhost": "/", "name": name, "durable": durable});
+        let bind = |source, kind, to| json!({"vhost": "/", "source": source, "destination_type": kind, "destination": to});
+        let topology = Topology {
+            queues: vec![object("billing", true), object("screen", false)],
+            exchanges: vec![
+                object("news", false),
+                object("inner", true),
+                object("shop", false),
+            ],
+            bindings: vec![
+                bind("news", "queue", "screen"),
+                bind("shop", "exchange", "inner"),
+                bind("inner", "queue", "billing"),
+            ],
+        };
+        let note = non_durable_exchange_note(&topology).unwrap();
+        assert!(note.starts_with("exchange 'shop' in vhost '/': "), "{note}");
     }
 
     #[test]
