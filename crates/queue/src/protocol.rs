@@ -113,6 +113,16 @@ pub struct ShardBatch {
     pub block: Bytes,
 }
 
+impl ShardBatch {
+    /// Whether the leader logs the batch without delay, together with all earlier changes. A session
+    /// sends an empty batch for just that effect.
+    pub fn is_urgent(&self) -> bool {
+        !self.items.is_empty()
+            || self.settled.is_empty()
+            || (self.settled.iter()).any(|item| item.settlement == Settlement::AutoAckGet)
+    }
+}
+
 /// One publish to one queue: the location of its record in the batch's block.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
 pub struct PublishItem {

@@ -237,6 +237,11 @@ impl Publisher {
             out.history_writes.clear();
             return None;
         }
+        Some(self.seal(index, shard))
+    }
+
+    fn seal(&mut self, index: usize, shard: ShardId) -> u64 {
+        let out = &mut self.outgoing[index];
         let _history_writes = std::mem::take(&mut out.history_writes);
         let (block, items, tagged) = out.take_publishes(self.is_memory_scarce);
         let settled = std::mem::take(&mut out.settled);
@@ -263,7 +268,20 @@ impl Publisher {
         };
         let number = to.last;
         to.in_flight.insert(number, in_flight);
-        Some(number)
+        number
+    }
+
+    /// Makes the leaders log the flushed settlements without their usual delay.
+    pub(crate) fn hurry_settlements(&mut self) {
+        for index in 0..self.outgoing.len() {
+            if let BatchTarget::Shard(shard) = self.outgoing[index].target
+                && let Some(to) = self.to_shards.get(&shard)
+                && (to.in_flight.last_key_value()).is_some_and(|(_, last)| !last.batch.is_urgent())
+            {
+                let number = self.seal(index, shard);
+                self.send_batch(shard, number);
+            }
+        }
     }
 
     /// Returns an in-flight batch, unless its shard was abandoned.
@@ -380,7 +398,8 @@ impl Publisher {
             let unsent = to
                 .in_flight
                 .iter()
-                .find(|(_, b)| !b.sent && now >= b.since + leader_wait);
+                .take_while(|(_, b)| now >= b.since + leader_wait)
+                .find(|(_, b)| !b.sent);
             let Some((&from, _)) = unsent else { continue };
             // No later batch was sent either, because an available leader would have received them
             // all.
@@ -407,10 +426,12 @@ impl Publisher {
     /// Returns when [`Self::expire_batches`] must next be called.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let leader_wait = self.handles.cluster.settings().unroutable_wait;
+        // Hundreds of settlements may be in flight. Those behind a recent batch are not due before it.
+        let may_expire = |b: &&ShardInFlight| !b.sent || b.since.elapsed() < leader_wait;
         let first = self
             .to_shards
             .values()
-            .filter_map(|to| to.in_flight.values().find(|b| !b.sent))
+            .filter_map(|to| to.in_flight.values().find(may_expire))
             .map(|b| b.since + leader_wait);
         let oldest = self
             .to_shards
@@ -450,6 +471,9 @@ impl Publisher {
 
     /// Returns the number of the last in-flight batch that has a message for a replicated queue.
     pub(crate) fn last_batch_for(&self, shard: ShardId, queue: QueueId) -> Option<u64> {
+        if self.unfinished_items == 0 {
+            return None;
+        }
         let mut in_flight = self.to_shards.get(&shard)?.in_flight.iter().rev();
         let last = in_flight.find(|(_, sent)| sent.batch.items.iter().any(|i| i.queue == queue));
         last.map(|(number, _)| *number)
@@ -458,6 +482,7 @@ impl Publisher {
     /// Requests `receipt` for each in-flight batch with a settlement, and returns their number.
     pub(crate) fn request_receipts(&mut self, receipt: u64) -> usize {
         self.confirms_settlements = true;
+        self.hurry_settlements();
         let mut count = 0;
         for to in self.to_shards.values_mut() {
             let batches = to.in_flight.values_mut();

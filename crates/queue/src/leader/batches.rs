@@ -297,12 +297,7 @@ impl QueueLeader {
         }
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);
-        let is_awaited = !batch.items.is_empty()
-            || batch
-                .settled
-                .iter()
-                .any(|s| s.settlement == Settlement::AutoAckGet);
-        let entry = if is_awaited {
+        let entry = if batch.is_urgent() {
             term.proposals.urgently()
         } else {
             term.proposals.lazily()

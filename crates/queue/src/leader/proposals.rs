@@ -21,11 +21,9 @@ const IN_FLIGHT_MAX: usize = 4;
 /// The size at which an entry is closed; it may overshoot by one batch. Followers can receive and
 /// store a few MiB within their timeouts, however many clients publish at once.
 const ENTRY_BYTES: usize = 8 << 20;
-/// Non-urgent changes, such as settlements, wait to share an entry with publishes. They wait as long
-/// as the last entry took to commit, within these limits, because the next publishes of a client
-/// with a confirm window arrive after about that time.
-const LAZY_DELAY_MIN: Duration = Duration::from_millis(5);
-const LAZY_DELAY_MAX: Duration = Duration::from_millis(50);
+/// How long changes that nobody awaits, such as settlements, wait to share an entry. A shard whose
+/// queues are only consumed from therefore syncs about 20 times per second.
+const LAZY_DELAY: Duration = Duration::from_millis(50);
 
 /// An action that runs once all earlier changes have been applied.
 #[derive(Debug)]
@@ -58,8 +56,6 @@ pub(super) struct EntryPipeline {
     in_flight: VecDeque<(Duration, Vec<DeferredAction>)>,
     /// The size of each in-flight and closed entry, oldest first.
     sizes: VecDeque<u64>,
-    /// How long the last applied entry was in flight.
-    commit_time: Duration,
     /// The number of entries that have been closed.
     closed_count: u64,
 }
@@ -165,8 +161,7 @@ impl EntryPipeline {
     /// necessary.
     pub(super) fn next_deadline(&mut self, now: Duration) -> Option<Duration> {
         let waits = !self.pending.is_empty();
-        let delay = self.commit_time.clamp(LAZY_DELAY_MIN, LAZY_DELAY_MAX);
-        let deadline = waits.then(|| *self.deadline.get_or_insert(now + delay));
+        let deadline = waits.then(|| *self.deadline.get_or_insert(now + LAZY_DELAY));
         deadline.filter(|deadline| *deadline > now)
     }
 
@@ -186,8 +181,7 @@ impl EntryPipeline {
     pub(super) fn pop_applied(&mut self, now: Duration) -> Option<(Duration, Vec<DeferredAction>)> {
         let (proposed_at, actions) = self.in_flight.pop_front()?;
         self.sizes.pop_front();
-        self.commit_time = now.saturating_sub(proposed_at);
-        Some((self.commit_time, actions))
+        Some((now.saturating_sub(proposed_at), actions))
     }
 }
 
@@ -199,24 +193,4 @@ fn spans(queue: QueueId, run: Range<u64>) -> impl Iterator<Item = MessageSpan> {
             position,
             count: u32::try_from(end - position).unwrap_or(u32::MAX),
         })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lazy_change_waits_as_long_as_the_last_commit_took_within_limits() {
-        let (mut pipeline, mut now) = (EntryPipeline::default(), Duration::ZERO);
-        for (commit_ms, delay_ms) in [(1, 5), (20, 20), (900, 50), (2, 5)] {
-            pipeline.urgently().dropped(QueueId(1));
-            assert!(pipeline.next_entry(now).is_some());
-            now += Duration::from_millis(commit_ms);
-            assert!(pipeline.pop_applied(now).is_some());
-            pipeline.lazily().returned(QueueId(1), 0);
-            let due = now + Duration::from_millis(delay_ms);
-            assert_eq!(pipeline.next_deadline(now), Some(due));
-            assert_eq!(pipeline.next_entry(now), None);
-        }
-    }
 }

@@ -26,7 +26,7 @@ impl QueueClient {
     /// the session's earlier messages. On [`CONNECTION_CHANNEL`], the connection is closing.
     pub(super) fn fence(&mut self, channel: u16, id: u64) {
         if channel == CONNECTION_CHANNEL {
-            self.finish_commits();
+            self.send_last_batches();
         }
         self.flush();
         if channel == CONNECTION_CHANNEL && self.has_unfinished_work() {
@@ -87,6 +87,14 @@ impl QueueClient {
                 id,
             });
         }
+    }
+
+    /// Sends the remaining work of a closing connection. Nobody will resend its settlements to another
+    /// leader, so they are logged at once.
+    pub(super) fn send_last_batches(&mut self) {
+        self.finish_commits();
+        self.flush();
+        self.publisher.hurry_settlements();
     }
 
     /// Closes the connection on behalf of an operator or the node. If the client's own close is

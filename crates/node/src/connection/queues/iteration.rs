@@ -155,8 +155,7 @@ impl QueueClient {
 
     /// Releases the session's resources after the connection has ended.
     pub(crate) fn disconnect(&mut self) {
-        self.finish_commits();
-        self.flush();
+        self.send_last_batches();
         self.send_held_back_purges();
         self.handles.alarms.end_turn(self.id);
         self.identity.release_usage();

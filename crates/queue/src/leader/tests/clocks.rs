@@ -24,7 +24,7 @@ fn time_until_deletion_ms(rig: &mut Rig) -> u64 {
 fn idle_time_survives_leader_changes_and_excludes_outages() {
     let mut rig = expiring();
     for _ in 0..3 {
-        rig.advance(3010);
+        rig.advance(3060);
         rig.now.wall_ms += 3_600_000;
         rig.elect();
         rig.finish_recovery();

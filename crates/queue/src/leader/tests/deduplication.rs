@@ -86,7 +86,7 @@ fn oldest_key_is_evicted_at_the_limit() {
 fn halve_keys(rig: &mut Rig) -> u64 {
     let bytes_max = rig.leader.key_bytes() / 2;
     let evicted = rig.act(|leader, step| leader.limit_keys(QUEUE, bytes_max, step));
-    rig.advance(5);
+    rig.flush();
     evicted
 }
 
@@ -98,7 +98,7 @@ fn keys_of_an_empty_queue_need_no_memory_that_blocks_publishers() {
         assert_eq!(rig.leader.memory().required, 0);
         assert!(rig.leader.key_bytes() > 0);
         rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
-        rig.advance(5);
+        rig.flush();
         assert_eq!((rig.leader.key_bytes(), rig.state.key_bytes()), (0, 0));
     }
 }

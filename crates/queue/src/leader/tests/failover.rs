@@ -17,7 +17,7 @@ fn with_messages(count: u64) -> Rig {
 }
 
 fn elect_with_stale_table(rig: &mut Rig) {
-    rig.advance(5);
+    rig.flush();
     rig.set_table_stale(true);
     rig.elect_with(|_, _| {});
     rig.finish_recovery();

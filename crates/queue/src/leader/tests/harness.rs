@@ -388,6 +388,16 @@ impl Rig {
         }
     }
 
+    /// Makes the leader propose its pending changes, and advances the clock by 5 ms.
+    pub(super) fn flush(&mut self) {
+        self.advance(5);
+        self.act(|leader, _| {
+            if let Some(term) = &mut leader.term {
+                term.proposals.hurry();
+            }
+        });
+    }
+
     /// Replaces the leader, discarding uncommitted entries. The new leader starts from the state
     /// after an encode and decode round trip.
     pub(super) fn elect(&mut self) {
@@ -431,7 +441,7 @@ impl Rig {
 
     /// Lets the leader propose all pending changes, then replaces it if the queue is replicated.
     pub(super) fn fail_over(&mut self) {
-        self.advance(5);
+        self.flush();
         if self.leader.term() > 0 {
             self.elect();
             self.finish_recovery();

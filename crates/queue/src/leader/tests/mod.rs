@@ -2,6 +2,7 @@
 
 mod causes;
 mod clocks;
+mod commits;
 mod consumers;
 mod deduplication;
 mod delayed;

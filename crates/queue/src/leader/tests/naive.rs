@@ -156,7 +156,7 @@ fn step(
             model.settle(message, settlement);
         }
         11 if rig.leader.term() > 0 => {
-            rig.advance(5);
+            rig.flush();
             rig.elect();
             for (number, outcome) in rig.outcomes.clone().into_iter().rev().take(3) {
                 assert_eq!(rig.send(number), Some(outcome));

@@ -115,7 +115,7 @@ fn settlement_without_successor_shares_a_later_entry() {
     let entries = rig.env.log.len();
     rig.accept_received();
     assert_eq!(rig.env.log.len(), entries);
-    rig.advance(5);
+    rig.flush();
     assert_eq!(rig.leader.memory().required, 0);
 }
 

@@ -112,7 +112,7 @@ fn annotations_survive_failovers_and_reach_operators_consumers_and_dead_letters(
     TestLink::new(&mut rig, 1, 2);
     modify(&mut rig, FAILED, "x-a", "1");
     assert_eq!(text_headers(&rig.received[0].record), ["x-a=1"]);
-    rig.advance(5);
+    rig.flush();
     // This batch is lost with its leader, and resent twice.
     modify(&mut rig, FAILED, "x-b", "2");
     rig.elect();
@@ -138,7 +138,7 @@ fn annotations_survive_failovers_and_reach_operators_consumers_and_dead_letters(
     assert_eq!(text_headers(letter), ["x-a=3", "x-b=2"]);
     assert_eq!(counts(letter), (3, 0));
     rig.forward(DeadLetterOutcome::Confirmed);
-    rig.advance(5);
+    rig.flush();
     assert_eq!(rig.leader.memory().required, 0);
     assert_eq!(rig.state.index_usage().backlog_bytes, 0);
 }
@@ -185,7 +185,7 @@ fn annotations_are_counted_and_stop_growing_when_memory_or_disk_is_short() {
         for _ in 0..100 {
             modify(&mut rig, FAILED, "x-a", &"v".repeat(4000));
         }
-        rig.advance(5);
+        rig.flush();
         assert_eq!(rig.stats().0.ready, 100);
         assert!(expected.contains(&rig.leader.memory().required));
         assert!(expected.contains(&(rig.state.index_usage().backlog_bytes / 3)));
@@ -222,7 +222,7 @@ fn modification_that_fills_an_entry_counts_once_after_a_failover() {
     });
     rig.publish([plain(1)]);
     TestLink::new(&mut rig, 1, 1);
-    rig.advance(5);
+    rig.flush();
     let (got, value, entries) = (rig.received[0].clone(), "v".repeat(4000), rig.env.log.len());
     // No time passes, so only a full entry is proposed.
     let mut failures = 0;

@@ -16,7 +16,7 @@ impl Rig {
     fn quarantine_with(&mut self, positions: &[u64], held: HeldMessages) -> Vec<u64> {
         let positions = positions.iter().copied().collect();
         let removed = self.act(|leader, step| leader.quarantine(QUEUE, &positions, held, step));
-        self.advance(5);
+        self.flush();
         removed.into_iter().collect()
     }
 }

@@ -240,7 +240,7 @@ fn requeue_with_estimated_size_reads_only_that_message() {
     rig.publish([1_000_000_000].into_iter().chain([1; 1000]).map(plain));
     let (long, short) = (rig.get().unwrap(), rig.get().unwrap());
     rig.settle(&short, Settlement::Accept);
-    rig.advance(5);
+    rig.flush();
     rig.move_to_store();
     rig.elect();
     rig.reattach(GETTER, None, &[long.position]);
