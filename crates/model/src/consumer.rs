@@ -61,8 +61,8 @@ pub enum Settlement {
     Accept,
     /// Removed by the session on behalf of a no-ack consumer. Not counted as an acknowledgement.
     AutoAck,
-    /// Like `AutoAck`, for a no-ack get. The client's response waits for the removal, so it is
-    /// logged without delay.
+    /// Like `AutoAck`, for a no-ack get from a quorum queue. The client's response waits for the
+    /// removal, so it is logged without delay.
     AutoAckGet,
     /// Rejected: dropped, or dead-lettered if the queue is configured for it.
     Discard,

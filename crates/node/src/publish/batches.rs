@@ -170,6 +170,8 @@ struct ShardInFlight {
 pub(super) struct ShardBatches {
     last: u64,
     in_flight: BTreeMap<u64, ShardInFlight>,
+    /// The number of the last batch with a settlement from [`Publisher::settle_get`].
+    last_get: u64,
     /// See [`Publisher::abandon_shard`].
     is_abandoned: bool,
 }
@@ -498,6 +500,20 @@ impl Publisher {
     pub(crate) fn has_uncommitted_publishes(&self) -> bool {
         let mut batches = self.to_shards.values().flat_map(|to| to.in_flight.values());
         batches.any(|sent| !sent.batch.items.is_empty())
+    }
+
+    /// Adds the settlement of a no-ack get whose response does not await the commit. The session must
+    /// then last until the commit, or a leader change would deliver the message again.
+    pub(crate) fn settle_get(&mut self, shard: ShardId, settled: SettlementItem) {
+        self.settle(BatchTarget::Shard(shard), settled);
+        let to = self.to_shards.entry(shard).or_default();
+        to.last_get = to.last + 1;
+    }
+
+    /// Returns whether a flushed settlement from [`Self::settle_get`] awaits its outcome.
+    pub(crate) fn has_uncommitted_gets(&self) -> bool {
+        (self.to_shards.values())
+            .any(|to| !to.is_abandoned && to.in_flight.contains_key(&to.last_get))
     }
 
     /// Returns whether a shard's batch still awaits its outcome.

@@ -10,6 +10,7 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::ToSession;
 use crate::publish::PublishHandles;
+use crate::tasks;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -35,6 +36,24 @@ pub(super) enum SessionInterrupted {
 pub(super) struct StandalonePublisher {
     pub(super) publisher: Publisher,
     inbox: mpsc::UnboundedReceiver<InboxMessage>,
+}
+
+impl Publisher {
+    /// Continues the session of a lost connection until its no-ack gets have committed or timed out.
+    pub(crate) fn finish_gets(self, inbox: mpsc::UnboundedReceiver<InboxMessage>) {
+        let mut session = StandalonePublisher {
+            publisher: self,
+            inbox,
+        };
+        tasks::spawn(async move {
+            while session.publisher.has_uncommitted_gets()
+                && !session.publisher.handles.messenger.refuses_sessions()
+                && session.drive().await.is_ok()
+            {
+                session.publisher.outcomes.clear();
+            }
+        });
+    }
 }
 
 impl StandalonePublisher {

@@ -19,6 +19,7 @@ use crate::auth::login::counts::LoginProtocol;
 use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
+use crate::publish::Publisher;
 use crate::stats::connection::{ChannelInfo, ConnectionStatus};
 use crate::stats::meter;
 use crate::stats::protocol::ClientProtocol;
@@ -227,6 +228,10 @@ impl Protocol for Amqp091 {
 
     fn disconnect(&mut self) {
         self.queues.disconnect();
+    }
+
+    fn into_unfinished_publisher(self) -> Option<Publisher> {
+        self.queues.into_unfinished_publisher()
     }
 
     fn describe(

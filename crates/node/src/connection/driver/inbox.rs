@@ -118,6 +118,11 @@ impl SessionInbox {
         }
     }
 
+    /// Discards the deferred deliveries, and returns the receiver of further messages.
+    pub(crate) fn into_receiver(self) -> mpsc::UnboundedReceiver<InboxMessage> {
+        self.inbox
+    }
+
     /// Returns the memory of the deferred deliveries.
     pub(crate) fn deferred_bytes(&self) -> u64 {
         self.deferred_bytes

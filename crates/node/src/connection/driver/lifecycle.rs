@@ -257,11 +257,10 @@ impl Lifecycle {
         }
     }
 
-    /// Unregisters the session, and logs its end. The first close that either side sent is its
+    /// Logs the end of the session. The first close that either side sent is its
     /// cause. Many clients then drop the socket instead of completing the exchange, which must not
     /// be mistaken for their own decision.
     pub(crate) fn finish(self, session: &SessionView<'_>, end: LoopEnd) {
-        self.handles.messenger.unregister_session(self.id);
         let close = session.close_cause.cloned();
         let is_orderly = close.is_some();
         let cause = close.unwrap_or_else(|| end.into_cause(self.profile.close_request));

@@ -177,6 +177,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         self.protocol.disconnect();
         let is_finished = self.is_finished();
         self.lifecycle.finish(&self.protocol.session().view(), end);
+        let id = self.protocol.identity().id;
+        match self.protocol.into_unfinished_publisher() {
+            Some(publisher) => publisher.finish_gets(self.inbox.into_receiver()),
+            None => self.handles.messenger.unregister_session(id),
+        }
         is_finished.then(|| self.socket.into_stream())
     }
 

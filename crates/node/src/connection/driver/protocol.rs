@@ -7,6 +7,7 @@ use crate::cluster::rpc::ConnectionDetail;
 use crate::connection::identity::ClientIdentity;
 use crate::connection::registry::ConnectionInfo;
 use crate::connection::unread::UnreadAccount;
+use crate::publish::Publisher;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::protocol::ClientProtocol;
 use std::task::Context;
@@ -19,7 +20,7 @@ use warren_host::{LoginError, MessageCounts, ProtocolSession};
 ///
 /// An iteration calls the methods from [`Self::tick`] to [`Self::end_iteration`] in the order of
 /// their declaration. None of them may block.
-pub(crate) trait Protocol {
+pub(crate) trait Protocol: Sized {
     type Session: ProtocolSession;
     const PROFILE: &'static Profile;
 
@@ -108,6 +109,10 @@ pub(crate) trait Protocol {
     }
     /// Releases the session's resources after the event loop has ended, including its usage count.
     fn disconnect(&mut self);
+    /// Returns the publisher of a disconnected session, if it has yet to commit no-ack gets.
+    fn into_unfinished_publisher(self) -> Option<Publisher> {
+        None
+    }
 
     /// Completes `status`, whose rates cover `period`, and sends it. The requester may have timed
     /// out.

@@ -122,6 +122,7 @@ impl QueueClient {
             request.kind.is_harmful_if_late() && request.kind.consumer().is_none()
         };
         self.publisher.has_uncommitted_publishes()
+            || self.publisher.has_uncommitted_gets()
             || !self.held_back.is_empty()
             || self.pending.values().any(may_be_retried)
     }

@@ -3,9 +3,10 @@
 
 use super::QueueClient;
 use crate::cluster::inbox::{DirectReply, InboxMessage};
-use crate::cluster::wire::ToSession;
+use crate::cluster::wire::{ControlAction, ToSession};
 use crate::connection::driver::socket::ClientSocket;
-use crate::publish::replies;
+use crate::publish::{Publisher, replies};
+use std::collections::BTreeSet;
 use tokio::time::Instant;
 use warren_host::{Consuming as _, QueueSession};
 use warren_model::message::Message;
@@ -160,12 +161,25 @@ impl QueueClient {
         self.handles.alarms.end_turn(self.id);
         self.identity.release_usage();
         self.events.end();
-        self.publisher.notify_session_end();
+        if self.publisher.has_uncommitted_gets() {
+            // The leaders learn of the end only after the commit, which may need an election.
+            let consumers: BTreeSet<u32> = self.attachments.keys().copied().collect();
+            for consumer in consumers {
+                self.consumer_call(consumer, ControlAction::Release);
+            }
+        } else {
+            self.publisher.notify_session_end();
+        }
         if self.exclusive {
             self.handles
                 .clone()
                 .delete_exclusive(self.id, self.proposals.clone());
         }
+    }
+
+    /// Returns the publisher if it must outlive [`Self::disconnect`].
+    pub(crate) fn into_unfinished_publisher(self) -> Option<Publisher> {
+        Some(self.publisher).filter(Publisher::has_uncommitted_gets)
     }
 }
 

@@ -58,7 +58,7 @@ use warren_model::{NodeId, QueueId, QueueRef, SessionId, ShardId};
 /// Delay between attempts to reach a queue leader that was lost or has moved.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A message fetched from a replicated queue by a get in no-ack mode, waiting for its
+/// A message fetched from a quorum queue by a get in no-ack mode, waiting for its
 /// settlement to commit.
 ///
 /// The client receives the message only after the commit. By then it is removed from the queue for
@@ -99,7 +99,7 @@ impl PendingQueueRequest {
 #[derive(Clone)]
 enum ResponseAction {
     Reply,
-    /// Completes a no-ack get from a replicated queue; see [`PendingGet`].
+    /// Completes a no-ack get from a replicated queue, whose message the session settles.
     SettleGet,
     /// Completes the deletion of the queue `name`. `messages` is the length that the leader
     /// reported when it began, kept in case the leader is lost before its final response.

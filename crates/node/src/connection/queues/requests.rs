@@ -21,6 +21,7 @@ use warren_model::message::Message;
 use warren_model::{
     Command, ConsumerOptions, Credit, QueueId, QueueRef, Refusal, Settlement, ShardId,
 };
+use warren_routing::QUORUM;
 
 /// The refusal for a purge or deletion that reached a leader without a response. The operation may
 /// still commit.
@@ -123,34 +124,19 @@ impl QueueClient {
                 if let Some(attachment) = self.attachments.get_mut(&item.consumer) {
                     attachment.last_get = (id, item.position);
                 }
+                let get = PendingGet {
+                    channel: request.channel,
+                    id,
+                    block: block.clone(),
+                    offset: item.offset,
+                    position: item.position | epoch_bits,
+                    redelivered: item.redelivered,
+                    remaining,
+                };
                 if matches!(request.on_response, ResponseAction::SettleGet) {
-                    let get = PendingGet {
-                        channel: request.channel,
-                        id,
-                        block: block.clone(),
-                        offset: item.offset,
-                        position: item.position | epoch_bits,
-                        redelivered: item.redelivered,
-                        remaining,
-                    };
-                    return self.settle_get(item.consumer, get);
-                }
-                match Message::read(block, item.offset) {
-                    Ok(message) => {
-                        let got = GetDelivery {
-                            position: item.position | epoch_bits,
-                            redelivered: item.redelivered,
-                            remaining,
-                            message,
-                        };
-                        session.deliver_get(request.channel, id, &got, self);
-                    }
-                    Err(error) => session.reply(
-                        request.channel,
-                        id,
-                        HostReply::Refused(Refusal::new(541, error.to_string())),
-                        self,
-                    ),
+                    self.settle_get(session, item.consumer, get);
+                } else {
+                    self.complete_get(session, &get, true);
                 }
             }
             (
@@ -191,34 +177,45 @@ impl QueueClient {
         }
     }
 
-    /// Settles the message of a no-ack get; see [`PendingGet`].
-    fn settle_get(&mut self, consumer: u32, take: PendingGet) {
+    /// Settles the message of a no-ack get. Only a quorum queue's response awaits the commit.
+    fn settle_get(&mut self, session: &mut impl QueueSession, consumer: u32, get: PendingGet) {
         let Some(attachment) = self.attachments.get(&consumer) else {
             return;
         };
         let (Some(shard), queue) = (attachment.shard(), attachment.queue.id) else {
             return;
         };
-        let settled = SettlementItem {
+        let settled = |settlement| SettlementItem {
             queue,
             consumer,
-            position: take.position & ((1 << ATTACHMENT_SHIFT) - 1),
-            settlement: Settlement::AutoAckGet,
+            position: get.position & ((1 << ATTACHMENT_SHIFT) - 1),
+            settlement,
         };
-        self.publisher.settle_with_receipt(shard, settled, take.id);
-        self.pending_gets.insert(take.id, take);
+        if self.is_quorum(queue) {
+            self.publisher
+                .settle_with_receipt(shard, settled(Settlement::AutoAckGet), get.id);
+            self.pending_gets.insert(get.id, get);
+        } else {
+            self.publisher
+                .settle_get(shard, settled(Settlement::AutoAck));
+            self.complete_get(session, &get, true);
+        }
     }
 
-    /// Completes a no-ack get: delivers the message if its settlement committed, and refuses the
-    /// get otherwise.
+    fn is_quorum(&self, queue: QueueId) -> bool {
+        let table = self.handles.cluster.metadata().table().read();
+        (table.queue_by_id(queue)).is_some_and(|queue| queue.kind == QUORUM)
+    }
+
+    /// Delivers the message of a get, or refuses the get if its awaited settlement has failed.
     pub(super) fn complete_get(
         &mut self,
         session: &mut impl QueueSession,
         get: &PendingGet,
-        is_settled: bool,
+        may_deliver: bool,
     ) {
         let (channel, id) = (get.channel, get.id);
-        if !is_settled {
+        if !may_deliver {
             let reply = HostReply::Refused(Refusal::queue_down());
             return session.reply(channel, id, reply, self);
         }
