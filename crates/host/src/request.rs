@@ -14,6 +14,8 @@ pub enum HostRequest {
     Propose(Command),
     /// Fetches a queue's message and consumer counts. Reply: [`HostReply::Counts`].
     Count(QueueRef),
+    /// Like `Count`, for a redeclare. It may count publishes that are not committed yet.
+    EarlyCount(QueueRef),
     /// Starts a consumer. Reply: [`HostReply::Done`] or a refusal.
     Consume {
         /// The consumer's number in this session.

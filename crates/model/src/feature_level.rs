@@ -210,6 +210,8 @@ impl FeatureLevel {
     pub const TOLERANT_UNDO: FeatureLevel = FeatureLevel(10);
     /// A restore keeps every message of a bounded queue, and the offsets of shovels.
     pub const COMPLETE_RESTORES: FeatureLevel = FeatureLevel(10);
+    /// A redeclare counts the publishes that are not committed yet, instead of waiting for them.
+    pub const EARLY_COUNTS: FeatureLevel = FeatureLevel(10);
     /// Enables shovels that use AMQP 1.0.
     pub const AMQP_1_0_LINKS: FeatureLevel = FeatureLevel(10);
     /// A queue has the consumer's node reserve memory before it sends a large message.

@@ -245,6 +245,11 @@ pub enum QueueRequestKind {
     Stream(Box<StreamRequest>),
     /// Attaches a link consumer or sets its credit. Requires feature level 9.
     Link(Box<LinkRequest>),
+    /// Like `Count`, but includes the uncommitted messages that will be ready, at least up to the
+    /// session's `batch`. The response may be [`QueueResponse::NeedsCommit`]. Requires feature level 10.
+    EarlyCount {
+        batch: u64,
+    },
 }
 
 /// How long a delivered message has been unacked.
@@ -268,6 +273,7 @@ impl QueueRequestKind {
         matches!(
             self,
             QueueRequestKind::Count
+                | QueueRequestKind::EarlyCount { .. }
                 | QueueRequestKind::Get { .. }
                 | QueueRequestKind::Consume { .. }
                 | QueueRequestKind::Reattach {
@@ -287,6 +293,7 @@ impl QueueRequestKind {
             | QueueRequestKind::ConsumerOptions { consumer, .. } => Some(*consumer),
             QueueRequestKind::Link(link) => Some(link.consumer),
             QueueRequestKind::Count
+            | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Cancel { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Delete { .. }
@@ -309,6 +316,7 @@ impl QueueRequestKind {
             // log.
             QueueRequestKind::Delete { .. } => QueueResponse::NotLeader,
             QueueRequestKind::Count
+            | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Reattach { .. }
             | QueueRequestKind::Get { .. }
@@ -326,6 +334,7 @@ impl QueueRequestKind {
     pub fn depends_on_consumers(&self, auto_delete: bool) -> bool {
         match self {
             QueueRequestKind::Count
+            | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Get { .. }
             | QueueRequestKind::Purge
@@ -366,6 +375,7 @@ impl QueueRequestKind {
     pub fn can_time_out(&self) -> bool {
         match self {
             QueueRequestKind::Count
+            | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Get { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Consume { .. }
@@ -509,6 +519,9 @@ pub enum QueueResponse {
     Survey(Box<Survey>),
     /// The get must be repeated with memory for a body of this size. Requires feature level 10.
     NeedsReservation(u32),
+    /// The leader cannot tell the result of an `EarlyCount`. The session must send `Count` once its batch
+    /// has an outcome.
+    NeedsCommit,
 }
 
 /// An administrative operation on a queue. Requires feature level 3.

@@ -70,7 +70,9 @@ impl FakeHost {
                 self.declared.remove(name);
                 HostReply::Done
             }
-            HostRequest::Count(_) | HostRequest::FindReplyAddress(_) => HostReply::Counts {
+            HostRequest::Count(_)
+            | HostRequest::EarlyCount(_)
+            | HostRequest::FindReplyAddress(_) => HostReply::Counts {
                 messages: 0,
                 consumers: 0,
             },

@@ -118,7 +118,7 @@ impl QueueDeclaration {
                 id,
                 location,
             } if self.mode == DeclareMode::Counted || topology.may_expire(&self.command.name) => {
-                let request = HostRequest::Count(QueueRef { id, location });
+                let request = HostRequest::EarlyCount(QueueRef { id, location });
                 return Ok(Awaited::RedeclaredCounts(self).after(request));
             }
             CommandOutcome::Queue { created, .. } => created,

@@ -196,6 +196,11 @@ impl QueueLeader {
         self.offer_batch(batch, true, step);
     }
 
+    /// Whether this leader has admitted a session's batch. It may instead be waiting, or have been lost.
+    pub(super) fn has_accepted(&self, session: SessionId, number: u64) -> bool {
+        (self.term.as_ref()).is_some_and(|term| term.intake.accepted.get(&session) >= Some(&number))
+    }
+
     /// Retries the waiting batches. If `ended` names a session, only its batches are retried, and
     /// they may not wait again.
     pub(super) fn resume_batches(&mut self, ended: Option<SessionId>, step: &mut StepContext<'_>) {

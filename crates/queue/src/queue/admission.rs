@@ -56,17 +56,23 @@ impl Queue {
         if self.is_full_of_dead_letters(now_ms) && !has_died_in(record, &self.name) {
             return Admission::Refused;
         }
-        if !self.settings.rejects_publishes() {
-            self.reserve(0, false);
+        if self.replicated.is_none() && !self.settings.rejects_publishes() {
             return Admission::Accepted;
         }
         let metadata = RecordMetadata::of(record);
         let (bytes, is_delayed) = (u64::from(metadata.body_bytes), metadata.delay_ms > 0);
+        if metadata.ttl_ms == Some(0)
+            && let Some(replicated) = &mut self.replicated
+        {
+            replicated.zero_ttl_end = self.next + replicated.in_flight + 1;
+        }
         if mutant!(BytesUncounted) && self.has_room(record.len() as u32, 0, is_delayed) {
             self.reserve(bytes, is_delayed);
             return Admission::Accepted;
         }
-        if self.has_room(record.len() as u32, bytes, is_delayed) {
+        if !self.settings.rejects_publishes()
+            || self.has_room(record.len() as u32, bytes, is_delayed)
+        {
             self.reserve(bytes, is_delayed);
             return Admission::Accepted;
         }
@@ -109,6 +115,30 @@ impl Queue {
     pub(crate) fn blocks_publishes(&self) -> bool {
         (self.is_recounting() && self.settings.rejects_publishes())
             || (self.min_len_while_behind).is_some_and(|len| self.ready.len() > len + GROWTH_MAX)
+    }
+
+    /// Returns how many messages will be ready once those in flight have arrived, or `None` if only
+    /// their arrival can decide that.
+    pub(crate) fn ready_after_commit(&self) -> Option<u64> {
+        let log = self.replicated.as_ref()?;
+        let incoming = log
+            .in_flight
+            .saturating_sub(log.rejected.len() as u64 + log.in_flight_delayed);
+        let (ready, settings) = (self.counts().ready + incoming, &self.settings);
+        let taken = match self.can_deliver() && incoming > 0 {
+            true => self
+                .consumers
+                .capacity((log.in_flight_bytes / incoming) as u32, incoming),
+            false => 0,
+        };
+        let may_drop = settings.stream.is_some()
+            || settings.keeps_last_values
+            || settings.exceeds_limits(ready, self.ready.bytes + log.in_flight_bytes)
+            || settings.message_ttl_ms == Some(0)
+            || log.zero_ttl_end > self.next;
+        let is_unknown =
+            may_drop || self.is_busy() || self.is_restoring() || (self.is_grouped() && taken > 0);
+        (!is_unknown).then_some(ready - taken)
     }
 
     /// Whether admitted messages are still in flight in the log.

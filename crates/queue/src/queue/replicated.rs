@@ -23,12 +23,13 @@ pub(super) struct ReplicatedState {
     pub(super) delivered_to: u64,
     /// The assumed arrival time of messages that arrived before feature level 3.
     pub(super) since_ms: u64,
-    /// Admitted messages that are in flight in the log. Their body bytes are tracked only if the
-    /// queue rejects publishes when full.
+    /// Admitted messages that are in flight in the log.
     pub(super) in_flight: u64,
     pub(super) in_flight_bytes: u64,
-    /// How many in-flight messages have a delay, if the queue rejects publishes when full.
+    /// How many in-flight messages have a delay.
     pub(super) in_flight_delayed: u64,
+    /// No in-flight message from this position on has a TTL of 0.
+    pub(super) zero_ttl_end: u64,
     /// Positions of the in-flight messages that are dead-lettered on arrival.
     pub(super) rejected: BTreeSet<u64>,
     pub(super) load: Option<Box<QueueLoad>>,

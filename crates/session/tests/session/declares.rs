@@ -95,7 +95,10 @@ fn declare_renews_or_recreates_expiring_queue() {
                 ..declare(name)
             },
         );
-        assert_eq!(peer.host.pending[0].2, HostRequest::Count(queue_ref(id)));
+        assert_eq!(
+            peer.host.pending[0].2,
+            HostRequest::EarlyCount(queue_ref(id))
+        );
         peer.reply(deleted());
         assert!(matches!(peer.host.pending[0].2, HostRequest::Propose(_)));
         peer.reply_all();
@@ -125,7 +128,7 @@ fn local_table_resolves_redeclares_and_refusals() {
             },
             Some(HostRequest::Count(queue_ref(1))),
         ),
-        (declare("q2"), Some(HostRequest::Count(queue_ref(2)))),
+        (declare("q2"), Some(HostRequest::EarlyCount(queue_ref(2)))),
         (
             QueueDeclare {
                 passive: true,

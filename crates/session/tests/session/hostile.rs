@@ -218,10 +218,12 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
             })
         }
         HostRequest::Propose(_) => HostReply::Outcome(CommandOutcome::Done),
-        HostRequest::Count(_) | HostRequest::FindReplyAddress(_) => HostReply::Counts {
-            messages: 1,
-            consumers: 1,
-        },
+        HostRequest::Count(_) | HostRequest::EarlyCount(_) | HostRequest::FindReplyAddress(_) => {
+            HostReply::Counts {
+                messages: 1,
+                consumers: 1,
+            }
+        }
         HostRequest::Consume { .. }
         | HostRequest::Cancel { .. }
         | HostRequest::Fence

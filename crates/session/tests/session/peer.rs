@@ -281,7 +281,9 @@ impl Peer {
                 HostReply::Outcome(CommandOutcome::Done)
             }
             HostRequest::Propose(_) => HostReply::Outcome(CommandOutcome::Done),
-            HostRequest::Count(_) | HostRequest::FindReplyAddress(_) => HostReply::Counts {
+            HostRequest::Count(_)
+            | HostRequest::EarlyCount(_)
+            | HostRequest::FindReplyAddress(_) => HostReply::Counts {
                 messages: 3,
                 consumers: 2,
             },

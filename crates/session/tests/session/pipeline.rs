@@ -58,7 +58,10 @@ fn pipelined_declares_get_replies_in_order() {
         created: false,
     }));
     peer.expect(&[]);
-    assert_eq!(peer.host.pending[0].2, HostRequest::Count(queue_ref(1)));
+    assert_eq!(
+        peer.host.pending[0].2,
+        HostRequest::EarlyCount(queue_ref(1))
+    );
     peer.reply(HostReply::Counts {
         messages: u64::MAX,
         consumers: 1,

@@ -115,6 +115,7 @@ impl Host for QueueClient {
                 QueueRequestKind::Count,
                 ResponseAction::Reply,
             ),
+            HostRequest::EarlyCount(queue) => self.count_early(channel, id, queue),
             HostRequest::Purge(queue) => self.start_request(
                 channel,
                 id,

@@ -19,7 +19,7 @@ use warren_host::{CONNECTION_CHANNEL, Consuming as _, GetDelivery, HostReply, Qu
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::{
-    Command, ConsumerOptions, Credit, QueueId, QueueRef, Refusal, Settlement, ShardId,
+    Command, ConsumerOptions, Credit, FeatureLevel, QueueId, QueueRef, Refusal, Settlement, ShardId,
 };
 use warren_routing::QUORUM;
 
@@ -64,6 +64,10 @@ impl QueueClient {
         }
         match (response, &request.on_response) {
             (QueueResponse::NotLeader, _) => self.schedule_retry(id, request),
+            (QueueResponse::NeedsCommit, _) => {
+                request.kind = QueueRequestKind::Count;
+                self.send_after_publishes(id, request);
+            }
             (QueueResponse::NeedsReservation(bytes), _) => {
                 // The getter's channel may have closed meanwhile.
                 if request
@@ -269,6 +273,20 @@ impl QueueClient {
         });
     }
 
+    /// Counts a queue's messages without waiting for the commit of the session's publishes.
+    pub(super) fn count_early(&mut self, channel: u16, id: u64, queue: QueueRef) {
+        self.flush();
+        let kind = if let QueueLocation::Shard(shard) = queue.location
+            && let Some(batch) = self.publisher.last_batch_for(shard, queue.id)
+            && self.handles.cluster.level() >= FeatureLevel::EARLY_COUNTS
+        {
+            QueueRequestKind::EarlyCount { batch }
+        } else {
+            QueueRequestKind::Count
+        };
+        self.start_request(channel, id, queue, kind, ResponseAction::Reply);
+    }
+
     pub(super) fn start_request(
         &mut self,
         channel: u16,
@@ -287,6 +305,10 @@ impl QueueClient {
             deadline: Instant::now() + COMMAND_TIMEOUT,
             on_response,
         };
+        self.send_after_publishes(id, request);
+    }
+
+    fn send_after_publishes(&mut self, id: u64, request: PendingQueueRequest) {
         self.flush();
         if let Some(batch) = self.publishes_before(&request) {
             self.held_back.insert(id, batch);
@@ -314,6 +336,7 @@ impl QueueClient {
             | QueueRequestKind::Admin(_)
             | QueueRequestKind::Stream(_)
             | QueueRequestKind::Link(_)
+            | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Fence => return None,
         }
         let number = self.publisher.last_batch_for(shard, request.queue.id)?;
@@ -578,6 +601,7 @@ impl QueueClient {
                 HostReply::Refused(Refusal::new(320, OUTCOME_UNKNOWN))
             }
             QueueRequestKind::Count
+            | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Reattach { .. }
             | QueueRequestKind::Get { .. }
@@ -627,6 +651,7 @@ fn to_reply(response: QueueResponse) -> HostReply {
         | QueueResponse::Progress(_)
         | QueueResponse::Survey(_)
         | QueueResponse::NeedsReservation(_)
+        | QueueResponse::NeedsCommit
         | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(
             541,
             "unexpected response from the queue leader",

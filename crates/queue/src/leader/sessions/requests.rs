@@ -78,6 +78,14 @@ impl QueueLeader {
         if (self.queues.get(&id)).is_some_and(|served| served.is_duplicate_get(&request)) {
             return;
         }
+        if let QueueRequestKind::EarlyCount { batch } = request.kind
+            && !self.has_accepted(session, batch)
+        {
+            return step
+                .out
+                .outbox
+                .respond(session, request.id, QueueResponse::NeedsCommit);
+        }
         if request.kind.consumer().is_some() {
             self.track_session_queue(session, id);
         }
@@ -92,6 +100,7 @@ impl QueueLeader {
             } => USED_BY_CONSUMERS,
             QueueRequestKind::Get { .. } | QueueRequestKind::Reattach { .. } => USED_BY_GETS,
             QueueRequestKind::Count
+            | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Cancel { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Delete { .. }
@@ -263,6 +272,7 @@ impl ServedQueue {
         }
         match &request.kind {
             QueueRequestKind::Count => Disposition::Now(self.counts_response()),
+            QueueRequestKind::EarlyCount { .. } => Disposition::Now(self.early_counts_response()),
             QueueRequestKind::UnackedAges { consumer, ages } => {
                 self.queue.resolve_claims(id(consumer), ages, context);
                 self.queue.backdate(id(consumer), ages, context.now_ms());
@@ -325,6 +335,16 @@ impl ServedQueue {
             messages: counts.ready,
             consumers: counts.consumers,
         }
+    }
+
+    fn early_counts_response(&self) -> QueueResponse {
+        let ready = self.queue.ready_after_commit();
+        ready.map_or(QueueResponse::NeedsCommit, |messages| {
+            QueueResponse::Counts {
+                messages,
+                consumers: self.counts().consumers,
+            }
+        })
     }
 
     /// Attaches a new consumer, or reattaches one with its `unacked` messages.
