@@ -283,3 +283,21 @@ async fn only_the_last_queue_of_a_message_delays_its_confirm() {
     publisher.batch_stranded(2);
     assert!(publisher.outcomes().map(|(_, ok)| ok).eq([false, false]));
 }
+
+#[tokio::test]
+async fn window_is_wide_only_for_large_messages_and_within_a_node_budget() {
+    let fixture = Fixture::new().await;
+    let (node, queue) = (&fixture.node, fixture.queue("a"));
+    let window_mib = |body: &[u8]| {
+        let mut session = StandalonePublisher::open(&node.publish);
+        while session.publisher.has_room() {
+            enqueue(&mut session.publisher, queue, body, 0);
+        }
+        session.publisher.in_flight_bytes >> 20
+    };
+    let large = vec![0; 64 << 10];
+    assert_eq!((window_mib(&large), window_mib(&[0; 100])), (4, 1));
+    let mut others = node.alarms.memory.charge(Pool::Publishes);
+    others.set(64 << 20);
+    assert_eq!(window_mib(&large), 1);
+}

@@ -3,14 +3,23 @@
 //! The window limits bytes and *items*, of which a message has one for each of its queues. With a
 //! large fanout, the items take far more memory than the records. Both limits shrink while memory is
 //! scarce. A large message passes any window, so the excess counts towards the memory alarm.
+//!
+//! Large messages to shards would fill the window with one or two per commit. They get a *wide* window,
+//! whose additional bytes are excess too, for as long as the whole node has little of that.
 
 use super::Publisher;
 use super::batches::OutgoingBatch;
-use warren_memory::round_down;
+use warren_memory::{Pool, round_down};
 use warren_routing::RouteTarget;
 
 /// The maximum number of bytes without an outcome.
 const BYTES_MAX: usize = 1 << 20;
+/// The limits of the wide window. With more small messages in flight, publishers starve consumers.
+const WIDE_BYTES_MAX: usize = 4 << 20;
+const WIDE_ITEMS_MAX: usize = 4096;
+/// No window is wide once [`Pool::Publishes`] has this size, or this fraction of the watermark.
+const WIDE_POOL_BYTES: u64 = 64 << 20;
+const WIDE_POOL_DIVISOR: u64 = 16;
 /// The maximum number of items without an outcome. Only messages with several queues reach it.
 const ITEMS_MAX: usize = 128 << 10;
 /// Both limits are divided by this while memory is scarce.
@@ -22,7 +31,18 @@ impl Publisher {
     /// Returns whether the window has room. If not, the caller must stop taking messages from its
     /// source.
     pub(crate) fn has_room(&self) -> bool {
-        self.in_flight_bytes < self.limit(BYTES_MAX) && self.has_room_for_items()
+        (self.in_flight_bytes < self.limit(BYTES_MAX) || self.has_room_in_wide_window())
+            && self.has_room_for_items()
+    }
+
+    fn has_room_in_wide_window(&self) -> bool {
+        let memory = &self.handles.alarms.memory;
+        self.in_flight_bytes < WIDE_BYTES_MAX
+            && self.unfinished_items < WIDE_ITEMS_MAX
+            && !self.is_memory_scarce
+            && !self.to_workers.has_in_flight()
+            && memory.used(Pool::Publishes)
+                < WIDE_POOL_BYTES.min(memory.watermark() / WIDE_POOL_DIVISOR)
     }
 
     /// Like [`Self::has_room`], for a caller that already holds the bytes of its next message.

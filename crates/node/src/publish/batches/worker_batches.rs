@@ -37,7 +37,7 @@ pub(in crate::publish) struct WorkerBatches {
 }
 
 impl WorkerBatches {
-    pub(super) fn has_in_flight(&self) -> bool {
+    pub(in crate::publish) fn has_in_flight(&self) -> bool {
         !self.in_flight.is_empty()
     }
 }
