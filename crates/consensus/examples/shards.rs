@@ -163,7 +163,10 @@ async fn measure(
     let until = Instant::now() + period;
     loop {
         while starts.len() < in_flight && Instant::now() < until {
-            assert!(node.shards.propose(SHARD, term, payload.clone()));
+            assert!(
+                node.shards
+                    .propose(SHARD, term, std::slice::from_ref(&payload))
+            );
             starts.push_back(Instant::now());
         }
         if starts.is_empty() {

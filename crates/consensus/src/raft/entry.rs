@@ -28,8 +28,6 @@ use crate::raft::{
 /// Format version of stored entries and records.
 pub(crate) const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 18;
-/// Minimum size of a payload that its proposer encodes.
-const ENCODE_EARLY_BYTES: usize = 1 << 20;
 const BLANK: u8 = 0;
 const PROPOSALS: u8 = 1;
 const MEMBERSHIP: u8 = 2;
@@ -347,25 +345,24 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Bytes, Malformed> {
     Ok(with_header(
         kind,
         entry.log_id.committed_leader_id(),
-        payload,
+        &[payload],
     ))
 }
 
-/// Creates the payload of an entry that `leader` proposes. A large one is encoded here, on the
-/// proposer's thread, because copying it later would block the thread that runs Raft.
-pub(crate) fn proposed_payload(leader: &LeaderId, bytes: Bytes) -> Payload {
-    if bytes.len() < ENCODE_EARLY_BYTES {
-        return Payload::new(bytes);
-    }
-    Payload::from_stored(with_header(PROPOSALS, leader, &bytes), HEADER_BYTES).into_new()
+/// Creates the payload of an entry that `leader` proposes, already encoded for the log and the followers.
+pub(crate) fn proposed_payload(leader: &LeaderId, parts: &[Bytes]) -> Payload {
+    Payload::from_stored(with_header(PROPOSALS, leader, parts), HEADER_BYTES).into_new()
 }
 
-fn with_header(kind: u8, leader: &LeaderId, payload: &[u8]) -> Bytes {
-    let mut bytes = Vec::with_capacity(HEADER_BYTES + payload.len());
+fn with_header(kind: u8, leader: &LeaderId, parts: &[impl AsRef<[u8]>]) -> Bytes {
+    let len: usize = parts.iter().map(|part| part.as_ref().len()).sum();
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + len);
     bytes.extend_from_slice(&[VERSION, kind]);
     bytes.extend_from_slice(&leader.term.to_le_bytes());
     bytes.extend_from_slice(&leader.node_id.0.to_le_bytes());
-    bytes.extend_from_slice(payload);
+    for part in parts {
+        bytes.extend_from_slice(part.as_ref());
+    }
     bytes.into()
 }
 

@@ -223,7 +223,10 @@ mod tests {
         };
         let entry = Entry {
             log_id: LogId::new(leader, 0),
-            payload: EntryPayload::Normal(proposed_payload(&leader, Bytes::from(vec![0; bytes]))),
+            payload: EntryPayload::Normal(proposed_payload(
+                &leader,
+                &[Bytes::from(vec![0; bytes])],
+            )),
         };
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(1, NodeId(1)),

@@ -233,15 +233,15 @@ impl Shards {
 
     /// Proposes an entry without waiting. `term` is the term from [`super::Leadership::Leading`].
     /// The entries applied from one term are always a prefix of those proposed in it, in call
-    /// order.
+    /// order. The payload is the concatenation of `parts`.
     ///
     /// If this returns true, either the entry is applied or the replica receives
     /// [`super::Leadership::Following`]. If it returns false, this node no longer leads in `term`
     /// and the entry is never applied.
     #[must_use]
-    pub fn propose(&self, shard: ShardId, term: u64, payload: Bytes) -> bool {
+    pub fn propose(&self, shard: ShardId, term: u64, parts: &[Bytes]) -> bool {
         self.group(shard)
-            .is_some_and(|group| group.propose(term, payload))
+            .is_some_and(|group| group.propose(term, parts))
     }
 
     /// Reads the payload of a log entry, or returns `None` if the entry is not in the log. Blocks

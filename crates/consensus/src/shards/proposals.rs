@@ -83,11 +83,11 @@ impl UnstoredProposals {
 impl ShardGroup {
     /// Passes an entry to openraft within the call. If openraft's queue is full or its lease must be
     /// renewed, a task waits for that, and later proposals queue behind it.
-    pub(crate) fn propose(self: &Arc<Self>, term: u64, payload: Bytes) -> bool {
+    pub(crate) fn propose(self: &Arc<Self>, term: u64, parts: &[Bytes]) -> bool {
         if self.feed.leading() != Some(term) {
             return false;
         }
-        let payload = proposed_payload(&self.leader_id(term), payload);
+        let payload = proposed_payload(&self.leader_id(term), parts);
         let (group, proposed_at) = (Arc::clone(self), TokioInstant::now());
         let write = async move {
             group.renew_raft_lease(proposed_at).await;

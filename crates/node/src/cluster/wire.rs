@@ -242,7 +242,11 @@ pub(crate) fn encode_to_session(
     mut events: Vec<ToSession>,
     level: FeatureLevel,
 ) -> Result<Frame, MalformedFrame> {
-    let mut bulk = Vec::new();
+    let items = events
+        .iter_mut()
+        .filter_map(deliveries_of)
+        .flat_map(|deliveries| &deliveries.items);
+    let mut bulk = Vec::with_capacity(items.map(|item| item.len as usize).sum());
     for event in &mut events {
         if let Some(deliveries) = deliveries_of(event) {
             for item in &mut deliveries.items {

@@ -488,7 +488,7 @@ impl Worker {
                 {
                     // If the proposal is refused, the worker's next message reports the loss of
                     // leadership.
-                    let _ = handles.shards.propose(shard, leader.term(), entry);
+                    let _ = handles.shards.propose(shard, leader.term(), &entry);
                 }
             });
             if let (Some(shard), Some((term, read))) = (group.shard(), wanted) {

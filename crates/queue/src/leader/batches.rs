@@ -322,7 +322,7 @@ impl QueueLeader {
         }
         let logged = items_to_log(&batch.items, &admitted.omitted);
         let items = (logged.iter()).map(|item| (item.queue, item.offset, item.len));
-        entry.batch(session, number, items, &[], &batch.block);
+        entry.shared_batch(session, number, items, &batch.block);
         for (queue, change) in admitted.state_changes {
             term.proposals.add_change(
                 queue,

@@ -51,7 +51,7 @@ pub(super) struct EntryPipeline {
     /// The latest time at which the pending entry is proposed.
     deadline: Option<Duration>,
     /// Closed entries that wait for an in-flight slot.
-    complete: VecDeque<(Bytes, Vec<DeferredAction>)>,
+    complete: VecDeque<(Vec<Bytes>, Vec<DeferredAction>)>,
     /// The proposal time and deferred actions of each in-flight entry.
     in_flight: VecDeque<(Duration, Vec<DeferredAction>)>,
     /// The size of each in-flight and closed entry, oldest first.
@@ -143,12 +143,14 @@ impl EntryPipeline {
         }
     }
 
-    fn take_pending(&mut self) -> (Bytes, Vec<DeferredAction>) {
+    fn take_pending(&mut self) -> (Vec<Bytes>, Vec<DeferredAction>) {
         self.deadline = None;
-        let entry = self.pending.take();
         self.closed_count += 1;
-        self.sizes.push_back(entry.len() as u64);
-        (entry, std::mem::take(&mut self.deferred))
+        self.sizes.push_back(self.pending.len() as u64);
+        (
+            self.pending.take_parts(),
+            std::mem::take(&mut self.deferred),
+        )
     }
 
     /// Returns the size of the pending, closed and in-flight entries.
@@ -166,7 +168,7 @@ impl EntryPipeline {
     }
 
     /// Returns the next entry to propose, if one is due and an in-flight slot is free.
-    pub(super) fn next_entry(&mut self, now: Duration) -> Option<Bytes> {
+    pub(super) fn next_entry(&mut self, now: Duration) -> Option<Vec<Bytes>> {
         if self.in_flight.len() >= IN_FLIGHT_MAX {
             return None;
         }

@@ -114,9 +114,9 @@ impl QueueLeader {
         }
     }
 
-    /// Returns the next entry to propose. After each [`QueueLeader::end_iteration`], call this
+    /// Returns the parts of the next entry. After each [`QueueLeader::end_iteration`], call this
     /// until it returns `None`.
-    pub fn next_entry(&mut self, now: Duration) -> Option<Bytes> {
+    pub fn next_entry(&mut self, now: Duration) -> Option<Vec<Bytes>> {
         self.term.as_mut()?.proposals.next_entry(now)
     }
 

@@ -46,6 +46,17 @@ struct ReceivedContent {
 }
 
 impl ReceivedContent {
+    /// Appends a body frame. The capacity grows fourfold and ends at the announced size, so growth
+    /// copies a third of the body at most, and the announcement alone allocates nothing.
+    fn append(&mut self, payload: &[u8]) {
+        let (len, mut capacity) = (self.body.len() + payload.len(), self.size as usize);
+        while capacity / 4 > len {
+            capacity /= 4;
+        }
+        self.body.reserve_exact(capacity - self.body.len());
+        self.body.extend_from_slice(payload);
+    }
+
     fn update_buffered_bytes(&mut self) {
         self.unfinished.set(self.properties.len() + self.body.len());
     }
@@ -255,7 +266,7 @@ impl Channel {
         if !host.can_buffer_content(true) {
             return Ok(FrameOutcome::HostBusy);
         }
-        received.body.extend_from_slice(payload);
+        received.append(payload);
         received.update_buffered_bytes();
         if (received.body.len() as u64) < received.size {
             return Ok(FrameOutcome::Done);

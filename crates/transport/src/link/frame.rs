@@ -166,6 +166,10 @@ const ZERO_COPY_MIN_LEN: usize = 16 * 1024;
 /// After a frame of this size, a decoder starts a new buffer. An idle stream would otherwise keep the
 /// memory of its last frame.
 const LARGE_FRAME_LEN: usize = 1 << 20;
+/// The most that a decoder reserves for bytes that are only announced.
+const RESERVED_LEN_MAX: usize = 16 << 20;
+/// Room for the rest of the packet in which a frame ends.
+const PACKET_LEN: usize = 8 << 10;
 
 /// Coalesces frames into chunks for one write.
 #[derive(Default)]
@@ -258,13 +262,17 @@ impl Decoder {
         }
     }
 
-    /// Appends received bytes.
+    /// Appends received bytes. If [`Self::next`] has taken all complete frames, the buffer grows to the
+    /// size of the current frame in one step.
     pub(crate) fn push(&mut self, received: &[u8]) {
         let spare = self.buffer.capacity() - self.buffer.len();
-        if spare < received.len() {
-            // Grow by the bytes received, never by the announced length. The buffer at least
-            // doubles when a frame outgrows it.
-            self.buffer.reserve(received.len().max(CHUNK_LEN));
+        let missing = match self.peek() {
+            Ok(Some((total, ..))) => (TOTAL_LEN + total).saturating_sub(self.buffer.len()),
+            Ok(None) | Err(_) => 0,
+        };
+        let needed = missing.min(RESERVED_LEN_MAX).max(received.len());
+        if spare < needed {
+            self.buffer.reserve(CHUNK_LEN.max(needed + PACKET_LEN));
         }
         self.buffer.extend_from_slice(received);
     }
@@ -400,6 +408,22 @@ mod tests {
     }
 
     #[test]
+    fn decoder_grows_once_for_large_frame() {
+        let mut encoder = Encoder::default();
+        encoder.push(envelope(FrameKind::Message, 0, 0, LARGE_FRAME_LEN));
+        let (mut decoder, mut sizes) = (Decoder::new(usize::MAX), Vec::new());
+        for packet in encoder.take().concat().chunks(1_400) {
+            decoder.push(packet);
+            sizes.push(decoder.buffer.capacity());
+        }
+        sizes.dedup();
+        assert_eq!(
+            sizes,
+            [CHUNK_LEN, PREFIX_LEN + LARGE_FRAME_LEN + PACKET_LEN]
+        );
+    }
+
+    #[test]
     fn decoder_does_not_keep_large_frame_alive() {
         let mut encoder = Encoder::default();
         encoder.push(envelope(FrameKind::Message, 0, 0, LARGE_FRAME_LEN));
@@ -441,5 +465,7 @@ mod tests {
             decoder.buffer.capacity() < 1 << 20,
             "announcing a large frame must not allocate"
         );
+        decoder.push(&[0]);
+        assert!(decoder.buffer.capacity() < 2 * RESERVED_LEN_MAX);
     }
 }

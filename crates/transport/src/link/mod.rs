@@ -437,20 +437,20 @@ impl Link {
             for chunk in &mut chunks[..count] {
                 bytes += chunk.len();
                 decoder.push(&std::mem::take(chunk));
-            }
-            loop {
-                match decoder.next() {
-                    Ok(Some(envelope)) => {
-                        frames += 1;
-                        self.receive(class, envelope, handler);
-                    }
-                    Ok(None) => break,
-                    Err(problem) => {
-                        self.close(
-                            CloseCode::Protocol,
-                            &format!("on class {class:?}: {problem}"),
-                        );
-                        return;
+                loop {
+                    match decoder.next() {
+                        Ok(Some(envelope)) => {
+                            frames += 1;
+                            self.receive(class, envelope, handler);
+                        }
+                        Ok(None) => break,
+                        Err(problem) => {
+                            self.close(
+                                CloseCode::Protocol,
+                                &format!("on class {class:?}: {problem}"),
+                            );
+                            return;
+                        }
                     }
                 }
             }

@@ -227,7 +227,10 @@ async fn large_proposal_is_stored_without_copy_and_still_gated() {
     let bytes = Bytes::from(vec![7; 1 << 20]);
     let entries = [(3, 0), (4, 1)].map(|(term, index)| {
         let log_id = entry(term, index, "").log_id;
-        let payload = proposed_payload(log_id.committed_leader_id(), bytes.clone());
+        let payload = proposed_payload(
+            log_id.committed_leader_id(),
+            &[bytes.slice(..9), bytes.slice(9..)],
+        );
         let at = payload.bytes().as_ptr_range().end;
         let entry = Entry::new(log_id, EntryPayload::Normal(payload));
         assert_eq!(encode_entry(&entry).unwrap().as_ptr_range().end, at);

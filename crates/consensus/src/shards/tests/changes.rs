@@ -55,7 +55,7 @@ async fn replica_set_grows_and_is_fully_replaced() {
         assert!(!world.at(node).is_open(SHARD));
         assert_eq!(world.at(node).status(SHARD), None);
     }
-    assert!(world.at(leader).propose(SHARD, term, "by others".into()));
+    assert!(world.at(leader).propose(SHARD, term, &["by others".into()]));
     eventually("the entry is applied", || {
         let entries = world.seen(leader).entries;
         (entries.last().unwrap().2 == "by others").then_some(())
@@ -86,7 +86,7 @@ async fn replica_set_grows_and_is_fully_replaced() {
     world.power_off(1).await;
     world.start(1, None).await;
     let (leader, term) = world.leader_among(&both).await;
-    assert!(world.at(leader).propose(SHARD, term, "by both".into()));
+    assert!(world.at(leader).propose(SHARD, term, &["by both".into()]));
     eventually("both replicas applied the entry", || {
         let has = |node: &u64| world.seen(*node).entries.last().unwrap().2 == "by both";
         both.iter().all(has).then_some(())

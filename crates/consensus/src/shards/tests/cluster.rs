@@ -173,7 +173,7 @@ impl ShardCluster {
         let until = Instant::now() + TIMEOUT;
         loop {
             let (leader, term) = self.leader().await;
-            if self.at(leader).propose(SHARD, term, bytes(payload)) {
+            if self.at(leader).propose(SHARD, term, &[bytes(payload)]) {
                 let (_, replica) = self.nodes[&leader].running.as_ref().unwrap();
                 let applied = eventually("the entry is applied or lost", || {
                     let seen = replica.seen.lock();

@@ -85,7 +85,7 @@ async fn entry_of_other_term_is_not_taken_for_damaged_one() {
     let (old, term) = world.leader().await;
     world.isolate(old);
     for _ in 0..3 {
-        assert!(world.at(old).propose(SHARD, term, "lost".into()));
+        assert!(world.at(old).propose(SHARD, term, &["lost".into()]));
     }
     sleep(Duration::from_millis(10)).await;
     world.kill(old).await;
@@ -145,7 +145,7 @@ async fn replica_that_purged_damaged_entry_adopts_later_ones_and_refills_its_pee
     release(&world, behind, last).await;
     world.kill(behind).await;
     for _ in 0..3 {
-        assert!(world.at(damaged).propose(SHARD, term, "later".into()));
+        assert!(world.at(damaged).propose(SHARD, term, &["later".into()]));
     }
     sleep(Duration::from_millis(10)).await;
     world.kill(damaged).await;
@@ -188,7 +188,7 @@ async fn removed_replica_does_not_stand_in_for_discarded_entries() {
     }
     world.kill(4).await;
     world.kill(behind).await;
-    assert!(world.at(damaged).propose(SHARD, term, "later".into()));
+    assert!(world.at(damaged).propose(SHARD, term, &["later".into()]));
     sleep(Duration::from_millis(10)).await;
     world.kill(damaged).await;
     flip(&world, damaged, 5);

@@ -22,7 +22,7 @@ async fn run_load(world: &ShardCluster, duration: Duration) -> usize {
     let before = world.seen(leader).entries.len();
     let until = Instant::now() + duration;
     while Instant::now() < until {
-        let taken = world.at(leader).propose(SHARD, term, bytes("more"));
+        let taken = world.at(leader).propose(SHARD, term, &[bytes("more")]);
         assert!(taken, "leadership was lost");
         for node in world.running() {
             if let Some(last) = world.seen(node).last {
@@ -113,7 +113,7 @@ async fn checkpoint_waits_for_covered_entries_to_sync() {
     let (leader, term) = world.leader().await;
     world.nodes[&leader].disk.set_sync_delay(sync);
     let (proposed, before) = (Instant::now(), world.seen(leader).last);
-    assert!(world.at(leader).propose(SHARD, term, bytes("slow")));
+    assert!(world.at(leader).propose(SHARD, term, &[bytes("slow")]));
     let applied = || Some(world.seen(leader).last).filter(|last| *last > before);
     let last = eventually("the entry is applied", applied).await;
     assert!(proposed.elapsed() < sync / 2);

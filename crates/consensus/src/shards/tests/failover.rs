@@ -29,7 +29,7 @@ async fn proposals_are_applied_on_all_replicas_in_order() {
     let (leader, term) = world.leader().await;
     let expected: Vec<String> = (0..300).map(|n| format!("m{n}")).collect();
     for payload in &expected {
-        assert!(world.at(leader).propose(SHARD, term, bytes(payload)));
+        assert!(world.at(leader).propose(SHARD, term, &[bytes(payload)]));
     }
     eventually("all entries are applied", || {
         let all = |node: &u64| world.seen(*node).entries.len() == expected.len();
@@ -42,9 +42,9 @@ async fn proposals_are_applied_on_all_replicas_in_order() {
     for node in [1, 2, 3] {
         let led = world.leading(node);
         assert_eq!(led, (node == leader).then_some(term), "node {node}");
-        assert!(!world.at(node).propose(SHARD, term + 1, bytes("x")));
+        assert!(!world.at(node).propose(SHARD, term + 1, &[bytes("x")]));
         assert_eq!(
-            world.at(node).propose(SHARD, term, bytes("y")),
+            world.at(node).propose(SHARD, term, &[bytes("y")]),
             node == leader
         );
     }
@@ -71,7 +71,7 @@ async fn large_entries_replicate_intact() {
     let sizes = [3 << 20, 10, 256 << 10, 256 << 10, 1, 70_000, 5 << 20, 100];
     for (at, size) in sizes.into_iter().enumerate() {
         let payload = vec![at as u8 + 1; size];
-        assert!(world.at(leader).propose(SHARD, term, payload.into()));
+        assert!(world.at(leader).propose(SHARD, term, &[payload.into()]));
     }
     eventually("all entries are applied", || {
         let all = |node: &u64| world.seen(*node).entries.len() == sizes.len();
@@ -93,7 +93,7 @@ async fn successor_is_elected_soon_after_leader_dies() {
         world.propose(&format!("before {round}")).await;
         let in_flight: Vec<String> = (0..8).map(|n| format!("flying {round} {n}")).collect();
         for payload in &in_flight {
-            assert!(world.at(leader).propose(SHARD, term, bytes(payload)));
+            assert!(world.at(leader).propose(SHARD, term, &[bytes(payload)]));
         }
         tokio::time::sleep(Duration::from_micros(round * 300)).await;
         world.kill(leader).await;
@@ -130,7 +130,7 @@ async fn partitioned_leader_steps_down_and_loses_its_proposals() {
         assert!(!world.at(*other).has_leader_lease(SHARD, lease));
     }
     world.isolate(old);
-    assert!(world.at(old).propose(SHARD, term, bytes("lost")));
+    assert!(world.at(old).propose(SHARD, term, &[bytes("lost")]));
     let mut had_lease = true;
     let elected = eventually("another node leads", || {
         let still = world.at(old).has_leader_lease(SHARD, lease);
@@ -143,7 +143,7 @@ async fn partitioned_leader_steps_down_and_loses_its_proposals() {
     assert!(!world.at(old).has_leader_lease(SHARD, lease));
     let newer = world.leading(elected).unwrap();
     assert!(newer > term);
-    assert!(world.at(elected).propose(SHARD, newer, bytes("kept")));
+    assert!(world.at(elected).propose(SHARD, newer, &[bytes("kept")]));
     world.net.heal();
     eventually("the old leader is notified that it follows", || {
         let last = world.seen(old).leadership.last().copied();
@@ -170,7 +170,7 @@ async fn rejected_entry_fences_term() {
         assert!(
             world
                 .at(old)
-                .propose(SHARD, term, bytes(&format!("{round} 0")))
+                .propose(SHARD, term, &[bytes(&format!("{round} 0"))])
         );
         eventually("the entry is applied", || {
             let (_, replica) = world.nodes[&old].running.as_ref().unwrap();
@@ -193,7 +193,7 @@ async fn rejected_entry_fences_term() {
             assert!(
                 world
                     .at(old)
-                    .propose(SHARD, term, bytes(&format!("{round} {n}")))
+                    .propose(SHARD, term, &[bytes(&format!("{round} {n}"))])
             );
         }
         let proposed = Instant::now();
@@ -203,7 +203,7 @@ async fn rejected_entry_fences_term() {
         .await;
         assert!(proposed.elapsed() < lease * 2);
         world.net.set_extra_latency(NodeId(old), Duration::ZERO);
-        assert!(!world.at(old).propose(SHARD, term, bytes("refused")));
+        assert!(!world.at(old).propose(SHARD, term, &[bytes("refused")]));
         let (_, newer) = world.leader().await;
         assert!(newer > term);
         let entries = world.converged(&[1, 2, 3]).await;
@@ -241,7 +241,7 @@ async fn overwritten_entry_returns_intact_to_its_proposer() {
     world
         .net
         .link_only(&[(first, *second), (a, b), (a, c), (b, c)]);
-    assert!(world.at(first).propose(SHARD, term, bytes("kept")));
+    assert!(world.at(first).propose(SHARD, term, &[bytes("kept")]));
     eventually("one follower has the entry", || stored(*second, "kept")).await;
     let third = eventually("the other three have a leader", || {
         let leads = |node: &&u64| {
@@ -322,7 +322,7 @@ async fn leadership_transfers_under_load() {
         let newer = eventually("the successor leads", || {
             if world
                 .at(leader)
-                .propose(SHARD, term, bytes(&format!("m{number}")))
+                .propose(SHARD, term, &[bytes(&format!("m{number}"))])
             {
                 number += 1;
             }
@@ -390,7 +390,7 @@ async fn busy_shard_transfers_to_high_latency_replica() {
     eventually("the high-latency replica leads", || {
         let shards = world.at(leader);
         for _ in 0..4 {
-            let _ = shards.propose(SHARD, term, bytes("x"));
+            let _ = shards.propose(SHARD, term, &[bytes("x")]);
         }
         if began.elapsed() > Duration::from_secs(1) && transfer.is_none() {
             let status = shards.status(SHARD).unwrap();
@@ -415,7 +415,11 @@ async fn disk_failure_stops_only_that_replica() {
     world.propose("before").await;
     world.nodes[&leader].disk.fail_syncs(1);
     let term = world.leading(leader).unwrap();
-    assert!(world.at(leader).propose(SHARD, term, bytes("lost or not")));
+    assert!(
+        world
+            .at(leader)
+            .propose(SHARD, term, &[bytes("lost or not")])
+    );
     let failure = eventually("the status reports the failure", || {
         world.at(leader).status(SHARD).unwrap().failure
     })
@@ -425,13 +429,13 @@ async fn disk_failure_stops_only_that_replica() {
         world.leading(leader).is_none().then_some(())
     })
     .await;
-    assert!(!world.at(leader).propose(SHARD, term, bytes("refused")));
+    assert!(!world.at(leader).propose(SHARD, term, &[bytes("refused")]));
     let others: Vec<u64> = [1, 2, 3]
         .into_iter()
         .filter(|node| *node != leader)
         .collect();
     let (next, term) = world.leader_among(&others).await;
-    assert!(world.at(next).propose(SHARD, term, bytes("after")));
+    assert!(world.at(next).propose(SHARD, term, &[bytes("after")]));
     eventually("the entry is applied", || {
         let entries = world.seen(next).entries;
         entries.iter().any(|(_, _, p)| p == "after").then_some(())
@@ -452,7 +456,7 @@ async fn missing_committed_entry_stops_replica_with_its_index() {
     let at = world.seen(leader).last.unwrap() + 1;
     // Only two of five nodes have the entry, so it is not committed yet.
     world.net.link_only(&[(leader, one)]);
-    assert!(world.at(leader).propose(SHARD, term, bytes("missing")));
+    assert!(world.at(leader).propose(SHARD, term, &[bytes("missing")]));
     eventually("the entry is stored", || {
         world.at(one).read(SHARD, at).unwrap()
     })
@@ -484,9 +488,9 @@ async fn proposals_keep_order_with_exhausted_task_budget() {
     let world = ShardCluster::bootstrapped(&[1]).await;
     let (leader, term) = world.leader().await;
     use_up_budget().await;
-    assert!(world.at(leader).propose(SHARD, term, bytes("first")));
+    assert!(world.at(leader).propose(SHARD, term, &[bytes("first")]));
     // Simulate the task's next poll, before any other task has run.
-    let next = async { world.at(leader).propose(SHARD, term, bytes("second")) };
+    let next = async { world.at(leader).propose(SHARD, term, &[bytes("second")]) };
     assert!(unconstrained(next).await);
     eventually("both are applied", || {
         (world.seen(leader).entries.len() == 2).then_some(())
@@ -522,7 +526,7 @@ async fn followers_learn_commit_without_extra_request() {
     for node in world.nodes.values() {
         node.disk.set_sync_delay(Duration::from_millis(50));
     }
-    assert!(world.at(leader).propose(SHARD, term, bytes("second")));
+    assert!(world.at(leader).propose(SHARD, term, &[bytes("second")]));
     // By then the entry is sent but not committed.
     tokio::time::sleep(Duration::from_millis(20)).await;
     let sent = world.net.bytes(TrafficClass::Shard);

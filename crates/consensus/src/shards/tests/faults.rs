@@ -19,7 +19,7 @@ fn propose(world: &ShardCluster, proposed: &mut BTreeMap<u64, u64>) {
         let number = proposed.entry(term).or_default();
         if world
             .at(node)
-            .propose(SHARD, term, bytes(&format!("{term} {number}")))
+            .propose(SHARD, term, &[bytes(&format!("{term} {number}"))])
         {
             *number += 1;
         }

@@ -34,7 +34,7 @@ async fn idle_leader_keeps_its_lease_without_openraft() {
 async fn idle_leader_accepts_proposals_in_its_term_and_followers_apply_them() {
     let (cluster, leader, term) = idle_cluster().await;
     for payload in ["a", "b"] {
-        assert!(cluster.at(leader).propose(SHARD, term, bytes(payload)));
+        assert!(cluster.at(leader).propose(SHARD, term, &[bytes(payload)]));
     }
     sleep(IDLE).await;
     let entries = cluster.converged(&[1, 2, 3]).await;
@@ -52,7 +52,7 @@ async fn proposals_during_a_short_lapse_of_the_lease_keep_the_term() {
     })
     .await;
     for payload in ["a", "b"] {
-        assert!(shards.propose(SHARD, term, bytes(payload)));
+        assert!(shards.propose(SHARD, term, &[bytes(payload)]));
     }
     (cluster.net).set_extra_latency(NodeId(leader), Duration::ZERO);
     sleep(IDLE).await;
@@ -100,7 +100,7 @@ async fn waiting_proposals_share_one_renewal_on_a_slow_link() {
         cluster.net.set_extra_latency(NodeId(leader), latency);
         let proposed: Vec<_> = (0..300).map(|n| n.to_string()).collect();
         for payload in &proposed {
-            assert!(cluster.at(leader).propose(SHARD, term, bytes(payload)));
+            assert!(cluster.at(leader).propose(SHARD, term, &[bytes(payload)]));
             sleep(Duration::from_millis(10)).await;
         }
         sleep(Duration::from_secs(1)).await;

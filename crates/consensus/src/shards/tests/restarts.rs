@@ -164,7 +164,7 @@ async fn halted_replica_keeps_data_and_is_inactive_until_restart() {
     assert!(world.at(halted).status(SHARD).unwrap().failure.is_some());
     world.kill(other).await;
     let before = world.seen(leader).last;
-    assert!(world.at(leader).propose(SHARD, term, bytes("unheard")));
+    assert!(world.at(leader).propose(SHARD, term, &[bytes("unheard")]));
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     assert_eq!(world.seen(leader).last, before, "there is no majority");
     assert_eq!(world.leading(halted), None);

@@ -29,7 +29,11 @@ async fn copies_and_misses(delay: Option<Duration>) -> (usize, u64) {
     let before = world.net.bytes(TrafficClass::Shard);
     let payloads = [cache_at(leader), Bytes::from_static(b"last")];
     for payload in &payloads {
-        assert!(world.at(leader).propose(SHARD, term, payload.clone()));
+        assert!(
+            world
+                .at(leader)
+                .propose(SHARD, term, std::slice::from_ref(payload))
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     if let Some(delay) = delay {

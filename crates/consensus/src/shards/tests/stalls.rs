@@ -68,7 +68,7 @@ async fn proposals_rejected_after_a_stall_are_applied_once_in_order() {
         }
         proposed.push(format!("{stalled} last"));
         let last = bytes(proposed.last().unwrap());
-        assert!(world.at(leader).propose(SHARD, term, last));
+        assert!(world.at(leader).propose(SHARD, term, &[last]));
     }
     sleep(Duration::from_secs(1)).await;
     assert_eq!(world.leader().await, (leader, term));
@@ -83,7 +83,7 @@ async fn reported_stall_of_the_leader_only_delays_writes() {
     world.net.set_stalled(&[leader]);
     world.isolate(leader);
     sleep(Duration::from_millis(400)).await;
-    assert!(world.at(leader).propose(SHARD, term, bytes("during")));
+    assert!(world.at(leader).propose(SHARD, term, &[bytes("during")]));
     sleep(Duration::from_millis(400)).await;
     world.net.heal();
     sleep(Duration::from_millis(200)).await;
@@ -118,7 +118,7 @@ async fn leader_with_hung_disk_hands_over_and_catches_up_afterwards() {
     set_hung(&world, old, true);
     let (new, next_term) = world.leader_among(&others).await;
     assert!(began.elapsed() < Duration::from_secs(1) && next_term > term);
-    assert!(world.at(new).propose(SHARD, next_term, bytes("during")));
+    assert!(world.at(new).propose(SHARD, next_term, &[bytes("during")]));
     sleep(HANG / 2).await;
     assert_eq!(texts(&world.converged(&others).await), ["before", "during"]);
     assert_eq!(responding(&world, new), others);
@@ -171,7 +171,7 @@ async fn leader_stays_without_a_majority_on_working_disks() {
         let followers = nodes.iter().copied().filter(|node| *node != leader);
         let hung: Vec<u64> = followers.take(hung_followers).chain([leader]).collect();
         hung.iter().for_each(|node| set_hung(&world, *node, true));
-        assert!(world.at(leader).propose(SHARD, term, bytes("during")));
+        assert!(world.at(leader).propose(SHARD, term, &[bytes("during")]));
         sleep(HANG / 2).await;
         assert!(world.at(leader).is_sole_leader(SHARD));
         hung.iter().for_each(|node| set_hung(&world, *node, false));

@@ -19,9 +19,16 @@ use crate::types::ttl_history::TtlHistory;
 use bytes::Bytes;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
+/// A smaller block is cheaper to copy than to share, and would pin a much larger receive buffer.
+const SHARED_BYTES_MIN: usize = 16 << 10;
+
 /// Encodes operations into one log entry.
 #[derive(Debug, Default)]
 pub struct EntryBuilder {
+    /// The start of the entry, up to its last shared block.
+    parts: Vec<Bytes>,
+    parts_len: usize,
+    /// The rest of the entry.
     bytes: Vec<u8>,
     /// The time last written to the entry, kept to avoid repeating it.
     time_ms: u64,
@@ -32,16 +39,16 @@ pub struct EntryBuilder {
 impl EntryBuilder {
     /// Whether no operation has been added.
     pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
+        self.parts.is_empty() && self.bytes.is_empty()
     }
 
     /// Returns the encoded size in bytes.
     pub fn len(&self) -> usize {
-        self.bytes.len()
+        self.parts_len + self.bytes.len()
     }
 
     fn op(&mut self, kind: u8) -> &mut Vec<u8> {
-        if self.bytes.is_empty() {
+        if self.is_empty() {
             self.bytes.push(VERSION);
         }
         self.bytes.push(kind);
@@ -64,6 +71,36 @@ impl EntryBuilder {
         removals: &[MessageSpan],
         block: &[u8],
     ) {
+        let len = self.batch_head(session, number, items, removals, block.len());
+        self.bytes.extend_from_slice(&block[..len]);
+    }
+
+    /// Like [`Self::batch`], but does not copy a large block.
+    pub(crate) fn shared_batch(
+        &mut self,
+        session: SessionId,
+        number: u64,
+        items: impl Iterator<Item = (QueueId, u32, u32)> + Clone,
+        block: &Bytes,
+    ) {
+        let len = self.batch_head(session, number, items, &[], block.len());
+        if len < SHARED_BYTES_MIN {
+            return self.bytes.extend_from_slice(&block[..len]);
+        }
+        let head = Bytes::from(std::mem::take(&mut self.bytes));
+        self.parts_len += head.len() + len;
+        self.parts.extend([head, block.clone()]);
+    }
+
+    /// Adds a batch up to its block, and returns the number of bytes that must follow.
+    fn batch_head(
+        &mut self,
+        session: SessionId,
+        number: u64,
+        items: impl Iterator<Item = (QueueId, u32, u32)> + Clone,
+        removals: &[MessageSpan],
+        block_len: usize,
+    ) -> usize {
         let bytes = self.op(BATCH);
         put_session(bytes, session);
         put_u64(bytes, number);
@@ -93,14 +130,14 @@ impl EntryBuilder {
             put_span(bytes, span);
         }
         // A batch without items does not need its block.
-        let block = if item_count == 0 { &[][..] } else { block };
-        for (i, n) in [runs, item_count, removals.len() as u32, block.len() as u32]
+        let block_len = if item_count == 0 { 0 } else { block_len };
+        for (i, n) in [runs, item_count, removals.len() as u32, block_len as u32]
             .into_iter()
             .enumerate()
         {
             bytes[head + i * 4..head + i * 4 + 4].copy_from_slice(&n.to_le_bytes());
         }
-        bytes.extend_from_slice(block);
+        block_len
     }
 
     /// Records that messages were removed permanently.
@@ -217,7 +254,16 @@ impl EntryBuilder {
 
     /// Returns the encoded entry and resets the builder.
     pub fn take(&mut self) -> Bytes {
-        std::mem::take(self).bytes.into()
+        self.take_parts().concat().into()
+    }
+
+    /// Like [`Self::take`], but leaves the concatenation to the log, which also adds a header.
+    pub(crate) fn take_parts(&mut self) -> Vec<Bytes> {
+        let Self {
+            mut parts, bytes, ..
+        } = std::mem::take(self);
+        parts.push(bytes.into());
+        parts
     }
 }
 

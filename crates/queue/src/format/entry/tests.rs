@@ -101,3 +101,29 @@ fn truncated_or_corrupt_entry_never_panics() {
         }
     }
 }
+
+#[test]
+fn large_blocks_are_shared_and_encoded_like_copied_ones() {
+    let (mut shared, mut copied) = (EntryBuilder::default(), EntryBuilder::default());
+    let large = Bytes::from(vec![7; 64 << 10]);
+    for (block, count) in [
+        (&large, 1),
+        (&large.slice(..9), 1),
+        (&large, 0),
+        (&large, 2),
+    ] {
+        let items = std::iter::repeat_n((QueueId(7), 0, 3), count);
+        shared.shared_batch(session(1), 5, items.clone(), block);
+        copied.batch(session(1), 5, items, &[], block);
+        assert_eq!((shared.len(), shared.is_empty()), (copied.len(), false));
+    }
+    let parts = shared.take_parts();
+    assert_eq!(parts.concat(), copied.take());
+    assert_eq!(
+        parts
+            .iter()
+            .filter(|part| part.as_ptr() == large.as_ptr())
+            .count(),
+        2
+    );
+}

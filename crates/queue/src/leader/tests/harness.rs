@@ -266,7 +266,9 @@ impl Rig {
         assert_idle_totals(&mut self.leader, &mut step);
         self.pending_read = self.pending_read.take().or(self.leader.next_read(&step));
         self.proposed.extend(std::iter::from_fn(|| {
-            self.leader.next_entry(self.now.monotonic)
+            Some(Bytes::from(
+                self.leader.next_entry(self.now.monotonic)?.concat(),
+            ))
         }));
         for event in self.out.outbox.take().into_values().flatten() {
             self.record_event(event);
