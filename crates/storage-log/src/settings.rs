@@ -8,7 +8,7 @@ pub struct LogSettings {
     pub tail_cache_bytes: usize,
     /// Maximum bytes covered by one sync, unless a single write is larger.
     pub batch_bytes: usize,
-    /// Size of a segment in bytes. A larger batch gets a segment of its own.
+    /// Size of a segment in bytes. The first has at most 4 MiB. A larger batch gets a segment of its own.
     pub segment_bytes: u64,
     /// Number of dead segments kept for reuse. Overwriting one is cheaper than allocating new space
     /// and cannot fail on a full disk.

@@ -41,6 +41,8 @@ const COMPACTION_DIVISOR: u64 = 8;
 /// A new segment uses at most the free disk space divided by this number, unless its first frame
 /// needs more.
 const FREE_SPACE_DIVISOR: u64 = 8;
+/// The size of a new log's first segment, which keeps an unused node small.
+const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
 /// Upper bound in bytes for an item's overhead besides its contents, assuming a name of typical
 /// length.
 const ITEM_BYTES: usize = 64;
@@ -307,7 +309,10 @@ impl LogWriter {
     /// both here and in the state store.
     fn begin_segment(&mut self, needed: u64) -> Result<ActiveSegment, StorageError> {
         let free = self.shared.disk.free_bytes().unwrap_or(u64::MAX);
-        let usual = self.shared.segment_bytes.min(free / FREE_SPACE_DIVISOR);
+        let mut usual = self.shared.segment_bytes.min(free / FREE_SPACE_DIVISOR);
+        if self.last_number == 0 {
+            usual = usual.min(FIRST_SEGMENT_BYTES);
+        }
         let moved = self.add_preamble(usual / COMPACTION_DIVISOR)?;
         let beginning = SEGMENT_HEADER_BYTES as u64 + needed + moved;
         let segment = self.next_segment;

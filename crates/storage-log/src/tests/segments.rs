@@ -193,3 +193,18 @@ fn zeros_ahead_of_small_frames_change_no_entry_and_no_size() {
     let killed = copied(dir.path());
     assert_eq!(all(&open(killed.path()).unwrap(), 1), entries(1, 1..=30));
 }
+
+#[test]
+fn only_first_segment_is_small() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = LogSettings {
+        segment_bytes: 8 << 20,
+        ..SMALL
+    };
+    let files = LogFiles::open(dir.path(), &settings).unwrap();
+    for (indexes, bytes) in [(1..=1, 4 << 20), (2..=4000, 8 << 20)] {
+        append(&files, 1, indexes).unwrap();
+        let active = files_with_extension(dir.path(), "segment").pop().unwrap();
+        assert_eq!(active.metadata().unwrap().len(), bytes);
+    }
+}
