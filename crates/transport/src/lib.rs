@@ -67,6 +67,7 @@ pub use handshake::hello::{Hello, InvalidHello};
 pub use handshake::probe::{ProbeResult, ServiceState, probe_peers};
 pub use handshake::succession::{lineage, shares_lineage, successor_cluster};
 pub use link::frame::{Frame, TrafficClass};
+pub use link::striping::Affinity;
 pub use link::traffic::{ClassTraffic, TrafficVolume};
 pub use link::{LinkId, LinkInfo};
 #[cfg(feature = "turmoil")]

@@ -237,9 +237,10 @@ impl Transport {
         to: NodeId,
         class: TrafficClass,
         frame: Frame,
+        affinity: striping::Affinity,
     ) -> Result<(), SendFrameError> {
         match self.inner.link(to) {
-            Some(link) => link.send_striped(class, frame),
+            Some(link) => link.send_striped(class, frame, affinity),
             None => Err(SendFrameError::NoLink { node: to }),
         }
     }

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 use turmoil::net::UdpSocket;
 use warren_memory::{Ledger, Pool};
 use warren_transport::{
-    Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, ShardThreads, SimNetwork,
-    Tls, TrafficClass, Transport,
+    Affinity, Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, ShardThreads,
+    SimNetwork, Tls, TrafficClass, Transport,
 };
 
 const PORT: u16 = 25_672;
@@ -300,7 +300,12 @@ impl StripingPair {
                     sender.set(transport.clone()).unwrap();
                     loop {
                         // This fails until the link is up.
-                        let _ = transport.send_striped(NodeId(1), TrafficClass::Publish, text("x"));
+                        let _ = transport.send_striped(
+                            NodeId(1),
+                            TrafficClass::Publish,
+                            text("x"),
+                            Affinity::Any,
+                        );
                         sleep(Duration::from_millis(5)).await;
                     }
                 }
@@ -345,7 +350,7 @@ fn sizes_of_stripe_buffers_are_reported_until_they_are_empty() {
     // The second message takes the other thread link, and has to wait for the longer first one.
     for bytes in [5 << 20, 3 << 20] {
         let (sender, frame) = (pair.sender.get().unwrap(), Frame::new("x", vec![0; bytes]));
-        (sender.send_striped(NodeId(1), TrafficClass::Publish, frame)).unwrap();
+        (sender.send_striped(NodeId(1), TrafficClass::Publish, frame, Affinity::Any)).unwrap();
     }
     let mut sizes = [vec![], vec![]];
     for _ in 0..1_000 {

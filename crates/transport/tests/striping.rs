@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::sync::mpsc;
 use tokio::runtime::{Builder, Runtime};
 use warren_model::FeatureLevel;
-use warren_transport::{Config, Frame, LinkInfo, ShardThreads, TrafficClass};
+use warren_transport::{Affinity, Config, Frame, LinkInfo, ShardThreads, TrafficClass};
 
 const CLASS: TrafficClass = TrafficClass::Publish;
 
@@ -81,7 +81,7 @@ impl Pair {
             // The link is down at times in one test. The others would miss the message.
             let _ = match index {
                 0 => transport.send(to, CLASS, frame),
-                _ => transport.send_striped(to, CLASS, frame),
+                _ => transport.send_striped(to, CLASS, frame, Affinity::Any),
             };
         }
     }
@@ -179,7 +179,11 @@ async fn refused_message_leaves_no_gap() {
     let oversized = Frame::new("", vec![0; 768 << 20]);
     let (transport, to) = (&pair.sender.transport, pair.receiver.id);
     assert!(transport.send(to, CLASS, oversized.clone()).is_err());
-    assert!(transport.send_striped(to, CLASS, oversized).is_err());
+    assert!(
+        transport
+            .send_striped(to, CLASS, oversized, Affinity::Any)
+            .is_err()
+    );
     pair.send_some();
     pair.assert_all_arrive_in_order().await;
 }

@@ -28,7 +28,7 @@ use warren_memory::Pool;
 use warren_model::message::{Message, Native};
 use warren_model::{FeatureLevel, NodeId, Refusal, mutant};
 use warren_session::REPLY_TO;
-use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
+use warren_transport::{Affinity, Frame, ReplyTo, TrafficClass, Transport};
 
 /// First byte of a reply frame's head, where other frames have a worker index.
 const REPLY_TAG: u8 = 254;
@@ -143,7 +143,7 @@ pub(crate) fn send(
         return false;
     };
     // If the node is not linked, its consumers cannot be reached, so the reply is discarded.
-    let _ = transport.send_striped(to, TrafficClass::Publish, frame);
+    let _ = transport.send_striped(to, TrafficClass::Publish, frame, Affinity::Any);
     true
 }
 

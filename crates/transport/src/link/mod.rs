@@ -16,7 +16,7 @@ use crate::handler::ReplyTo;
 use crate::link::close::{CloseCode, Disconnect};
 use crate::link::frame::{CLASSES, Decoder, Encoder, Envelope, FrameKind};
 use crate::link::queue::{PushError, SendQueue};
-use crate::link::striping::{Arrival, Receivers, StripeSender};
+use crate::link::striping::{Affinity, Arrival, Receivers, StripeSender};
 use crate::link::thread_links::{PacketCounts, ThreadLinks};
 use crate::link::traffic::{ClassTraffic, Counters};
 use crate::network::silence::Silence;
@@ -294,10 +294,11 @@ impl Link {
         &self,
         class: TrafficClass,
         frame: Frame,
+        affinity: Affinity,
     ) -> Result<(), SendFrameError> {
         self.check_size(&frame)?;
         match self.stripe_sender(class) {
-            Some(sender) => sender.send(self, frame),
+            Some(sender) => sender.send(self, frame, affinity),
             None => self.send_numbered(class, 0, frame),
         }
     }

@@ -118,6 +118,8 @@ struct State {
     /// All open thread links, whether dialled or accepted.
     open: Vec<Arc<Link>>,
     outgoing: BTreeMap<ThreadPair, Outgoing>,
+    /// The open links that the peer has dialled.
+    accepted: BTreeMap<ThreadPair, Arc<Link>>,
     /// The packets of thread links that have ended, which keep the totals from falling.
     ended: PacketCounts,
     has_warned: bool,
@@ -172,12 +174,7 @@ pub(crate) fn for_shard(
     main: &Arc<Link>,
     shard: ShardId,
 ) -> Option<Arc<Link>> {
-    let ports = &main.thread_ports;
-    if inner.threads.is_empty() || ports.is_empty() {
-        return None;
-    }
-    let thread = ShardThreads::index_of(shard, inner.threads.len());
-    let pair = (thread, ports[ShardThreads::index_of(shard, ports.len())]);
+    let pair = pair_of(inner, main, shard)?;
     let mut state = main.thread_links.0.lock();
     let backoff = match state.outgoing.get(&pair) {
         Some(Outgoing::Up(link)) if !link.is_closing() => return Some(link.clone()),
@@ -189,15 +186,34 @@ pub(crate) fn for_shard(
     state.outgoing.insert(pair, Outgoing::Dialling);
     drop(state);
     let dial = dial(inner.clone(), main.clone(), pair, backoff);
-    inner.threads[thread].runtime.spawn(dial);
+    inner.threads[pair.0].runtime.spawn(dial);
     None
+}
+
+/// Returns the thread link that the peer has dialled for its own requests for a shard.
+pub(crate) fn accepted_for_shard(
+    inner: &TransportState,
+    main: &Link,
+    shard: ShardId,
+) -> Option<Arc<Link>> {
+    let pair = pair_of(inner, main, shard)?;
+    main.thread_links.0.lock().accepted.get(&pair).cloned()
+}
+
+fn pair_of(inner: &TransportState, main: &Link, shard: ShardId) -> Option<ThreadPair> {
+    let ports = &main.thread_ports;
+    if inner.threads.is_empty() || ports.is_empty() {
+        return None;
+    }
+    let thread = ShardThreads::index_of(shard, inner.threads.len());
+    Some((thread, ports[ShardThreads::index_of(shard, ports.len())]))
 }
 
 async fn dial(inner: Arc<TransportState>, main: Arc<Link>, pair: ThreadPair, backoff: Duration) {
     let mut target = main.connection.remote_address();
     target.set_port(pair.1);
     let dialled = handshake::dial_thread(&inner, pair.0, &main.hello.name, target).await;
-    let installed = dialled.and_then(|established| install(&inner, &main, established));
+    let installed = dialled.and_then(|established| install(&inner, &main, established, None));
     let mut state = main.thread_links.0.lock();
     let outcome = match installed {
         Ok(link) => Outgoing::Up(link),
@@ -224,6 +240,7 @@ pub(crate) fn install(
     inner: &TransportState,
     main: &Arc<Link>,
     established: Established,
+    accepted_by: Option<EndpointRole>,
 ) -> Result<Arc<Link>, Disconnect> {
     let Established {
         connection,
@@ -242,6 +259,11 @@ pub(crate) fn install(
     }
     let link = Arc::new(main.new_thread_link(connection));
     state.open.push(link.clone());
+    if let Some(EndpointRole::Thread(thread)) = accepted_by {
+        state
+            .accepted
+            .insert((thread, link.remote_address.port()), link.clone());
+    }
     let (main, running, handler) = (main.clone(), link.clone(), inner.handler.clone());
     tokio::spawn(async move {
         let run = running.run(streams, handler);
@@ -249,6 +271,9 @@ pub(crate) fn install(
         tracing::debug!(peer = main.hello.name, reason, "thread link is down");
         let mut state = main.thread_links.0.lock();
         state.open.retain(|open| !Arc::ptr_eq(open, &running));
+        state
+            .accepted
+            .retain(|_, open| !Arc::ptr_eq(open, &running));
         state.ended = state.ended.plus(&running);
     });
     Ok(link)

@@ -1,6 +1,9 @@
 //! Striping, which spreads heavy message traffic over the thread links, so that the main runtime
 //! does not encrypt, send and receive all of it.
 //!
+//! Frequent small messages with the same [`Affinity`] take the link of that thread instead. A queue's
+//! leader then receives a request, handles it and sends the response without waking another thread.
+//!
 //! The sender numbers the messages of each class in [`STRIPED`]. A message that takes a thread link
 //! is retained until the peer has handled it, and is resent on the main link if that thread link
 //! fails or either of its threads stalls. The receiver drops duplicates and restores the order.
@@ -21,7 +24,7 @@
 //!
 //! # Cost
 //! Light traffic stays on the main link, and needs no timer, no retention and no further packet.
-//! Heavy traffic costs one query per 10 ms on each thread link that is in use.
+//! Other traffic costs one query per 10 ms on each thread link that is in use.
 
 mod query;
 mod receiver;
@@ -36,17 +39,39 @@ pub(crate) use sender::StripeSender;
 use crate::link::Link;
 use crate::link::close::CloseCode;
 use crate::transport::TransportState;
-use crate::{Frame, TrafficClass};
+use crate::{Frame, ShardThreads, TrafficClass};
 use futures::future::join_all;
 use query::LinkToken;
 use receiver::StripeReceiver;
 use std::convert::Infallible;
 use std::sync::Arc;
 use warren_memory::Pool;
-use warren_model::FeatureLevel;
+use warren_model::{FeatureLevel, ShardId};
 
 /// The classes whose messages can be striped.
 const STRIPED: [TrafficClass; 2] = [TrafficClass::Publish, TrafficClass::Delivery];
+
+/// The shard thread on which a message starts or ends.
+#[derive(Clone, Copy, Debug)]
+pub enum Affinity {
+    /// No particular thread.
+    Any,
+    /// This node's thread with this index sends the message.
+    FromThread(usize),
+    /// The peer's thread for this shard processes the message.
+    ToShard(ShardId),
+}
+
+impl Affinity {
+    /// Returns the index of a carrier that includes the thread. `main` must be striped.
+    fn carrier(self, main: &Link) -> Option<usize> {
+        match self {
+            Self::Any => None,
+            Self::FromThread(index) => Some(index),
+            Self::ToShard(shard) => Some(ShardThreads::index_of(shard, main.thread_ports.len())),
+        }
+    }
+}
 
 /// The receiving side of striping, which a main link shares with its thread links.
 #[derive(Default)]

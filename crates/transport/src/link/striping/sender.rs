@@ -4,6 +4,7 @@
 //! No task is woken while the lock is held. The operating system often suspends a thread at that
 //! point, and the main runtime needs the lock too.
 
+use super::Affinity;
 use super::turn::{Load, Turn, weight};
 use crate::link::Link;
 use crate::{Frame, SendFrameError, TrafficClass};
@@ -32,7 +33,7 @@ struct State {
     previous: usize,
     carriers: Vec<Carrier>,
     retained_bytes: usize,
-    /// Whether a turn was heavy since the supervisor last asked.
+    /// Whether a turn was heavy or frequent since the supervisor last asked.
     was_heavy: bool,
     counts: StripeCounts,
 }
@@ -83,11 +84,19 @@ impl StripeSender {
         main.send_numbered(self.class, number, frame)
     }
 
-    /// Like [`Self::send_on_main`], but uses a thread link if traffic is heavy.
-    pub(crate) fn send(&self, main: &Link, frame: Frame) -> Result<(), SendFrameError> {
+    /// Like [`Self::send_on_main`], but uses a thread link if traffic is heavy or frequent.
+    pub(crate) fn send(
+        &self,
+        main: &Link,
+        frame: Frame,
+        affinity: Affinity,
+    ) -> Result<(), SendFrameError> {
         let (now, mut state) = (Instant::now(), self.state.lock());
         let was_idle = state.is_idle();
         let number = state.next_number();
+        if let Some(carrier) = affinity.carrier(main).filter(|c| *c < state.carriers.len()) {
+            state.turn.prefer(carrier);
+        }
         state.advance_turn(&frame, now);
         let thread_link = state.retain(number, &frame, now);
         let needs_supervisor = was_idle && !state.is_idle();
@@ -180,6 +189,7 @@ impl State {
         match self.turn.add(weight(frame.wire_len()), now) {
             None => {}
             Some(Load::Light) => self.current = None,
+            Some(Load::Frequent(carrier)) => (self.current, self.was_heavy) = (Some(carrier), true),
             Some(Load::Heavy) => {
                 let count = self.carriers.len();
                 let mut rotation = (1..=count).map(|step| (self.previous + step) % count);

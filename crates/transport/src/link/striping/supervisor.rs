@@ -119,7 +119,11 @@ impl Supervisor<'_> {
         // Frames from an earlier failure must not pile up in the send queues.
         let classes = [self.sender.class, TrafficClass::Control];
         let is_drained = |link: &Arc<Link>| classes.iter().all(|c| link.queued_bytes(*c) == 0);
-        carrier.link = thread_links::for_shard(self.inner, self.main, shard).filter(is_drained);
+        // Requests share the connection of their responses, which then carry QUIC's acknowledgements.
+        carrier.link = thread_links::accepted_for_shard(self.inner, self.main, shard)
+            .filter(|_| self.sender.class == TrafficClass::Publish)
+            .or_else(|| thread_links::for_shard(self.inner, self.main, shard))
+            .filter(is_drained);
         self.send_query(carrier, now);
     }
 
