@@ -58,6 +58,7 @@ mod threads;
 mod timing;
 mod tls;
 mod transport;
+mod watchdog;
 
 pub use config::{Config, PeerAddress, TransportLimits};
 pub use error::{ConfigError, RequestError, SendFrameError, StartError};

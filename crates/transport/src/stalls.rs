@@ -20,7 +20,6 @@ use crate::{Config, Hello, Network, StartError};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use warren_model::FeatureLevel;
@@ -53,36 +52,6 @@ impl StallNotices {
 
     pub(crate) fn age(&self) -> Option<Duration> {
         self.last.lock().map(|(at, _)| at.elapsed())
-    }
-}
-
-/// The time of the main runtime's last tick. It needs no lock, which a suspended thread could hold.
-pub(crate) struct LastTick {
-    origin: Instant,
-    /// Microseconds since `origin`, or 0 before the first tick.
-    micros: AtomicU64,
-}
-
-impl LastTick {
-    pub(crate) fn new() -> Self {
-        Self {
-            origin: Instant::now(),
-            micros: AtomicU64::new(0),
-        }
-    }
-
-    pub(crate) fn record(&self, at: Instant) {
-        let since_origin = at.saturating_duration_since(self.origin);
-        let micros = u64::try_from(since_origin.as_micros()).unwrap_or(u64::MAX);
-        self.micros.store(micros.max(1), Ordering::Relaxed);
-    }
-
-    /// Returns the time since the last tick, which is zero before the first.
-    fn age(&self) -> Duration {
-        match self.micros.load(Ordering::Relaxed) {
-            0 => Duration::ZERO,
-            micros => (self.origin.elapsed()).saturating_sub(Duration::from_micros(micros)),
-        }
     }
 }
 
@@ -143,19 +112,19 @@ pub(crate) async fn watch_ticks(inner: Arc<TransportState>, endpoint: PeerEndpoi
     let mut budget = NoticeBudget::new(interval, Instant::now());
     let mut next_busy_notice = Instant::now();
     loop {
-        let until_overdue = interval.checked_sub(inner.last_tick.age());
-        if budget.should_notify(until_overdue.is_none(), Instant::now()) {
+        let is_overdue = inner.watchdog.is_overdue();
+        if budget.should_notify(is_overdue, Instant::now()) {
             inner.own_stalls.record(&inner);
             notify_peers(&inner, Purpose::StallNotice, interval * VALID_INTERVALS);
         }
-        if until_overdue.is_none() && Instant::now() >= next_busy_notice && inner.handler.is_busy()
-        {
+        if is_overdue && Instant::now() >= next_busy_notice && inner.handler.is_busy() {
             next_busy_notice = Instant::now() + interval * BUSY_INTERVALS;
             notify_peers(&inner, Purpose::BusyNotice, interval * BUSY_INTERVALS * 2);
         }
         // The endpoint accepts no connection, so `accept` returns only when it is closed.
         tokio::select! {
-            () = sleep(until_overdue.unwrap_or(interval)) => {}
+            () = sleep(interval), if is_overdue => {}
+            () = inner.watchdog.wait_until_overdue(), if !is_overdue => {}
             _ = endpoint.quic.accept() => return,
         }
     }

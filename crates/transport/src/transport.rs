@@ -15,8 +15,9 @@ use crate::network::quic::{self, EndpointRole, PeerEndpoint};
 use crate::network::socket::PeerSocket;
 use crate::peers::{self, Peers};
 use crate::refusals::{Refusals, RefusedPeer};
-use crate::stalls::{self, LastTick, StallNotices};
+use crate::stalls::{self, StallNotices};
 use crate::tls::credentials::{self, Credentials};
+use crate::watchdog::Watchdog;
 use crate::{
     Config, Frame, Handler, Hello, LinkId, LinkInfo, Network, PeerAddress, RequestError,
     SendFrameError, StartError, Timing, Tls, TrafficClass, TransportLimits,
@@ -86,7 +87,7 @@ pub(crate) struct TransportState {
     pub standby: Option<PeerEndpoint>,
     /// The number of redials that have bound a new port.
     pub redials: AtomicU64,
-    pub last_tick: LastTick,
+    pub watchdog: Watchdog,
     pub own_stalls: StallNotices,
     pub runtime: runtime::Handle,
     pub peers: Mutex<Peers>,
@@ -138,13 +139,14 @@ impl Transport {
         };
         let handshake_timeout = handshake::handshake_timeout(config.idle_timeout);
         let runtime = runtime::Handle::current();
+        let timing = Timing::new(config.round_trip_max);
         let inner = Arc::new(TransportState {
             credentials: Credentials::new(config.clone()),
             node_id: config.hello.node,
             name: config.hello.name.clone(),
             local,
             idle_timeout: config.idle_timeout,
-            timing: Timing::new(config.round_trip_max),
+            timing,
             options,
             threads,
             limits: config.limits,
@@ -156,7 +158,7 @@ impl Transport {
             endpoint,
             standby,
             redials: AtomicU64::new(0),
-            last_tick: LastTick::new(),
+            watchdog: Watchdog::new(timing.stall_notice, config.standby.is_some()),
             own_stalls: StallNotices::default(),
             runtime,
             peers: Mutex::default(),
@@ -331,7 +333,7 @@ impl Transport {
     /// Records that the main runtime was running at `at`. Once the last such time is older than
     /// [`Timing::stall_notice`], a stall is reported to the peers.
     pub fn record_tick(&self, at: Instant) {
-        self.inner.last_tick.record(at);
+        self.inner.watchdog.record_tick(at);
     }
 
     /// Returns whether a node, which may be this one, has just reported a stall of its main runtime.
