@@ -55,6 +55,7 @@ impl MetadataCore {
 
     pub(crate) fn link_up(self: &Arc<Self>, peer: &Hello) {
         self.links.lock().insert(peer.node, peer.clone());
+        self.update_alone();
         if let Some(notification) = self.generations.link_up(peer) {
             self.send_notification(peer.node, &notification);
         }

@@ -34,7 +34,7 @@ use super::config::ShardsConfig;
 use super::group::{Metrics, ShardGroup};
 use super::handle::Groups;
 use crate::raft::entry::{LogIdRecord, VoteRecord};
-use crate::raft::leadership::heartbeat_schedule::HeartbeatEvent;
+use crate::raft::leadership::heartbeat_schedule::{HeartbeatEvent, HeartbeatSchedule};
 use crate::raft::leadership::lease_clock::LeaseClock;
 use crate::raft::messages::Reply;
 use crate::raft::position::LowerBounds;
@@ -98,6 +98,10 @@ impl NodeHeartbeats {
             let is_tick = tokio::select! {
                 biased;
                 _ = interval.tick() => true,
+                () = self.config.schedule.resumed.notified() => {
+                    interval.reset();
+                    true
+                }
                 () = self.pacers_changed.notified() => false,
                 () = sleep_until(served_since + self.gap_max()) => false,
             };
@@ -109,17 +113,34 @@ impl NodeHeartbeats {
             let late: Vec<_> = self.pacers.lock().extract_if(.., is_late).collect();
             if is_tick {
                 ticked_at = now;
+                if let Some(next) = self.postponed_tick(&groups) {
+                    interval.reset_at(next);
+                    // The pause is no stall, so count from one interval before its end.
+                    ticked_at = next - self.config.heartbeat;
+                }
             }
             served_since = (self.pacers.lock().values().copied()).fold(ticked_at, Instant::min);
             wire.record_tick(served_since);
             if is_tick {
                 self.tick(&groups, &wire);
+                let gap_max = ticked_at + self.gap_max() - now;
+                (self.config.schedule).announce(HeartbeatEvent::Tick, gap_max);
             } else {
                 for (peer, _) in late {
                     self.send(&wire, peer, batch_for(&groups, &*wire, peer));
                 }
             }
         }
+    }
+
+    /// Returns a later time for the next tick, if this node is alone and no group needs an election.
+    fn postponed_tick(&self, groups: &Groups) -> Option<Instant> {
+        let (schedule, period) = (&self.config.schedule, HeartbeatSchedule::CHECK_INTERVAL);
+        let is_led = |group: &Arc<ShardGroup>| group.feed.leading().is_some();
+        let may_postpone = schedule.is_alone()
+            && self.config.heartbeat < period
+            && groups.read().values().all(is_led);
+        may_postpone.then(|| schedule.next_aligned(period))
     }
 
     /// Returns the longest time between two heartbeats to a peer.
@@ -137,7 +158,6 @@ impl NodeHeartbeats {
                 self.send(wire, to, batch);
             }
         }
-        (self.config.schedule).announce(HeartbeatEvent::Tick, self.gap_max());
     }
 
     fn send(&self, wire: &Arc<dyn Wire>, to: NodeId, batch: Batch) {

@@ -5,20 +5,41 @@
 //! sleeps on the schedule wakes at such an announcement and needs no wake-up of its own. If it runs on
 //! the control thread and sends to the same peer at once, QUIC puts both frames in one datagram.
 //!
-//! No sleep outlasts its limit, so nothing depends on the announcements.
+//! Checks that need a steady period, or run on other threads, are *aligned* instead: they wake at the
+//! multiples of their periods, and so together.
+//!
+//! A node is *alone* while it is the only member, serves clients and has no link. Nobody awaits its
+//! heartbeats, so they tick only with the aligned checks, and a sleep may be extended to the next tick.
+//! Every sleep has a deadline, so nothing depends on the announcements.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use warren_model::NodeId;
 
 /// The times of a node's heartbeats. Its metadata group and its shard groups share one.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct HeartbeatSchedule {
     state: Mutex<ScheduleState>,
+    origin: Instant,
+    is_alone: AtomicBool,
+    /// Wakes the heartbeat task when the node is no longer alone.
+    pub(crate) resumed: Notify,
+}
+
+impl Default for HeartbeatSchedule {
+    fn default() -> Self {
+        Self {
+            state: Mutex::default(),
+            origin: Instant::now(),
+            is_alone: AtomicBool::new(false),
+            resumed: Notify::new(),
+        }
+    }
 }
 
 /// An event that recurs once per heartbeat interval.
@@ -45,8 +66,47 @@ struct Sleeper {
 }
 
 impl HeartbeatSchedule {
-    /// Sleeps until the last tick of the heartbeat task within `limit`, or for `limit`.
-    pub async fn sleep_to_tick(&self, limit: Duration) {
+    /// The period of the most frequent aligned checks. The other periods are its multiples.
+    pub const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+    /// Sleeps until the multiple of `period` that is nearest to one period from now. A loop of such
+    /// sleeps keeps that period exactly.
+    pub fn sleep_aligned(&self, period: Duration) -> Sleep {
+        sleep_until(self.next_aligned(period))
+    }
+
+    pub(crate) fn next_aligned(&self, period: Duration) -> Instant {
+        let latest = Instant::now() + period * 3 / 2;
+        let excess = (latest - self.origin).as_nanos() % period.as_nanos().max(1);
+        latest - Duration::from_nanos(u64::try_from(excess).unwrap_or(0))
+    }
+
+    pub(crate) fn is_alone(&self) -> bool {
+        self.is_alone.load(Ordering::Acquire)
+    }
+
+    /// Records whether the node is alone, and returns whether that has changed.
+    pub(crate) fn set_alone(&self, is_alone: bool) -> bool {
+        let was_alone = self.is_alone.swap(is_alone, Ordering::AcqRel);
+        if was_alone && !is_alone {
+            self.resumed.notify_one();
+        }
+        was_alone != is_alone
+    }
+
+    /// Sleeps until the last tick of the heartbeat task within `limit`, or for `limit`. A node that
+    /// is alone sleeps at least until the next tick.
+    pub async fn sleep_to_tick(&self, mut limit: Duration) {
+        if self.is_alone() {
+            let next_by = self
+                .state
+                .lock()
+                .next_by
+                .get(&HeartbeatEvent::Tick)
+                .copied();
+            let until_tick = next_by.map(|at| at.saturating_duration_since(Instant::now()));
+            limit = limit.max(until_tick.unwrap_or_default());
+        }
         self.sleep_to(HeartbeatEvent::Tick, limit).await;
     }
 
@@ -130,6 +190,26 @@ mod tests {
         let began = Instant::now();
         sleep.await;
         began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn aligned_sleeps_end_at_multiples_of_their_period() {
+        let (schedule, start) = (HeartbeatSchedule::default(), Instant::now());
+        for (work, end) in [(0, 250), (30, 500), (120, 750), (240, 1250)] {
+            sleep(ms(work)).await;
+            schedule.sleep_aligned(ms(250)).await;
+            assert_eq!(start.elapsed(), ms(end));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sleep_is_extended_to_the_tick_only_while_alone() {
+        for (is_alone, expected) in [(false, 100), (true, 260)] {
+            let schedule = HeartbeatSchedule::default();
+            schedule.set_alone(is_alone);
+            schedule.announce(HeartbeatEvent::Tick, ms(260));
+            assert_eq!(time(schedule.sleep_to_tick(ms(100))).await, ms(expected));
+        }
     }
 
     #[tokio::test(start_paused = true)]
