@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use warren_consensus::HeartbeatSchedule;
 use warren_memory::Ledger;
 use warren_model::{Incarnation, NodeId, SessionId};
 use warren_storage::{Space, Storage, StorageError, Write};
@@ -27,6 +28,8 @@ pub(crate) struct LocalNode {
     /// The seeded generator. Simulations replay only if the order of draws stays the same.
     pub(crate) random: Mutex<StdRng>,
     pub(crate) started: Instant,
+    /// Lets periodic tasks share their wake-ups.
+    pub(crate) schedule: Arc<HeartbeatSchedule>,
     /// Whether clients must wait for definitions that are imported at startup.
     pub(crate) importing_definitions: watch::Sender<bool>,
     /// The incarnation with which this process started.
@@ -44,6 +47,7 @@ impl LocalNode {
         config: Config,
         runtime: Handle,
         random: StdRng,
+        schedule: Arc<HeartbeatSchedule>,
     ) -> Self {
         let settings = &config.settings;
         let (available, watermark) = (settings.memory_bytes, settings.memory_watermark);
@@ -54,6 +58,7 @@ impl LocalNode {
             runtime,
             random: Mutex::new(random),
             started: Instant::now(),
+            schedule,
             importing_definitions: watch::Sender::new(false),
             first_incarnation: incarnation,
             incarnation: AtomicU64::new(incarnation.0),

@@ -474,12 +474,18 @@ impl Node {
         let has_quarantined_data = &self.admin.integrity.has_quarantined_data;
         supervisor::supervise(
             host,
+            &self.cluster.local.schedule,
             faults,
             has_peers,
             may_quarantine,
             has_quarantined_data,
         )
         .await
+    }
+
+    /// Sleeps for about `period`, and wakes together with the node's other periodic tasks.
+    pub fn sleep_aligned(&self, period: Duration) -> tokio::time::Sleep {
+        self.cluster.local.schedule.sleep_aligned(period)
     }
 
     /// Returns storage statistics since the storage was opened.

@@ -6,16 +6,17 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_memory::Ledger;
+use warren_node::Node;
 
 /// The value assumed if the machine's memory cannot be determined.
 pub(crate) const FALLBACK_BYTES: u64 = 1 << 30;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports the process's size to the ledger, and the limit of a container that is resized.
-pub(crate) async fn follow_limit(ledger: Arc<Ledger>) {
+pub(crate) async fn follow_limit(node: Arc<Node>) {
+    let ledger = &node.alarms().memory;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        node.sleep_aligned(POLL_INTERVAL).await;
         let status = read(Path::new("/proc/self/status")).unwrap_or_default();
         if let Some(bytes) = parse_size(&status, "RssAnon:") {
             ledger.set_process_size(bytes);

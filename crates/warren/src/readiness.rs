@@ -38,7 +38,7 @@ pub(crate) async fn announce(node: Arc<Node>) {
     log_startup(&node);
     while std::env::var_os(NOTIFY_SOCKET).is_some() {
         report(true, node.out_of_service_reason());
-        sleep(STATUS_POLL_INTERVAL).await;
+        node.sleep_aligned(STATUS_POLL_INTERVAL).await;
     }
 }
 

@@ -126,8 +126,7 @@ pub(crate) async fn run(
     serving.spawn_on(marker_renewal, work);
     let members = member_file::keep_current(node.clone(), file.node.data_dir.clone());
     serving.spawn_on(members, work);
-    let ledger = node.alarms().memory.clone();
-    serving.spawn_on(crate::memory::follow_limit(ledger), work);
+    serving.spawn_on(crate::memory::follow_limit(node.clone()), work);
     match local::open(&file.node.data_dir) {
         Ok(socket) => {
             let http = file.http.listen.iter().chain(file.http.tls_listen.iter());

@@ -48,7 +48,13 @@ pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
     while !alarms.cluster.local.is_stopping() {
         let headroom = check_disk(&alarms).unwrap_or(u64::MAX);
         let interval = Duration::from_millis(headroom / BYTES_PER_MS);
-        tokio::time::sleep(interval.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)).await;
+        // An aligned sleep may be longer than its period, so it needs a margin.
+        if interval >= CHECK_INTERVAL_MAX * 2 {
+            let schedule = &alarms.cluster.local.schedule;
+            schedule.sleep_aligned(CHECK_INTERVAL_MAX).await;
+        } else {
+            tokio::time::sleep(interval.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)).await;
+        }
     }
 }
 

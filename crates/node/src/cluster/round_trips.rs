@@ -4,8 +4,9 @@
 use super::Cluster;
 use super::packet_loss::LossMeter;
 use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use warren_consensus::HeartbeatSchedule;
 use warren_model::NodeId;
 use warren_transport::{LinkInfo, RoundTripMax, Timing};
 
@@ -31,11 +32,11 @@ impl Samples {
 }
 
 /// Samples the links until the node stops.
-pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>) {
+pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>, schedule: Arc<HeartbeatSchedule>) {
     let mut peers: BTreeMap<String, Samples> = BTreeMap::new();
     let mut meters = BTreeMap::new();
     loop {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        schedule.sleep_aligned(SAMPLE_INTERVAL).await;
         let Some(cluster) = cluster.upgrade() else {
             return;
         };

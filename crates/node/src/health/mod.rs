@@ -36,13 +36,13 @@ use std::time::Duration;
 use threads::ThreadMonitor;
 use timed_storage::TimedStorage;
 use tokio::time::Instant;
-use warren_consensus::{DiskState, NodeHealth, RollbackStatus, TransferReason};
+use warren_consensus::{DiskState, HeartbeatSchedule, NodeHealth, RollbackStatus, TransferReason};
 use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
 use warren_storage::Storage;
 use warren_transport::ShardThreads;
 
-const TICK: Duration = Duration::from_millis(250);
+const TICK: Duration = HeartbeatSchedule::CHECK_INTERVAL;
 /// Minimum interval between two transfers of the metadata leadership.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between two searches for in-memory queues, each of which scans the routing table.
@@ -298,7 +298,11 @@ impl Health {
     }
 
     /// Examines the node until it is dropped. Must run on a thread that never waits for the disk.
-    pub(crate) async fn run(health: Weak<Self>, threads: ShardThreads) {
+    pub(crate) async fn run(
+        health: Weak<Self>,
+        threads: ShardThreads,
+        schedule: Arc<HeartbeatSchedule>,
+    ) {
         let mut threads = ThreadMonitor::new(threads);
         let mut examiner = Examiner {
             links: LinkMonitor::default(),
@@ -310,7 +314,7 @@ impl Health {
             queue_scan: None,
         };
         loop {
-            tokio::time::sleep(TICK).await;
+            schedule.sleep_aligned(TICK).await;
             let Some(health) = health.upgrade() else {
                 return;
             };

@@ -135,7 +135,14 @@ impl Node {
             ..ShardsConfig::new(id, shards_seed).with_round_trip_max(round_trip_max)
         };
         let shards = Shards::new(shards_config, generations.clone());
-        let local = LocalNode::new(id, incarnation, config, runtime.clone(), random);
+        let local = LocalNode::new(
+            id,
+            incarnation,
+            config,
+            runtime.clone(),
+            random,
+            schedule.clone(),
+        );
         local.name_in_log(id, &local.config.name);
         let fence = Fence::load(&*storage, &local.config)?;
         let node = Arc::new_cyclic(|node| {
@@ -236,11 +243,15 @@ impl Node {
         if !is_fenced {
             runtime.spawn_boxed(Placer::run(node.placement.clone()));
             // On the calling runtime, because a hung disk may block the threads of the others.
-            tasks::spawn(Health::run(Arc::downgrade(&node.health), threads));
-            tasks::spawn(follow_withdrawal(Arc::downgrade(&node), schedule));
+            tasks::spawn(Health::run(
+                Arc::downgrade(&node.health),
+                threads,
+                schedule.clone(),
+            ));
+            tasks::spawn(follow_withdrawal(Arc::downgrade(&node), schedule.clone()));
         }
         runtime.spawn_boxed(log_quorum_changes(node.placement.clone()));
-        runtime.spawn_boxed(watch_round_trips(Arc::downgrade(&node.cluster)));
+        runtime.spawn_boxed(watch_round_trips(Arc::downgrade(&node.cluster), schedule));
         runtime.spawn_boxed(compare_clocks(Arc::downgrade(&node.cluster), untracked_log));
         runtime.spawn_boxed(publish_events(node.publish.clone()));
         runtime.spawn_boxed(watch_unreachable_peers(node.publish.clone()));

@@ -27,6 +27,10 @@ impl Downtimes {
         self.paused_at.get_or_insert(now);
     }
 
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused_at.is_some()
+    }
+
     pub(super) fn update(&mut self, table: &Table, now: Instant) {
         let paused = self.paused_at.take().map_or(Duration::ZERO, |at| now - at);
         let down = table.nodes().filter(|node| !node.up);

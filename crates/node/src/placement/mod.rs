@@ -19,6 +19,7 @@ pub(crate) mod quorum_log;
 mod recoveries;
 pub(crate) mod refills;
 pub(crate) mod status;
+mod steady_state;
 pub(crate) mod stop_turn;
 
 use crate::cluster::Cluster;

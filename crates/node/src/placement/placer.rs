@@ -1,7 +1,8 @@
 //! The placer, a background task that makes this node's shard replicas and leaderships follow the
 //! placements in the routing table.
 //!
-//! [`Placer::run`] wakes when the table changes and also periodically. It has three roles:
+//! [`Placer::run`] wakes when its inputs change, and periodically while work is left. It has three
+//! roles:
 //!
 //! - Every node runs the [`Planner`], which on the metadata leader updates the placements.
 //! - Every node opens the Raft groups of its replicas and closes those that have moved away.
@@ -26,6 +27,7 @@ use crate::placement::PlacementView;
 use crate::placement::hand_over::{self, successor};
 use crate::placement::planner::Planner;
 use crate::placement::recoveries::Recoveries;
+use crate::placement::steady_state::SteadyState;
 use crate::tasks;
 use crate::worker::{ShardMessage, open_replica};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +39,7 @@ use warren_consensus::{ChangeError, Fitness, RollbackStatus, ShardStatus, Transf
 use warren_model::{NodeId, ShardId, mutant};
 use warren_shard_store::checkpoint::state_keys;
 
-/// How often the placer runs when it is not woken.
+/// How often the placer runs while work is left.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a shard is skipped after a failed operation.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
@@ -96,13 +98,50 @@ impl Placer {
     pub(crate) async fn run(placement: Arc<PlacementView>) {
         let mut placer = Self::new(placement);
         while !placer.placement.cluster.local.is_stopping() {
-            placer.planner.propose_changes().await;
+            // Observed first, so that a change during the round causes another.
+            let inputs = SteadyState::observe(&placer.placement);
+            let is_planned = placer.planner.propose_changes().await;
             placer.refill_damaged().await;
             placer.open_and_close().await;
             placer.request_preferred_shards();
             placer.reconcile_led_shards().await;
-            let _ = tokio::time::timeout(POLL_INTERVAL, placer.placement.inbox.woken()).await;
+            let woken = placer.placement.inbox.woken();
+            if let Some(inputs) = inputs.filter(|_| is_planned && placer.is_settled()) {
+                tokio::select! {
+                    biased;
+                    () = woken => {}
+                    () = inputs.changed(&placer.placement) => {}
+                }
+            } else {
+                let _ = tokio::time::timeout(POLL_INTERVAL, woken).await;
+            }
         }
+    }
+
+    /// Returns whether every shard has its preferred leader, and this node's replicas match their
+    /// placements.
+    fn is_settled(&self) -> bool {
+        let (cluster, shards) = (&self.placement.cluster, &self.placement.shards);
+        let status_of = |shard| Some((shard, shards.status(shard)?));
+        let open: BTreeMap<_, _> = shards.shards().into_iter().filter_map(status_of).collect();
+        let table = cluster.metadata().table().read();
+        let is_in_place = |shard| {
+            let Some(placed) = table.placement(shard) else {
+                return table.is_retired(shard) && !open.contains_key(&shard);
+            };
+            let is_wanted = placed.replicas.contains(&cluster.id());
+            let leader = cluster.leaders().get(shard).map(|leader| leader.node);
+            leader == preferred_leader(&table, shard)
+                && !self.is_backing_off(shard)
+                && !self.recoveries.is_held(&table, shard)
+                && table.recovery(shard).survivor.is_none()
+                && open.get(&shard).map_or(!is_wanted, |status| {
+                    is_wanted && membership_matches(status, &placed.replicas)
+                })
+        };
+        self.change.is_none()
+            && self.left_over.as_ref().is_some_and(BTreeSet::is_empty)
+            && (0..table.shard_count()).map(ShardId).all(is_in_place)
     }
 
     /// Returns whether a new placer starts a membership change in its first round.

@@ -44,11 +44,12 @@ impl Planner {
         }
     }
 
-    /// Proposes the changes that are due, one after another.
-    pub(super) async fn propose_changes(&mut self) {
+    /// Proposes the changes that are due, one after another. Returns false if one may be left.
+    pub(super) async fn propose_changes(&mut self) -> bool {
         for _ in 0..PROPOSALS_PER_RUN {
             let Some(command) = self.next_command() else {
-                return;
+                // Nothing is planned without a lease.
+                return !self.downtimes.is_paused();
             };
             let proposed = self.cluster.metadata().propose(command, PROPOSAL_TIMEOUT);
             let error = match proposed.await.map(|proposed| proposed.outcome) {
@@ -56,8 +57,10 @@ impl Planner {
                 Ok(_) => continue,
                 Err(error) => error.to_string(),
             };
-            return tracing::warn!(%error, "failed to commit shard placements; will retry");
+            tracing::warn!(%error, "failed to commit shard placements; will retry");
+            break;
         }
+        false
     }
 
     fn next_command(&mut self) -> Option<Command> {

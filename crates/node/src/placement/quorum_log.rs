@@ -80,7 +80,8 @@ pub(crate) async fn log_quorum_changes(placement: Arc<PlacementView>) {
             logged = current.clone();
         }
         previous = current;
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        let schedule = &placement.cluster.local.schedule;
+        schedule.sleep_aligned(CHECK_INTERVAL).await;
     }
 }
 

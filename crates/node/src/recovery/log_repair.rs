@@ -31,12 +31,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_consensus::{RepairOutcome, RollbackStatus};
+use warren_consensus::{HeartbeatSchedule, RepairOutcome, RollbackStatus};
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_shard_store::repair::{DamagedSource, is_entry_lost};
 use warren_storage::StorageError;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = HeartbeatSchedule::CHECK_INTERVAL;
 /// The additional pause after a round that has left damage.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long a remedy waits for peers that are down or damaged themselves. They may have the entry,
@@ -75,7 +75,8 @@ pub(crate) async fn repair_logs(admin: Arc<Admin>, action: Arc<OnceLock<Recovery
     let metadata = admin.cluster.metadata();
     let mut checkpointed_at = Instant::now();
     while !admin.cluster.local.is_stopping() {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let schedule = &admin.cluster.local.schedule;
+        schedule.sleep_aligned(POLL_INTERVAL).await;
         let is_rolled_back = matches!(
             metadata.rollback_status(),
             RollbackStatus::RolledBack { .. }

@@ -29,7 +29,8 @@ const DEADLOCK_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Refills this node's corrupt replicas whenever a peer has one too. Runs until the node stops.
 pub(crate) async fn resolve_deadlocks(admin: Arc<Admin>) {
     while !admin.cluster.local.is_stopping() {
-        tokio::time::sleep(DEADLOCK_POLL_INTERVAL).await;
+        let schedule = &admin.cluster.local.schedule;
+        schedule.sleep_aligned(DEADLOCK_POLL_INTERVAL).await;
         let corrupt = admin.placement.corrupt_replicas();
         if corrupt.is_empty() || admin.cluster.level() < FeatureLevel::LOG_REPAIR {
             continue;

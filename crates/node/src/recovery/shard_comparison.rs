@@ -40,7 +40,8 @@ pub(crate) async fn compare_shards(admin: Arc<Admin>) {
         if comparer.admin.cluster.level() >= FeatureLevel::STATE_CHECKSUMS {
             comparer.run_round().await;
         }
-        tokio::time::sleep(ROUND_INTERVAL).await;
+        let schedule = &comparer.admin.cluster.local.schedule;
+        schedule.sleep_aligned(ROUND_INTERVAL).await;
     }
 }
 

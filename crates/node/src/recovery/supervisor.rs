@@ -8,9 +8,9 @@ use super::RecoveryAction;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_consensus::HeartbeatSchedule;
 use warren_storage::StorageError;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum time between a storage failure and the restart, which limits the restart rate.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
@@ -52,6 +52,7 @@ pub(crate) struct Faults {
 /// first node of a cluster that has grown may list only itself.
 pub(crate) async fn supervise(
     host: &impl RecoveryHost,
+    schedule: &HeartbeatSchedule,
     faults: impl Fn() -> Faults,
     has_peers: impl Fn() -> bool,
     may_quarantine: impl AsyncFn() -> bool,
@@ -61,7 +62,9 @@ pub(crate) async fn supervise(
     let mut failed_at = None;
     let (mut logged_rollback, mut logged_corruption) = (false, false);
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        schedule
+            .sleep_aligned(HeartbeatSchedule::CHECK_INTERVAL)
+            .await;
         // Only a restart adds quarantined data, so a node without any need not poll its disk.
         if has_quarantined_data.load(Ordering::Acquire) {
             has_quarantined_data.store(host.has_quarantined_data(), Ordering::Release);

@@ -60,7 +60,7 @@ pub(crate) async fn keep_current(node: Arc<Node>, data_dir: PathBuf) {
             }
             recorded = current;
         }
-        tokio::time::sleep(UPDATE_INTERVAL).await;
+        node.sleep_aligned(UPDATE_INTERVAL).await;
     }
 }
 

@@ -56,8 +56,9 @@ pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore
             (clock.recorded).update(&*log, TimeRecord { time_ms, index }, &steps);
         }
         if cluster.clock.is_settled() {
+            let pause = cluster.local.schedule.sleep_aligned(INTERVAL);
             drop(cluster);
-            tokio::time::sleep(INTERVAL).await;
+            pause.await;
         } else {
             let _ = tokio::time::timeout(STARTUP_INTERVAL, cluster.clock.wakeup.notified()).await;
         }
