@@ -1,5 +1,13 @@
 //! Reads what the operating system reports about this process.
 
+use parking_lot::Mutex;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const DESCRIPTORS: &str = "/proc/self/fd";
+/// For how long a listing of the descriptors is reused, for each of them.
+const REUSE_PER_DESCRIPTOR: Duration = Duration::from_micros(100);
+
 /// The resources of the process. A value that cannot be read is 0.
 #[derive(Default)]
 pub(in crate::admin) struct ProcessUsage {
@@ -18,12 +26,32 @@ impl ProcessUsage {
             pid: std::process::id(),
             processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
             memory: memory_used().unwrap_or(0),
-            descriptors: std::fs::read_dir("/proc/self/fd").map_or(0, |all| all.count() as u64),
+            descriptors: descriptors().unwrap_or(0),
             descriptors_max: resource_limit("Max open files").unwrap_or(0),
             threads: threads().unwrap_or(0),
             threads_max: resource_limit("Max processes").or_else(host_thread_limit),
         }
     }
+}
+
+/// Returns the number of open descriptors. Since Linux 6.2, that is the size of their directory.
+fn descriptors() -> Option<u64> {
+    let size = std::fs::metadata(DESCRIPTORS).ok()?.len();
+    (size > 0).then_some(size).or_else(listed_descriptors)
+}
+
+/// Lists the descriptors. That takes longer with each connection, so the result is reused for longer.
+fn listed_descriptors() -> Option<u64> {
+    static LAST: Mutex<Option<(Instant, u32)>> = Mutex::new(None);
+    let last = *LAST.lock();
+    if let Some((at, count)) = last
+        && at.elapsed() < REUSE_PER_DESCRIPTOR * count
+    {
+        return Some(count.into());
+    }
+    let count = u32::try_from(std::fs::read_dir(DESCRIPTORS).ok()?.count()).ok()?;
+    *LAST.lock() = Some((Instant::now(), count));
+    Some(count.into())
 }
 
 /// Returns the resident memory of this process in bytes.
@@ -64,6 +92,7 @@ mod tests {
     fn process_usage_is_read_from_procfs() {
         assert!(memory_used().unwrap() > 1 << 20);
         assert!(resource_limit("Max open files").unwrap() >= 64);
+        assert!(descriptors().unwrap() >= 3 && listed_descriptors().unwrap() >= 3);
         assert!(threads().unwrap() >= 1);
         assert!(host_thread_limit().unwrap() > 1);
         assert_eq!(resource_limit("Max moons"), None);
