@@ -97,7 +97,9 @@ pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
 pub use config::{
     Config, FirstUser, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, Stamping,
 };
-pub use connection::registry::{ConnectionInfo, ConnectionOrigin, TlsPeer};
+pub use connection::registry::{
+    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOrigin, TlsPeer,
+};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use connection::stream::StreamListener;
 pub use events::{Event, Events};
@@ -126,6 +128,7 @@ pub use stats::Counters;
 pub use stats::connection::{
     ChannelInfo, ConnectionStatus, ConsumerInfo, StreamConsumerInfo, StreamPublisherInfo,
 };
+pub use stats::connection_filter::{ConnectionFilter, UsedQueues};
 pub use stats::deleted_queues::StuckDeadLetters;
 pub use stats::latency::Latency;
 pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};

@@ -26,7 +26,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use warren_auth::{BackendError, Credentials};
 use warren_node::audit::{self, Actor};
-use warren_node::{ConnectionInfo, LoginProtocol, Node, Principal, Ticket, TicketError};
+use warren_node::{
+    ConnectionFilter, ConnectionInfo, LoginProtocol, Node, Principal, Ticket, TicketError,
+};
 use warren_routing::Table;
 
 /// Tags that allow a user to use the API.
@@ -122,6 +124,20 @@ impl Access {
     /// are different users, even with the same name.
     pub(crate) fn owns(&self, connection: &ConnectionInfo) -> bool {
         connection.user == self.name && connection.is_external_user != self.principal.is_internal()
+    }
+
+    /// Narrows `filter` to the connections that the caller may see. Returns `None` if it selects only
+    /// those of another user.
+    pub(crate) fn restrict(&self, filter: ConnectionFilter) -> Option<ConnectionFilter> {
+        if self.is_monitor() {
+            return Some(filter);
+        }
+        let is_own = filter.user.as_ref().is_none_or(|user| *user == self.name);
+        is_own.then(|| ConnectionFilter {
+            user: Some(self.name.clone()),
+            is_external_user: Some(!self.principal.is_internal()),
+            ..filter
+        })
     }
 
     fn is_internal_user(&self, user: &str) -> bool {

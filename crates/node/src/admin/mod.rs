@@ -5,6 +5,7 @@
 
 pub mod backup;
 pub mod browse;
+mod connections;
 pub(crate) mod history;
 mod links;
 mod local_objects;

@@ -1,113 +1,33 @@
-//! Cluster-wide queries for connections, exchange statistics and node processes, and the handler
+//! Cluster-wide queries for exchange statistics and node processes, and the handler
 //! for all incoming admin requests.
 
 use super::nodes::process::NodeInfo;
 use crate::admin::{Admin, table_diff};
 use crate::alarms::watermarks;
 use crate::auth::audit::{self, Actor};
-use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
-use crate::connection::registry::ConnectionInfo;
+use crate::cluster::rpc::{AdminRequest, NodeResponses};
+use crate::connection::registry::{ConnectionInfo, Registry};
 use crate::placement::refills::Refill;
 use crate::stats::meter::{MessageStats, add_stats};
 use crate::tasks::SpawnBoxed as _;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{Incarnation, NodeId, SessionId, ShardId};
+use warren_model::{Incarnation, NodeId, ShardId};
 use warren_routing::Table;
 use warren_transport::{Frame, ReplyTo};
 
-/// Maximum connections per response.
-const CONNECTIONS_PER_PAGE: usize = 1000;
 /// Maximum exchanges per response.
 const EXCHANGES_PER_PAGE: usize = 10_000;
-/// How long to wait for local connection tasks to report their status.
-pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-
-#[derive(Serialize, Deserialize, Default)]
-#[serde(default)]
-struct ConnectionPage {
-    items: Vec<ConnectionInfo>,
-    /// If set, the connection number after which the next page starts.
-    more: Option<u64>,
-}
 
 /// An exchange's virtual host, name and statistics.
 type ExchangeStatsRow = (String, String, MessageStats);
 
 impl Admin {
-    /// Lists the client connections of all nodes that respond within `timeout`.
-    pub async fn connections(
-        &self,
-        detail: ConnectionDetail,
-        timeout: Duration,
-    ) -> NodeResponses<Vec<ConnectionInfo>> {
-        self.connections_including(None, detail, timeout).await
-    }
-
-    /// Like [`Self::connections`], but may omit the connections other than `sessions`, if given.
-    pub async fn connections_including(
-        &self,
-        sessions: Option<&[SessionId]>,
-        detail: ConnectionDetail,
-        timeout: Duration,
-    ) -> NodeResponses<Vec<ConnectionInfo>> {
-        let until = Instant::now() + timeout;
-        self.cluster
-            .request_all(|node| async move {
-                let only = sessions.map(|sessions| {
-                    let on_node = sessions.iter().filter(|session| session.node == node);
-                    on_node
-                        .map(|session| session.number)
-                        .collect::<BTreeSet<_>>()
-                });
-                // A selection must fit in a page that is not full, so that no other page follows.
-                let only = only.filter(|numbers| numbers.len() < CONNECTIONS_PER_PAGE);
-                if only.as_ref().is_some_and(BTreeSet::is_empty) {
-                    return Some(Vec::new());
-                }
-                let (mut all, mut after) = (Vec::new(), 0);
-                loop {
-                    let only = only.clone();
-                    let request = AdminRequest::Connections {
-                        after,
-                        detail,
-                        only,
-                    };
-                    let page: ConnectionPage =
-                        self.cluster.admin_request(node, &request, until).await?;
-                    all.extend(page.items);
-                    match page.more {
-                        Some(more) if more > after => after = more,
-                        Some(_) | None => return Some(all),
-                    }
-                }
-            })
-            .await
-    }
-
-    /// Lists the AMQP 1.0 connection `number` of `node` with its sessions, unless it has ended.
-    /// Returns `None` on timeout.
-    pub async fn sessions(
-        &self,
-        node: NodeId,
-        number: u64,
-        timeout: Duration,
-    ) -> Option<Vec<ConnectionInfo>> {
-        let request = AdminRequest::Connections {
-            after: 0,
-            detail: ConnectionDetail::Sessions,
-            only: Some([number].into()),
-        };
-        let until = Instant::now() + timeout;
-        let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
-        Some(page.items)
-    }
-
     /// Returns process information from all nodes that respond within `timeout`.
     pub async fn processes(&self, timeout: Duration) -> NodeResponses<NodeInfo> {
         let until = Instant::now() + timeout;
@@ -199,14 +119,6 @@ impl Admin {
         audit::connection_closed(actor, (name, vhost, user), reason, outcome);
         closed
     }
-
-    /// Lists this node's client connections.
-    pub async fn local_connections(&self, detail: ConnectionDetail) -> Vec<ConnectionInfo> {
-        let registry = &self.registry;
-        registry
-            .describe(0, usize::MAX, detail, STATUS_TIMEOUT)
-            .await
-    }
 }
 
 /// Handles a peer's admin request.
@@ -252,24 +164,14 @@ pub(crate) async fn execute_request(
             after,
             detail,
             only,
+            filter,
+            count,
         } => {
-            let registry = &admin.registry;
-            let items = match only {
-                Some(numbers) => {
-                    registry
-                        .describe_only(numbers, detail, STATUS_TIMEOUT)
-                        .await
-                }
-                None => {
-                    registry
-                        .describe(after, CONNECTIONS_PER_PAGE, detail, STATUS_TIMEOUT)
-                        .await
-                }
+            let page = match count {
+                true => admin.count_page(&filter),
+                false => admin.list_page(after, detail, only, &filter).await,
             };
-            let more = (items.len() == CONNECTIONS_PER_PAGE)
-                .then(|| items.last().map(|c| c.number))
-                .flatten();
-            serde_json::to_vec(&ConnectionPage { items, more }).ok()
+            serde_json::to_vec(&page).ok()
         }
         AdminRequest::Node => serde_json::to_vec(&admin.process()).ok(),
         AdminRequest::Exchanges { after, only } => {
@@ -300,9 +202,7 @@ pub(crate) async fn execute_request(
                     "closing connection at an operator's request"
                 );
                 entry.close(&reason);
-                admin
-                    .registry
-                    .abort_after_grace(|info| info.number == number);
+                Registry::abort_after_grace(std::slice::from_ref(entry));
             }
             serde_json::to_vec(&entry.is_some()).ok()
         }
@@ -415,6 +315,7 @@ pub(crate) async fn execute_request(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::rpc::ConnectionDetail;
 
     #[test]
     fn unknown_fields_are_ignored_and_unknown_requests_rejected() {
@@ -424,8 +325,10 @@ mod tests {
             Ok(AdminRequest::Connections {
                 after: 3,
                 detail: ConnectionDetail::Connections,
-                only: None
-            })
+                only: None,
+                count: false,
+                filter,
+            }) if filter == Box::default()
         ));
         assert!(request(r#"{"ask": "weather"}"#).is_err());
         let info: NodeInfo = serde_json::from_str(r#"{"alarm": true, "moon": 1}"#).unwrap();

@@ -2,8 +2,6 @@
 //! response depends on the number of virtual hosts and not on the number of queues.
 
 use crate::admin::Admin;
-use crate::admin::observe::STATUS_TIMEOUT;
-use crate::cluster::rpc::ConnectionDetail;
 use crate::cluster::rpc::{AdminRequest, NodeResponses};
 use crate::stats::meter::{CountAndRate, MessageStats, add_stats};
 use serde::{Deserialize, Serialize};
@@ -83,22 +81,12 @@ impl Admin {
             (totals.ready, totals.unacked) = (queues.ready, queues.unacked);
             totals.stats = queues.stats;
         }
-        let connections =
-            self.registry
-                .describe(0, usize::MAX, ConnectionDetail::Connections, STATUS_TIMEOUT);
-        for connection in connections.await {
-            if let Some(live) = &connection.live {
-                let totals = totals_for(&mut sums, &connection.vhost);
-                add(&mut totals.received, live.received);
-                add(&mut totals.sent, live.sent);
-            }
+        for (vhost, received, sent) in self.registry.traffic_by_vhost() {
+            let totals = sums.entry(vhost).or_default();
+            (totals.received, totals.sent) = (received, sent);
         }
         sums
     }
-}
-
-fn totals_for<'a>(sums: &'a mut Totals, vhost: &str) -> &'a mut VhostTotals {
-    sums.entry(vhost.to_owned()).or_default()
 }
 
 #[cfg(test)]

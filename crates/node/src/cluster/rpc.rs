@@ -7,6 +7,7 @@
 //! earlier if nothing has arrived from the peer for several heartbeats.
 
 use super::Cluster;
+use crate::stats::connection_filter::ConnectionFilter;
 use bytes::Bytes;
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
@@ -30,6 +31,12 @@ pub(crate) enum AdminRequest {
         /// The numbers of the only connections to list. An older release lists all.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         only: Option<BTreeSet<u64>>,
+        /// Applies unless `only` is set. An older release ignores it.
+        #[serde(default)]
+        filter: Box<ConnectionFilter>,
+        /// Whether to count the connections instead. An older release lists them.
+        #[serde(default)]
+        count: bool,
     },
     Node,
     /// Publish counts of the exchanges that sort after `after`, or of the single exchange `only`.

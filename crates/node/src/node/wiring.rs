@@ -12,10 +12,12 @@ use crate::cluster::directory::leaders::{self, AnnouncedLeader};
 use crate::cluster::inbox::{InboxMessage, ResubscribeGuard};
 use crate::cluster::messaging::LocalWorkers;
 use crate::cluster::wire::{NodeMessage, PeerMessage, decode_from_peer, decode_to_session};
+use crate::connection::registry::Registry;
 use crate::events::Report;
 use crate::placement::placer;
 use crate::publish::replies;
 use crate::stats::churn::ChurnEvent;
+use crate::stats::connection_filter::ConnectionFilter;
 use crate::worker::{ShardMessage, WorkerMessage};
 use futures::future::BoxFuture;
 use std::sync::{Arc, Weak};
@@ -54,15 +56,13 @@ impl MetadataHooks for NodeCallbacks {
                     node.counters.traffic.remove(vhost, name)
                 }
                 TableEvent::UserDeleted { name } => {
-                    node.messenger
-                        .broadcast_to_sessions(|| InboxMessage::UserDeleted(name.clone()));
-                    node.registry
-                        .abort_after_grace(|info| !info.is_external_user && info.user == *name);
+                    let mut filter = ConnectionFilter::of_user(name);
+                    filter.is_external_user = Some(false);
+                    node.revoke(&filter, || InboxMessage::UserDeleted(name.clone()));
                 }
                 TableEvent::VhostDeleted { name } => {
-                    node.messenger
-                        .broadcast_to_sessions(|| InboxMessage::VhostDeleted(name.clone()));
-                    node.registry.abort_after_grace(|info| info.vhost == *name);
+                    let filter = ConnectionFilter::of_vhost(name);
+                    node.revoke(&filter, || InboxMessage::VhostDeleted(name.clone()));
                 }
                 TableEvent::HistoryDeleted { id } => {
                     node.publish.histories.forget_idle();
@@ -149,10 +149,10 @@ impl MetadataHooks for NodeCallbacks {
                 let table = node.cluster.metadata().table().read();
                 let exists = |vhost: &str, name: &str| table.exchange(vhost, name).is_some();
                 node.counters.traffic.retain(exists);
-                node.registry.abort_after_grace(|info| {
+                Registry::abort_after_grace(&node.registry.scan(|info| {
                     let is_deleted = !info.is_external_user && table.user(&info.user).is_none();
                     is_deleted || !table.vhost_exists(&info.vhost)
-                });
+                }));
             }
             node.follow_event_bindings();
             node.follow_recoveries();
@@ -424,6 +424,18 @@ impl Node {
             (self.messenger).broadcast_to_sessions(|| InboxMessage::EventBindingsChanged);
         }
         is_wanted
+    }
+
+    /// Sends the notice of a deletion to the matching connections, and to the sessions that are not
+    /// registered yet.
+    fn revoke(&self, filter: &ConnectionFilter, notice: impl Fn() -> InboxMessage) {
+        for (number, inbox) in &*self.messenger.sessions.read() {
+            if (self.registry.get(*number)).is_none_or(|entry| filter.matches(&entry.info)) {
+                // The session may have just ended.
+                let _ = inbox.send(notice());
+            }
+        }
+        Registry::abort_after_grace(&self.registry.select(filter, 0, usize::MAX));
     }
 
     /// Passes a node-level message to the subsystem that it concerns.

@@ -12,13 +12,6 @@ pub struct ConnectionStatus {
     pub state: String,
     /// Open channels or AMQP 1.0 sessions.
     pub channel_count: u64,
-    /// Declared publishers, or else open channels that have published. Only the node's own metrics
-    /// use it, so it is not sent to peers.
-    #[serde(skip)]
-    pub publisher_count: u64,
-    /// Consumers or subscriptions. Like `publisher_count`, it is not sent to peers.
-    #[serde(skip)]
-    pub consumer_count: u64,
     /// Bytes received from the client.
     pub received: CountAndRate,
     /// Bytes sent to the client.

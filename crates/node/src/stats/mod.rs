@@ -2,6 +2,7 @@
 
 pub(crate) mod churn;
 pub(crate) mod connection;
+pub(crate) mod connection_filter;
 pub(crate) mod deleted_queues;
 pub(crate) mod keys;
 pub(crate) mod latency;
@@ -49,7 +50,7 @@ pub struct Counters {
 }
 
 /// One value for each [`ClientProtocol`], indexed by its discriminant.
-type ByProtocol<T> = [T; ClientProtocol::ALL.len()];
+pub(crate) type ByProtocol<T> = [T; ClientProtocol::ALL.len()];
 
 /// The message counts of a node's clients.
 struct Messages {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The protocol of a client connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientProtocol {
     /// AMQP 0-9-1.

@@ -36,6 +36,8 @@ pub(crate) struct Confirms {
     tag_offset: u64,
     base: u64,
     open: VecDeque<ConfirmState>,
+    /// The number of undecided publishes in `open`.
+    undecided: u64,
     /// Publishes decided since the last flush, in order of decision.
     newly_decided: Vec<u64>,
 }
@@ -47,6 +49,7 @@ impl Confirms {
             tag_offset,
             base: tag_offset + 1,
             open: VecDeque::new(),
+            undecided: 0,
             newly_decided: Vec::new(),
         }
     }
@@ -59,8 +62,7 @@ impl Confirms {
 
     /// Returns the number of publishes that are waiting for an outcome.
     pub(crate) fn unconfirmed(&self) -> u64 {
-        let waits = |state: &&ConfirmState| matches!(state, ConfirmState::Open(..));
-        self.open.iter().filter(waits).count() as u64
+        self.undecided
     }
 
     /// Adds a publish that expects `outcomes` outcomes. With 0, it succeeds immediately.
@@ -70,6 +72,7 @@ impl Confirms {
             self.newly_decided.push(self.next());
             self.open.push_back(ConfirmState::Decided(true));
         } else {
+            self.undecided += 1;
             self.open
                 .push_back(ConfirmState::Open(outcomes, CombinedOutcome::default()));
         }
@@ -96,6 +99,7 @@ impl Confirms {
                 *state = ConfirmState::Open(left - 1, combined);
             } else {
                 *state = ConfirmState::Decided(combined.is_success());
+                self.undecided -= 1;
                 self.newly_decided.push(sequence);
             }
         }

@@ -2,7 +2,7 @@
 
 use super::connections::{
     ListResponse, NodeConnection, channel_name, decode_path_name, find_connection, host_and_port,
-    visible_connections,
+    in_scope, visible_connections,
 };
 use super::consumers::consumer_rows;
 use crate::auth::access::Access;
@@ -13,7 +13,7 @@ use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
-use warren_node::{ChannelInfo, ConnectionDetail, ConnectionInfo};
+use warren_node::{ChannelInfo, ClientProtocol, ConnectionDetail, ConnectionFilter};
 
 pub(crate) async fn list(
     State(node): NodeState,
@@ -21,7 +21,10 @@ pub(crate) async fn list(
     PathParams(scope): PathParams<Scope>,
     listing: Listing,
 ) -> ListResponse {
-    let filter = |info: &ConnectionInfo| scope.includes(&info.vhost, &info.user);
+    let filter = ConnectionFilter {
+        protocol: Some(ClientProtocol::Amqp091),
+        ..in_scope(&scope)
+    };
     let (all, headers) =
         visible_connections(&node, &access, ConnectionDetail::Channels, filter).await;
     let rows = listing.apply(all.iter().flat_map(channel_rows).collect())?;
@@ -48,7 +51,7 @@ pub(crate) async fn get(
     let name = decode_path_name(&name);
     let not_found = || Error::not_found(format!("no channel '{name}'"));
     let (connection, _) = name.rsplit_once(" (").ok_or_else(not_found)?;
-    let of_connection = |info: &ConnectionInfo| info.name == connection;
+    let of_connection = ConnectionFilter::named(connection);
     // Run both concurrently, so that an unresponsive node costs only one timeout.
     let (conn, (mut consumers, _)) = tokio::join!(
         find_connection(&node, &access, ConnectionDetail::Channels, connection),

@@ -20,7 +20,10 @@ use serde_json::{Map, Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use warren_model::NodeId;
-use warren_node::{ClientProtocol, ConnectionDetail, ConnectionInfo, ConnectionStatus, Node};
+use warren_node::{
+    ClientProtocol, ConnectionCounts, ConnectionDetail, ConnectionFilter, ConnectionInfo,
+    ConnectionStatus, Node,
+};
 
 /// Response header that lists the nodes that did not respond.
 pub(crate) const UNRESPONSIVE_NODES_HEADER: HeaderName =
@@ -44,18 +47,21 @@ pub(crate) async fn visible_connections(
     node: &Arc<Node>,
     access: &Access,
     detail: ConnectionDetail,
-    filter: impl Fn(&ConnectionInfo) -> bool,
+    filter: ConnectionFilter,
 ) -> (Vec<NodeConnection>, HeaderMap) {
-    let reports = node.admin().connections(detail, PEER_TIMEOUT).await;
+    let Some(filter) = access.restrict(filter) else {
+        return (Vec::new(), HeaderMap::new());
+    };
+    let reports = node
+        .admin()
+        .connections(&filter, detail, PEER_TIMEOUT)
+        .await;
     let table = node.metadata().table().read();
     let name_of = |id: NodeId| table.node(id).map_or(String::new(), |n| n.name.clone());
     let mut all = Vec::new();
     for (id, infos) in reports.responses {
         let node_name = name_of(id);
-        let visible = infos
-            .into_iter()
-            .filter(|info| (access.is_monitor() || access.owns(info)) && filter(info));
-        all.extend(visible.map(|info| NodeConnection {
+        all.extend(infos.into_iter().map(|info| NodeConnection {
             node: id,
             node_name: node_name.clone(),
             info,
@@ -66,6 +72,15 @@ pub(crate) async fn visible_connections(
         all,
         unresponsive_nodes_header(reports.unresponsive.iter().map(|id| name_of(*id))),
     )
+}
+
+/// Selects the connections of the virtual host and the user in a request's path.
+pub(crate) fn in_scope(scope: &Scope) -> ConnectionFilter {
+    ConnectionFilter {
+        vhost: scope.vhost.clone(),
+        user: scope.user.clone(),
+        ..ConnectionFilter::default()
+    }
 }
 
 /// Builds the header that lists unresponsive nodes. The map is empty if there are none.
@@ -86,7 +101,7 @@ pub(crate) async fn list(
     PathParams(scope): PathParams<Scope>,
     listing: Listing,
 ) -> ListResponse {
-    let filter = |info: &ConnectionInfo| scope.includes(&info.vhost, &info.user);
+    let filter = in_scope(&scope);
     let (all, headers) =
         visible_connections(&node, &access, ConnectionDetail::Connections, filter).await;
     let rows = listing.apply(all.iter().map(connection_json).collect())?;
@@ -101,13 +116,14 @@ pub(crate) async fn find_connection(
     name: &str,
 ) -> Result<NodeConnection, Error> {
     let name = &decode_path_name(name);
-    // Search all connections and authorize afterwards, so that a user without access gets 401
-    // rather than 404.
-    let reports = node.admin().connections(detail, PEER_TIMEOUT).await;
-    let found = reports.responses.into_iter().find_map(|(id, infos)| {
-        let info = infos.into_iter().find(|info| info.name == *name)?;
-        Some((id, info))
-    });
+    // Authorize afterwards, so that a user without access gets 401 rather than 404.
+    let filter = ConnectionFilter::named(name);
+    let reports = node
+        .admin()
+        .connections(&filter, detail, PEER_TIMEOUT)
+        .await;
+    let found = (reports.responses.into_iter())
+        .find_map(|(id, infos)| Some((id, infos.into_iter().next()?)));
     let (id, info) = found.ok_or_else(|| Error::not_found(format!("no connection '{name}'")))?;
     if !access.owns(&info) {
         access.require_monitor()?;
@@ -152,14 +168,9 @@ pub(crate) async fn close_by_user(
     headers: HeaderMap,
     PathParams(user): PathParams<String>,
 ) -> Result<impl IntoResponse, Error> {
-    let belongs_to_user = |info: &ConnectionInfo| info.user == user;
-    let (all, headers_out) = visible_connections(
-        &node,
-        &access,
-        ConnectionDetail::Connections,
-        belongs_to_user,
-    )
-    .await;
+    let filter = ConnectionFilter::of_user(&user);
+    let (all, headers_out) =
+        visible_connections(&node, &access, ConnectionDetail::Connections, filter).await;
     let reason = close_reason(&headers);
     for conn in &all {
         match close_one(&node, conn, &reason).await {
@@ -212,15 +223,11 @@ pub(super) fn decode_path_name(name: &str) -> String {
 }
 
 /// Returns the numbers of connections and channels that the user may see, for the overview.
-pub(crate) async fn totals(node: &Arc<Node>, access: &Access) -> (u64, u64) {
-    let (all, _) = visible_connections(node, access, ConnectionDetail::Connections, |_| true).await;
-    // The list of channels omits AMQP 1.0 sessions.
-    let channels = all
-        .iter()
-        .filter(|conn| conn.info.protocol != ClientProtocol::Amqp10)
-        .filter_map(|conn| conn.info.live.as_ref())
-        .map(|live| live.channel_count);
-    (all.len() as u64, channels.sum())
+pub(crate) async fn totals(node: &Arc<Node>, access: &Access) -> ConnectionCounts {
+    match access.restrict(ConnectionFilter::default()) {
+        Some(filter) => node.admin().count_connections(&filter, PEER_TIMEOUT).await,
+        None => ConnectionCounts::default(),
+    }
 }
 
 pub(crate) fn connection_json(conn: &NodeConnection) -> Value {

@@ -12,7 +12,9 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use warren_model::QueueId;
-use warren_node::{ConnectionDetail, ConnectionInfo, ConsumerInfo, Node, NodeResponses};
+use warren_node::{
+    ConnectionDetail, ConnectionFilter, ConnectionInfo, ConsumerInfo, Node, NodeResponses,
+};
 
 pub(crate) async fn list(
     State(node): NodeState,
@@ -20,10 +22,8 @@ pub(crate) async fn list(
     PathParams(scope): PathParams<Scope>,
     listing: Listing,
 ) -> ListResponse {
-    let (mut rows, headers) = consumer_rows(&node, &access, |_| true).await;
-    if let Some(vhost) = scope.vhost {
-        rows.retain(|row| row["queue"]["vhost"] == vhost);
-    }
+    let filter = ConnectionFilter::consuming_in(scope.vhost.as_deref());
+    let (rows, headers) = consumer_rows(&node, &access, filter).await;
     Ok((headers, Json(listing.apply(rows)?)))
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn of_queue(
 pub(super) async fn consumer_rows(
     node: &Arc<Node>,
     access: &Access,
-    filter: impl Fn(&ConnectionInfo) -> bool,
+    filter: ConnectionFilter,
 ) -> (Vec<Value>, HeaderMap) {
     let (all, headers) =
         visible_connections(node, access, ConnectionDetail::Consumers, filter).await;

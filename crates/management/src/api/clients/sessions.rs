@@ -30,7 +30,8 @@ async fn sessions_of(node: &Node, conn: &NodeConnection) -> Result<Vec<SessionIn
     }
     let (name, admin) = (&conn.info.name, node.admin());
     let is_silent = || Error::unavailable(format!("connection '{name}' did not report in time"));
-    let found = admin.sessions(conn.node, conn.info.number, PEER_TIMEOUT);
+    let (numbers, detail) = ([conn.info.number].into(), ConnectionDetail::Sessions);
+    let found = admin.numbered_connections(conn.node, numbers, detail, PEER_TIMEOUT);
     let info = (found.await.ok_or_else(is_silent)?.into_iter())
         .find(|info| info.name == *name)
         .ok_or_else(|| Error::not_found(format!("no connection '{name}'")))?;

@@ -35,7 +35,7 @@ pub(crate) async fn overview(
         let vhosts = access.principal.decide(visible).await;
         (QueueTotals::collect(&node, &vhosts).await, vhosts)
     };
-    let ((totals, vhosts), reports, (connections, channels), failed_links) = tokio::join!(
+    let ((totals, vhosts), reports, clients, failed_links) = tokio::join!(
         queue_totals,
         node.admin().processes(PEER_TIMEOUT),
         connections::totals(&node, &access),
@@ -79,8 +79,8 @@ pub(crate) async fn overview(
         "message_stats": stats::message_stats_json(&stats),
         "churn_rates": stats::message_stats_json(&churn),
         "object_totals": {
-            "connections": connections,
-            "channels": channels,
+            "connections": clients.connections,
+            "channels": clients.channels,
             "exchanges": vhosts.iter().map(|vhost| table.exchange_count_of(vhost)).sum::<usize>(),
             "queues": vhosts.iter().map(|vhost| table.queue_count_of(vhost)).sum::<usize>(),
             "consumers": totals.consumers,

@@ -48,7 +48,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::Semaphore;
 use warren_api_types::doctor::{Diagnosis, Severity, Verdict};
-use warren_node::{ConnectionDetail, Node};
+use warren_node::{ConnectionDetail, ConnectionFilter, Node};
 use warren_queue::stats::QueueSelection;
 
 /// Maximum number of requests that examine the cluster at the same time. Others wait.
@@ -86,11 +86,12 @@ pub(crate) async fn get(
     };
     // The semaphore is never closed.
     let _permit = doctor.permits.acquire().await;
+    let consuming = ConnectionFilter::consuming_in(parameters.get("vhost"));
     // Run the queries concurrently, because each may wait for an unresponsive node.
     let (cluster, counts, connections, failed_links) = tokio::join!(
         Availability::observe_after_elections(&node),
         (node.admin()).selected_queue_counts(QueueSelection::Notable, PEER_TIMEOUT),
-        (node.admin()).connections(ConnectionDetail::Consumers, PEER_TIMEOUT),
+        (node.admin()).connections(&consuming, ConnectionDetail::Consumers, PEER_TIMEOUT),
         failures::find_for(&node, &access),
     );
 

@@ -28,7 +28,7 @@ pub(crate) async fn list(
     let holders = groups.iter().filter_map(|group| group.consumer);
     let sessions: Vec<SessionId> = holders.map(|holder| holder.session).collect();
     let connections = (node.admin())
-        .connections_including(Some(&sessions), ConnectionDetail::Consumers, PEER_TIMEOUT)
+        .connections_of(&sessions, ConnectionDetail::Consumers, PEER_TIMEOUT)
         .await;
     let row = |group| {
         let connection = connection_of(group, &connections);

@@ -2,7 +2,7 @@
 //! RabbitMQ's format. Users see the same connections as in `/api/connections`.
 
 use crate::api::clients::connections::{
-    ListResponse, NodeConnection, connection_json, find_connection, host_and_port,
+    ListResponse, NodeConnection, connection_json, find_connection, host_and_port, in_scope,
     visible_connections,
 };
 use crate::auth::access::Access;
@@ -14,7 +14,7 @@ use axum::http::HeaderMap;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
-use warren_node::{ClientProtocol, ConnectionDetail, ConnectionInfo, Node, StreamConsumerInfo};
+use warren_node::{ClientProtocol, ConnectionDetail, ConnectionFilter, Node, StreamConsumerInfo};
 
 pub(crate) async fn connections(
     State(node): NodeState,
@@ -84,14 +84,19 @@ async fn select(
     scope: &Scope,
     detail: ConnectionDetail,
 ) -> Result<(Vec<NodeConnection>, HeaderMap), Error> {
-    let is_selected = |info: &ConnectionInfo| {
-        info.protocol == ClientProtocol::Stream && scope.includes(&info.vhost, &info.user)
-    };
     let Some(name) = &scope.name else {
-        return Ok(visible_connections(node, access, detail, is_selected).await);
+        let mut filter = in_scope(scope);
+        filter.protocol = Some(ClientProtocol::Stream);
+        if let (Some(vhost), Some(stream)) = (&scope.vhost, &scope.queue) {
+            let table = node.metadata().table().read();
+            let id = table.queue(vhost, stream).map(|stream| stream.id);
+            filter.queues = ConnectionFilter::using(id.as_slice()).queues;
+        }
+        return Ok(visible_connections(node, access, detail, filter).await);
     };
     let conn = find_connection(node, access, detail, name).await?;
-    if !is_selected(&conn.info) {
+    let info = &conn.info;
+    if info.protocol != ClientProtocol::Stream || !scope.includes(&info.vhost, &info.user) {
         return Err(Error::not_found(format!("no stream connection '{name}'")));
     }
     Ok((vec![conn], HeaderMap::new()))

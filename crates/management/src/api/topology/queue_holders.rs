@@ -1,8 +1,8 @@
 //! The fields that name the client with sole use of a queue: the connection that owns it, and its
 //! exclusive or single active consumer.
 //!
-//! Cost: only the clients' nodes know these. A listing asks the owners of its exclusive queues. It
-//! asks all connections only if it has a single active consumer queue, or selects such a column.
+//! Cost: only the clients' nodes know these. A listing asks the owners of its exclusive queues, and
+//! the consumers of the queues whose rows show a tag.
 
 use crate::api::clients::connections::host_and_port;
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
@@ -11,7 +11,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use warren_model::{NodeId, QueueId, SessionId};
-use warren_node::{ConnectionDetail, ConnectionInfo, Node, NodeResponses};
+use warren_node::{ConnectionDetail, ConnectionFilter, ConnectionInfo, Node, NodeResponses};
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::QueueView;
 
@@ -39,27 +39,37 @@ impl QueueHolders {
                 .any(|field| column.starts_with(field))
         };
         let is_selected = columns.iter().any(is_field);
-        let sessions = if is_selected {
-            None
-        } else if columns.is_empty() {
-            possible_holders(node, ids).await
-        } else {
+        if !is_selected && !columns.is_empty() {
             return Self::default();
-        };
-        let reports = (node.admin()).connections_including(
-            sessions.as_deref(),
-            ConnectionDetail::Consumers,
-            PEER_TIMEOUT,
-        );
-        Self {
-            covers_all_queues: is_selected,
-            ..Self::of_all_queues(&reports.await)
         }
+        Self::fetch(node, ids, is_selected).await.0
     }
 
-    pub(super) fn of_all_queues(reports: &NodeResponses<Vec<ConnectionInfo>>) -> Self {
+    /// Fetches the holders of these queues. Also returns the connections of the consumers among
+    /// which it has searched.
+    pub(super) async fn fetch(
+        node: &Node,
+        ids: &[QueueId],
+        covers_all_queues: bool,
+    ) -> (Self, NodeResponses<Vec<ConnectionInfo>>) {
+        let (owners, queues) = possible_holders(node, ids, covers_all_queues).await;
+        let (admin, detail) = (node.admin(), ConnectionDetail::Consumers);
+        let consuming = async {
+            if queues.is_empty() {
+                return NodeResponses {
+                    responses: Vec::new(),
+                    unresponsive: Vec::new(),
+                };
+            }
+            let filter = ConnectionFilter::using(&queues);
+            admin.connections(&filter, detail, PEER_TIMEOUT).await
+        };
+        let (owning, consuming) = tokio::join!(
+            admin.connections_of(&owners, detail, PEER_TIMEOUT),
+            consuming
+        );
         let (mut connections, mut tags) = (BTreeMap::new(), BTreeMap::new());
-        for (node, infos) in &reports.responses {
+        for (node, infos) in owning.responses.iter().chain(&consuming.responses) {
             for info in infos {
                 connections.insert((*node, info.number), (info.name.clone(), info.peer));
                 for consumer in info.live.iter().flat_map(|live| &live.consumers) {
@@ -73,11 +83,12 @@ impl QueueHolders {
                 }
             }
         }
-        Self {
-            covers_all_queues: true,
+        let holders = Self {
+            covers_all_queues,
             connections,
             tags,
-        }
+        };
+        (holders, consuming)
     }
 
     pub(super) fn put(&self, queue: &QueueView<'_>, fields: &mut impl FieldSink) {
@@ -100,20 +111,27 @@ impl QueueHolders {
     }
 }
 
-/// Returns the sessions that can hold the queues, or `None` if any session can.
-async fn possible_holders(node: &Node, ids: &[QueueId]) -> Option<Vec<SessionId>> {
-    let mut owners = Vec::new();
+/// Returns the owners of the queues, and the queues whose consumers must be asked.
+async fn possible_holders(
+    node: &Node,
+    ids: &[QueueId],
+    covers_all_queues: bool,
+) -> (Vec<SessionId>, Vec<QueueId>) {
+    let (mut owners, mut consumed) = (Vec::new(), Vec::new());
     for chunk in ids.chunks(CHUNK_SIZE) {
         {
             let table = node.metadata().table().read();
             let queues = chunk.iter().filter_map(|id| table.queue_by_id(*id));
-            for queue in queues.filter(is_for_one_client) {
-                owners.push(queue.exclusive?);
+            for queue in queues {
+                owners.extend(queue.exclusive);
+                if covers_all_queues || queue.exclusive.is_none() && is_for_one_client(&queue) {
+                    consumed.push(queue.id);
+                }
             }
         }
         tokio::task::yield_now().await;
     }
-    Some(owners)
+    (owners, consumed)
 }
 
 fn is_for_one_client(queue: &QueueView<'_>) -> bool {

@@ -33,9 +33,7 @@ use tokio::time::Instant;
 use warren_definitions::objects::remove_unset_type;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, CommandOutcome, Definition, QueueId, ShardId};
-use warren_node::{
-    ConnectionDetail, LeaderDirectory, Node, QueueCounts, ReplicaState, ShardHealth,
-};
+use warren_node::{LeaderDirectory, Node, QueueCounts, ReplicaState, ShardHealth};
 use warren_routing::{NodeRecord, QUORUM, QueueView, Table};
 
 /// The fields that describe the policies applied to a queue.
@@ -397,11 +395,9 @@ pub(crate) async fn get(
     };
     let ids = [id];
     let counted = QueueRows::without_counts(&node, growth).fetch_counts(&ids, StatsDetail::All);
-    let (queues, shards) = tokio::join!(counted, survey_shards(&node, &ids));
-    let connections = (node.admin())
-        .connections(ConnectionDetail::Consumers, PEER_TIMEOUT)
-        .await;
-    let holders = QueueHolders::of_all_queues(&connections);
+    let holders = QueueHolders::fetch(&node, &ids, true);
+    let (queues, shards, (holders, connections)) =
+        tokio::join!(counted, survey_shards(&node, &ids), holders);
     let queues = QueueRows {
         shards,
         holders,

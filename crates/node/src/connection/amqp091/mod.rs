@@ -13,7 +13,7 @@ use super::driver::{self, Accepted, Profile, Protocol, Wakeup};
 use super::header::ProtocolHeader;
 use super::identity::ClientIdentity;
 use super::queues::QueueClient;
-use super::registry::{ConnectionInfo, ConnectionOrigin};
+use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
 use super::unread::UnreadAccount;
 use crate::auth::login::counts::LoginProtocol;
 use crate::auth::principal::Principal;
@@ -244,8 +244,6 @@ impl Protocol for Amqp091 {
         for channel in self.session.channels() {
             let of_channel = meter::stats(&channel.counts, &channel.recent, period);
             meter::add_stats(&mut status.stats, &of_channel);
-            status.publisher_count += u64::from(channel.counts.publish > 0);
-            status.consumer_count += u64::from(channel.consumers);
             if detail == ConnectionDetail::Channels {
                 status.channels.push(ChannelInfo {
                     number: channel.number,
@@ -267,6 +265,17 @@ impl Protocol for Amqp091 {
             status.consumers = self.queues.consumers(&self.session);
         }
         drop(reply.send(status));
+    }
+
+    fn gauges(&self) -> ClientGauges {
+        let mut gauges = ClientGauges::default();
+        for channel in self.session.channels() {
+            gauges.publishers += u64::from(channel.counts.publish > 0);
+            gauges.consumers += u64::from(channel.consumers);
+            gauges.unacked += channel.unacked;
+            gauges.unconfirmed += channel.unconfirmed;
+        }
+        gauges
     }
 
     fn counts(&self) -> MessageCounts {

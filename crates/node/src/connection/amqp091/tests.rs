@@ -22,9 +22,10 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 async fn wait_until_stalled(node: &Arc<Node>) {
     let (mut last, mut stable_polls) = ((0, 0), 0);
     while stable_polls < 3 {
+        let all = node.registry.scan(|_| true);
         let described = node
             .registry
-            .describe(0, 9, ConnectionDetail::default(), SHORT_TIMEOUT);
+            .describe(&all, ConnectionDetail::default(), SHORT_TIMEOUT);
         let described = described.await;
         let live = described[0]
             .live
@@ -240,7 +241,8 @@ async fn get_after_link_loss_waits_until_its_getter_has_reattached() {
     node.workers.broadcast(|| WorkerMessage::PeerGone(me, None));
     (node.messenger).broadcast_to_sessions(|| InboxMessage::NodeLost(me));
     // The session reports its status only after it has handled the loss of the link.
-    let described = (node.registry).describe(0, 9, ConnectionDetail::default(), TEST_TIMEOUT);
+    let all = node.registry.scan(|_| true);
+    let described = (node.registry).describe(&all, ConnectionDetail::default(), TEST_TIMEOUT);
     assert!(described.await[0].live.is_some());
     // Frames are read in order, so the reply on channel 2 shows that the get is pending.
     send_get(&mut client).await;

@@ -13,7 +13,7 @@ use super::driver::socket::{ClientSocket, Heartbeats, READ_MAX};
 use super::driver::{self, Accepted, Profile, Protocol, Wakeup};
 use super::identity::ClientIdentity;
 use super::queues::QueueClient;
-use super::registry::{ConnectionInfo, ConnectionOrigin};
+use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
 use super::unread::UnreadAccount;
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::Cluster;
@@ -261,10 +261,9 @@ impl Protocol for Amqp10 {
     ) {
         let (connection, queues) = (&self.connection, &self.queues);
         status.stats = meter::stats(&connection.counts(), &connection.recent_counts(), period);
-        (status.publisher_count, status.consumer_count) = connection.link_counts();
+        let (publishers, _) = connection.link_counts();
         // A sender that obeys the closed window leaves no backlog.
-        let is_blocked =
-            queues.is_blocked() || (status.publisher_count > 0 && queues.is_blocked_by_alarm());
+        let is_blocked = queues.is_blocked() || (publishers > 0 && queues.is_blocked_by_alarm());
         if is_blocked && connection.view().stage == Stage::Running {
             "blocked".clone_into(&mut status.state);
         }
@@ -274,6 +273,15 @@ impl Protocol for Amqp10 {
             ConnectionDetail::Sessions => status.sessions = status::sessions(connection),
         }
         drop(reply.send(status));
+    }
+
+    fn gauges(&self) -> ClientGauges {
+        let (publishers, consumers) = self.connection.link_counts();
+        ClientGauges {
+            publishers,
+            consumers,
+            ..ClientGauges::default()
+        }
     }
 
     fn counts(&self) -> MessageCounts {

@@ -10,7 +10,7 @@ use crate::auth::audit::{self, Actor};
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
 use crate::connection::identity::ClientIdentity;
-use crate::connection::registry::{self, ConnectionInfo, ConnectionOrigin};
+use crate::connection::registry::{self, ConnectionInfo, ConnectionOrigin, Registration};
 use crate::events::Event;
 use crate::spans;
 use crate::stats::churn::ChurnEvent;
@@ -70,6 +70,8 @@ pub(crate) struct Lifecycle {
     /// When the timeout of the handshake, or of the current closing stage, began.
     since: Instant,
     registered: bool,
+    /// Set from the end of the handshake until [`Self::withdraw`].
+    pub(crate) registration: Option<Registration>,
     /// Whether the login result has been counted and logged.
     login_reported: bool,
     pub(crate) memory: ConnectionMemory,
@@ -98,6 +100,7 @@ impl Lifecycle {
             stage: Stage::Connected,
             since: Instant::now(),
             registered: false,
+            registration: None,
             login_reported: false,
             reported_counts: MessageCounts::default(),
             span: tracing::Span::none(),
@@ -223,7 +226,7 @@ impl Lifecycle {
             ..negotiated
         };
         let (inbox, kill) = (self.sender.clone(), self.kill.clone());
-        (self.handles.registry).insert(info, &self.origin, inbox, kill);
+        self.registration = Some((self.handles.registry).insert(info, &self.origin, inbox, kill));
         (self.handles.counters.churn).count(ChurnEvent::ConnectionOpened, 1);
         let actor = self.actor(session);
         audit::connected(&actor, session.vhost, session.client);
@@ -252,7 +255,7 @@ impl Lifecycle {
     /// Removes the connection from the registry, before its session releases its resources.
     pub(crate) fn withdraw(&mut self) {
         self.memory.report(0, 0);
-        if self.handles.registry.remove(self.id.number) {
+        if self.registration.take().is_some() {
             (self.handles.counters.churn).count(ChurnEvent::ConnectionClosed, 1);
         }
     }

@@ -220,6 +220,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             {
                 Poll::Ready(Ok(ready))
             } else {
+                // No iteration follows the last write.
+                self.report_traffic();
                 Poll::Pending
             }
         })
@@ -251,6 +253,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         self.release_idle_buffers(now);
         self.report_counters(now);
         self.track_stage();
+        if let Some(registration) = &mut self.lifecycle.registration {
+            let channels = self.protocol.session().view().channels as u64;
+            registration.report_iteration(channels, || self.protocol.gauges());
+        }
     }
 
     /// Returns the event that ends the connection after this iteration, if there is one.
@@ -311,6 +317,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         };
         status.state = state.to_owned();
         status.channel_count = self.protocol.session().view().channels as u64;
+        if let Some(registration) = &mut self.lifecycle.registration {
+            registration.report_on_request(self.protocol.gauges());
+        }
         self.protocol.describe(status, period, detail, reply);
     }
 
@@ -351,10 +360,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
 
     /// Adds the session's new counts to the node's counters.
     fn report_counters(&mut self, now: Instant) {
-        self.socket.report_traffic(&self.handles.registry);
+        self.report_traffic();
         self.report_memory();
         if self.lifecycle.report_counts(self.protocol.counts(), now) {
             self.protocol.report_routing(now);
+        }
+    }
+
+    fn report_traffic(&mut self) {
+        let bytes = self.socket.report_traffic(&self.handles.registry);
+        if let Some(registration) = &mut self.lifecycle.registration {
+            registration.report_bytes(bytes);
         }
     }
 

@@ -5,7 +5,7 @@ use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::connection::identity::ClientIdentity;
-use crate::connection::registry::ConnectionInfo;
+use crate::connection::registry::{ClientGauges, ConnectionInfo};
 use crate::connection::unread::UnreadAccount;
 use crate::publish::Publisher;
 use crate::stats::connection::ConnectionStatus;
@@ -123,6 +123,8 @@ pub(crate) trait Protocol: Sized {
         detail: ConnectionDetail,
         reply: oneshot::Sender<ConnectionStatus>,
     );
+    /// Sums the gauges of all channels or links.
+    fn gauges(&self) -> ClientGauges;
     /// Returns the message counts since the connection was accepted.
     fn counts(&self) -> MessageCounts;
     /// Adds the new counts of routed messages to the node's, after [`Self::counts`] has changed.

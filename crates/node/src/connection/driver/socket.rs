@@ -301,13 +301,15 @@ impl<S> ClientSocket<S> {
         self.traffic.tick(now)
     }
 
-    /// Adds the bytes that were transferred since the last call to the node's totals.
-    pub(crate) fn report_traffic(&mut self, registry: &Registry) {
+    /// Adds the bytes that were transferred since the last call to the node's totals. Returns all
+    /// bytes received and sent.
+    pub(crate) fn report_traffic(&mut self, registry: &Registry) -> (u64, u64) {
         let new = self.traffic.total - self.reported_traffic;
         if new.received + new.sent > 0 {
             registry.count_bytes(new.received, new.sent);
             self.reported_traffic = self.traffic.total;
         }
+        (self.traffic.total.received, self.traffic.total.sent)
     }
 
     /// Returns the socket's part of the connection's status, and the period that its rates cover.

@@ -3,6 +3,7 @@
 use super::credit::CreditWindow;
 use super::link_credit::LinkCredit;
 use crate::cluster::directory::assignment::WorkerAddress;
+use crate::connection::registry::QueueUse;
 use warren_host::QueueSession;
 use warren_model::command::QueueLocation;
 use warren_model::{ConsumerOptions, QueueRef, ShardId, Subscription};
@@ -15,6 +16,8 @@ pub(super) const ATTACHMENT_SHIFT: u32 = 48;
 /// pseudo-consumer, called a getter.
 pub(super) struct Attachment {
     pub(super) queue: QueueRef,
+    /// Lets the admin API find the consumer. A getter has none.
+    pub(super) _queue_use: Option<QueueUse>,
     /// The worker that the consumer is attached to; `None` while the leader is lost.
     pub(super) address: Option<WorkerAddress>,
     pub(super) subscription: Subscription,
@@ -52,6 +55,7 @@ impl Attachment {
     pub(super) fn getter(queue: QueueRef, window: CreditWindow) -> Self {
         Self {
             queue,
+            _queue_use: None,
             address: None,
             subscription: Subscription {
                 no_ack: false,

@@ -5,6 +5,7 @@ use super::{QueueClient, ResponseAction};
 use crate::auth::proposals::{COMMAND_TIMEOUT, refusal_for};
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::QueueRequestKind;
+use crate::connection::registry::QueueUse;
 use crate::connection::topology::exclusives::InFlightCounter;
 use crate::events::ClientObject;
 use crate::publish::replies;
@@ -94,6 +95,11 @@ impl Host for QueueClient {
                 // delete the queue.
                 let ends_with_leader = cancel_on_failover && !self.is_auto_delete(queue);
                 let attachment = Attachment {
+                    _queue_use: Some(QueueUse::new(
+                        &self.handles.registry,
+                        self.id.number,
+                        queue.id,
+                    )),
                     terms,
                     tag,
                     link: link_credit.then(Box::default),

@@ -1,24 +1,41 @@
 //! The registry of a node's client connections, for the admin API.
 //!
-//! The registry stores only immutable facts. Changing state is requested from the connection's task
-//! on demand, so monitoring adds no cost to serving clients. A connection whose client does not
+//! The registry has each connection's immutable facts, an [`index`] of them, and [`totals`]. Any other
+//! state is requested from the connection's task on demand. A connection whose client does not
 //! read may fail to respond in time, and is then listed without statistics. It can still be closed
 //! with [`Registry::abort_after_grace`].
+//!
+//! Cost: a request wakes only the connections that its [`ConnectionFilter`] selects.
+
+mod index;
+mod registration;
+#[cfg(test)]
+mod tests;
+mod totals;
+
+pub(crate) use registration::{QueueUse, Registration};
+pub use totals::{ClientGauges, ConnectionCounts};
 
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
+use crate::stats::ByProtocol;
 use crate::stats::connection::ConnectionStatus;
+use crate::stats::connection_filter::ConnectionFilter;
+use crate::stats::meter::CountAndRate;
 use crate::stats::protocol::ClientProtocol;
 use crate::tasks;
-use parking_lot::RwLock;
+use index::{ConnectionIndex, Key};
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
+use totals::VhostTraffic;
 
 /// Grace period before a closed connection is aborted. Slightly longer than the client's time to
 /// acknowledge the close.
@@ -102,32 +119,56 @@ pub struct ConnectionInfo {
     pub live: Option<ConnectionStatus>,
 }
 
+impl ConnectionFilter {
+    /// Checks all conditions but `queues`.
+    pub(crate) fn matches(&self, info: &ConnectionInfo) -> bool {
+        (self.name.as_ref()).is_none_or(|name| *name == info.name)
+            && (self.vhost.as_ref()).is_none_or(|vhost| *vhost == info.vhost)
+            && (self.user.as_ref()).is_none_or(|user| *user == info.user)
+            && (self.is_external_user).is_none_or(|wanted| wanted == info.is_external_user)
+            && (self.protocol).is_none_or(|protocol| protocol == info.protocol)
+    }
+}
+
 /// A registered connection.
 pub(crate) struct RegistryEntry {
     pub(crate) info: ConnectionInfo,
     inbox: mpsc::UnboundedSender<InboxMessage>,
     /// Aborts the connection regardless of its client's behaviour.
     kill: Arc<Notify>,
+    /// Open AMQP 0-9-1 channels.
+    channels: AtomicU64,
 }
 
-/// All open connections, keyed by number.
+/// All open connections.
 #[derive(Default)]
 pub(crate) struct Registry {
-    all: RwLock<BTreeMap<u64, Arc<RegistryEntry>>>,
+    state: RwLock<RegistryState>,
+    channels: AtomicU64,
+    gauges: Mutex<ByProtocol<ClientGauges>>,
+    status_requests: AtomicU64,
     received: AtomicU64,
     sent: AtomicU64,
     pub(crate) sockets: Arc<super::sockets::SocketBudget>,
 }
 
+#[derive(Default)]
+struct RegistryState {
+    entries: BTreeMap<u64, Arc<RegistryEntry>>,
+    index: ConnectionIndex,
+    /// Has the virtual hosts with open connections.
+    traffic: BTreeMap<String, Arc<Mutex<VhostTraffic>>>,
+}
+
 impl Registry {
     /// Registers a connection that has completed its handshake, and adds its origin to `info`.
     pub(crate) fn insert(
-        &self,
+        self: &Arc<Self>,
         info: ConnectionInfo,
         origin: &ConnectionOrigin,
         inbox: mpsc::UnboundedSender<InboxMessage>,
         kill: Arc<Notify>,
-    ) {
+    ) -> Registration {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let number = info.number;
         let info = ConnectionInfo {
@@ -138,27 +179,53 @@ impl Registry {
             connected_at: now.map_or(0, |now| u64::try_from(now.as_millis()).unwrap_or(u64::MAX)),
             ..info
         };
-        let entry = RegistryEntry { info, inbox, kill };
-        self.all.write().insert(number, Arc::new(entry));
-    }
-
-    /// Removes a connection and returns whether it was registered.
-    pub(crate) fn remove(&self, number: u64) -> bool {
-        self.all.write().remove(&number).is_some()
+        let entry = RegistryEntry {
+            info,
+            inbox,
+            kill,
+            channels: AtomicU64::new(0),
+        };
+        Registration::new(self.clone(), Arc::new(entry))
     }
 
     pub(crate) fn get(&self, number: u64) -> Option<Arc<RegistryEntry>> {
-        self.all.read().get(&number).cloned()
+        self.state.read().entries.get(&number).cloned()
     }
 
-    /// Aborts the matching connections that are still open after a grace period. This is needed
+    /// Returns the first `limit` matching connections with numbers above `after`.
+    pub(crate) fn select(
+        &self,
+        filter: &ConnectionFilter,
+        after: u64,
+        limit: usize,
+    ) -> Vec<Arc<RegistryEntry>> {
+        let state = self.state.read();
+        let is_match = |entry: &&Arc<RegistryEntry>| filter.matches(&entry.info);
+        if let Some(numbers) = state.index.find(filter, after) {
+            let found = numbers
+                .iter()
+                .filter_map(|number| state.entries.get(number));
+            return found.filter(is_match).take(limit).cloned().collect();
+        }
+        let later = state.entries.range((Excluded(after), Unbounded));
+        let later = later.map(|(_, entry)| entry);
+        later.filter(is_match).take(limit).cloned().collect()
+    }
+
+    /// Returns the connections that meet a condition for which there is no index.
+    pub(crate) fn scan(
+        &self,
+        is_match: impl Fn(&ConnectionInfo) -> bool,
+    ) -> Vec<Arc<RegistryEntry>> {
+        let state = self.state.read();
+        let all = state.entries.values();
+        all.filter(|entry| is_match(&entry.info)).cloned().collect()
+    }
+
+    /// Aborts those of the connections that are still open after a grace period. This is needed
     /// because a client that does not read never sees `connection.close`.
-    pub(crate) fn abort_after_grace(&self, filter: impl Fn(&ConnectionInfo) -> bool) {
-        let kills: Vec<Arc<Notify>> = {
-            let all = self.all.read();
-            let chosen = all.values().filter(|entry| filter(&entry.info));
-            chosen.map(|entry| entry.kill.clone()).collect()
-        };
+    pub(crate) fn abort_after_grace(entries: &[Arc<RegistryEntry>]) {
+        let kills: Vec<_> = entries.iter().map(|entry| entry.kill.clone()).collect();
         if kills.is_empty() {
             return;
         }
@@ -170,16 +237,18 @@ impl Registry {
 
     /// Closes the matching connections, and aborts those that do not end in time.
     pub(crate) fn close_all(&self, reason: &str, filter: impl Fn(&ConnectionInfo) -> bool) {
-        for entry in self.all.read().values().filter(|entry| filter(&entry.info)) {
+        let entries = self.scan(filter);
+        for entry in &entries {
             entry.close(reason);
         }
-        self.abort_after_grace(filter);
+        Self::abort_after_grace(&entries);
     }
 
     /// Returns the distinct pairs of a user and a virtual host that have connections.
     pub(crate) fn logins(&self) -> Vec<(String, String)> {
-        let all = self.all.read();
-        let logins = all
+        let state = self.state.read();
+        let logins = state
+            .entries
             .values()
             .map(|entry| (&entry.info.user, &entry.info.vhost));
         let distinct = logins.collect::<BTreeSet<_>>().into_iter();
@@ -200,52 +269,66 @@ impl Registry {
         (load(&self.received), load(&self.sent))
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.all.read().len()
+    /// Returns the bytes received and sent in each virtual host that has connections.
+    pub(crate) fn traffic_by_vhost(&self) -> Vec<(String, CountAndRate, CountAndRate)> {
+        let (state, now) = (self.state.read(), Instant::now());
+        let rows = state.traffic.iter().map(|(vhost, traffic)| {
+            let mut traffic = traffic.lock();
+            (
+                vhost.clone(),
+                traffic.received.read(now),
+                traffic.sent.read(now),
+            )
+        });
+        rows.collect()
     }
 
-    /// Lists up to `limit` connections with numbers above `after`, including the status of those
-    /// that respond within `timeout`.
+    pub(crate) fn len(&self) -> usize {
+        self.state.read().entries.len()
+    }
+
+    pub(crate) fn count(&self, filter: &ConnectionFilter) -> ConnectionCounts {
+        if *filter == ConnectionFilter::default() {
+            return ConnectionCounts {
+                connections: self.len() as u64,
+                channels: self.channels.load(Ordering::Relaxed),
+            };
+        }
+        let entries = self.select(filter, 0, usize::MAX);
+        let channels = entries
+            .iter()
+            .map(|entry| entry.channels.load(Ordering::Relaxed));
+        ConnectionCounts {
+            connections: entries.len() as u64,
+            channels: channels.sum(),
+        }
+    }
+
+    /// Returns the gauges of each protocol, after waiting up to `timeout` for the stale ones.
+    pub(crate) async fn gauges(&self, timeout: Duration) -> ByProtocol<ClientGauges> {
+        let stale: Vec<u64> = self.state.read().index.numbers(&Key::StaleGauges).collect();
+        let stale: Vec<_> = stale
+            .into_iter()
+            .filter_map(|number| self.get(number))
+            .collect();
+        self.describe(&stale, ConnectionDetail::Connections, timeout)
+            .await;
+        *self.gauges.lock()
+    }
+
+    /// Returns how often a connection has been asked for its status.
+    pub(crate) fn status_requests(&self) -> u64 {
+        self.status_requests.load(Ordering::Relaxed)
+    }
+
+    /// Lists connections, including the status of those that respond within `timeout`.
     pub(crate) async fn describe(
         &self,
-        after: u64,
-        limit: usize,
-        detail: ConnectionDetail,
-        timeout: Duration,
-    ) -> Vec<ConnectionInfo> {
-        let range = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
-        let chosen: Vec<Arc<RegistryEntry>> = {
-            let all = self.all.read();
-            all.range(range)
-                .take(limit)
-                .map(|(_, k)| k.clone())
-                .collect()
-        };
-        Self::describe_entries(&chosen, detail, timeout).await
-    }
-
-    /// Like [`Self::describe`], for those of the numbered connections that are open.
-    pub(crate) async fn describe_only(
-        &self,
-        numbers: impl IntoIterator<Item = u64>,
-        detail: ConnectionDetail,
-        timeout: Duration,
-    ) -> Vec<ConnectionInfo> {
-        let chosen: Vec<Arc<RegistryEntry>> = {
-            let all = self.all.read();
-            numbers
-                .into_iter()
-                .filter_map(|number| all.get(&number).cloned())
-                .collect()
-        };
-        Self::describe_entries(&chosen, detail, timeout).await
-    }
-
-    async fn describe_entries(
         chosen: &[Arc<RegistryEntry>],
         detail: ConnectionDetail,
         timeout: Duration,
     ) -> Vec<ConnectionInfo> {
+        (self.status_requests).fetch_add(chosen.len() as u64, Ordering::Relaxed);
         let until = Instant::now() + timeout;
         let request_status = |entry: &Arc<RegistryEntry>| {
             let (sender, receiver) = oneshot::channel();
@@ -284,33 +367,4 @@ pub(super) fn name(number: u64, origin: &ConnectionOrigin) -> String {
 /// Converts an IPv4-mapped address from a dual-stack socket to plain IPv4, as RabbitMQ displays it.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn connection_names_match_rabbitmq() {
-        let origin = |peer: &str, local: Option<&str>| ConnectionOrigin {
-            peer: peer.parse().unwrap(),
-            local: local.map(|local| local.parse().unwrap()),
-            tls: None,
-        };
-        assert_eq!(
-            name(
-                7,
-                &origin("[::ffff:192.0.2.1]:4000", Some("127.0.0.1:5672"))
-            ),
-            "192.0.2.1:4000 -> 127.0.0.1:5672"
-        );
-        assert_eq!(
-            name(7, &origin("[::1]:9", Some("[::1]:1"))),
-            "[::1]:9 -> [::1]:1"
-        );
-        assert_eq!(
-            name(7, &origin("127.0.0.1:9", None)),
-            "127.0.0.1:9 (direct) 7"
-        );
-    }
 }

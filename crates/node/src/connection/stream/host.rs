@@ -13,6 +13,7 @@ use crate::auth::permissions::Access;
 use crate::connection::ConnectionHandles;
 use crate::connection::identity::ClientIdentity;
 use crate::connection::lease::LeaseWatch;
+use crate::connection::registry::QueueUse;
 use crate::connection::unread::Allowance;
 use crate::streams::{StreamAppend, StreamError, StreamSession, super_streams};
 use futures::future::BoxFuture;
@@ -296,7 +297,12 @@ impl Host for StreamHost {
     fn watch_stream(&mut self, stream: StreamKey) {
         if self.watched.insert(stream) {
             let deleted = self.handles.streams.deleted(stream);
-            self.deletions.push(deleted.map(move |()| stream).boxed());
+            let queue_use = QueueUse::new(&self.handles.registry, self.id.number, stream.id);
+            self.deletions.push(Box::pin(async move {
+                deleted.await;
+                drop(queue_use);
+                stream
+            }));
         }
     }
 

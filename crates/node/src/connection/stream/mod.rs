@@ -23,7 +23,7 @@ use super::driver::socket::{ClientSocket, READ_MAX};
 use super::driver::{self, BLOCKED_RETRY_DELAY, Profile, Protocol, Wakeup};
 use super::events::ConnectionEvents;
 use super::identity::ClientIdentity;
-use super::registry::{ConnectionInfo, ConnectionOrigin};
+use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
 use super::unread::UnreadAccount;
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::inbox::InboxMessage;
@@ -288,12 +288,18 @@ impl Protocol for StreamProtocol {
         reply: oneshot::Sender<ConnectionStatus>,
     ) {
         status.stats = self.counts.stats(Instant::now());
-        status.publisher_count = self.session.publishers().count() as u64;
-        status.consumer_count = self.session.subscriptions().count() as u64;
         if detail == ConnectionDetail::Consumers {
             self.describe_clients(status, reply);
         } else {
             drop(reply.send(status));
+        }
+    }
+
+    fn gauges(&self) -> ClientGauges {
+        ClientGauges {
+            publishers: self.session.publishers().count() as u64,
+            consumers: self.session.subscriptions().count() as u64,
+            ..ClientGauges::default()
         }
     }
 

@@ -14,6 +14,7 @@ mod task;
 use super::QueueClient;
 use crate::alarms::evictable::Evictable;
 use crate::cluster::inbox::{ReadPermit, StreamEvent};
+use crate::connection::registry::QueueUse;
 use crate::stats::connection::ConsumerInfo;
 use crate::streams::convert::{BatchMessages, Condition, Converter, Selection};
 use crate::streams::{ReaderLabel, StreamSession};
@@ -60,6 +61,7 @@ pub(super) struct StreamConsumers {
 
 struct StreamConsumer {
     stream: QueueId,
+    _queue_use: QueueUse,
     converter: Converter,
     condition: Option<Condition>,
     /// `None` if the consumer uses link credit.
@@ -177,6 +179,7 @@ impl QueueClient {
         let _ = sender.send(self.streams.fetch_command());
         let consumer = StreamConsumer {
             stream: stream.id,
+            _queue_use: QueueUse::new(&self.handles.registry, self.id.number, stream.id),
             converter,
             condition: selection.condition,
             prefetch: subscription.map(|subscription| Prefetch {

@@ -1,0 +1,198 @@
+//! Lists and counts the client connections of the cluster.
+//!
+//! Each node applies the request's filter, so the cost follows the selected connections. A node of an
+//! older release lists all of its connections, which the requester then filters or counts.
+
+use crate::admin::Admin;
+use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
+use crate::connection::registry::{ClientGauges, ConnectionCounts, ConnectionInfo};
+use crate::stats::connection_filter::{ConnectionFilter, UsedQueues};
+use crate::stats::protocol::ClientProtocol;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_model::{NodeId, SessionId};
+
+/// Maximum connections per response.
+const CONNECTIONS_PER_PAGE: usize = 1000;
+/// How long to wait for local connection tasks to report their status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(Serialize, Deserialize, Default)]
+#[serde(default)]
+pub(super) struct ConnectionPage {
+    items: Vec<ConnectionInfo>,
+    /// If set, the connection number after which the next page starts.
+    more: Option<u64>,
+    /// The connections that were counted instead of listed.
+    counted: ConnectionCounts,
+}
+
+impl Admin {
+    /// Lists the matching connections of all nodes that respond within `timeout`.
+    pub async fn connections(
+        &self,
+        filter: &ConnectionFilter,
+        detail: ConnectionDetail,
+        timeout: Duration,
+    ) -> NodeResponses<Vec<ConnectionInfo>> {
+        let until = Instant::now() + timeout;
+        let list = |node| async move {
+            let all = self.read_pages(node, filter, Some(detail), until).await?;
+            Some(all.items)
+        };
+        self.cluster.request_all(list).await
+    }
+
+    /// Counts the matching connections of all nodes that respond within `timeout`.
+    pub async fn count_connections(
+        &self,
+        filter: &ConnectionFilter,
+        timeout: Duration,
+    ) -> ConnectionCounts {
+        let until = Instant::now() + timeout;
+        let count = |node| self.read_pages(node, filter, None, until);
+        let mut sum = ConnectionCounts::default();
+        for (_, all) in self.cluster.request_all(count).await.responses {
+            let listed = (all.items.iter())
+                .filter(|info| info.protocol == ClientProtocol::Amqp091)
+                .filter_map(|info| Some(info.live.as_ref()?.channel_count));
+            sum.channels += all.counted.channels + listed.sum::<u64>();
+            sum.connections += all.counted.connections + all.items.len() as u64;
+        }
+        sum
+    }
+
+    /// Reads all pages of one node. Without a `detail`, asks it to count the connections.
+    async fn read_pages(
+        &self,
+        node: NodeId,
+        filter: &ConnectionFilter,
+        detail: Option<ConnectionDetail>,
+        until: Instant,
+    ) -> Option<ConnectionPage> {
+        let (mut items, mut after) = (Vec::new(), 0);
+        loop {
+            let request = AdminRequest::Connections {
+                after,
+                detail: detail.unwrap_or_default(),
+                only: None,
+                filter: Box::new(filter.clone()),
+                count: detail.is_none(),
+            };
+            let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
+            items.extend(page.items.into_iter().filter(|info| filter.matches(info)));
+            match page.more {
+                Some(more) if more > after => after = more,
+                Some(_) | None => return Some(ConnectionPage { items, ..page }),
+            }
+        }
+    }
+
+    /// Like [`Self::connections`], for the connections of `sessions`.
+    pub async fn connections_of(
+        &self,
+        sessions: &[SessionId],
+        detail: ConnectionDetail,
+        timeout: Duration,
+    ) -> NodeResponses<Vec<ConnectionInfo>> {
+        let list = |node| {
+            let on_node = sessions.iter().filter(|session| session.node == node);
+            let numbers = on_node.map(|session| session.number).collect();
+            self.numbered_connections(node, numbers, detail, timeout)
+        };
+        self.cluster.request_all(list).await
+    }
+
+    /// Lists those of the numbered connections of `node` that are open. Returns `None` on timeout.
+    pub async fn numbered_connections(
+        &self,
+        node: NodeId,
+        mut numbers: BTreeSet<u64>,
+        detail: ConnectionDetail,
+        timeout: Duration,
+    ) -> Option<Vec<ConnectionInfo>> {
+        let (mut items, until) = (Vec::new(), Instant::now() + timeout);
+        while let Some(&first) = numbers.first() {
+            let only: BTreeSet<u64> = numbers.iter().copied().take(CONNECTIONS_PER_PAGE).collect();
+            let last = only.last().copied().unwrap_or(first);
+            let request = AdminRequest::Connections {
+                after: first.saturating_sub(1),
+                detail,
+                only: Some(only),
+                filter: Box::default(),
+                count: false,
+            };
+            let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
+            // A release that ignores `only` may end its page before or after the last number.
+            let end = page.more.unwrap_or(last).clamp(first, last);
+            items.extend(
+                page.items
+                    .into_iter()
+                    .filter(|info| numbers.remove(&info.number)),
+            );
+            numbers.retain(|number| *number > end);
+        }
+        Some(items)
+    }
+
+    /// Lists this node's client connections.
+    pub async fn local_connections(&self, detail: ConnectionDetail) -> Vec<ConnectionInfo> {
+        let all = self.registry.scan(|_| true);
+        self.registry.describe(&all, detail, STATUS_TIMEOUT).await
+    }
+
+    /// Counts this node's client connections.
+    pub fn local_connection_counts(&self) -> ConnectionCounts {
+        self.registry.count(&ConnectionFilter::default())
+    }
+
+    /// Returns the gauges of this node's clients, in the order of [`ClientProtocol::ALL`].
+    pub async fn local_client_gauges(&self) -> [ClientGauges; ClientProtocol::ALL.len()] {
+        self.registry.gauges(STATUS_TIMEOUT).await
+    }
+
+    /// Returns how often a connection of this node has been woken to report its status.
+    pub fn status_requests(&self) -> u64 {
+        self.registry.status_requests()
+    }
+
+    /// Answers a request to count connections.
+    pub(super) fn count_page(&self, filter: &ConnectionFilter) -> ConnectionPage {
+        ConnectionPage {
+            counted: self.registry.count(filter),
+            ..ConnectionPage::default()
+        }
+    }
+
+    /// Answers a request to list connections.
+    pub(super) async fn list_page(
+        &self,
+        after: u64,
+        detail: ConnectionDetail,
+        only: Option<BTreeSet<u64>>,
+        filter: &ConnectionFilter,
+    ) -> ConnectionPage {
+        let registry = &self.registry;
+        let entries: Vec<_> = match only {
+            Some(only) => only
+                .into_iter()
+                .filter_map(|number| registry.get(number))
+                .collect(),
+            None => registry.select(filter, after, CONNECTIONS_PER_PAGE),
+        };
+        let mut items = registry.describe(&entries, detail, STATUS_TIMEOUT).await;
+        if let Some(UsedQueues::OneOf(queues)) = &filter.queues {
+            for live in items.iter_mut().filter_map(|info| info.live.as_mut()) {
+                live.consumers
+                    .retain(|consumer| queues.contains(&consumer.queue));
+            }
+        }
+        ConnectionPage {
+            more: items.get(CONNECTIONS_PER_PAGE - 1).map(|last| last.number),
+            items,
+            counted: ConnectionCounts::default(),
+        }
+    }
+}
