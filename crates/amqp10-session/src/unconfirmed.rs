@@ -1,8 +1,8 @@
 //! The publishes of a connection that wait for their queues, settled ones included.
 //!
 //! An entry outlives its link and its session, so that the total stays true. Sequence numbers are
-//! never reused. A link or session therefore recognizes the entries of its predecessor with the same
-//! number by their lower sequence numbers.
+//! never reused. A link therefore recognizes the entries of its predecessor with the same
+//! handle by their lower sequence numbers.
 
 use crate::error::Failure;
 use std::collections::BTreeMap;

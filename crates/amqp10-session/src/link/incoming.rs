@@ -45,7 +45,7 @@ pub(crate) struct IncomingLink {
     is_discarding: bool,
     backlog: VecDeque<BufferedMessage>,
     /// The sequence number of the link's first publish.
-    first_sequence: u64,
+    pub(crate) first_sequence: u64,
     pub(super) unconfirmed: u32,
     pub(super) unconfirmed_bytes: u64,
     /// The target queue, once the link has sent to it.
@@ -371,11 +371,9 @@ impl IncomingLink {
     }
 
     #[inline]
-    pub(crate) fn complete_publish(&mut self, sequence: u64, bytes: u64) {
-        if sequence >= self.first_sequence {
-            self.unconfirmed -= 1;
-            self.unconfirmed_bytes -= bytes;
-        }
+    pub(crate) fn complete_publish(&mut self, bytes: u64) {
+        self.unconfirmed -= 1;
+        self.unconfirmed_bytes -= bytes;
     }
 
     /// Returns the full credit, if the link should get it now.

@@ -192,9 +192,9 @@ impl Link {
 
     /// Takes the next step of the cleanup. Returns whether the link can be removed.
     fn clean_up(&mut self, is_leaving: bool, scope: &mut LinkScope<'_, impl Host>) -> bool {
-        if self.release_consumer(scope) {
+        if let Some(consumer) = self.release_consumer(scope) {
             self.cleanup.awaits_release = true;
-            scope.session.releases.next.push(scope.handle);
+            (scope.session).await_release(scope.handle, consumer, self.is_detach_sent);
         }
         if self.cleanup.awaits_release {
             return false;
@@ -208,16 +208,14 @@ impl Link {
     }
 
     /// Requeues the link's unsettled messages. They count as failed unless the link was detached.
-    fn release_consumer(&mut self, scope: &mut LinkScope<'_, impl Host>) -> bool {
-        let Some(consumer) = self.cleanup.consumer.take() else {
-            return false;
-        };
+    fn release_consumer(&mut self, scope: &mut LinkScope<'_, impl Host>) -> Option<u32> {
+        let consumer = self.cleanup.consumer.take()?;
         scope.connection.consumers.remove(&consumer);
         match self.has_client_detached() || self.is_detach_sent {
             true => scope.host.detach_link(consumer),
             false => scope.host.release(consumer),
         }
-        true
+        Some(consumer)
     }
 
     fn answer_detach(&mut self, scope: &mut LinkScope<'_, impl Host>) {

@@ -53,7 +53,7 @@ pub(crate) struct SessionCore {
     /// The id of each link's pending request, by handle.
     pub(crate) requests: BTreeMap<u32, u64>,
     /// The handles of the links that wait until their queues have processed their release.
-    pub(crate) releases: Barrier<u32>,
+    releases: Barrier<u32>,
     /// The management responses of the link that is being handled.
     pub(crate) responses: Vec<Vec<u8>>,
     settled_responses: SettledResponses,
@@ -63,8 +63,6 @@ pub(crate) struct SessionCore {
     windows: Windows,
     outcomes: DueOutcomes,
     outbox: Outbox,
-    /// The sequence number of the session's first publish.
-    first_sequence: u64,
 }
 
 impl Session {
@@ -74,7 +72,6 @@ impl Session {
             channel,
             handle_max: begin.handle_max.min(HANDLE_MAX),
             windows: Windows::new(begin, connection.pressure.is_alarm),
-            first_sequence: connection.unconfirmed.next_sequence(),
             ..SessionCore::default()
         };
         let response = Begin {

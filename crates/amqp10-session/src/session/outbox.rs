@@ -31,6 +31,8 @@ pub(super) struct Outbox {
     waiting: VecDeque<WaitingDelivery>,
     /// The number of deliveries that have got an id.
     started: u64,
+    /// Lower tags may belong to a link that ended with unsettled deliveries.
+    pub(super) forgotten_below: u64,
 }
 
 /// A delivery without its payload.
@@ -273,6 +275,7 @@ impl SessionCore {
         shrink_if_sparse(&mut self.outbox.waiting);
         if let Some(consumer) = consumer {
             self.outbox.unsettled.remove_consumer(consumer);
+            self.outbox.forgotten_below = FIRST_TAG + self.outbox.started;
         }
     }
 }

@@ -20,7 +20,8 @@ pub(super) struct DueOutcomes {
 }
 
 impl Session {
-    /// Reports a publish whose queues have all responded.
+    /// Reports a publish whose queues have all responded, unless its link has ended. go-amqp ends the
+    /// whole session at a disposition for a detached link.
     #[inline]
     pub(crate) fn complete_publish(
         &mut self,
@@ -28,16 +29,15 @@ impl Session {
         publish: PendingPublish,
         connection: &mut ConnectionCore,
     ) {
-        if sequence < self.core.first_sequence {
-            return;
-        }
         let (channel, handle) = (self.core.channel, publish.handle);
-        if let Some(link) = self.links.get_mut(&handle).and_then(|link| link.incoming()) {
-            link.complete_publish(sequence, publish.bytes);
-            link.schedule_credit(&mut self.core, connection);
-            if link.is_queue_deleted {
-                connection.blocked.insert(LinkId { channel, handle });
-            }
+        let link = self.links.get_mut(&handle).and_then(|link| link.incoming());
+        let Some(link) = link.filter(|link| sequence >= link.first_sequence) else {
+            return;
+        };
+        link.complete_publish(publish.bytes);
+        link.schedule_credit(&mut self.core, connection);
+        if link.is_queue_deleted {
+            connection.blocked.insert(LinkId { channel, handle });
         }
         let is_confirm = matches!(publish.outcome, Outcome::Accepted);
         connection.counts.now.confirm += u64::from(is_confirm && publish.delivery_id.is_some());

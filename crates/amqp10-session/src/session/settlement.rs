@@ -104,6 +104,7 @@ impl Session {
         else {
             return Ok(());
         };
+        let spans_detached = *tags.start() < self.core.outbox.forgotten_below;
         let (mut refused, mut answered) = (BTreeSet::new(), Vec::new());
         self.core.outbox.unsettled.take_range(tags, |unacked| {
             let (consumer, position) = (unacked.consumer, unacked.position);
@@ -128,7 +129,9 @@ impl Session {
                 self.with_link(handle, connection, host, |_, _| Err(error))?;
             }
         } else if !disposition.settled {
-            self.core.settled_responses.push(disposition, answered);
+            self.core
+                .settled_responses
+                .push(disposition, answered, spans_detached);
         }
         Ok(())
     }
@@ -139,10 +142,21 @@ impl SessionCore {
         self.settled_responses.mark_ignored(ignored);
     }
 
+    /// Makes a link wait for its consumer's responses, unless its `detach` was sent, and then for the
+    /// consumer's release.
+    pub(crate) fn await_release(&mut self, handle: u32, consumer: u32, is_detach_sent: bool) {
+        if is_detach_sent {
+            self.settled_responses.forget(consumer);
+        }
+        if !self.settled_responses.delay_end(consumer, handle) {
+            self.releases.next.push(handle);
+        }
+    }
+
     /// Writes the responses that have waited for request `id`.
     pub(super) fn write_settled_responses(&mut self, id: u64, connection: &mut ConnectionCore) {
-        self.settled_responses.complete(id, |mut response| {
-            if self.is_end_sent {
+        let ending_links = self.settled_responses.complete(id, |mut response| {
+            if self.is_end_sent || connection.is_ending {
                 return;
             }
             let (start, out) = (connection.out.len(), &mut connection.out);
@@ -153,5 +167,6 @@ impl SessionCore {
                 response.encode(self.channel, out);
             }
         });
+        self.releases.next.extend(ending_links);
     }
 }

@@ -241,3 +241,32 @@ fn unsettled_disposition_that_crosses_a_timeout_is_answered_with_released() {
     peer.connection.mark_deliveries_lost(1, &[2, 0]);
     assert_eq!(peer.run(), "Released 0..=0; Accepted 1..=1; Released 2..=2");
 }
+
+#[test]
+fn response_to_a_detach_follows_those_to_unsettled_dispositions() {
+    let mut peer = receiving();
+    peer.deliver(1, b"").deliver(1, b"").run();
+    peer.dispose((0, 0), Some(Accepted), false)
+        .dispose((1, 1), Some(Accepted), false);
+    assert_eq!(
+        peer.detach(0).run(),
+        "Accepted 0..=0; Accepted 1..=1; detach 0"
+    );
+}
+
+#[test]
+fn unsettled_disposition_is_not_answered_for_a_link_that_the_broker_detached() {
+    for crosses_detach in [false, true] {
+        let mut peer = Peer::with_links(&[receiver(0, "/queues/q"), receiver(1, "/queues/q")]);
+        peer.deliver(2, b"").deliver(1, b"").deliver(2, b"").run();
+        peer.dispose((0, 2), Some(Accepted), false);
+        if !crosses_detach {
+            peer.step();
+        }
+        peer.connection.cancel_consumer(1, &mut peer.host);
+        assert_eq!(
+            peer.run(),
+            "detach 0 resource-deleted; Accepted 0..=0; Accepted 2..=2"
+        );
+    }
+}

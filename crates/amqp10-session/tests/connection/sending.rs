@@ -253,3 +253,14 @@ fn late_outcome_does_not_reach_the_next_session_on_the_channel() {
     assert_eq!(peer.confirm(0, Accepted).run(), "");
     assert_eq!(peer.confirm(0, QueueDeleted).run(), "Released 0..=0");
 }
+
+#[test]
+fn no_outcome_follows_a_detach_by_either_side() {
+    let mut peer = sending_to("/queues/q");
+    assert_eq!(peer.send_many(0, 2, 1).detach(0).run(), "detach 0");
+    assert_eq!(peer.confirm(0, Accepted).run(), "");
+    peer.attach(sender(0, "/queues/q")).send_many(0, 1, 1).run();
+    assert_eq!(peer.confirm(0, FULL).run(), "");
+    assert_eq!(peer.send(0, b"").run(), "detach 0 decode-error");
+    assert_eq!(peer.confirm_all().run(), "");
+}

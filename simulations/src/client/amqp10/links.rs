@@ -192,10 +192,11 @@ impl Links {
         }
     }
 
-    /// Removes the links whose detach the node has answered.
+    /// Removes the links whose detach the node has answered. A later outcome is then a violation.
     pub(super) fn remove_detached(&mut self) {
         self.receivers.clear();
         self.senders.clear();
+        self.unconfirmed.clear();
     }
 
     pub(crate) fn close(&mut self) {
