@@ -16,6 +16,7 @@
 //!
 //! - The messages of a link take effect in order. Those that must wait for the host stay in the
 //!   link's backlog, while other links continue.
+//! - A message takes effect after the earlier attaches and management requests of its session.
 //! - The broker uses the client's channel numbers and handles.
 //! - `detach`, `end` and `close` are answered once earlier messages are published, unsettled
 //!   deliveries are back in their queues, and temporary queues are deleted. During an alarm, `detach`

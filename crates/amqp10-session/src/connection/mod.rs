@@ -199,7 +199,8 @@ impl Connection {
         let Some(session) = self.sessions.get_mut(&channel) else {
             return;
         };
-        let mut result = action(session, &mut self.core, host);
+        let mut result = action(session, &mut self.core, host)
+            .and_then(|()| session.wake_links(&mut self.core, host));
         if let Err(ProtocolError::Session(failure)) = result {
             result = session.fail(&failure, &mut self.core, host);
         }

@@ -88,6 +88,12 @@ impl Connection {
     /// Publishes the backlogs regardless of the host's window, after the socket has closed.
     pub fn finish_publishes(&mut self, host: &mut impl Host) {
         self.core.is_ending = true;
+        for channel in self.channels() {
+            self.with_session(channel, host, |session, _, _| {
+                session.core.order.abandon();
+                Ok(())
+            });
+        }
         self.resume(host);
     }
 

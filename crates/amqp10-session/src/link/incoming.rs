@@ -61,14 +61,16 @@ pub(crate) struct IncomingLink {
 pub(super) enum Destination {
     Unresolved,
     Node(Target),
-    /// The management node, with the request that is being executed.
-    Management(Option<RequestState>),
+    /// The management node, with the arrival number and the state of its current request.
+    Management(Option<(u64, RequestState)>),
 }
 
 /// The fields of a message's transfer frames.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Envelope {
     id: u32,
+    /// The message's place among the session's attaches and messages.
+    pub(super) arrival: u64,
     outcome_mode: ReceiverSettleMode,
     pub(super) is_settled: bool,
     pub(super) format: u32,
@@ -171,7 +173,7 @@ impl IncomingLink {
         }
         let tag = transfer.delivery_tag.unwrap_or_default();
         let message = ReceivedMessage {
-            envelope: self.begin_message(transfer)?,
+            envelope: self.begin_message(transfer, scope.session)?,
             tag: &tag[..tag.len().min(TAG_BYTES_MAX)],
             payload,
             was_buffered: false,
@@ -209,7 +211,7 @@ impl IncomingLink {
     fn discard(&mut self, transfer: &Transfer<'_>, scope: &mut LinkScope<'_, impl Host>) -> Result {
         let envelope = match self.partial.take() {
             Some(partial) => partial.envelope,
-            None => self.begin_message(transfer)?,
+            None => self.begin_message(transfer, scope.session)?,
         };
         self.is_discarding = transfer.more && !transfer.aborted;
         if self.is_discarding {
@@ -229,7 +231,11 @@ impl IncomingLink {
 
     /// Checks the first frame of a message, and uses one credit for it.
     #[inline]
-    fn begin_message(&mut self, transfer: &Transfer<'_>) -> Result<Envelope> {
+    fn begin_message(
+        &mut self,
+        transfer: &Transfer<'_>,
+        session: &mut SessionCore,
+    ) -> Result<Envelope> {
         if transfer.resume {
             let text = "resuming a delivery is not supported";
             return Err(ProtocolError::link(condition::NOT_IMPLEMENTED, text));
@@ -249,6 +255,7 @@ impl IncomingLink {
         self.delivery_count = self.delivery_count.wrapping_add(1);
         Ok(Envelope {
             id,
+            arrival: session.order.next_arrival(),
             outcome_mode: transfer.rcv_settle_mode.unwrap_or(self.outcome_mode),
             is_settled: (transfer.settled).unwrap_or(self.settle_mode == SenderSettleMode::Settled),
             format: transfer.message_format.unwrap_or(0),
@@ -426,6 +433,16 @@ impl IncomingLink {
     #[inline]
     pub(crate) fn has_work(&self) -> bool {
         !self.backlog.is_empty() || matches!(self.destination, Destination::Management(Some(_)))
+    }
+
+    /// Returns the arrival number of the oldest management request without a response.
+    #[inline]
+    pub(super) fn oldest_request(&self) -> Option<u64> {
+        match self.destination {
+            Destination::Management(Some((arrival, _))) => Some(arrival),
+            Destination::Management(None) => Some(self.backlog.front()?.envelope.arrival),
+            Destination::Node(_) | Destination::Unresolved => None,
+        }
     }
 
     /// Returns whether the partly received message is settled, if there is one.

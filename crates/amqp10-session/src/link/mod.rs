@@ -22,10 +22,11 @@ pub(crate) use scope::{LinkId, LinkScope};
 
 use crate::connection::ConnectionCore;
 use crate::error::{Failure, ProtocolError, Result};
-use crate::session::SessionCore;
+use crate::session::{SessionCore, Unfinished};
 use crate::status::{IncomingLinkStatus, OutgoingLinkStatus};
 use incoming::IncomingLink;
 use opening::Opening;
+use outgoing::Origin;
 use warren_amqp10::filter::StreamSource;
 use warren_amqp10::{Attach, Detach, Flow, Role, Transfer, condition};
 use warren_host::{BufferedBytes, Host, HostRequest};
@@ -33,6 +34,8 @@ use warren_host::{BufferedBytes, Host, HostRequest};
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) name: String,
+    /// The result of [`Self::oldest_unfinished`] that the session has recorded.
+    pub(crate) unfinished: Option<Unfinished>,
     endpoint: Endpoint,
     /// Set until the client's `attach` is answered.
     opening: Option<Box<Opening>>,
@@ -62,12 +65,13 @@ struct Cleanup {
 }
 
 impl Link {
-    pub(crate) fn new(attach: &Attach<'_>, connection: &ConnectionCore) -> Self {
-        let opening = Opening::new(attach);
+    pub(crate) fn new(attach: &Attach<'_>, arrival: u64, connection: &ConnectionCore) -> Self {
+        let opening = Opening::new(attach, arrival);
         let filter_set = attach.source.unwrap_or_default().filter;
         let bytes = opening.attach.encoded_len() + StreamSource::overhead(filter_set);
         Self {
             name: attach.name.to_owned(),
+            unfinished: None,
             endpoint: match attach.role {
                 Role::Sender => Endpoint::Incoming(Box::new(IncomingLink::new(attach, connection))),
                 Role::Receiver => Endpoint::Outgoing(Box::new(OutgoingLink::new(attach))),
@@ -240,6 +244,24 @@ impl Link {
             error: failure.map(|failure| failure.to_wire(scope.connection.frame_max)),
         };
         detach.encode(scope.session.channel, &mut scope.connection.out);
+    }
+
+    /// Returns the attach or management request for which the session's later frames must wait.
+    #[inline]
+    pub(crate) fn oldest_unfinished(&self) -> Option<Unfinished> {
+        let Some(opening) = &self.opening else {
+            return self
+                .as_incoming()?
+                .oldest_request()
+                .map(Unfinished::Topology);
+        };
+        let is_resolved = self
+            .as_outgoing()
+            .is_some_and(|link| link.origin != Origin::Unresolved);
+        Some(match is_resolved {
+            true => Unfinished::Consumer(opening.arrival),
+            false => Unfinished::Topology(opening.arrival),
+        })
     }
 
     /// Returns whether the link will get no more frames from the client.

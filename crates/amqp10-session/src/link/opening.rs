@@ -9,6 +9,7 @@ use crate::address::queue_address;
 use crate::connection::ConnectionCore;
 use crate::error::{ProtocolError, Result};
 use crate::limits::{ATTACH_BYTES_MAX, ATTACH_BYTES_RESERVED, MANAGEMENT_CREDIT};
+use crate::session::Work;
 use crate::terminus::{LinkContext, ResolveSource, ResolveTarget, Source, Target};
 use warren_amqp10::filter::StreamSource;
 use warren_amqp10::{Attach, OwnedAttach, SenderSettleMode, condition};
@@ -20,6 +21,7 @@ use warren_protocol::{TableBuilder, Value};
 #[derive(Debug)]
 pub(super) struct Opening {
     pub(super) attach: OwnedAttach,
+    pub(super) arrival: u64,
     target: Option<ResolveTarget>,
     source: Option<ResolveSource>,
     /// The host's reply, if it arrived during a token renewal.
@@ -50,9 +52,10 @@ impl Link {
 }
 
 impl Opening {
-    pub(super) fn new(attach: &Attach<'_>) -> Self {
+    pub(super) fn new(attach: &Attach<'_>, arrival: u64) -> Self {
         Self {
             attach: OwnedAttach::new(attach),
+            arrival,
             target: None,
             source: None,
             deferred_reply: None,
@@ -87,6 +90,9 @@ impl Opening {
             self.target = broker_terminus(&attach)?.map(resolve).transpose()?;
         }
         if let Some(resolve) = &mut self.target {
+            if scope.reply.is_none() && scope.defer(Work::Attach(self.arrival)) {
+                return Ok(false);
+            }
             let step = resolve.advance(scope.reply.take(), scope.host)?;
             cleanup.deletion = resolve.cleanup().map(Box::new);
             let Some(target) = scope.follow(step).transpose()? else {
@@ -125,6 +131,9 @@ impl Opening {
         match (&mut self.source, link.origin, scope.reply.take()) {
             (None, _, _) => (link.origin, link.is_settled) = (Origin::Management, true),
             (Some(resolve), Origin::Unresolved, reply) => {
+                if reply.is_none() && scope.defer(Work::Attach(self.arrival)) {
+                    return Ok(false);
+                }
                 let step = resolve.advance(reply, scope.host)?;
                 cleanup.deletion = resolve.cleanup().map(Box::new);
                 if let Some(source) = scope.follow(step).transpose()? {

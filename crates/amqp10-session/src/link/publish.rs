@@ -6,6 +6,7 @@ use super::incoming::{Destination, IncomingLink, ReceivedMessage};
 use crate::address::{Route, parse_to};
 use crate::error::{Failure, ProtocolError, Result};
 use crate::limits::MESSAGE_OVERHEAD;
+use crate::session::Work;
 use crate::terminus::Target;
 use crate::unconfirmed::{Outcome, PendingPublish};
 use warren_amqp10::{IncomingMessage, MessageError, OwnedMap, Value, condition};
@@ -49,6 +50,9 @@ impl IncomingLink {
         let (Destination::Node(target), false) = (&self.destination, self.is_queue_deleted) else {
             return Ok(false);
         };
+        if scope.defer(Work::Message(message.envelope.arrival)) {
+            return Ok(false);
+        }
         if scope.connection.pressure.is_alarm_prolonged {
             scope.connection.suspended.insert(scope.id());
             return Ok(false);

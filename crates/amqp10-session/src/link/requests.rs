@@ -7,6 +7,7 @@ use super::LinkScope;
 use super::incoming::BufferedMessage;
 use crate::error::Result;
 use crate::management::{ManagementRequest, Response};
+use crate::session::Work;
 use crate::unconfirmed::Outcome;
 use std::collections::VecDeque;
 use warren_host::{BufferedBytes, Host, Identity as _};
@@ -23,22 +24,22 @@ pub(super) enum RequestState {
 
 /// Advances the current request and those in the backlog, until one must wait.
 pub(super) fn run_requests(
-    current: &mut Option<RequestState>,
+    current: &mut Option<(u64, RequestState)>,
     backlog: &mut VecDeque<BufferedMessage>,
     scope: &mut LinkScope<'_, impl Host>,
 ) -> Result {
     while !scope.has_request() {
         let (reply, is_renewing) = (scope.reply.take(), scope.connection.renewal.is_some());
         match current.take() {
-            Some(RequestState::Running(mut request, charges)) => {
+            Some((arrival, RequestState::Running(mut request, charges))) => {
                 let step = request.advance(reply, scope.host)?;
                 let Some(response) = scope.follow(step) else {
-                    *current = Some(RequestState::Running(request, charges));
+                    *current = Some((arrival, RequestState::Running(request, charges)));
                     break;
                 };
-                *current = Some(RequestState::Answered(response));
+                *current = Some((arrival, RequestState::Answered(response)));
             }
-            Some(RequestState::Answered(response)) if response.token.is_none() => {
+            Some((_, RequestState::Answered(response))) if response.token.is_none() => {
                 scope.session.responses.push(response.message);
             }
             None if backlog.is_empty() => break,
@@ -47,11 +48,19 @@ pub(super) fn run_requests(
                 scope.retry_later();
                 break;
             }
-            Some(RequestState::Answered(mut response)) => {
+            Some((arrival, RequestState::Answered(mut response))) => {
                 renew_token(&response.token.take().unwrap_or_default(), scope);
-                *current = Some(RequestState::Answered(response));
+                *current = Some((arrival, RequestState::Answered(response)));
             }
-            None => *current = backlog.pop_front().map(|message| start(message, scope)),
+            None => {
+                let arrival = backlog[0].envelope.arrival;
+                if scope.defer(Work::Message(arrival)) {
+                    break;
+                }
+                *current = backlog
+                    .pop_front()
+                    .map(|message| (arrival, start(message, scope)));
+            }
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use crate::connection::ConnectionCore;
 use crate::error::{ProtocolError, Result};
-use crate::session::{SessionCore, host_channel};
+use crate::session::{SessionCore, Work, host_channel};
 use warren_amqp10::condition;
 use warren_host::{Host, HostReply, HostRequest, Identity as _, Step};
 use warren_model::Refusal;
@@ -51,6 +51,12 @@ impl<H: Host> LinkScope<'_, H> {
     /// Has the link's work retried by [`crate::Connection::resume`].
     pub(super) fn retry_later(&mut self) {
         self.connection.blocked.insert(self.id());
+    }
+
+    /// Returns whether `work` must wait for the session's earlier frames, and arranges for the retry.
+    #[inline]
+    pub(super) fn defer(&mut self, work: Work) -> bool {
+        self.session.order.defer(self.handle, work)
     }
 
     /// Returns the result of an operation, or arranges for the wait that it needs.

@@ -4,6 +4,7 @@
 //! an error, the broker sends `end` at once and ignores all frames until the client's.
 
 mod barrier;
+mod order;
 mod outbox;
 mod outcomes;
 mod parking;
@@ -11,6 +12,7 @@ mod settled_responses;
 mod settlement;
 mod windows;
 
+pub(crate) use order::{Unfinished, Work};
 pub(crate) use outbox::{Custody, Outbound, TIMED_OUT_POSITION, is_held};
 
 use crate::connection::ConnectionCore;
@@ -19,6 +21,7 @@ use crate::limits::HANDLE_MAX;
 use crate::link::{Link, LinkScope};
 use crate::status::SessionStatus;
 use barrier::Barrier;
+use order::FrameOrder;
 use outbox::Outbox;
 use outcomes::DueOutcomes;
 use settled_responses::SettledResponses;
@@ -56,6 +59,7 @@ pub(crate) struct SessionCore {
     releases: Barrier<u32>,
     /// The management responses of the link that is being handled.
     pub(crate) responses: Vec<Vec<u8>>,
+    pub(crate) order: FrameOrder,
     settled_responses: SettledResponses,
     handle_max: u32,
     /// The number of links that [`Session::park`] has moved.
@@ -157,7 +161,7 @@ impl Session {
             let text = format!("link handle {handle} is already in use");
             return Err(ProtocolError::session(condition::HANDLE_IN_USE, text));
         }
-        let link = Link::new(attach, connection);
+        let link = Link::new(attach, self.core.order.next_arrival(), connection);
         self.links.insert(handle, Box::new(link));
         self.with_link(handle, connection, host, |_, _| Ok(()))
     }
@@ -243,6 +247,8 @@ impl Session {
             }
             result => result?,
         };
+        let unfinished = link.oldest_unfinished();
+        self.core.order.update(&mut link.unfinished, unfinished);
         let sent = match self.core.responses.is_empty() {
             true => Ok(()),
             false => self.send_responses(handle, connection),
@@ -263,6 +269,19 @@ impl Session {
     ) -> Result {
         let handles: Vec<u32> = self.links.keys().copied().collect();
         (handles.into_iter()).try_for_each(|n| self.with_link(n, connection, host, &action))
+    }
+
+    /// Continues the links whose wait for earlier frames has ended.
+    #[inline]
+    pub(crate) fn wake_links(
+        &mut self,
+        connection: &mut ConnectionCore,
+        host: &mut impl Host,
+    ) -> Result {
+        while let Some(handle) = self.core.order.pop_ready() {
+            self.with_link(handle, connection, host, |_, _| Ok(()))?;
+        }
+        Ok(())
     }
 
     /// Sends the responses to the requests of link `handle` on the other link of its pair.
@@ -301,7 +320,8 @@ impl Session {
                 link.stop(scope);
             }
             Ok(())
-        })
+        })?;
+        self.wake_links(connection, host)
     }
 
     /// Starts the requests that the links share. Returns whether the session has finished.

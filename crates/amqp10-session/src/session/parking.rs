@@ -59,5 +59,6 @@ impl Session {
     /// Takes over the parked links of the channel's previous session.
     pub(crate) fn inherit_links(&mut self, previous: Self) {
         (self.links, self.core.parked) = (previous.links, previous.core.parked);
+        self.core.order = previous.core.order;
     }
 }

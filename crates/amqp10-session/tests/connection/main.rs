@@ -8,6 +8,7 @@ mod host;
 mod life_cycle;
 mod management;
 mod monitor;
+mod order;
 mod peer;
 mod pressure;
 mod random;
