@@ -65,7 +65,7 @@ impl Address {
         if !text.starts_with(QUEUES) && !text.starts_with(EXCHANGES) {
             return Self::parse_v1(text);
         }
-        let route = parse_to(address)?;
+        let route = parse_v2(address)?;
         let (name, key) = (route.exchange.into_owned(), route.key.into_owned());
         Ok(match name.is_empty() {
             true => Self::Queue(key),
@@ -91,8 +91,8 @@ impl Address {
     }
 }
 
-/// Parses an address of version 2, such as a message's `to`. It allocates only for escapes.
-pub(crate) fn parse_to(to: &[u8]) -> Result<Route<'_>, AddressError> {
+/// Parses an address of version 2. It allocates only for escapes.
+pub(crate) fn parse_v2(to: &[u8]) -> Result<Route<'_>, AddressError> {
     if let Some(queue @ [_, ..]) = to.strip_prefix(QUEUES.as_bytes()) {
         let (exchange, key) = (Cow::Borrowed(""), decode_segment(queue)?);
         return Ok(Route { exchange, key });
@@ -163,7 +163,7 @@ mod tests {
             ("/exchanges/x/", "x", ""),
             ("/exchanges/x%2Fy/a.%23", "x/y", "a.#"),
         ] {
-            let route = parse_to(address.as_bytes()).unwrap();
+            let route = parse_v2(address.as_bytes()).unwrap();
             assert_eq!((&*route.exchange, &*route.key), (exchange, key));
         }
     }
@@ -185,7 +185,7 @@ mod tests {
             ("/topic/a.*", exchange("amq.topic", Some("a.*"))),
         ] {
             assert_eq!(parse(address), Ok(expected));
-            assert!(parse_to(address.as_bytes()).is_err(), "{address}");
+            assert!(parse_v2(address.as_bytes()).is_err(), "{address}");
         }
     }
 

@@ -10,7 +10,8 @@ use warren_host::{
     Identity as _,
 };
 
-const CAPABILITIES: Symbols<'static> = Symbols::new(&["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"]);
+const CAPABILITIES: Symbols<'static> =
+    Symbols::new(&["LINK_PAIR_V1_0", "ANONYMOUS-RELAY", "DELAYED_DELIVERY"]);
 /// The length to which the client's names for itself are cut.
 const NAME_BYTES_MAX: usize = 256;
 

@@ -6,6 +6,7 @@
 //! backlog fits the connection's limit.
 
 use super::LinkScope;
+use super::declaration::ImplicitDeclaration;
 use super::requests::{RequestState, run_requests};
 use crate::connection::ConnectionCore;
 use crate::error::{Failure, ProtocolError, Result};
@@ -32,6 +33,7 @@ pub(crate) struct IncomingLink {
     handle: u32,
     pub(super) address: Option<String>,
     pub(super) destination: Destination,
+    pub(super) declaration: ImplicitDeclaration,
     settle_mode: SenderSettleMode,
     outcome_mode: ReceiverSettleMode,
     pub(super) message_max: u64,
@@ -133,6 +135,7 @@ impl IncomingLink {
             handle: attach.handle,
             address: address.map(str::to_owned),
             destination: Destination::Unresolved,
+            declaration: ImplicitDeclaration::default(),
             settle_mode: attach.snd_settle_mode,
             outcome_mode: attach.rcv_settle_mode,
             message_max: connection.config.message_max,
@@ -325,6 +328,7 @@ impl IncomingLink {
                 return Err(ProtocolError::link(condition::RESOURCE_DELETED, text));
             }
             Destination::Node(target) => {
+                self.declaration.keep_reply(&mut scope.reply);
                 if self.needs_review
                     && let Err(refusal) = recheck_target(target, scope.host)
                 {

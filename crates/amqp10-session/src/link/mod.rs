@@ -10,6 +10,7 @@
 //! the client's after the cleanup.
 
 mod attach;
+mod declaration;
 mod incoming;
 mod opening;
 mod outgoing;

@@ -2,13 +2,15 @@
 //! host's refusals into outcomes or link errors.
 
 use super::LinkScope;
+use super::declaration::ImplicitDeclaration;
 use super::incoming::{Destination, IncomingLink, ReceivedMessage};
-use crate::address::{Route, parse_to};
+use crate::address::{Address, Route, parse_v2};
 use crate::error::{Failure, ProtocolError, Result};
 use crate::limits::MESSAGE_OVERHEAD;
 use crate::session::Work;
 use crate::terminus::Target;
 use crate::unconfirmed::{Outcome, PendingPublish};
+use std::borrow::Cow;
 use warren_amqp10::{IncomingMessage, MessageError, OwnedMap, Value, condition};
 use warren_host::{
     Host, Publish, PublishStatus, RejectReason, Topology as _, check_user_id, is_reply_address,
@@ -20,6 +22,8 @@ use warren_protocol::{ACCESS_REFUSED, NOT_FOUND};
 enum NotPublished {
     /// The host cannot take the message now.
     Busy,
+    /// The message's queue is being declared.
+    Declaring,
     /// A permission is missing, or not known yet.
     Unauthorized(Refusal),
     /// The message is invalid, and the link can continue.
@@ -63,7 +67,7 @@ impl IncomingLink {
             scope.retry_later();
             return Ok(false);
         }
-        match submit(target, message, scope) {
+        match submit(target, &mut self.declaration, message, scope) {
             Ok(routed) => self.record_publish(&routed, message, scope),
             Err(reason) => return reason.apply(message, scope),
         }
@@ -130,11 +134,24 @@ fn is_host_blocked(scope: &mut LinkScope<'_, impl Host>) -> bool {
 #[inline]
 fn submit(
     target: &Target,
+    declaration: &mut ImplicitDeclaration,
     received: &ReceivedMessage<'_>,
     scope: &mut LinkScope<'_, impl Host>,
 ) -> std::result::Result<Routed, NotPublished> {
     let message = parse(received, scope)?;
-    let route = route(target, &message).map_err(NotPublished::Rejected)?;
+    let route = match target {
+        Target::Queue { name, .. } => route("", Some(name), &message),
+        Target::Exchange { name, key } => route(name, key.as_ref(), &message),
+        Target::Anonymous { is_durable } => anonymous_route(&message, |queue| {
+            match declaration.advance(queue, *is_durable, scope) {
+                Ok(Some(result)) => {
+                    result.map_err(|refusal| NotPublished::of_refusal(refusal, target))
+                }
+                Ok(None) => Err(NotPublished::Declaring),
+                Err(error) => Err(NotPublished::Unavailable(error.to_string())),
+            }
+        }),
+    }?;
     let publish = Publish {
         channel: scope.host_channel(),
         sequence: Some(scope.connection.unconfirmed.next_sequence()),
@@ -181,33 +198,46 @@ fn parse<'a>(
     Ok(message)
 }
 
+/// Returns the route in a message's `to`, which may be any address of a target.
+fn anonymous_route<'a>(
+    message: &IncomingMessage<'a>,
+    declare: impl FnOnce(&str) -> std::result::Result<(), NotPublished>,
+) -> std::result::Result<Route<'a>, NotPublished> {
+    let text = "anonymous terminus requires 'to' address to be set";
+    let to = message.to.ok_or_else(|| NotPublished::invalid(text))?;
+    if let Ok(borrowed) = parse_v2(to) {
+        return Ok(borrowed);
+    }
+    match Address::parse(to) {
+        Ok(Address::Queue(name)) => route("", Some(name), message),
+        Ok(Address::DeclaredQueue(name)) => {
+            declare(&name)?;
+            route("", Some(name), message)
+        }
+        Ok(Address::Exchange { name, key }) => route(name, Some(key), message),
+        Ok(Address::ExchangeV1 { name, key }) => route(name, key, message),
+        Err(error) => Err(NotPublished::invalid(&format!("bad 'to' address: {error}"))),
+    }
+}
+
+/// Returns a route whose key defaults to the message's subject.
 #[inline]
 fn route<'a>(
-    target: &'a Target,
+    exchange: impl Into<Cow<'a, str>>,
+    key: Option<impl Into<Cow<'a, str>>>,
     message: &IncomingMessage<'a>,
-) -> std::result::Result<Route<'a>, Box<Failure>> {
-    let invalid = |text: &str| Failure::new(condition::PRECONDITION_FAILED, text);
-    let (exchange, key) = match target {
-        Target::Queue { name, .. } => ("", name.as_str()),
-        Target::Exchange {
-            name,
-            key: Some(key),
-        } => (name.as_str(), key.as_str()),
-        Target::Exchange { name, key: None } => {
-            let subject = str::from_utf8(message.subject.unwrap_or_default()).ok();
-            let key = subject.filter(|key| u8::try_from(key.len()).is_ok());
-            let text = "the subject is the routing key, and must be UTF-8 of at most 255 bytes";
-            (name.as_str(), key.ok_or_else(|| invalid(text))?)
-        }
-        Target::Anonymous => {
-            let text = "anonymous terminus requires 'to' address to be set";
-            let to = message.to.ok_or_else(|| invalid(text))?;
-            return parse_to(to).map_err(|error| invalid(&format!("bad 'to' address: {error}")));
-        }
+) -> std::result::Result<Route<'a>, NotPublished> {
+    let subject = || {
+        let subject = str::from_utf8(message.subject.unwrap_or_default()).ok();
+        subject
+            .filter(|key| u8::try_from(key.len()).is_ok())
+            .map(Cow::Borrowed)
     };
+    let text = "the subject is the routing key, and must be UTF-8 of at most 255 bytes";
+    let key = key.map(Into::into).or_else(subject);
     Ok(Route {
         exchange: exchange.into(),
-        key: key.into(),
+        key: key.ok_or_else(|| NotPublished::invalid(text))?,
     })
 }
 
@@ -226,10 +256,14 @@ impl From<MessageError> for NotPublished {
 }
 
 impl NotPublished {
+    fn invalid(text: &str) -> Self {
+        Self::Rejected(Failure::new(condition::PRECONDITION_FAILED, text))
+    }
+
     fn of_refusal(refusal: Refusal, target: &Target) -> Self {
         match refusal.code {
             ACCESS_REFUSED => Self::Unauthorized(refusal),
-            NOT_FOUND if !matches!(target, Target::Anonymous) => {
+            NOT_FOUND if !matches!(target, Target::Anonymous { .. }) => {
                 Self::Released(Failure::of_refusal(refusal))
             }
             _ => Self::Rejected(Failure::of_refusal(refusal)),
@@ -249,6 +283,7 @@ impl NotPublished {
                 scope.retry_later();
                 return Ok(false);
             }
+            Self::Declaring => return Ok(false),
             Self::Unauthorized(refusal) => return scope.ask_or_refuse(refusal).map(|()| false),
             Self::LinkFailed(failure) => return Err(ProtocolError::Link(failure)),
             Self::Released(failure) => {

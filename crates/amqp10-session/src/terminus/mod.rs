@@ -95,25 +95,30 @@ impl Terminus<'_> {
     }
 }
 
-impl LinkContext<'_> {
-    /// Returns the action that declares the queue of a version 1 address unless it exists.
-    fn declare_if_missing(&self, name: &str, durable: bool, host: &impl Host) -> Action {
-        let mut declaration = QueueDeclaration::new(
-            self.vhost,
-            name.to_owned(),
-            host.session(),
-            DeclareMode::IfMissing,
-        );
-        if durable {
-            // The default queue type would otherwise apply.
-            let mut arguments = TableBuilder::new();
-            arguments.put_value(b"x-queue-type", &Field::LongStr(b"classic"));
-            declaration.command.arguments = arguments.into_bytes();
-            declaration.command.durable = true;
-        }
-        Action::DeclareQueue(declaration)
+/// Returns the action that declares the queue of a version 1 address unless it exists.
+pub(crate) fn declare_if_missing(
+    vhost: &str,
+    name: &str,
+    durable: bool,
+    host: &impl Host,
+) -> Action {
+    let mut declaration = QueueDeclaration::new(
+        vhost,
+        name.to_owned(),
+        host.session(),
+        DeclareMode::IfMissing,
+    );
+    if durable {
+        // The default queue type would otherwise apply.
+        let mut arguments = TableBuilder::new();
+        arguments.put_value(b"x-queue-type", &Field::LongStr(b"classic"));
+        declaration.command.arguments = arguments.into_bytes();
+        declaration.command.durable = true;
     }
+    Action::DeclareQueue(declaration)
+}
 
+impl LinkContext<'_> {
     /// Returns the declaration of a queue that belongs to this link.
     fn own_queue(&self, name: &str, host: &impl Host) -> Box<QueueDeclaration> {
         let mut declaration = QueueDeclaration::new(

@@ -1,6 +1,6 @@
 //! Finds or creates the queue from which a link receives.
 
-use super::{LinkContext, Resolution, Terminus};
+use super::{LinkContext, Resolution, Terminus, declare_if_missing};
 use crate::address::Address;
 use crate::error::ProtocolError;
 use warren_amqp10::condition;
@@ -55,7 +55,12 @@ impl ResolveSource {
             }
             Some(Address::Queue(name)) => Self::queue([], name),
             Some(Address::DeclaredQueue(name)) => Self::queue(
-                [link.declare_if_missing(&name, terminus.is_durable, host)],
+                [declare_if_missing(
+                    link.vhost,
+                    &name,
+                    terminus.is_durable,
+                    host,
+                )],
                 name,
             ),
             Some(Address::ExchangeV1 { name, key }) if !name.is_empty() => {

@@ -264,3 +264,27 @@ fn no_outcome_follows_a_detach_by_either_side() {
     assert_eq!(peer.send(0, b"").run(), "detach 0 decode-error");
     assert_eq!(peer.confirm_all().run(), "");
 }
+
+#[test]
+fn anonymous_link_declares_a_plain_name_once_and_keeps_the_order() {
+    let mut peer = sending_to("");
+    for to in ["new", "/topic/key", "/exchange/x", "new", "/amq/queue/new2"] {
+        peer.send(0, &message(&addressed(to, "subject"), b""));
+    }
+    peer.step();
+    peer.set_alarm(true).run();
+    assert!(peer.host.published.is_empty());
+    peer.set_alarm(false).step();
+    let keys = Vec::from_iter(peer.host.published.iter().map(|(key, _)| key.as_str()));
+    assert_eq!(keys, ["new", "key", "subject", "new", "new2"]);
+    assert_eq!(Vec::from_iter(peer.host.declared), ["new"]);
+}
+
+#[test]
+fn anonymous_link_declares_nothing_without_the_write_permission() {
+    let mut peer = sending_to("");
+    (peer.host.must_ask, peer.host.is_forbidden) = (true, true);
+    peer.send(0, &message(&addressed("new", ""), b""));
+    assert_eq!(peer.run(), "detach 0 unauthorized-access");
+    assert!(peer.host.declared.is_empty());
+}
