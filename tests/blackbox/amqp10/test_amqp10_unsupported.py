@@ -1,4 +1,4 @@
-"""The parts of AMQP 1.0 that Warren lacks, like RabbitMQ: transactions, link resumption and selectors on queues."""
+"""The parts of AMQP 1.0 that Warren lacks, like RabbitMQ: transactions, link resumption, and selectors and browsing on queues."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def test_link_resumption_is_refused(broker, fields):
             attach(queue, **fields)
 
 
-def test_queue_neither_filters_nor_copies(broker):
+def test_queue_does_not_filter(broker):
     queue, session = broker.queue(), broker.session()
     session.sender(queue).send(b"m")
     filters = {
@@ -39,6 +39,24 @@ def test_queue_neither_filters_nor_copies(broker):
         "sql-filter": Described(Ulong(0x120), "n = 1"),
         "properties": Described(Ulong(0x174), {"n": 1}),
     }
-    receiver = session.receiver(queue, source={"filter": filters, "distribution_mode": "copy"})
+    receiver = session.receiver(queue, source={"filter": filters})
     assert not receiver.remote.source.filter and not receiver.remote.offered_capabilities
     assert (receiver.remote.source.distribution_mode, bodies(receiver.drain())) == ("move", [b"m"])
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_browser_is_refused_and_changes_nothing(broker, kind):
+    queue, session = broker.queue("q", kind), broker.session()
+    session.sender(queue).send(b"m")
+    for address, settled, condition in [(queue, False, "not-implemented"), ("q", True, "not-implemented"), ("missing", True, "not-found")]:
+        with pytest.raises(Detached, match=condition):
+            session.receiver(address, credit=1, settled=settled, source={"distribution_mode": "copy"})
+    assert session.receiver(queue, credit=1).receive().message.header["first_acquirer"]
+
+
+def test_streams_and_subscriptions_may_ask_for_copies(broker):
+    session = broker.session()
+    for address, source in [(broker.queue("s", "stream"), {}), ("/topic/news", {}), ("news", {"durable": 2, "capabilities": ["topic"]})]:
+        receiver = session.receiver(address, credit=1, source={"distribution_mode": "copy"} | source)
+        session.sender(address).send(b"m")
+        assert receiver.receive().body == b"m"

@@ -53,7 +53,15 @@ pub(super) fn broker_terminus<'a>(attach: &Attach<'a>) -> Result<Option<Terminus
         is_dynamic: node.dynamic,
         is_volatile: node.capabilities.contains(VOLATILE_QUEUE),
         ends_with_link: expires_with_link && node.timeout == 0,
+        is_browsing: attach.role == Role::Receiver
+            && attach.source.as_ref().is_some_and(is_browsing),
     }))
+}
+
+/// Qpid JMS also asks for copies on behalf of a topic's durable subscriber, which does consume.
+fn is_browsing(source: &Source<'_>) -> bool {
+    let is_subscriber = source.durable != 0 && source.capabilities.contains("topic");
+    source.distribution_mode == Some("copy") && !is_subscriber
 }
 
 /// Returns the fields that a source has in common with a target.

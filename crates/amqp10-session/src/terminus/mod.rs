@@ -35,6 +35,8 @@ pub(crate) struct Terminus<'a> {
     pub(crate) is_volatile: bool,
     /// Whether its expiry policy is `link-detach`, without a timeout.
     pub(crate) ends_with_link: bool,
+    /// Whether it is a source whose messages must stay in their node.
+    pub(crate) is_browsing: bool,
 }
 
 /// The link whose terminus is resolved.

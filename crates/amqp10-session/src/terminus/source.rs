@@ -29,6 +29,8 @@ pub(crate) struct ResolveSource {
     resolution: Resolution,
     /// `None` for a new direct reply-to address.
     queue: Option<String>,
+    /// Whether the link must leave the messages in an existing queue, as only a stream can.
+    is_browsing: bool,
 }
 
 impl ResolveSource {
@@ -51,6 +53,13 @@ impl ResolveSource {
                 Self {
                     resolution: Resolution::new(vec![Action::FindReplyAddress(name.clone())]),
                     queue: Some(name),
+                    is_browsing: false,
+                }
+            }
+            Some(Address::Queue(name) | Address::DeclaredQueue(name)) if terminus.is_browsing => {
+                Self {
+                    is_browsing: true,
+                    ..Self::queue([], name)
                 }
             }
             Some(Address::Queue(name)) => Self::queue([], name),
@@ -82,6 +91,15 @@ impl ResolveSource {
         let step = self.resolution.advance(reply, host)?;
         Ok(step.map(|result| match (self.queue.clone(), result?) {
             (None, _) => Ok(Source::DirectReplies),
+            // Qpid JMS ignores the mode in the response, so answering `move` would delete the messages.
+            (Some(name), Completion::Description(found))
+                if self.is_browsing && found.kind != "stream" =>
+            {
+                let text = format!(
+                    "cannot browse queue '{name}': only streams support distribution-mode copy"
+                );
+                Err(ProtocolError::link(condition::NOT_IMPLEMENTED, text))
+            }
             (Some(name), Completion::Description(found)) => Ok(Source::Queue {
                 name,
                 queue: found.queue,
@@ -113,6 +131,7 @@ impl ResolveSource {
         Ok(Self {
             resolution: Resolution::new(Vec::new()),
             queue: None,
+            is_browsing: false,
         })
     }
 
@@ -149,6 +168,7 @@ impl ResolveSource {
         Self {
             resolution: Resolution::new(actions),
             queue: Some(name),
+            is_browsing: false,
         }
     }
 }
