@@ -58,7 +58,7 @@ def test_any_node_lists_sessions_and_consumers_and_closes_the_connection(nodes, 
     assert_has(consumer["channel_details"], connection_name=name_of(client), number=4, user="guest", protocol="AMQP 1-0")
     api.delete("connections", name_of(client))
     closed = client.wait_closed()
-    assert (closed.condition, closed.description) == ("amqp:internal-error", 'Connection forced: "Closed via management API"')
+    assert (closed.condition, closed.description) == ("amqp:connection:forced", 'Connection forced: "Closed via management API"')
 
 
 def test_links_show_their_filters(broker):

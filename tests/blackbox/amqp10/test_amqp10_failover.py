@@ -100,7 +100,7 @@ def test_connection_ends_if_outcomes_in_mode_second_find_no_leader(tmp_path):
         eventually(lambda: all("warren_links 1" in node.metrics().splitlines() for node in others), TIMEOUT_S, "the links to the leader are down")
         for delivery in deliveries:
             delivery.settle(ACCEPTED, settled=False)
-        with pytest.raises(Closed, match="internal-error"):
+        with pytest.raises(Closed, match="connection:forced"):
             first.client.wait(lambda: first.dispositions)
         assert first.dispositions == []
 

@@ -44,6 +44,8 @@ impl Connection {
                 self.write_open(false);
                 Phase::Closing
             }
+            // Proton never answers this condition, and reconnects only when the socket closes.
+            Phase::Running if failure.code() == CONNECTION_FORCED => Phase::Closed,
             Phase::Running => Phase::Closing,
             // The client must learn that its remaining messages were not published.
             Phase::Ending if self.is_close_delayed() => Phase::Closed,

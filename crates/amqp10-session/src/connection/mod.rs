@@ -5,7 +5,8 @@
 //! SaslHeader ─▶ Sasl ─▶ Login ─▶ AmqpHeader ─▶ Open ─▶ Running ┴─▶ Closing ─┴─▶ Closed
 //! ```
 //!
-//! An error before `Open` leads directly to `Closed`, because `close` cannot be sent yet.
+//! An error before `Open` leads directly to `Closed`, because `close` cannot be sent yet. So does
+//! a forced close.
 
 mod close;
 mod consumers;

@@ -50,7 +50,13 @@ impl QueueSession for Connection {
 
     fn force_close(&mut self, reason: &str, host: &mut impl Host) {
         let text = format!("Connection forced: \"{reason}\"");
-        let failure = Failure::new(condition::INTERNAL_ERROR, text);
+        // Clients reconnect only at `connection:forced`. Proton hides that condition from the
+        // application, which must learn that its own close has failed.
+        let condition = match self.phase == Phase::Ending {
+            true => condition::INTERNAL_ERROR,
+            false => condition::CONNECTION_FORCED,
+        };
+        let failure = Failure::new(condition, text);
         self.close(CONNECTION_FORCED, &failure, host);
     }
 

@@ -2,6 +2,7 @@
 
 use crate::peer::{Peer, receiver, sender};
 use warren_amqp10::{Attach, AttachTarget, Coordinator, Flow, OwnedMap};
+use warren_host::{ProtocolSession as _, QueueSession as _, Stage};
 
 #[test]
 fn response_to_each_kind_of_end_waits_for_the_requeue() {
@@ -136,4 +137,12 @@ fn pending_attaches_share_a_memory_limit() {
             .run()
             .ends_with("resource-limit-exceeded")
     );
+}
+
+#[test]
+fn forced_close_lets_the_client_reconnect_without_an_answer() {
+    let mut peer = Peer::with_links(&[receiver(0, "/queues/q")]);
+    peer.connection.force_close("shutdown", &mut peer.host);
+    assert_eq!(peer.run(), "close forced");
+    assert_eq!(peer.connection.view().stage, Stage::Closed);
 }
