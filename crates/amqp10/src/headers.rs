@@ -71,6 +71,11 @@ impl HeaderWriter {
         Table::parse(&self.out).unwrap_or_default()
     }
 
+    /// Returns the number of bytes that remain within the limit.
+    pub(crate) fn room(&self) -> usize {
+        self.limit.saturating_sub(self.out.len())
+    }
+
     /// Returns the limit if it caused a value to be left out.
     pub(crate) fn exceeded_limit(&self) -> Option<usize> {
         self.is_full.then_some(self.limit)

@@ -1,7 +1,7 @@
 //! Validates a message from an AMQP 1.0 sender, and converts it to the parts of a record: AMQP 0-9-1
 //! properties, a body and a [native part](crate::native).
 
-use crate::headers::{Dialect, HeaderWriter};
+use crate::headers::HeaderWriter;
 use crate::names::{self, property};
 use crate::native::{self, NativeSections};
 use crate::sections::Sections;
@@ -16,7 +16,7 @@ pub const METADATA_BYTES_MAX: usize = 128 << 10;
 /// Room in the content header for the delay that the node derives from `x-opt-delivery-time`.
 const DELAY_HEADER_BYTES: usize = 32;
 
-/// The reason why a message, or the annotations of a `modified` outcome, are refused.
+/// The reason why a message is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MessageError {
     /// The bytes are not a message.
@@ -136,48 +136,6 @@ pub fn delivery_time_ms(native: Native<'_>) -> Option<u64> {
     delivery_time(native.sections().annotations)
 }
 
-/// The `message-annotations` of a `modified` outcome.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ModifiedAnnotations {
-    /// The field table entries to merge into the message's headers.
-    pub headers: Vec<u8>,
-    /// The `x-opt-delivery-time`, in Unix milliseconds.
-    pub delivery_time_ms: Option<u64>,
-}
-
-impl ModifiedAnnotations {
-    /// Converts the annotations to headers of at most `bytes_max` bytes. The annotations that the
-    /// broker maintains are left out, so a receiver cannot reroute a message or change its history.
-    ///
-    /// # Errors
-    /// Fails if a key is reserved, or if the headers are too large.
-    pub fn parse(map: Elements<'_>, bytes_max: usize) -> Result<Self, MessageError> {
-        let mut headers = HeaderWriter::new(Dialect::Link, bytes_max);
-        for (key, value) in map.pairs() {
-            let name = annotation_name(key)?;
-            if !names::is_maintained_by_broker(name) {
-                headers.put(name, widen(value));
-            }
-        }
-        if let Some(max) = headers.exceeded_limit() {
-            return Err(MessageError::MetadataTooLarge { max });
-        }
-        Ok(Self {
-            headers: headers.table().as_bytes().to_vec(),
-            delivery_time_ms: delivery_time(map),
-        })
-    }
-}
-
-/// Converts an integer or a timestamp to a long, as RabbitMQ does. A timestamp header would lose the
-/// milliseconds.
-fn widen(value: Value<'_>) -> Value<'_> {
-    if let Value::Timestamp(ms) = value {
-        return Value::Long(ms);
-    }
-    value.as_integer().map_or(value, |n| Value::Long(n as i64))
-}
-
 /// Validates the keys and `x-cc`.
 fn check_annotations(annotations: Elements<'_>) -> Result<(), MessageError> {
     let is_key = |key| matches!(key, Value::String(key) if key.len() <= ShortStr::MAX);
@@ -192,7 +150,7 @@ fn check_annotations(annotations: Elements<'_>) -> Result<(), MessageError> {
     Ok(())
 }
 
-fn annotation_name(key: Value<'_>) -> Result<&[u8], MessageError> {
+pub(crate) fn annotation_name(key: Value<'_>) -> Result<&[u8], MessageError> {
     let name = key.as_text().filter(|name| name.starts_with(b"x-"));
     name.ok_or(MessageError::InvalidAnnotationKey)
 }
@@ -207,7 +165,7 @@ fn user_id(field: Value<'_>) -> Result<Option<&[u8]>, DecodeError> {
         .ok_or(DecodeError::InvalidSection)
 }
 
-fn delivery_time(annotations: Elements<'_>) -> Option<u64> {
+pub(crate) fn delivery_time(annotations: Elements<'_>) -> Option<u64> {
     let time = annotations.get(names::DELIVERY_TIME)?;
     if let Value::Timestamp(ms) = time {
         return ms.try_into().ok();

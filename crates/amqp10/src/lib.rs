@@ -37,6 +37,7 @@ mod frame;
 mod from_amqp091;
 mod headers;
 mod incoming;
+mod modified;
 mod names;
 mod native;
 mod outgoing;
@@ -51,9 +52,9 @@ pub use frame::*;
 pub use from_amqp091::{from_amqp091, table_to_map};
 pub use headers::map_to_table;
 pub use incoming::{
-    IncomingMessage, METADATA_BYTES_MAX, MessageError, ModifiedAnnotations, delivery_time_ms,
-    to_native_record,
+    IncomingMessage, METADATA_BYTES_MAX, MessageError, delivery_time_ms, to_native_record,
 };
+pub use modified::ModifiedAnnotations;
 pub use outgoing::{
     DeliveryCounts, Payload, encode_delivery, filter_sections, has_valid_native_part,
 };

@@ -513,17 +513,15 @@ fn modified_outcome_cannot_change_the_route_or_history() {
     let expected = ModifiedAnnotations {
         headers,
         delivery_time_ms: Some(5),
+        is_incomplete: false,
     };
-    assert_eq!(
-        ModifiedAnnotations::parse(elements(&encoded), 29),
-        Ok(expected)
-    );
-    assert_eq!(
-        ModifiedAnnotations::parse(elements(&encoded), 28),
-        Err(MessageError::MetadataTooLarge { max: 28 })
-    );
-    assert_eq!(
-        ModifiedAnnotations::parse(elements(&map(&[("CC", Value::Null)])), 99),
-        Err(MessageError::InvalidAnnotationKey)
-    );
+    assert_eq!(ModifiedAnnotations::new(elements(&encoded), 29), expected);
+    let dropped = ModifiedAnnotations {
+        headers: Vec::new(),
+        is_incomplete: true,
+        ..expected
+    };
+    assert_eq!(ModifiedAnnotations::new(elements(&encoded), 28), dropped);
+    let invalid = ModifiedAnnotations::new(elements(&map(&[("CC", Value::Null)])), 99);
+    assert!(invalid.headers.is_empty() && invalid.is_incomplete);
 }

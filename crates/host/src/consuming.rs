@@ -35,6 +35,8 @@ pub trait Consuming {
     fn set_link_credit(&mut self, consumer: u32, flow: LinkFlow);
     /// Like [`Self::settle`], for a link consumer that returns or rejects a message.
     fn modify(&mut self, consumer: u32, position: u64, modification: &Modification<'_>);
+    /// Reports that a modification lacks some of the client's annotations.
+    fn annotations_dropped(&mut self, _consumer: u32) {}
     /// Like [`Self::release`], but the link's unacked deliveries do not count as failed.
     fn detach_link(&mut self, consumer: u32);
     /// Resumes deliveries after [`ConsumerSession::handle_link_timeout`].

@@ -78,7 +78,7 @@ pub enum Settlement {
 }
 
 /// The maximum size of the annotations that consumers add to one message in one queue.
-pub const ANNOTATION_BYTES_MAX: usize = 4096;
+pub const ANNOTATION_BYTES_MAX: usize = 32 << 10;
 
 /// A settlement that returns or rejects a message, and may change it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -108,6 +108,17 @@ def test_quorum_queue_merges_the_annotations_of_modified(session, expected):
     assert [annotations.get(name) for name in ("x-opt-note", "x-opt-attempt")] == expected
 
 
+@pytest.mark.parametrize(("characters", "is_whole"), [(10_000, True), (50_000, False)])
+def test_discard_applies_despite_large_or_invalid_annotations(session, characters, is_whole):
+    receiver, trace = session.receiver(QUEUE, credit=1), "é" * characters
+    annotations = {"x-opt-trace": trace, "reason": "no prefix", "x-opt-attempt": 3}
+    receiver.receive().settle(modified(undeliverable_here=True, message_annotations=annotations))
+    assert receiver.drain() == []
+    dead = receive(session, DEAD).message.annotations
+    assert (dead["x-opt-attempt"], "reason" in dead) == (3, False)
+    assert dead["x-opt-trace"] == (trace if is_whole else trace[:16_362] + "…")
+
+
 def test_disposition_range_spans_links_and_unknown_ids(broker, session):
     session.sender(QUEUE).send_all([b"a", b"b"])
     assert [receive(session).id for _ in range(3)] == [0, 1, 2]

@@ -7,9 +7,7 @@ use super::{Session, SessionCore, is_held};
 use crate::connection::ConnectionCore;
 use crate::error::{ProtocolError, Result};
 use std::collections::BTreeSet;
-use warren_amqp10::{
-    DeliveryState, Disposition, MessageError, Modified, ModifiedAnnotations, Role, condition,
-};
+use warren_amqp10::{DeliveryState, Disposition, ModifiedAnnotations, Role, condition};
 use warren_host::{ANNOTATION_BYTES_MAX, Host, Modification};
 use warren_model::Settlement;
 
@@ -21,8 +19,8 @@ enum Effect {
         undeliverable: bool,
         annotations: Option<ModifiedAnnotations>,
     },
-    /// The state is invalid, so the message is requeued and its link is detached with this error.
-    Detach(&'static str, String),
+    /// The state is unsupported, so the message is requeued and its link is detached.
+    Detach,
 }
 
 impl Effect {
@@ -41,29 +39,16 @@ impl Effect {
                 undeliverable: true,
                 annotations: None,
             },
-            Some(DeliveryState::Modified(modified)) => Self::of_modified(&modified),
-            Some(DeliveryState::Other(_)) => Self::Detach(
-                condition::NOT_IMPLEMENTED,
-                "only the outcomes accepted, rejected, released and modified are supported".into(),
-            ),
-        })
-    }
-
-    fn of_modified(modified: &Modified<'_>) -> Self {
-        match ModifiedAnnotations::parse(modified.message_annotations, ANNOTATION_BYTES_MAX) {
-            Ok(annotations) => Self::Modify {
+            Some(DeliveryState::Modified(modified)) => Self::Modify {
                 failed: modified.delivery_failed,
                 undeliverable: modified.undeliverable_here,
-                annotations: Some(annotations),
+                annotations: Some(ModifiedAnnotations::new(
+                    modified.message_annotations,
+                    ANNOTATION_BYTES_MAX,
+                )),
             },
-            Err(error) => {
-                let condition = match matches!(error, MessageError::MetadataTooLarge { .. }) {
-                    true => condition::RESOURCE_LIMIT_EXCEEDED,
-                    false => condition::INVALID_FIELD,
-                };
-                Self::Detach(condition, format!("invalid outcome 'modified': {error}"))
-            }
-        }
+            Some(DeliveryState::Other(_)) => Self::Detach,
+        })
     }
 
     #[inline]
@@ -82,9 +67,12 @@ impl Effect {
                     due_ms: annotations.as_ref().and_then(|a| a.delivery_time_ms),
                 };
                 host.modify(consumer, position, &modification);
+                if annotations.as_ref().is_some_and(|a| a.is_incomplete) {
+                    host.annotations_dropped(consumer);
+                }
             }
             // The end of the link requeues the message.
-            Self::Detach(..) => {}
+            Self::Detach => {}
         }
     }
 }
@@ -120,12 +108,13 @@ impl Session {
                 && let Some(link) = self.links.get_mut(&id.handle).and_then(|l| l.outgoing())
             {
                 link.record_settlement(consumer, position, host);
-                refused.extend(matches!(effect, Effect::Detach(..)).then_some(id.handle));
+                refused.extend(matches!(effect, Effect::Detach).then_some(id.handle));
             }
         });
-        if let Effect::Detach(condition, text) = &effect {
+        if matches!(effect, Effect::Detach) {
+            let text = "only the outcomes accepted, rejected, released and modified are supported";
             for handle in refused {
-                let error = ProtocolError::link(condition, text);
+                let error = ProtocolError::link(condition::NOT_IMPLEMENTED, text);
                 self.with_link(handle, connection, host, |_, _| Err(error))?;
             }
         } else if !disposition.settled {

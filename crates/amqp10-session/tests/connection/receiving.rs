@@ -92,24 +92,20 @@ fn outcome_selects_the_settlement() {
     let maps = [
         annotation("x-a", 1),
         annotation("a", 1),
-        annotation("x-a", 5000),
+        annotation("x-a", 50_000),
     ];
-    for (state, call, response) in [
-        (Some(Accepted), "Accept 0", ""),
-        (Some(Released), "Requeue 0", ""),
-        (None, "Requeue 0", ""),
-        (Some(Rejected(None)), "Modify(true, true, false) 0", ""),
-        (modified(&maps[0]), "Modify(true, false, true) 0", ""),
-        (modified(&maps[1]), "detach 1", "detach 0 invalid-field"),
-        (
-            modified(&maps[2]),
-            "detach 1",
-            "detach 0 resource-limit-exceeded",
-        ),
+    for (state, call) in [
+        (Some(Accepted), "Accept 0"),
+        (Some(Released), "Requeue 0"),
+        (None, "Requeue 0"),
+        (Some(Rejected(None)), "Modify(true, true, false) 0"),
+        (modified(&maps[0]), "Modify(true, false, true) 0"),
+        (modified(&maps[1]), "Modify(true, false, false) 0"),
+        (modified(&maps[2]), "Modify(true, false, true) 0"),
     ] {
         let mut peer = receiving();
         peer.deliver(1, b"").dispose((0, 0), None, false).run();
-        assert_eq!(peer.dispose((0, 0), state, true).run(), response);
+        assert_eq!(peer.dispose((0, 0), state, true).run(), "");
         assert_eq!(peer.host.take_calls(), call);
     }
 }

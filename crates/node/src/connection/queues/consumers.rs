@@ -100,6 +100,10 @@ impl Consuming for QueueClient {
         self.send_modification(consumer, position, modification);
     }
 
+    fn annotations_dropped(&mut self, consumer: u32) {
+        self.log_dropped_annotations(consumer);
+    }
+
     fn detach_link(&mut self, consumer: u32) {
         self.remove_consumer(consumer, ControlAction::Detach);
     }

@@ -84,7 +84,7 @@ impl QueueClient {
             tracing::warn!(
                 peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
                 session = %self.id, queue = self.queue_name_of(consumer),
-                "dropping annotations of modified messages: they exceed a size limit, or memory or disk space is short"
+                "dropping annotations of modified messages: they exceed a size limit, a key lacks the prefix 'x-', or memory or disk space is short"
             );
         }
     }

@@ -3,7 +3,7 @@
 
 use crate::cluster::wire::SettlementItem;
 use crate::publish::{BATCH_BYTES, BatchTarget, Publisher};
-use warren_model::consumer::Modification;
+use warren_model::consumer::{ANNOTATION_BYTES_MAX, Modification};
 use warren_model::{QueueId, Settlement, ShardId};
 use warren_queue::protocol::link::encode_modification;
 
@@ -11,8 +11,8 @@ use warren_queue::protocol::link::encode_modification;
 /// not hold settlements back, and one frame can annotate any number of messages.
 const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 /// The settlements at which a batch with annotations is sent. Its log entry gets all annotations of
-/// each message, up to 4 KiB, however few the batch adds.
-const BATCH_SETTLEMENTS_MAX: usize = 512;
+/// each message, however few the batch adds.
+const BATCH_SETTLEMENTS_MAX: usize = (2 << 20) / ANNOTATION_BYTES_MAX;
 
 impl Publisher {
     /// Settles a message of a replicated queue. Returns false if its annotations were dropped.

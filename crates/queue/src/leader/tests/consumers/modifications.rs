@@ -7,7 +7,7 @@ use crate::protocol::link::{LinkEvent, encode_modification};
 use crate::protocol::*;
 use crate::testing::{annotations, headers_of, plain};
 use crate::{CacheLimit, DeadLetterOutcome};
-use warren_model::consumer::Modification;
+use warren_model::consumer::{ANNOTATION_BYTES_MAX, Modification};
 use warren_model::metadata::{DeliveryCounts, RecordMetadata};
 use warren_model::queue_settings::DeadLetterTarget;
 use warren_model::{QueueSettings, Settlement};
@@ -165,7 +165,7 @@ fn oldest_annotations_of_a_message_give_way() {
     let mut rig = Rig::replicated(settings(true));
     rig.publish([plain(1)]);
     let link = TestLink::new(&mut rig, 1, 9);
-    let value = "v".repeat(1500);
+    let value = "v".repeat(ANNOTATION_BYTES_MAX / 3);
     for name in ["x-a", "x-b", "x-c", "x-d"] {
         modify(&mut rig, FAILED, name, &value);
     }
