@@ -331,7 +331,9 @@ pub(crate) fn seconds(value: Value<'_>) -> Option<u64> {
     u64::try_from(ms / 1000).ok()
 }
 
-fn uuid_text(uuid: [u8; 16]) -> String {
+/// Formats a UUID as a URN.
+#[must_use]
+pub fn uuid_text(uuid: [u8; 16]) -> String {
     let mut digits = format!("{:032x}", u128::from_be_bytes(uuid));
     for position in [20, 16, 12, 8] {
         digits.insert(position, '-');

@@ -1,7 +1,7 @@
 //! Validates a message from an AMQP 1.0 sender, and converts it to the parts of a record: AMQP 0-9-1
 //! properties, a body and a [native part](crate::native).
 
-use crate::headers::HeaderWriter;
+use crate::headers::{Dialect, HeaderWriter};
 use crate::names::{self, property};
 use crate::native::{self, NativeSections};
 use crate::sections::Sections;
@@ -114,18 +114,33 @@ impl<'a> IncomingMessage<'a> {
 /// Like [`to_amqp091`], but the record also has a native part, so that an AMQP 1.0 receiver gets
 /// the bare message of a stream entry unchanged.
 pub fn to_native_record(encoded: &[u8], default_routing_key: &[u8], out: &mut Vec<u8>) {
+    append_with_native(encoded, default_routing_key, Dialect::Link, out);
+}
+
+/// Like [`to_native_record`], but with exactly the properties of [`to_amqp091`].
+pub fn to_browsed_record(encoded: &[u8], default_routing_key: &[u8], out: &mut Vec<u8>) {
+    append_with_native(encoded, default_routing_key, Dialect::Stream, out);
+}
+
+fn append_with_native(
+    encoded: &[u8],
+    default_routing_key: &[u8],
+    dialect: Dialect,
+    out: &mut Vec<u8>,
+) {
     let parsed = Sections::parse(encoded)
         .and_then(|sections| Ok((sections, native::encode(encoded, &sections)?)));
     let Ok((sections, native)) = parsed else {
         return to_amqp091(encoded, default_routing_key, out);
     };
+    let headers = match dialect {
+        Dialect::Link => HeaderWriter::for_link(&sections),
+        Dialect::Stream => {
+            HeaderWriter::for_input(dialect, encoded.len() - sections.body.encoded.len())
+        }
+    };
     let start = out.len();
-    append_record(
-        &sections,
-        HeaderWriter::for_link(&sections),
-        default_routing_key,
-        out,
-    );
+    append_record(&sections, headers, default_routing_key, out);
     Native::from_bytes(&native).append(out, start);
 }
 

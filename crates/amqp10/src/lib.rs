@@ -50,9 +50,10 @@ pub use amend::{Amendment, align_native};
 pub use encode::Encoder;
 pub use frame::*;
 pub use from_amqp091::{from_amqp091, table_to_map};
-pub use headers::map_to_table;
+pub use headers::{map_to_table, uuid_text};
 pub use incoming::{
-    IncomingMessage, METADATA_BYTES_MAX, MessageError, delivery_time_ms, to_native_record,
+    IncomingMessage, METADATA_BYTES_MAX, MessageError, delivery_time_ms, to_browsed_record,
+    to_native_record,
 };
 pub use modified::ModifiedAnnotations;
 pub use outgoing::{

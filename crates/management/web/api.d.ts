@@ -111,6 +111,9 @@ export type Message = {
   payload: string;
   payload_bytes: number;
   payload_encoding: string;
+  amqp10?: Partial<
+    Record<"properties" | "application_properties" | "message_annotations" | "footer", Fields>
+  > & { body?: unknown; body_truncated?: boolean };
   age_ms: number;
   reason?: string;
 };

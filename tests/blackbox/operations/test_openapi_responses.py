@@ -17,7 +17,7 @@ import pytest
 
 from amqp import Connection
 from amqp10_client import Client
-from amqp10_types import Described, Symbol
+from amqp10_types import Described, Message, Symbol
 from stream_client import OK, data_section
 from stream_nodes import stream_cluster
 from targets import HOST, eventually
@@ -151,7 +151,7 @@ def broker(tmp_path_factory):
         for path, body in OBJECTS.items():
             api.put(*path.split("/"), body=body)
         session = clients.enter_context(Client(cluster.amqp(2), vhost="v")).session()
-        session.sender(None)
+        session.sender(None).send(Message(value=[1], properties={"to": "/queues/s"}, footer={"x-sum": 1}))
         session.receiver("/queues/s", source={"filter": {Symbol("f"): Described(Symbol("rabbitmq:stream-offset-spec"), "first")}})
         for kind, destination in (("q", "q"), ("q", "unique"), ("e", "amq.topic")):
             api.post("bindings", "v", "e", "x", kind, destination, body={"routing_key": "k"})

@@ -1,5 +1,6 @@
 //! Conversions between the broker's values and the JSON of RabbitMQ's API.
 
+pub(crate) mod amqp10;
 pub(crate) mod arguments;
 pub(crate) mod footprint;
 pub(crate) mod growth;

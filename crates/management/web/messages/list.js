@@ -1,9 +1,9 @@
-// Renders messages with their properties, and JSON payloads either indented or raw.
+// Renders messages with their properties, either raw or with JSON indented and AMQP 1.0 decoded.
 
 /** @import { Fields, Message } from "../api.js" */
 /** @import { Content } from "../lib/dom.js" */
 import { h } from "../lib/dom.js";
-import { bytes, duration, exchangeName, number } from "../lib/format.js";
+import { bytes, duration, exchangeName, number, plain } from "../lib/format.js";
 import { indentJson } from "../lib/json-text.js";
 import { badge, button, code, fieldTable } from "../parts/widgets.js";
 
@@ -39,9 +39,11 @@ export class MessageList {
       this.#showsRaw = !this.#showsRaw;
       this.view.draw();
     };
+    const hasSections = messages.some((item) => item.amqp10);
+    const formatLabel = hasSections ? "Decode" : "Format JSON";
     const format =
-      messages.some(indentedPayload) &&
-      button(this.#showsRaw ? "Format JSON" : "Show raw", toggleFormat);
+      (hasSections || messages.some(indentedPayload)) &&
+      button(this.#showsRaw ? formatLabel : "Show raw", toggleFormat);
     return [
       h(
         "div",
@@ -54,23 +56,24 @@ export class MessageList {
 }
 
 /** @param {Message} item */
+function decodedBody({ amqp10 }) {
+  return amqp10?.body === undefined ? undefined : plain(amqp10.body);
+}
+
+/** @param {Message} item */
 function indentedPayload(item) {
-  const isText = item.payload_encoding !== "base64" && item.payload.length <= JSON_CHARS_MAX;
-  if (isText && !indentedPayloads.has(item)) indentedPayloads.set(item, indentJson(item.payload));
+  if (!indentedPayloads.has(item)) {
+    const text = decodedBody(item) ?? (item.payload_encoding === "base64" ? "" : item.payload);
+    indentedPayloads.set(item, text && text.length <= JSON_CHARS_MAX ? indentJson(text) : "");
+  }
   return indentedPayloads.get(item);
 }
 
 /** @param {Message} item @param {Caption} caption @param {boolean} isRaw */
 function message(item, { title, action }, isRaw) {
   const indented = indentedPayload(item);
-  const payload = (!isRaw && indented) || item.payload;
-  const { headers = {}, ...properties } = item.properties;
-  const labelled = Object.entries(headers).map(([name, value]) => [
-    `header ${name}`,
-    name === "x-death" && Array.isArray(value)
-      ? value.map((death) => withDate(death, "time"))
-      : value,
-  ]);
+  const decoded = isRaw ? undefined : decodedBody(item);
+  const payload = (!isRaw && indented) || (decoded ?? item.payload);
   return h(
     "article",
     "message",
@@ -83,7 +86,8 @@ function message(item, { title, action }, isRaw) {
       badge(bytes(item.payload_bytes)),
       // A stream's messages show their time instead, because an age would go stale in a tail.
       !("offset" in item) && item.age_ms > 0 && badge(`${duration(item.age_ms)} old`),
-      item.payload_encoding === "base64" && badge("base64"),
+      !!item.amqp10 && badge("AMQP 1.0"),
+      item.payload_encoding === "base64" && decoded === undefined && badge("base64"),
       !!indented && badge("JSON"),
       payload.length > PAYLOAD_CHARS_MAX &&
         badge(`truncated to ${number(PAYLOAD_CHARS_MAX)} characters`, "warn"),
@@ -92,8 +96,37 @@ function message(item, { title, action }, isRaw) {
       action,
     ),
     h("pre", "", payload.slice(0, PAYLOAD_CHARS_MAX)),
-    fieldTable({ ...withDate(properties, "timestamp"), ...Object.fromEntries(labelled) }),
+    fieldTable(item.amqp10?.properties && !isRaw ? amqp10Fields(item) : amqp091Fields(item)),
   );
+}
+
+/** @param {Message} item */
+function amqp091Fields(item) {
+  const { headers = {}, ...properties } = item.properties;
+  const deaths = headers["x-death"];
+  const dated = Array.isArray(deaths) && {
+    "x-death": deaths.map((death) => withDate(death, "time")),
+  };
+  return { ...withDate(properties, "timestamp"), ...labelled("header", { ...headers, ...dated }) };
+}
+
+/** @param {Message} item */
+function amqp10Fields({ properties, amqp10 = {} }) {
+  const { delivery_mode, priority, expiration: ttl } = properties;
+  const header = Object.entries({ durable: delivery_mode === 2, priority, ttl });
+  return {
+    ...Object.fromEntries(header.filter(([, value]) => value !== undefined)),
+    ...amqp10.properties,
+    ...labelled("property", amqp10.application_properties),
+    ...labelled("annotation", amqp10.message_annotations),
+    ...labelled("footer", amqp10.footer),
+  };
+}
+
+/** @param {string} label @param {Fields} fields */
+function labelled(label, fields = {}) {
+  const entries = Object.entries(fields).map(([name, value]) => [`${label} ${name}`, value]);
+  return Object.fromEntries(entries);
 }
 
 /**

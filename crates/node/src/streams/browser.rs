@@ -46,7 +46,7 @@ impl StreamBrowser {
             offsets,
             cursor: None,
             batch: BatchMessages::new(StreamBatch::default()),
-            converter: Converter::new(name.to_owned()),
+            converter: Converter::browsing(name.to_owned()),
         }
     }
 

@@ -80,6 +80,14 @@ impl Converter {
         }
     }
 
+    /// Returns a converter for the HTTP API, which shows the forms of both protocols.
+    pub(crate) fn browsing(stream_name: String) -> Self {
+        Self {
+            to_record: warren_amqp10::to_browsed_record,
+            ..Self::new(stream_name)
+        }
+    }
+
     /// Leaves a message encoded if its properties would exceed `frame_max`. Most clients disconnect
     /// on such a frame, and could never read past the entry.
     pub(crate) fn with_frame_max(self, frame_max: u32) -> Self {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use super::message::amqp10;
 use super::{Context, listing};
 use crate::cli::Format;
 use crate::client::Client;
@@ -108,6 +109,7 @@ impl LinePrinter {
 
     /// Prints one line.
     pub fn print(&mut self, row: &Value) -> Result<(), Failure> {
+        let row = &amqp10::readable(self.format, row.clone());
         let mut columns: Vec<&str> = self.selected.iter().map(String::as_str).collect();
         if columns.is_empty() {
             columns = match (self.format, row.as_object()) {

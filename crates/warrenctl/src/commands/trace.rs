@@ -14,6 +14,7 @@ use crate::cli;
 use crate::client::{Method, segment};
 use crate::commands::Context;
 use crate::commands::follow::{LinePrinter, POLL_INTERVAL, Stop};
+use crate::commands::message::amqp10::SECTIONS;
 use crate::commands::topology::vhost;
 use crate::failure::Failure;
 use crate::output;
@@ -234,7 +235,7 @@ fn to_row(copy: &Value) -> Value {
     let (event, name) = text(&copy["routing_key"])
         .split_once('.')
         .unwrap_or_default();
-    json!({
+    let mut row = json!({
         "event": event,
         "exchange": headers["exchange_name"],
         "routing_keys": headers["routing_keys"],
@@ -248,7 +249,11 @@ fn to_row(copy: &Value) -> Value {
         "payload_bytes": copy["payload_bytes"],
         "payload_encoding": copy["payload_encoding"],
         "payload": copy["payload"],
-    })
+    });
+    if let Some(sections) = copy.get(SECTIONS) {
+        row[SECTIONS] = sections.clone();
+    }
+    row
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

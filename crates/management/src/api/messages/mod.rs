@@ -24,7 +24,7 @@ use crate::api::messages::amqp::{FetchedMessage, LocalClient, SESSION_TIMEOUT, S
 use crate::api::topology::queues;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
-use crate::json::{footprint, properties};
+use crate::json::{amqp10, footprint, properties};
 use crate::names::{check_name, exchange_name};
 use crate::server::bounds::reserve_message;
 use crate::server::extract::{JsonBody, NodeState, PathParams};
@@ -37,7 +37,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_memory::{Charge, Pool};
-use warren_model::message::Native;
+use warren_model::message::{Message, Native};
 use warren_node::{Node, OutgoingMessage, PublishError};
 
 /// A request stops fetching messages once their bodies and decoded properties total this many bytes.
@@ -172,7 +172,8 @@ impl GetOptions {
     }
 }
 
-/// Formats a message as RabbitMQ's API does, with at most `truncate` bytes of its body.
+/// Formats a message as RabbitMQ's API does, with at most `truncate` bytes of its body. A message
+/// from AMQP 1.0 also gets the field `amqp10`.
 pub(crate) fn message_json(
     fetched: FetchedMessage,
     base64: bool,
@@ -185,8 +186,18 @@ pub(crate) fn message_json(
         message_count,
         properties,
         mut body,
-        native: _,
+        native,
     } = fetched;
+    let message = Message {
+        exchange: &exchange,
+        routing_key: &routing_key,
+        properties: &properties,
+        body: &body,
+        persistent: false,
+        native: Native::from_bytes(&native),
+    };
+    let properties = properties::to_json(&properties);
+    let sections = amqp10::to_json(&message, &properties, truncate);
     let payload_bytes = body.len();
     body.truncate(truncate.unwrap_or(usize::MAX));
     let text = if base64 {
@@ -198,16 +209,25 @@ pub(crate) fn message_json(
         Ok(text) => (text, "string"),
         Err(bytes) => (STANDARD.encode(bytes), "base64"),
     };
-    json!({
+    let mut row = json!({
         "payload_bytes": payload_bytes,
         "redelivered": redelivered,
         "exchange": String::from_utf8_lossy(&exchange),
         "routing_key": String::from_utf8_lossy(&routing_key),
         "message_count": message_count,
-        "properties": properties::to_json(&properties),
+        "properties": properties,
         "payload": payload,
         "payload_encoding": payload_encoding,
-    })
+    });
+    if let Some(sections) = sections {
+        row["amqp10"] = sections;
+    }
+    row
+}
+
+/// Returns the memory of the decoded parts of a [formatted message](message_json).
+fn decoded_size(row: &Value) -> usize {
+    footprint::heap_size(&row["properties"]) + footprint::heap_size(&row["amqp10"])
 }
 
 /// Returns an optional non-negative integer field, which may also be given as a string.
@@ -235,7 +255,7 @@ pub(crate) async fn get(
 ) -> Result<Json<Value>, Error> {
     queues::find(&node.metadata().table().read(), &vhost, &queue)?;
     let options = GetOptions::parse(&body)?;
-    let mut client = LocalClient::open(&node, &login, &vhost).await?;
+    let mut client = LocalClient::open_lossless(&node, &login, &vhost).await?;
     let format = |fetched| options.format_message(fetched);
     let (rows, memory) = fetch(&mut client, &queue, options.count, &node, format).await?;
     if !rows.is_empty() {
@@ -264,7 +284,7 @@ async fn fetch(
             break;
         };
         let (body_bytes, row) = (fetched.body.len() + fetched.native.len(), format(fetched));
-        let size = body_bytes + footprint::heap_size(&row["properties"]);
+        let size = body_bytes + decoded_size(&row);
         let reserved = reserve_message(&mut memory, size);
         if let (Err(error), true) = (&reserved, rows.is_empty()) {
             // Ending the session requeues the message.

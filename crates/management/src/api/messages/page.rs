@@ -1,9 +1,8 @@
 //! One response's worth of browsed messages, within the limits on their number and memory.
 
 use super::amqp::FetchedMessage;
-use super::{FETCH_BYTES_MAX, message_json};
+use super::{FETCH_BYTES_MAX, decoded_size, message_json};
 use crate::error::Error;
-use crate::json::footprint;
 use crate::server::bounds::reserve_message;
 use crate::server::extract::QueryParams;
 use bytes::Bytes;
@@ -60,8 +59,9 @@ impl MessagePage {
             return Ok(());
         }
         self.charge(record.len())?;
-        if let Some(Value::Object(mut row)) = record_json(record, self.truncate) {
-            self.charge(row.get("properties").map_or(0, footprint::heap_size))?;
+        let row = record_json(record, self.truncate).unwrap_or_default();
+        self.charge(decoded_size(&row))?;
+        if let Value::Object(mut row) = row {
             row.remove("message_count");
             row.extend(fields.into_iter().map(|(name, value)| (name.into(), value)));
             self.rows.push(row.into());
@@ -86,7 +86,7 @@ fn record_json(record: &[u8], truncate: Option<usize>) -> Option<Value> {
         message_count: 0,
         properties: Bytes::copy_from_slice(message.properties),
         body: message.body.to_vec(),
-        native: Vec::new(),
+        native: message.native.as_bytes().to_vec(),
     };
     // Truncate at a character boundary; otherwise the text would be shown as base64.
     let text = std::str::from_utf8(message.body).ok();

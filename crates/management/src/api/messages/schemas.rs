@@ -1,7 +1,7 @@
 //! The schemas of messages in RabbitMQ's format, and of this topic's requests.
 
 use crate::route::schema::{
-    Schema, array, boolean, choice, count, integer, object, range, table, text,
+    Schema, any, array, boolean, choice, count, integer, object, range, table, text,
 };
 
 const CONTENT: &str =
@@ -82,11 +82,17 @@ fn content() -> Schema {
         .field("delivery_mode priority timestamp", integer())
         .field("headers", table())
         .named("Properties");
+    let sections = object()
+        .field("properties application_properties message_annotations footer", table())
+        .explained("body", any(), "The decoded payload, if that consists of encoded sections")
+        .field("body_truncated", boolean())
+        .named("Amqp10Sections");
     object()
         .field("payload payload_encoding exchange routing_key", text())
         .field("payload_bytes", integer())
         .field("redelivered", boolean())
         .field("properties", properties)
+        .field("amqp10", sections)
 }
 
 pub(crate) fn routed() -> Schema {

@@ -8,6 +8,7 @@
 use serde_json::{Value, json};
 use warren_api_types::queues::BulkResult;
 
+use super::amqp10;
 use crate::client::{Method, Request};
 use crate::commands::listing::VhostResource;
 use crate::commands::{Context, arguments};
@@ -139,6 +140,7 @@ fn show(
     let response = context
         .client
         .get(&path, &[("count", &count), ("truncate", &truncate)])?;
+    let response = amqp10::readable(context.format, response);
     context.print_narrowed_list(&response, &path, columns, &WIDE_ONLY)
 }
 

@@ -21,7 +21,8 @@ const COLUMNS: [&str; 6] = [
     "payload_encoding",
     "payload",
 ];
-const OTHER_COLUMNS: [&str; 8] = [
+const OTHER_COLUMNS: [&str; 9] = [
+    super::amqp10::SECTIONS,
     "payload_bytes",
     "message_count",
     "vhost",

@@ -3,6 +3,7 @@
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::json;
 
+use super::amqp10;
 use super::browse::{self, Peek};
 use crate::client::{Method, segment};
 use crate::commands::Context;
@@ -75,5 +76,6 @@ pub fn run(context: &Context, options: &Delayed) -> Result<(), Failure> {
     let mut query = vec![("count", count.as_str()), ("truncate", truncate.as_str())];
     query.extend(options.after.as_deref().map(|id| ("after", id)));
     let response = context.client.get(&path, &query)?;
+    let response = amqp10::readable(context.format, response);
     context.print_narrowed_list(&response, &path, &COLUMNS, &WIDE_ONLY)
 }

@@ -5,6 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use super::amqp10;
 use super::session::{Session, Writer};
 use crate::client::Method;
 use crate::commands::Context;
@@ -24,6 +25,7 @@ const COLUMNS: [&str; 7] = [
 ];
 const WIDE_ONLY: [&str; 2] = ["message_count", "properties"];
 const ENCODING: &str = "payload_encoding";
+const OTHER_COLUMNS: [&str; 2] = [ENCODING, amqp10::SECTIONS];
 /// Maximum messages per request.
 const BATCH_MAX: u64 = 1000;
 /// No more messages are taken once their bodies and properties have this size, as in the node's own get.
@@ -49,7 +51,7 @@ pub struct Get {
 pub fn run(context: &Context, options: &Get) -> Result<(), Failure> {
     let sort = context.sort.as_deref().map(output::sort_column);
     for column in context.columns.iter().map(String::as_str).chain(sort) {
-        listing::validate_column(column, &[], &[&COLUMNS[..], &[ENCODING]].concat())?;
+        listing::validate_column(column, &[], &[&COLUMNS[..], &OTHER_COLUMNS].concat())?;
     }
     if options.take {
         let mut session = Session::new(&context.client, &options.queue, options.count.into());
@@ -65,12 +67,14 @@ pub fn run(context: &Context, options: &Get) -> Result<(), Failure> {
     }
     let path = format!("{}/get", options.queue.path("queues"));
     let response = context.client.send(Method::Post, &path, Some(&body))?;
+    let response = amqp10::readable(context.format, response);
     context.print_narrowed_list(&response, &path, &COLUMNS, &WIDE_ONLY)
 }
 
 fn take(context: &Context, options: &Get, session: &mut Session) -> Result<(), Failure> {
     let stop = Stop::on_signal()?;
-    let mut rows = fetch(options, session, &stop)?;
+    let fetched = fetch(options, session, &stop)?.into_iter();
+    let mut rows = Vec::from_iter(fetched.map(|row| amqp10::readable(context.format, row)));
     if let Some(sort) = &context.sort {
         output::sort(&mut rows, sort);
     }
@@ -104,10 +108,13 @@ fn fetch(options: &Get, session: &mut Session, stop: &Stop) -> Result<Vec<Value>
             bytes += row["payload_bytes"].as_u64().unwrap_or(0)
                 + row["properties"].to_string().len() as u64;
             if let Some(fields) = row.as_object_mut() {
-                fields.retain(|name, _| name == ENCODING || COLUMNS.contains(&name.as_str()));
+                fields.retain(|name, _| {
+                    OTHER_COLUMNS.contains(&name.as_str()) || COLUMNS.contains(&name.as_str())
+                });
             }
             if let Some(bytes_max) = options.truncate {
                 truncate_payload(&mut row, bytes_max as usize)?;
+                amqp10::truncate_body(&mut row, bytes_max as usize);
             }
             rows.push(row);
         }

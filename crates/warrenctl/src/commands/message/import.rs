@@ -106,7 +106,11 @@ enum LineError {
 
 /// Returns the API path of a line's queue, and its message.
 fn parse_line(line: &str) -> Result<(String, Value), LineError> {
-    let row: Value = serde_json::from_str(line)?;
+    let mut row: Value = serde_json::from_str(line)?;
+    if let Some(fields) = row.as_object_mut() {
+        // The node ignores this copy of the message, which could exceed the size limit of a request.
+        fields.remove(super::amqp10::SECTIONS);
+    }
     let name = |key| {
         row[key]
             .as_str()

@@ -1,6 +1,7 @@
 //! `warrenctl message`: publishes, consumes, inspects and moves messages over the HTTP API, for
 //! testing and troubleshooting. Applications should use AMQP.
 
+pub mod amqp10;
 pub mod browse;
 mod consume;
 pub mod delayed;

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::amqp10;
 use super::browse;
 use crate::cli;
 use crate::client::{Client, Method, Request};
@@ -30,7 +31,8 @@ const LINE_COLUMNS: [&str; 5] = [
     "payload_bytes",
     "payload",
 ];
-const OTHER_LINE_COLUMNS: [&str; 5] = [
+const OTHER_LINE_COLUMNS: [&str; 6] = [
+    amqp10::SECTIONS,
     "exchange",
     "age_ms",
     "payload_encoding",
@@ -114,7 +116,10 @@ pub fn peek(context: &Context, options: &PeekStream) -> Result<(), Failure> {
     } = &options.shown;
     let from = options.start.place("first".to_owned());
     let page = read(&context.client, queue, &from, *count, *truncate)?;
-    let (path, rows) = (path(queue), page.messages.into());
+    let (path, rows) = (
+        path(queue),
+        amqp10::readable(context.format, page.messages.into()),
+    );
     context.print_narrowed_list(&rows, &path, &COLUMNS, &["properties"])?;
     if page.resume_offset < page.next_offset {
         context.print_status(&format!("continue with --offset {}", page.resume_offset));
