@@ -3,6 +3,8 @@
 import re
 from urllib.parse import unquote
 
+import time
+
 import pytest
 
 from amqp10_client import RECEIVER, Detached, Receiver, bodies
@@ -162,3 +164,13 @@ def test_queue_limit_applies_to_every_way_of_declaring(broker):
     status, text = session.management().request("PUT", "/queues/new", {})
     assert status == 403 and "queue limit" in text
     assert session.sender("q").send(b"") == ACCEPTED
+
+
+def test_plain_name_in_to_declares_its_queue_and_may_be_delayed(broker):
+    session = broker.session()
+    assert {"ANONYMOUS-RELAY", "DELAYED_DELIVERY"} <= set(session.client.remote.offered_capabilities)
+    for name, durable in [("transient", 0), ("durable", 1)]:
+        delayed = Message(b"later", properties={"to": name}, annotations={"x-opt-delivery-time": int(time.time() * 1000) + 3_600_000})
+        assert session.sender(None, target={"durable": durable}).send_all([delayed, Message(b"now", properties={"to": name})]) == [ACCEPTED] * 2
+        assert [delivery.body for delivery in session.receiver(name).drain()] == [b"now"]
+        assert broker.api.get("queues", broker.vhost, name)["durable"] == bool(durable)

@@ -36,6 +36,7 @@ const LIMITS: [(u32, u32); 4] = [(512, 1_000), (4_096, 64), (65_536, 16), (131_0
 /// In steady state, a node with an unanswered drain or echo must not be silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const DYNAMIC_PREFIX: &str = "/queues/amq.dyn-";
+const TOPIC_PREFIX: &str = "/topic/";
 
 /// The links of one connection.
 pub(crate) struct Links {
@@ -94,7 +95,9 @@ impl Links {
         properties: &Properties<'_>,
     ) {
         let address = message::address(exchange, key);
-        let payload = message::encode(id, &address, properties, &mut self.rng);
+        let older = message::older_address(exchange, key).filter(|_| self.rng.random());
+        let to = older.as_ref().unwrap_or(&address);
+        let payload = message::encode(id, to, properties, &mut self.rng);
         let mut state = self.oracle.state();
         state.bare_messages.sent(id, &payload);
         if !traffic::is_drained(exchange, key) {
@@ -141,6 +144,10 @@ impl Links {
             if self.rng.random() {
                 map.symbol("x-opt-tag").value(Value::Ulong(tag));
             }
+            if self.rng.random_bool(0.05) {
+                map.symbol("x-opt-trace").string(&"at line\n".repeat(600));
+                map.symbol("invalid-key").value(Value::Null);
+            }
         });
         let outcome = match (self.rng.random(), requeue) {
             (false, true) => DeliveryState::Released,
@@ -166,6 +173,12 @@ impl Links {
 
     pub(super) fn attach_dynamic(&mut self, role: Role) -> LinkId {
         self.client.attach_dynamic(role, self.settle_mode)
+    }
+
+    pub(super) fn subscribe(&mut self, key: &str) {
+        let address = format!("{TOPIC_PREFIX}{key}");
+        let link = self.client.attach_receiver(&address, self.settle_mode);
+        self.add_receiver(link, &address, self.settle_mode, Demand::Idle);
     }
 
     /// Makes later publishes or gets use an attached dynamic link, and returns the name of its queue.
@@ -236,8 +249,9 @@ impl Links {
     /// Returns whether the node of a link survives every fault so far.
     pub(super) fn must_continue(&self, link: LinkId) -> bool {
         let address = self.client.address(link).unwrap_or_default();
-        let is_in_memory =
-            address == message::address("", MEMORY_QUEUE) || address.starts_with(DYNAMIC_PREFIX);
+        let is_in_memory = address == message::address("", MEMORY_QUEUE)
+            || address.starts_with(TOPIC_PREFIX)
+            || address.starts_with(DYNAMIC_PREFIX);
         !is_in_memory && !self.oracle.state().messages.has_losses()
     }
 

@@ -22,6 +22,15 @@ pub(super) fn address(exchange: &str, key: &str) -> String {
     }
 }
 
+/// Returns the address of a route in version 1, if it has one that declares nothing.
+pub(super) fn older_address(exchange: &str, key: &str) -> Option<String> {
+    match (exchange, key) {
+        (_, "") => None,
+        ("", queue) => Some(format!("/amq/queue/{queue}")),
+        (exchange, key) => Some(format!("/exchange/{exchange}/{key}")),
+    }
+}
+
 /// Encodes a durable message with the priority, the headers and the `app_id` of `properties`. It
 /// also has parts that a conversion to AMQP 0-9-1 would lose.
 pub(super) fn encode(

@@ -91,6 +91,11 @@ impl Client {
         self.complete("attach").await
     }
 
+    /// Subscribes to `key` on `amq.topic`, without credit. The attach is sent with the next operation.
+    pub(crate) fn start_subscription(&mut self, key: &str) {
+        self.links().subscribe(key);
+    }
+
     /// Detaches the senders and receivers, which requeues all unsettled deliveries.
     pub(crate) async fn detach(&mut self) -> ClientResult<()> {
         self.record_settlement(0, true, true);

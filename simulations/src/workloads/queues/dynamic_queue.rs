@@ -42,6 +42,9 @@ async fn visit(ctx: &mut WorkloadContext) -> Result<(), ClientError> {
         if let (_, true) = sender.publish_and_wait("", &queue).await? {
             check_arrival(ctx, &mut owner, &queue, id, since).await?;
         }
+        if ctx.chance(0.3) {
+            check_subscription(ctx, &mut owner).await?;
+        }
         tokio::time::sleep(PAUSE).await;
         if ctx.oracle.is_stopping() || ctx.chance(0.2) {
             return if ctx.chance(0.5) {
@@ -54,6 +57,24 @@ async fn visit(ctx: &mut WorkloadContext) -> Result<(), ClientError> {
         owner.detach().await?;
         await_deletion(ctx, &mut other, &queue, since).await?;
     }
+}
+
+/// Checks that a message does not overtake the attach of its subscription.
+async fn check_subscription(ctx: &WorkloadContext, client: &mut Client) -> Result<(), ClientError> {
+    let (since, key) = (ctx.oracle.now(), format!("news.{}", ctx.host));
+    ctx.oracle
+        .state()
+        .messages
+        .register_exchange("amq.topic", "topic");
+    client.start_subscription(&key);
+    let (is_returned, _) = client.publish_and_wait("amq.topic", &key).await?;
+    if is_returned {
+        ctx.oracle.report_breach(Breach {
+            description: format!("a message overtook the subscription to '{key}'"),
+            steady_from: Some(since),
+        });
+    }
+    Ok(())
 }
 
 async fn check_locked(
