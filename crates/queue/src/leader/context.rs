@@ -236,6 +236,18 @@ impl QueueEnv for QueueContext<'_> {
         Some((head, extent.summary.arrived_ms))
     }
 
+    fn priority_run(&self, positions: Range<u64>) -> (Option<u8>, u64) {
+        let index = self.state.queue(self.queue);
+        let Some((extent, n)) = index.and_then(|index| index.find(positions.start)) else {
+            return (None, positions.start + 1);
+        };
+        let end = match extent.summary.has_one_priority_from(n) {
+            true => extent.end().min(positions.end),
+            false => positions.start + 1,
+        };
+        (extent.summary.priority(n), end)
+    }
+
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64) {
         let index = self.state.queue(self.queue);
         let Some((extent, _)) = index.and_then(|index| index.find(positions.start)) else {

@@ -274,9 +274,11 @@ impl QueueLeader {
         let (settings, level) = (definition.settings, step.now.level);
         if known.settings != settings || (lacks_ttls && level >= FeatureLevel::FIXED_DEADLINES) {
             let resets_idle_timer = known.settings.expires_ms != settings.expires_ms;
-            self.with_queue(id, step, |served, _| {
+            self.with_queue(id, step, |served, context| {
+                let before = served.queue.settings().clone();
                 served.queue.begin_ttl_history(level);
                 served.set_settings(settings);
+                served.queue.reconfigure(&before, context);
             });
             if resets_idle_timer {
                 self.reset_idle_timer(id, step);

@@ -14,6 +14,7 @@ mod demand;
 mod election;
 mod links;
 mod permits;
+mod reconfigure;
 mod reservations;
 
 pub(super) use links::Supply;
@@ -214,7 +215,7 @@ impl Consumers {
     ) -> Result<(), ConsumeError> {
         let grant = self.initial_grant.take();
         let single_active = settings.single_active_consumer;
-        if self.exclusive || (subscription.exclusive && (self.len() > 0 || single_active)) {
+        if self.exclusive || (subscription.exclusive && self.len() > 0) {
             return Err(ConsumeError::ExclusiveUse);
         }
         if self.index.contains_key(&id) {

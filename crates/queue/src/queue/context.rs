@@ -63,6 +63,9 @@ pub(crate) trait QueueEnv: EventSink {
     /// Returns the body bytes of a prefix of `positions`, if the index knows them exactly, and the
     /// end of that prefix.
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64);
+    /// Returns the `priority` property that the index has for a prefix of `positions`, and the end of
+    /// that prefix.
+    fn priority_run(&self, positions: Range<u64>) -> (Option<u8>, u64);
 }
 
 /// A message being delivered to a consumer.

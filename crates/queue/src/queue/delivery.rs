@@ -76,6 +76,11 @@ impl Queue {
             self.remove_consumer(id, ChangeCause::LinkLost, context);
         }
         self.reset_if_disconnected(id, context);
+        // An exclusive consumer that is older than this setting may still reattach.
+        if subscription.exclusive && self.settings.single_active_consumer {
+            self.consumers.initial_grant = None;
+            return Err(ConsumeError::ExclusiveUse);
+        }
         self.consumers
             .add(id, subscription, options, &self.settings)?;
         self.dispatch(context);
@@ -330,7 +335,7 @@ impl Queue {
                 since_ms,
                 body_bytes: info.metadata.body_bytes,
                 accuracy,
-                priority: self.settings.priority(info.metadata.priority),
+                priority: info.metadata.priority,
             });
             self.expiry
                 .schedule_consumer_timeout(&consumer.options, &self.settings, since_ms);

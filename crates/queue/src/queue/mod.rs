@@ -26,6 +26,7 @@ mod expiry;
 mod groups;
 mod keyed;
 mod ready;
+mod reconfigure;
 mod records;
 mod replicated;
 mod runs;

@@ -52,6 +52,10 @@ impl RankQueue {
         &self.due
     }
 
+    pub(super) fn undelayed_runs(&self) -> impl Iterator<Item = Range<u64>> {
+        self.runs.starting_at(0)
+    }
+
     /// Returns the positions of the undelayed messages from `position` onwards.
     pub(super) fn positions_from(&self, position: u64) -> impl Iterator<Item = u64> + use<'_> {
         self.runs.starting_at(position).flatten()

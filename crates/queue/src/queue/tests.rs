@@ -71,6 +71,9 @@ impl QueueEnv for RecordingSink {
     fn estimate_from_index(&self, _: u64) -> Option<(RecordMetadata, u64)> {
         None
     }
+    fn priority_run(&self, positions: Range<u64>) -> (Option<u8>, u64) {
+        (None, positions.end)
+    }
     fn body_bytes(&self, positions: Range<u64>) -> (Option<u64>, u64) {
         (None, positions.end)
     }

@@ -4,8 +4,15 @@
 //! ```text
 //! horizon   bounds (4) { sequence (2) bound (8) }*
 //! ```
+//!
+//! An update of the queue can move messages to other sequences, so a horizon names the priority scale
+//! that it refers to. That takes the form of a bound for a sequence without messages, which earlier
+//! releases ignore.
 
 use crate::codec::{ByteReader, put_u32, put_u64};
+use warren_model::queue_settings::PriorityScale;
+
+const QUORUM_SCALE: u64 = 256;
 
 /// Messages of a queue whose first deliveries follow the order of a *key*.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -14,6 +21,8 @@ pub(crate) struct Sequence(i16);
 impl Sequence {
     /// The messages that were published with a delay. Their key is the due time.
     pub(crate) const DELAYED: Self = Self(i16::MIN);
+    /// Its bound is the highest priority of a classic queue, or [`QUORUM_SCALE`].
+    const SCALE: Self = Self(i16::MIN + 1);
 
     /// The undelayed messages of one priority. Their key is the position.
     pub(crate) fn of_priority(priority: i16) -> Self {
@@ -43,6 +52,32 @@ impl DeliveryHorizon {
     pub(crate) fn bound(&self, sequence: Sequence) -> u64 {
         let at = self.0.binary_search_by_key(&sequence, |(own, _)| *own);
         at.map_or(Self::UNBOUNDED, |at| self.0[at].1)
+    }
+
+    /// Returns the scale that the bounds refer to, if the horizon names one.
+    pub(crate) fn scale(&self) -> Option<PriorityScale> {
+        match self.bound(Sequence::SCALE) {
+            QUORUM_SCALE => Some(PriorityScale::Quorum),
+            max => u8::try_from(max).ok().map(PriorityScale::Classic),
+        }
+    }
+
+    /// Names the scale, unless the horizon has one or needs none.
+    pub(crate) fn assume_scale(&mut self, scale: PriorityScale) {
+        if !self.is_unbounded() && self.scale().is_none() {
+            let code = match scale {
+                PriorityScale::Classic(max) => max.into(),
+                PriorityScale::Quorum => QUORUM_SCALE,
+            };
+            self.0.push((Sequence::SCALE, code));
+            self.0.sort_unstable();
+        }
+    }
+
+    /// Returns the bound of a sequence of `scale`, or `None` if the horizon has other sequences.
+    pub(crate) fn bound_in(&self, scale: PriorityScale, sequence: Sequence) -> Option<u64> {
+        (sequence == Sequence::DELAYED || self.scale().is_none_or(|own| own == scale))
+            .then(|| self.bound(sequence))
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {

@@ -141,7 +141,7 @@ pub(super) fn is_hidden(key: &[u8]) -> bool {
 }
 
 impl<'a> ObjectChange<'a> {
-    /// Returns false for the author of a policy, which is kept only so that an undo can restore it.
+    /// Returns false for the author of a policy, and for previous arguments.
     pub fn is_visible(&self) -> bool {
         !is_hidden(&self.key)
     }

@@ -7,7 +7,7 @@
 //! ignored the setting may have stored one.
 
 use crate::arguments::{as_name, as_text};
-use crate::command::aliases::KEY_HEADER;
+use crate::command::aliases::{KEY_HEADER, argument};
 use crate::policy::group_by::group_by_argument;
 use crate::policy::queue_arguments::{QUORUM, STREAM};
 use crate::policy::stream_arguments;
@@ -134,6 +134,14 @@ impl Table {
             key_header(FieldTable::parse(arguments).ok()?, self.level())
         };
         named().unwrap_or(Deduplication::HEADER)
+    }
+
+    /// Returns whether a queue delivers to one consumer at a time. This evaluates no policies either.
+    pub fn has_single_active_consumer(&self, queue: QueueId) -> bool {
+        self.find_queue_id(queue).is_some_and(|slot| {
+            argument(&self.queues[slot].arguments, "x-single-active-consumer")
+                == Some(Value::Bool(true))
+        })
     }
 
     /// Returns whether the declared queue must be placed in a shard, the only location with disk

@@ -307,7 +307,11 @@ impl QueueClient {
                             exclusive: attachment.subscription.exclusive,
                             prefetch: attachment.subscription.prefetch,
                             active: attachment.address.is_some(),
-                            single_active: attachment.single_active,
+                            // An update of the queue may have ended its elections.
+                            single_active: attachment.single_active.filter(|_| {
+                                let table = self.handles.cluster.metadata().table().read();
+                                table.has_single_active_consumer(attachment.queue.id)
+                            }),
                             timeout_ms: attachment.terms.timeout_ms,
                             ..ConsumerInfo::default()
                         });

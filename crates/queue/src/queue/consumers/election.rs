@@ -1,6 +1,6 @@
 //! Elects a queue's single active consumer.
 
-use super::Consumers;
+use super::{Consumer, Consumers};
 use crate::protocol::link::LinkEvent;
 use crate::queue::EventSink;
 use std::cmp::Reverse;
@@ -54,17 +54,7 @@ impl Consumers {
                 consumer.standby = false;
             }
             if consumer.reported_active.replace(is_active) != Some(is_active) {
-                if consumer.is_link() {
-                    consumer.notify_link(
-                        LinkEvent::Activity {
-                            is_active,
-                            is_quorum,
-                        },
-                        sink,
-                    );
-                } else {
-                    sink.activity(consumer.id, is_active);
-                }
+                consumer.report_activity(is_active, is_quorum, sink);
             }
             if is_active || consumer.appears_active() {
                 self.contenders.insert(index);
@@ -72,5 +62,26 @@ impl Consumers {
             self.join_rotation(index);
         }
         (self.active.replace(chosen) != Some(chosen)).then_some(chosen)
+    }
+}
+
+impl Consumer {
+    pub(super) fn report_activity(
+        &self,
+        is_active: bool,
+        is_quorum: bool,
+        sink: &mut impl EventSink,
+    ) {
+        if self.is_link() {
+            self.notify_link(
+                LinkEvent::Activity {
+                    is_active,
+                    is_quorum,
+                },
+                sink,
+            );
+        } else {
+            sink.activity(self.id, is_active);
+        }
     }
 }

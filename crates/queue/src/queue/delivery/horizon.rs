@@ -11,10 +11,12 @@
 //! - A message that has never been requeued is delivered only below both the applied and the
 //!   proposed bound, since the next leader may find either one.
 //! - No bound is set at or below a message that this or an earlier leader may have delivered.
+//! - A horizon of another priority scale allows no delivery of an undelayed message, so it is replaced.
 
 use crate::queue::{MessageInfo, Queue, QueueChange, ServiceMode};
 use crate::replica::index::QueueIndex;
 use crate::types::horizon::{DeliveryHorizon, Sequence};
+use warren_model::queue_settings::PriorityScale;
 
 const UNBOUNDED: u64 = DeliveryHorizon::UNBOUNDED;
 /// The lead of a sequence that is not being consumed, in messages.
@@ -38,6 +40,8 @@ pub(in crate::queue) struct HorizonState {
     proposed: Option<DeliveryHorizon>,
     /// Sorted by sequence.
     progress: Vec<Progress>,
+    /// The position from which this leader has delivered nothing under an earlier priority scale.
+    rescaled_at: u64,
     /// Whether a delivery is waiting for the log.
     is_blocked: bool,
     /// Whether a sequence has used up half of its lead.
@@ -88,19 +92,32 @@ impl HorizonState {
             || (has_messages
                 && (!self.progress.is_empty()
                     || !self.inherited.is_unbounded()
+                    || self.rescaled_at > 0
                     || self.inherited_due_ms > 0))
     }
 
     #[inline]
-    fn progress(&mut self, sequence: Sequence, inherited: u64) -> &mut Progress {
+    fn progress(
+        &mut self,
+        scale: PriorityScale,
+        sequence: Sequence,
+        inherited: u64,
+    ) -> &mut Progress {
         let found = self
             .progress
             .binary_search_by_key(&sequence, |p| p.sequence);
         let at = found.unwrap_or_else(|at| {
-            let bound = self.applied.bound(sequence);
+            let allowed =
+                |horizon: &DeliveryHorizon| horizon.bound_in(scale, sequence).unwrap_or(0);
+            let bound =
+                allowed(&self.applied).min(self.proposed.as_ref().map_or(UNBOUNDED, allowed));
+            let inherited_bound = self
+                .inherited
+                .bound_in(scale, sequence)
+                .unwrap_or(UNBOUNDED);
             let reached = match sequence {
                 Sequence::DELAYED => self.inherited_due_ms,
-                _ => inherited.min(self.inherited.bound(sequence)),
+                _ => inherited.min(inherited_bound).max(self.rescaled_at),
             };
             // Most queues only ever have one sequence.
             self.progress.reserve_exact(1);
@@ -122,12 +139,12 @@ impl HorizonState {
 impl Queue {
     /// Returns a message's sequence and key, or `None` if it has been requeued.
     #[inline]
-    fn sequence_of(&self, info: &MessageInfo) -> Option<(Sequence, u64)> {
+    fn sequence_of(&self, scale: PriorityScale, info: &MessageInfo) -> Option<(Sequence, u64)> {
         let state = self.states.get(info.position).unwrap_or_default();
         (state.returns == 0).then(|| match state.due_ms() {
             Some(due_ms) => (Sequence::DELAYED, due_ms),
             None => {
-                let priority = self.settings.priority(info.metadata.priority);
+                let priority = scale.priority(info.metadata.priority);
                 (Sequence::of_priority(priority), info.position)
             }
         })
@@ -139,11 +156,13 @@ impl Queue {
         if self.is_restored(info.position) {
             return true;
         }
-        self.sequence_of(info).is_none_or(|(sequence, key)| {
-            self.replicated.as_ref().is_some_and(|replicated| {
-                info.position < replicated.inherited
-                    && key < replicated.horizon.inherited.bound(sequence)
-            })
+        let inherited = (self.replicated.as_ref())
+            .filter(|replicated| info.position < replicated.inherited)
+            .map(|replicated| &replicated.horizon.inherited);
+        let scale =
+            (inherited.and_then(DeliveryHorizon::scale)).unwrap_or(self.settings.priority_scale());
+        self.sequence_of(scale, info).is_none_or(|(sequence, key)| {
+            inherited.is_some_and(|horizon| key < horizon.bound(sequence))
         })
     }
 
@@ -151,15 +170,16 @@ impl Queue {
     /// [`Queue::review_horizon`] moves the horizon past it.
     #[inline]
     pub(in crate::queue) fn reach(&mut self, info: &MessageInfo) -> bool {
+        let scale = self.settings.priority_scale();
         let found = self
             .replicated
             .as_ref()
-            .and_then(|_| self.sequence_of(info));
+            .and_then(|_| self.sequence_of(scale, info));
         let (Some((sequence, key)), Some(replicated)) = (found, &mut self.replicated) else {
             return true;
         };
         let horizon = &mut replicated.horizon;
-        let progress = horizon.progress(sequence, replicated.inherited);
+        let progress = horizon.progress(scale, sequence, replicated.inherited);
         let is_blocked = key >= progress.bound;
         progress.reached = progress.reached.max(key + 1);
         progress.was_blocked |= is_blocked;
@@ -171,14 +191,15 @@ impl Queue {
     /// Counts a message that is delivered or dropped towards the pace of its sequence.
     #[inline]
     pub(in crate::queue) fn count_taken(&mut self, info: &MessageInfo) {
+        let scale = self.settings.priority_scale();
         let found = self
             .replicated
             .as_ref()
-            .and_then(|_| self.sequence_of(info));
+            .and_then(|_| self.sequence_of(scale, info));
         if let (Some((sequence, _)), Some(replicated)) = (found, &mut self.replicated) {
             replicated
                 .horizon
-                .progress(sequence, replicated.inherited)
+                .progress(scale, sequence, replicated.inherited)
                 .taken += 1;
         }
     }
@@ -191,13 +212,29 @@ impl Queue {
             .is_some_and(|r| r.horizon.is_blocked)
     }
 
+    /// Ends the sequences of the priority scale `before`, which the queue no longer has.
+    pub(in crate::queue) fn rescale_horizon(&mut self, before: PriorityScale) {
+        let Some(horizon) = self.replicated.as_mut().map(|r| &mut r.horizon) else {
+            return;
+        };
+        horizon.inherited.assume_scale(before);
+        horizon.applied.assume_scale(before);
+        for ended in
+            (horizon.progress).extract_if(.., |progress| progress.sequence != Sequence::DELAYED)
+        {
+            horizon.rescaled_at = horizon.rescaled_at.max(ended.reached);
+        }
+        horizon.needs_renewal = true;
+    }
+
     /// Handles the application of the proposed horizon.
     pub(crate) fn horizon_applied(&mut self) {
+        let scale = self.settings.priority_scale();
         if let Some(horizon) = self.replicated.as_mut().map(|r| &mut r.horizon)
             && let Some(applied) = horizon.proposed.take()
         {
             for progress in &mut horizon.progress {
-                progress.bound = applied.bound(progress.sequence);
+                progress.bound = applied.bound_in(scale, progress.sequence).unwrap_or(0);
             }
             (horizon.applied, horizon.is_blocked) = (applied, false);
         }
@@ -245,7 +282,7 @@ impl Queue {
 
     /// Chooses the bound of each sequence, `elapsed_ms` after the last review.
     fn next_horizon(&mut self, elapsed_ms: u64) -> DeliveryHorizon {
-        let ready = self.ready.len();
+        let (ready, scale) = (self.ready.len(), self.settings.priority_scale());
         let average = (self.ready.bytes / ready.max(1)) as u32;
         let base =
             LEAD_MIN + self.unacked.min(UNACKED_LEAD_MAX) + self.consumers.capacity(average, ready);
@@ -258,14 +295,17 @@ impl Queue {
         let (mut bounds, mut left) = (Vec::new(), base);
         for queue in self.ready.priorities() {
             let sequence = Sequence::of_priority(queue.rank);
-            let progress = replicated.horizon.progress(sequence, replicated.inherited);
+            let progress = replicated
+                .horizon
+                .progress(scale, sequence, replicated.inherited);
             let lead = left.max(LEAD_MIN) + progress.pace(elapsed_ms);
             left = lead.saturating_sub(queue.len());
             let keys = queue.positions_from(progress.reached);
             bounds.push((sequence, progress.next_bound(keys, lead)));
         }
         if !has_ttls {
-            let progress = (replicated.horizon).progress(Sequence::DELAYED, replicated.inherited);
+            let progress =
+                (replicated.horizon).progress(scale, Sequence::DELAYED, replicated.inherited);
             let lead = base + progress.pace(elapsed_ms);
             let sets = self
                 .ready
@@ -280,7 +320,9 @@ impl Queue {
                 progress.next_bound(keys.into_iter(), lead),
             ));
         }
-        DeliveryHorizon::new(bounds)
+        let mut horizon = DeliveryHorizon::new(bounds);
+        horizon.assume_scale(scale);
+        horizon
     }
 }
 

@@ -168,7 +168,8 @@ impl Queue {
             return self.delay(position, state, unacked.body_bytes);
         }
         self.log_state(position, state, cause);
-        self.make_ready(position, unacked.priority, unacked.body_bytes, state);
+        let priority = self.priority(unacked.priority);
+        self.make_ready(position, priority, unacked.body_bytes, state);
         if unacked.accuracy == SizeAccuracy::Estimated {
             self.schedule_recount_of(position, unacked.body_bytes);
         }

@@ -16,7 +16,8 @@ pub(in crate::queue) struct UnackedMessage {
     pub(in crate::queue) body_bytes: u32,
     /// Whether `body_bytes` is exact.
     pub(in crate::queue) accuracy: SizeAccuracy,
-    pub(in crate::queue) priority: i16,
+    /// The `priority` property. The queue may map it differently by the time of a requeue.
+    pub(in crate::queue) priority: Option<u8>,
 }
 
 #[derive(Debug, Default)]

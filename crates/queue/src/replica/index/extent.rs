@@ -76,6 +76,11 @@ impl ExtentSummary {
         *listed.or(self.priorities.last())?
     }
 
+    /// Whether the `n`th message and all later ones are known to have the same priority.
+    pub(crate) fn has_one_priority_from(&self, n: u32) -> bool {
+        n as usize + 1 >= self.priorities.len()
+    }
+
     /// Records the priority of the `n`th message. Calls must be in increasing order of `n`.
     #[inline]
     pub fn record_priority(&mut self, n: u32, priority: Option<u8>) {
