@@ -5,6 +5,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::json;
 use warren_model::Refusal;
+use warren_model::update::ArgumentUpdate;
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +120,7 @@ impl From<Refusal> for Error {
         match refusal.code {
             warren_protocol::NOT_FOUND => Self::not_found(refusal.text),
             warren_protocol::ACCESS_REFUSED => Self::not_authorised(refusal.text),
+            ArgumentUpdate::CONFLICT => Self::new(StatusCode::CONFLICT, "conflict", refusal.text),
             _ => Self::bad_request(refusal.text),
         }
     }

@@ -69,6 +69,7 @@ export type QueueOrExchange = Named & {
   exclusive?: boolean;
   internal?: boolean;
   arguments: Fields;
+  previous_arguments?: Fields;
   policy?: string | null;
   operator_policy?: string | null;
   effective_policy_definition?: Fields;

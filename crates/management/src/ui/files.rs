@@ -46,6 +46,7 @@ const FILES: &[(&str, &str)] = embedded![
     "messages/head.js",
     "messages/list.js",
     "messages/stream-browser.js",
+    "parts/arguments.js",
     "parts/banners.js",
     "parts/bindings.js",
     "parts/chart.js",

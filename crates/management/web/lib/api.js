@@ -121,7 +121,12 @@ export async function post(target, body = {}) {
  * @param {string} target @param {object} body
  */
 export async function put(target, body) {
-  const ignored = (await send("PUT", target, body)).headers.get("warren-without-effect");
+  return savedStatus(await send("PUT", target, body));
+}
+
+/** Returns the status message for a change. @param {Response} response */
+export function savedStatus(response) {
+  const ignored = response.headers.get("warren-without-effect");
   const names = ignored?.split(",").map(decodeURIComponent).join(", ");
   return names ? `Saved, but these settings have no effect: ${names}` : "Saved.";
 }

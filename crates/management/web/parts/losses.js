@@ -1,6 +1,6 @@
 // Shows the lost messages and overwritten fields in the node's preview of a change.
 
-/** @import { ChangedObject, QueueLoss } from "../api.js" */
+/** @import { ChangedObject, Preview, QueueLoss } from "../api.js" */
 import { h } from "../lib/dom.js";
 import { exchangeName, number, pluralize } from "../lib/format.js";
 
@@ -14,6 +14,22 @@ export const lostMessages = (queues = []) =>
     `${pluralize(queues.length, "queue")} would ${queues.some((loss) => loss.refuses_publishes) ? "lose or refuse" : "lose"} messages`,
     queues.map(describeLoss),
   );
+
+/**
+ * Returns a check that refuses a change once if it would lose messages, because the user may submit
+ * it before its preview appears.
+ * @param {string} verb
+ */
+export function lossGuard(verb) {
+  let announced = "";
+  return (/** @type {Preview} */ { objects, queues }) => {
+    if (!queues.length || announced === JSON.stringify(objects)) return;
+    announced = JSON.stringify(objects);
+    throw new Error(
+      `This can remove messages from ${pluralize(queues.length, "queue")}. Press ${verb} again to confirm.`,
+    );
+  };
+}
 
 /** Lists the fields that change in existing objects. @param {ChangedObject[]} [objects] */
 export function overwrittenFields(objects = []) {

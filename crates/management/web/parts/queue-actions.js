@@ -6,6 +6,7 @@ import { h } from "../lib/dom.js";
 import { number, pluralize } from "../lib/format.js";
 import { address } from "../lib/view.js";
 import { deletionWarning } from "../links/backlog.js";
+import { editArgumentsButton } from "./arguments.js";
 import { actionButton, destroyButton, openDialog } from "./dialog.js";
 import { input, select } from "./fields.js";
 import { publishButton } from "./publish.js";
@@ -29,6 +30,7 @@ export function queueActions(queue, allowed) {
   return [
     allowed.write.includes("amq.default") && publishButton(queue.vhost, "amq.default", queue.name),
     configures && queue.type !== "stream" && pauseButton(queue),
+    configures && editArgumentsButton("queue", queue),
     configures &&
       destroyButton(
         "Delete",

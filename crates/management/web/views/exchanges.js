@@ -7,6 +7,7 @@ import { number, pluralize, rate } from "../lib/format.js";
 import { permitted, scope, vhostsToDeclareIn } from "../lib/session.js";
 import { address, View } from "../lib/view.js";
 import { deletionWarning } from "../links/backlog.js";
+import { editArgumentsButton, previousArguments } from "../parts/arguments.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
@@ -110,6 +111,7 @@ export class ExchangeView extends View {
     const [vhost, name] = this.names;
     const href = address("topology") + search({ vhost, exchange: name });
     const consequence = `Its bindings (${number(from.total_count + to.total_count)}) will also be deleted. Queues are not affected.`;
+    const configures = allowed.configure.includes(name) && !name.startsWith("amq.");
     const { message_stats: stats, effective_policy_definition: byPolicy } = exchange;
     return [
       heading(
@@ -117,8 +119,8 @@ export class ExchangeView extends View {
         [`Exchange in ${vhost}`, badge(exchange.type), features(exchange)],
         allowed.write.includes(name) && !exchange.internal && publishButton(vhost, name),
         h("a", { class: "button", href }, "Trace a message"),
-        allowed.configure.includes(name) &&
-          !name.startsWith("amq.") &&
+        configures && editArgumentsButton("exchange", exchange),
+        configures &&
           destroyButton(
             "Delete",
             `exchange “${name}” in ${vhost}`,
@@ -145,6 +147,7 @@ export class ExchangeView extends View {
             exchange.type === "x-delayed-message" &&
             "They wait in their destination queues. Open a queue to list or cancel them.",
           Arguments: Object.keys(exchange.arguments).length > 0 && pairs(exchange.arguments),
+          "Previous arguments": previousArguments(exchange),
           "Effective policy definition":
             !!byPolicy && Object.keys(byPolicy).length > 0 && pairs(byPolicy),
         }),

@@ -18,7 +18,7 @@ import {
   vhostField,
 } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
-import { lostMessages } from "../parts/losses.js";
+import { lossGuard, lostMessages } from "../parts/losses.js";
 import { ensureNameUnused } from "../parts/name-check.js";
 import { vhostColumn } from "../parts/table.js";
 import { badge, button, card, code, heading, pairs } from "../parts/widgets.js";
@@ -127,22 +127,6 @@ function deleteButton({ route, noun }, { vhost, name }) {
     });
   };
   return button("Delete", open, "danger");
-}
-
-/**
- * Returns a check that refuses a change once if it would lose messages, because the user may submit
- * it before its preview appears.
- * @param {string} verb
- */
-function lossGuard(verb) {
-  let announced = "";
-  return (/** @type {Preview} */ { objects, queues }) => {
-    if (!queues.length || announced === JSON.stringify(objects)) return;
-    announced = JSON.stringify(objects);
-    throw new Error(
-      `This can remove messages from ${pluralize(queues.length, "queue")}. Press ${verb} again to confirm.`,
-    );
-  };
 }
 
 /** @param {Kind} kind @param {Policy} [policy] */

@@ -11,6 +11,7 @@ import { DelayedMessages } from "../messages/delayed.js";
 import { groupsCard, loadGroups } from "../messages/groups.js";
 import { Messages } from "../messages/head.js";
 import { StreamBrowser } from "../messages/stream-browser.js";
+import { previousArguments } from "../parts/arguments.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { consumersCard } from "../parts/consumers.js";
 import { Findings } from "../parts/findings.js";
@@ -195,6 +196,7 @@ function details(queue, missing) {
     // Effective settings show only the winning values, but a redeclaration must repeat every
     // argument.
     Arguments: Object.keys(queue.arguments).length > 0 && pairs(queue.arguments),
+    "Previous arguments": previousArguments(queue),
   });
 }
 

@@ -6,30 +6,13 @@ import { h } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
 import { scope, vhostsToDeclareIn } from "../lib/session.js";
 import { View } from "../lib/view.js";
+import { QUEUE_ARGUMENTS } from "../parts/arguments.js";
 import { openDialog } from "../parts/dialog.js";
 import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { vhostColumn } from "../parts/table.js";
 import { knownRate } from "../parts/traffic.js";
 import { button, features, heading, link, state } from "../parts/widgets.js";
-
-const ARGUMENTS = [
-  "x-message-ttl",
-  "x-expires",
-  "x-max-length",
-  "x-max-length-bytes",
-  "x-overflow",
-  "x-dead-letter-exchange",
-  "x-dead-letter-routing-key",
-  "x-delivery-limit",
-  "x-max-priority",
-  "x-single-active-consumer",
-  "x-group-by",
-  "x-message-deduplication",
-  "x-cache-ttl",
-  "x-cache-size",
-  "x-max-age",
-];
 
 /** @extends {View<Page<Queue>>} */
 export class QueuesView extends View {
@@ -106,7 +89,7 @@ function declare() {
         checkbox("Durable and replicated", "durable", true),
         checkbox("Auto delete", "auto_delete"),
       ),
-      pairsField("Arguments", "arguments", ARGUMENTS),
+      pairsField("Arguments", "arguments", QUEUE_ARGUMENTS),
     ],
     act: (form) =>
       put(path`queues/${form.vhost}/${form.name}`, {

@@ -67,15 +67,15 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
             use exchange::Verb::*;
             match verb {
                 List(_) | Show(_) => true,
-                Declare(_) | Delete(_) => false,
+                Declare(_) | Update(_) | Delete(_) => false,
             }
         }
         Noun::Queue(verb) => {
             use queue::Verb::*;
             match verb {
                 List(_) | Show(_) | QuorumStatus(_) | Groups(_) | AwaitSettled(_) => true,
-                Declare(_) | Delete(_) | TransferLeader(_) | Grow(_) | Shrink(_) | Purge(_)
-                | Pause(_) | Resume(_) => false,
+                Declare(_) | Update(_) | Delete(_) | TransferLeader(_) | Grow(_) | Shrink(_)
+                | Purge(_) | Pause(_) | Resume(_) => false,
                 Parked(options) => !options.has_action(),
                 Delayed(options) => !options.has_action(),
             }

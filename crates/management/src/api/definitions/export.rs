@@ -7,6 +7,7 @@
 //! of its endpoints was exported or is built in.
 
 use super::authors::with_author;
+use super::previous;
 use crate::api::restore::links::with_progress;
 use crate::api::topology::bindings::{collect_bindings, put_destination};
 use crate::api::topology::{globals, parameters, policies, vhosts};
@@ -27,6 +28,7 @@ use serde_json::{Value, json};
 use std::ops::Deref;
 use std::sync::Arc;
 use warren_definitions::exact_arguments::put_arguments;
+use warren_model::command::Destination;
 use warren_node::{COMPATIBLE_VERSION, Node};
 use warren_routing::{BindingCopy, BindingFilter, Table};
 
@@ -44,6 +46,7 @@ pub(crate) async fn export_cluster(
 pub fn export_definitions(table: &Table) -> Vec<u8> {
     let (document, vhosts) = cluster_document(table);
     let mut export = Export::begin(|| table, document, &vhosts, true, with_progress);
+    export.includes_previous_arguments = true;
     let mut vhosts: Vec<_> = vhosts.into_iter().map(ExportedVhost::new).collect();
     export.text.write_raw(",\"exchanges\":[");
     for vhost in &mut vhosts {
@@ -134,6 +137,7 @@ fn stream_export(
 struct Export {
     rows: ExportRows,
     text: JsonWriter,
+    includes_previous_arguments: bool,
 }
 
 /// A virtual host and the sorted names of its exchanges and queues exported so far.
@@ -206,7 +210,11 @@ impl Export {
         let mut text = JsonWriter::default();
         text.write_raw(&prefix);
         let rows = ExportRows { includes_vhost };
-        Self { rows, text }
+        Self {
+            rows,
+            text,
+            includes_previous_arguments: false,
+        }
     }
 
     async fn write(
@@ -267,6 +275,10 @@ impl Export {
             fields.put("durable", || exchange.durable);
             fields.put("auto_delete", || exchange.auto_delete);
             fields.put("internal", || exchange.internal);
+            if self.includes_previous_arguments {
+                let object = Destination::Exchange(exchange.name.to_owned());
+                previous::put_field(table, exchange.vhost, &object, fields);
+            }
             self.rows
                 .put_common_fields(exchange.vhost, exchange.arguments, fields);
         }
@@ -288,6 +300,10 @@ impl Export {
             fields.put("name", || queue.name);
             fields.put("durable", || queue.durable);
             fields.put("auto_delete", || queue.auto_delete);
+            if self.includes_previous_arguments {
+                let object = Destination::Queue(queue.name.to_owned());
+                previous::put_field(table, queue.vhost, &object, fields);
+            }
             let arguments = table.redeclarable_arguments(&queue);
             self.rows.put_common_fields(queue.vhost, &arguments, fields);
         }

@@ -15,6 +15,7 @@
 
 use super::parse;
 use super::parse::Definitions;
+use super::previous::PreviousArguments;
 use super::refusals::Refusals;
 use super::skip::skip_definitions;
 use super::validate::{check_grouping, validate_import};
@@ -69,6 +70,7 @@ pub(crate) async fn run_import(
         .unwrap_or_default()
         .split(',')
         .collect();
+    let previous = PreviousArguments::parse(&body, vhost)?;
     let (mut definitions, mut refusals) = parse::parse_definitions(node, body, vhost, &ignored);
     check_queue_count(&definitions)?;
     skip_definitions(node, &mut definitions).await;
@@ -99,6 +101,7 @@ pub(crate) async fn run_import(
             .map(|(object, _)| object.as_str()),
     );
     if !dry_run {
+        previous.append_to(&node.metadata().table().read(), &mut definitions.all);
         let (node, actor) = (node.clone(), access::current_actor());
         if access::is_current_user_internal() {
             add_importer_permissions(&node, &actor.user, &mut definitions.all);

@@ -17,7 +17,7 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use warren_model::command::DeclareExchange;
+use warren_model::command::{DeclareExchange, Destination};
 use warren_model::{Command, Definition};
 use warren_node::{MessageStats, Node};
 use warren_routing::{ExchangeView, Table};
@@ -100,6 +100,11 @@ pub(crate) async fn get(
     let (stats, headers) = fetch_stats(&node, Some((&vhost, name))).await;
     let table = node.metadata().table().read();
     let mut row = exchange_json(&table, &find(&table, &vhost, name)?, &stats);
+    if let Some(previous) =
+        table.previous_arguments(&vhost, &Destination::Exchange(name.to_owned()))
+    {
+        row["previous_arguments"] = arguments::to_json(previous);
+    }
     // RabbitMQ fills these only in its detailed rates mode.
     row["incoming"] = json!([]);
     row["outgoing"] = json!([]);

@@ -13,4 +13,5 @@ mod queue_holders;
 pub(crate) mod queues;
 pub(super) mod routes;
 pub(super) mod schemas;
+mod updates;
 pub(crate) mod vhosts;

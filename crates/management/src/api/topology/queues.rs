@@ -31,7 +31,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::Instant;
 use warren_definitions::objects::remove_unset_type;
-use warren_model::command::{DeclareQueue, QueueLocation};
+use warren_model::command::{DeclareQueue, Destination, QueueLocation};
 use warren_model::{Command, CommandOutcome, Definition, QueueId, ShardId};
 use warren_node::{LeaderDirectory, Node, QueueCounts, ReplicaState, ShardHealth};
 use warren_routing::{NodeRecord, QUORUM, QueueView, Table};
@@ -388,10 +388,15 @@ pub(crate) async fn get(
     Extension(growth): Extension<GrowthTracker>,
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
-    let (id, settings) = {
+    let (id, settings, previous) = {
         let table = node.metadata().table().read();
         let queue = find(&table, &vhost, &name)?;
-        (queue.id, queue_details::settings_json(&table, &queue))
+        let previous = table.previous_arguments(&vhost, &Destination::Queue(name.clone()));
+        (
+            queue.id,
+            queue_details::settings_json(&table, &queue),
+            previous.map(arguments::to_json),
+        )
     };
     let ids = [id];
     let counted = QueueRows::without_counts(&node, growth).fetch_counts(&ids, StatsDetail::All);
@@ -410,6 +415,9 @@ pub(crate) async fn get(
         return Err(queue_not_found(&vhost, &name));
     }
     text.put("rules", || settings);
+    if let Some(previous) = previous {
+        text.put("previous_arguments", || previous);
+    }
     text.put("consumer_details", || &consumers);
     // RabbitMQ fills these only in its detailed rates mode.
     for field in ["incoming", "deliveries"] {

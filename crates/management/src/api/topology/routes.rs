@@ -4,7 +4,7 @@
 use super::policies::PolicyKind;
 use super::{
     bindings, exchanges, globals, limits, parameters, policies, queue_details, queues, schemas,
-    vhosts,
+    updates, vhosts,
 };
 use crate::auth::rights::AccessRule::{
     Administrator, Policymaker, PolicymakerInVhost, SelfOrMonitor, User, Vhost, VhostOrMonitor,
@@ -13,10 +13,12 @@ use crate::route::Consistency::{Linearizable, Local};
 use crate::route::ResponseKind::{Bound, Check, Created, Declared, Done, List, One};
 use crate::route::query::Query;
 use crate::route::query::Samples::{DataRates, Lengths, MessageRates};
-use crate::route::schema::row;
+use crate::route::schema::{row, typed};
 use crate::route::{Route, delete, get, post, put};
 use warren_api_types::doctor::ParkedQueues;
+use warren_api_types::preview::Preview;
 
+const DRY_RUN: Query = Query::flag("dry_run", "Only report the effects");
 const DISABLE_STATS: Query = Query::flag(
     "disable_stats",
     "Omit the fields that only the queue leaders know",
@@ -62,6 +64,10 @@ fn queue_routes() -> Vec<Route> {
         put("/api/queues/{vhost}/{queue}", queues::put, Vhost, Linearizable)
             .describe("Declare a queue", Declared)
             .body(schemas::new_queue),
+        post("/api/queues/{vhost}/{queue}/update", updates::queue, Vhost, Linearizable)
+            .describe("Change the arguments of a queue in place", One(typed::<Preview>))
+            .query([DRY_RUN, Query::flag("allow_loss", "Update even if queues may lose messages")])
+            .body(schemas::argument_update),
         delete("/api/queues/{vhost}/{queue}", queues::delete, Vhost, Linearizable)
             .describe("Delete a queue", Done)
             .query([
@@ -89,6 +95,10 @@ fn exchange_routes() -> Vec<Route> {
         put("/api/exchanges/{vhost}/{exchange}", exchanges::put, Vhost, Linearizable)
             .describe("Declare an exchange", Declared)
             .body(schemas::new_exchange),
+        post("/api/exchanges/{vhost}/{exchange}/update", updates::exchange, Vhost, Linearizable)
+            .describe("Change the arguments of an exchange in place", One(typed::<Preview>))
+            .query([DRY_RUN])
+            .body(schemas::argument_update),
         delete("/api/exchanges/{vhost}/{exchange}", exchanges::delete, Vhost, Linearizable)
             .describe("Delete an exchange", Done)
             .query([Query::flag("if-unused", "Delete only if the exchange is not the source of any binding")]),

@@ -61,6 +61,11 @@ fn declared() -> Schema {
         .field("name vhost type", text())
         .field("durable auto_delete", boolean())
         .field("arguments effective_policy_definition", table())
+        .explained(
+            "previous_arguments",
+            table(),
+            "The arguments before the last update, which declarations may still use",
+        )
         .field("policy operator_policy", text().nullable())
         .field("message_stats", message_stats())
 }
@@ -145,6 +150,17 @@ pub(crate) fn new_queue() -> Schema {
         .field("durable auto_delete", flag())
         .field("arguments", object())
         .named("NewQueue")
+}
+
+pub(crate) fn argument_update() -> Schema {
+    object()
+        .explained("arguments", table(), "The arguments to add or change")
+        .explained(
+            "remove",
+            array(text()),
+            "The names of the arguments to remove",
+        )
+        .named("ArgumentUpdate")
 }
 
 pub(crate) fn new_action() -> Schema {

@@ -1,8 +1,9 @@
-//! `warrenctl exchange`: lists, shows, declares and deletes exchanges.
+//! `warrenctl exchange`: lists, shows, declares, updates and deletes exchanges.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
 
+use super::update::{self, Update};
 use crate::client::{Method, Request, exchange_segment, segment};
 use crate::commands::links::backlog::Links;
 use crate::commands::listing;
@@ -35,6 +36,13 @@ pub enum Verb {
         after_help = "Example: warrenctl exchange declare events --type topic --argument alternate-exchange=lost"
     )]
     Declare(Declare),
+    /// Change an exchange's arguments; its bindings stay.
+    ///
+    /// Declarations with the previous arguments still succeed, until the next update.
+    #[command(
+        after_help = "Example: warrenctl exchange update events --argument alternate-exchange=lost"
+    )]
+    Update(Update),
     /// Delete an exchange and its bindings.
     #[command(after_help = "Example: warrenctl exchange delete events --if-unused --yes")]
     Delete(Delete),
@@ -99,6 +107,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             let done = format!("exchange '{}' declared", declare.exchange.name);
             context.send_change(Method::Put, &path, Some(&body), &done)
         }
+        Verb::Update(options) => update::exchange(context, options, &path(&options.object)),
         Verb::Delete(options) => {
             let VhostResource { name, vhost } = &options.exchange;
             Links::OfExchange(name).warn_of_deletion(context, vhost)?;

@@ -8,4 +8,5 @@ pub mod parameter;
 pub mod policy;
 pub mod queue;
 pub mod stream;
+mod update;
 pub mod vhost;

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use warren_api_types::ring::QuorumStatus;
 
 use super::await_settled::{self, AwaitSettled};
+use super::update::{self, QueueUpdate};
 use crate::client::{Method, Request};
 use crate::commands::links::backlog::Links;
 use crate::commands::listing;
@@ -48,6 +49,13 @@ pub enum Verb {
         after_help = "Example: warrenctl queue declare orders --type quorum --argument x-max-length=1000"
     )]
     Declare(Declare),
+    /// Change a queue's arguments; its messages, bindings and consumers stay.
+    ///
+    /// Declarations with the previous arguments still succeed, until the next update.
+    #[command(
+        after_help = "Example: warrenctl queue update orders --argument x-queue-type=quorum --remove x-max-priority"
+    )]
+    Update(QueueUpdate),
     /// Delete a queue and its messages.
     #[command(after_help = "Example: warrenctl queue delete orders --if-empty --yes")]
     Delete(Delete),
@@ -131,19 +139,26 @@ impl Declare {
     fn arguments(&self) -> Result<Value, Failure> {
         let mut all = arguments::object(&self.arguments);
         if let Some(kind) = self.kind {
-            if all.get(QUEUE_TYPE_ARGUMENT).is_some() {
-                return Err(Failure::Usage(format!(
-                    "set the queue type with either --type or --argument {QUEUE_TYPE_ARGUMENT}, not both"
-                )));
-            }
-            all[QUEUE_TYPE_ARGUMENT] = match kind {
-                QueueTypeArg::Quorum => "quorum".into(),
-                QueueTypeArg::Classic => "classic".into(),
-                QueueTypeArg::Stream => "stream".into(),
+            let name = match kind {
+                QueueTypeArg::Quorum => "quorum",
+                QueueTypeArg::Classic => "classic",
+                QueueTypeArg::Stream => "stream",
             };
+            set_type(&mut all, name)?;
         }
         Ok(all)
     }
+}
+
+/// Adds the value of `--type` to a queue's arguments.
+pub(super) fn set_type(arguments: &mut Value, kind: &str) -> Result<(), Failure> {
+    if arguments.get(QUEUE_TYPE_ARGUMENT).is_some() {
+        return Err(Failure::Usage(format!(
+            "set the queue type with either --type or --argument {QUEUE_TYPE_ARGUMENT}, not both"
+        )));
+    }
+    arguments[QUEUE_TYPE_ARGUMENT] = kind.into();
+    Ok(())
 }
 
 /// Arguments of `queue delete`.
@@ -252,6 +267,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             let done = format!("queue '{}' declared", declare.queue.name);
             context.send_change(Method::Put, &path, Some(&body), &done)
         }
+        Verb::Update(options) => update::queue(context, options),
         Verb::Delete(options) => {
             let VhostResource { name, vhost } = &options.queue;
             Links::OfQueue(name).warn_of_deletion(context, vhost)?;

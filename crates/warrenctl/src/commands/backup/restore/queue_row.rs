@@ -13,6 +13,7 @@ use warren_model::queue_settings::RESTORED_COPY;
 const TYPE: &str = "x-queue-type";
 /// The field with the AMQP encoding of the arguments, if JSON cannot represent them.
 const EXACT_ARGUMENTS: &str = "arguments_table";
+const PREVIOUS_ARGUMENTS: &str = "previous_arguments_table";
 /// The arguments by which a queue removes or forwards messages on its own.
 const REMOVING_ARGUMENTS: [&str; 11] = [
     "x-dead-letter-exchange",
@@ -58,6 +59,7 @@ impl QueueRow {
     /// Makes it a queue that keeps its messages until someone takes them.
     pub(super) fn make_inert(&mut self) -> Result<()> {
         self.fields.remove(EXACT_ARGUMENTS);
+        self.fields.remove(PREVIOUS_ARGUMENTS);
         (self.arguments).retain(|name, _| !REMOVING_ARGUMENTS.contains(&name.as_str()));
         set(&mut self.fields, "auto_delete", false)?;
         set(&mut self.arguments, RESTORED_COPY.0, RESTORED_COPY.1)

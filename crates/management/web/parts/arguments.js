@@ -1,0 +1,79 @@
+// The dialog that changes the arguments of a queue or an exchange in place.
+
+/** @import { Preview, QueueOrExchange } from "../api.js" */
+import { path, post, savedStatus, search, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { openDialog } from "./dialog.js";
+import { changes, pairsField, readPairs, valuesOf } from "./fields.js";
+import { lossGuard, lostMessages } from "./losses.js";
+import { button, pairs } from "./widgets.js";
+
+export const QUEUE_ARGUMENTS = [
+  "x-message-ttl",
+  "x-expires",
+  "x-max-length",
+  "x-max-length-bytes",
+  "x-overflow",
+  "x-dead-letter-exchange",
+  "x-dead-letter-routing-key",
+  "x-delivery-limit",
+  "x-max-priority",
+  "x-single-active-consumer",
+  "x-group-by",
+  "x-message-deduplication",
+  "x-cache-ttl",
+  "x-cache-size",
+  "x-max-age",
+];
+const SUGGESTED = { queue: ["x-queue-type", ...QUEUE_ARGUMENTS], exchange: ["alternate-exchange"] };
+
+/** @param {"queue" | "exchange"} kind @param {QueueOrExchange} object */
+export const editArgumentsButton = (kind, object) =>
+  button("Edit arguments", () => edit(kind, object));
+
+/** @param {QueueOrExchange} object */
+export const previousArguments = ({ previous_arguments: previous }) =>
+  !!previous && (Object.keys(previous).length > 0 ? pairs(previous) : "none");
+
+/** @param {"queue" | "exchange"} kind @param {QueueOrExchange} object */
+function edit(kind, { vhost, name, arguments: current }) {
+  const target = () => path`${kind}s/${vhost}/${name}/update`;
+  const confirmLosses = lossGuard("Update");
+  /** @type {(text: string) => Promise<Preview>} */
+  const dryRun = (text) => post(`${target()}?dry_run=true`, difference(initial, text));
+  const form = openDialog({
+    title: `Edit the arguments of ${kind} “${name}”`,
+    verb: "Update",
+    body: [
+      h("p", "", "Applications can still declare the present arguments, until the next update."),
+      pairsField("Arguments", "arguments", SUGGESTED[kind], current),
+    ],
+    async preview(values, edited) {
+      if (edited.arguments === undefined) return undefined;
+      const { queues } = await dryRun(values.arguments);
+      return lostMessages(queues) ?? h("p", "", "No queue loses messages.");
+    },
+    async act(values) {
+      const effects = await dryRun(values.arguments);
+      confirmLosses(effects);
+      const query = search({ allow_loss: effects.queues.length > 0 ? "true" : undefined });
+      return savedStatus(
+        await send("POST", target() + query, difference(initial, values.arguments)),
+      );
+    },
+  });
+  /** @type {string} */
+  const initial = valuesOf(form).arguments;
+}
+
+/**
+ * Returns a request with only the edited arguments, so that the others keep their AMQP types.
+ * @param {string} before @param {string} after
+ */
+function difference(before, after) {
+  const edited = changes(readPairs(before), readPairs(after));
+  return {
+    arguments: edited,
+    remove: Object.keys(edited).filter((key) => edited[key] === undefined),
+  };
+}
