@@ -97,6 +97,15 @@ impl Client {
             passive: true,
             ..request::declare_queue(queue, false)
         };
+        self.count_with(declare).await
+    }
+
+    /// Like [`Self::count`], but redeclares a durable queue that has no arguments.
+    pub(crate) async fn count_by_redeclare(&mut self, queue: &str) -> ClientResult<(u64, u32)> {
+        self.count_with(request::declare_queue(queue, true)).await
+    }
+
+    async fn count_with(&mut self, declare: QueueDeclare<'_>) -> ClientResult<(u64, u32)> {
         if self.is_amqp10() {
             let fields = self.manage(declare.into()).await?;
             let field = |name: &str| fields.elements().get(name.as_bytes());

@@ -211,6 +211,19 @@ impl QueueModel {
         }
     }
 
+    /// Checks the counts of a redeclare that directly followed `published` messages, once their confirms
+    /// are recorded. `before` precedes those messages.
+    pub(crate) fn check_redeclare(
+        &self,
+        mut before: QueueBounds,
+        published: usize,
+        (ready, consumers): (u64, u32),
+    ) -> Result<(), String> {
+        before.ready.min = self.bounds().ready.min;
+        before.ready.max += published as u64;
+        self.check_counts(before, ready, consumers)
+    }
+
     fn check_counts(&self, before: QueueBounds, ready: u64, consumers: u32) -> Result<(), String> {
         let ReadyBounds { min, max } = before.ready;
         if consumers == 0 {

@@ -1,4 +1,4 @@
-"""A client's close succeeds only after its publishes have reached their replicated queues."""
+"""A client's close succeeds only after its publishes and no-ack gets have reached their replicated queues."""
 
 import contextlib
 import secrets
@@ -67,6 +67,20 @@ def test_close_waits_for_the_next_leader(tmp_path):
             channel = connection.channel()
             channel.consume(queue)
             assert sorted(each.body for each in channel.deliveries(3, TIMEOUT_S)) == [b"0-9-1", b"0-9-1", b"1.0"]
+
+
+def test_no_ack_gets_of_ended_connections_survive_the_leader(tmp_path):
+    with queue_on_another_node(tmp_path, 3) as (cluster, queue, leader, address):
+        with Connection(address, timeout=TIMEOUT_S) as closing, Connection(address, timeout=TIMEOUT_S) as dropped:
+            channels = [closing.channel(), dropped.channel()]
+            for body in (b"1", b"2", b"3"):
+                channels[0].publish("", queue, body)
+            assert [channel.get(queue).body for channel in channels] == [b"1", b"2"]
+            cluster.signal(leader, signal.SIGSTOP)
+            dropped.drop()
+            cluster.kill(leader)
+        with Connection(address, timeout=TIMEOUT_S) as connection:
+            assert connection.channel().bodies(queue) == [b"3"]
 
 
 @pytest.mark.suite("scenarios")

@@ -101,6 +101,7 @@ def test_keys_survive_a_restart_of_all_nodes(nodes):
     ch.queue_declare("q", arguments={**ON, "x-cache-ttl": 600_000})
     send(ch, "q", "paid", b"first")
     assert ch.bodies("q") == [b"first"]
+    ch.connection.close()  # Waits until the get is committed.
     nodes.restart_all()
     ch = nodes.channel(2, confirm=True)
     send(ch, "q", "paid", b"duplicate")

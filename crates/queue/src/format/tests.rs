@@ -412,6 +412,20 @@ fn remaining_wire_messages() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+fn early_counts() -> [(&'static str, Vec<u8>); 2] {
+    let response = QueueResponse::NeedsCommit;
+    [
+        (
+            "early-count-10",
+            request(QueueRequestKind::EarlyCount { batch: 8 }),
+        ),
+        (
+            "needs-commit-10",
+            to_session(ToSession::Response { id: 5, response }),
+        ),
+    ]
+}
+
 fn survey_messages() -> [(&'static str, Vec<u8>); 3] {
     use crate::protocol::survey::{QueueSurvey, Survey, SurveyRequest, SurveyedMessage};
     let response = |response| to_session(ToSession::Response { id: 5, response });
@@ -523,7 +537,8 @@ fn formats_match_golden_bytes() {
         .chain(links::requests())
         .chain(links::notices())
         .chain(survey_messages())
-        .chain(links::reservations());
+        .chain(links::reservations())
+        .chain(early_counts());
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

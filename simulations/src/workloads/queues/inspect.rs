@@ -129,7 +129,10 @@ impl InspectionRound {
             return Ok(());
         };
         let is_usable = match request {
-            None => self.publish(&mut client, ctx.below(BURST) + 1).await?,
+            None => {
+                let (count, redeclares) = (ctx.below(BURST) + 1, ctx.chance(0.5));
+                self.publish(&mut client, count, redeclares).await?
+            }
             Some(inspection) => self.inspect(&mut client, inspection).await?,
         };
         if is_usable {
@@ -167,9 +170,15 @@ impl InspectionRound {
     }
 
     /// Publishes `count` messages. Returns false if the connection is no longer usable.
-    async fn publish(&mut self, client: &mut Client, count: usize) -> Result<bool, ClientError> {
+    async fn publish(
+        &mut self,
+        client: &mut Client,
+        count: usize,
+        redeclares: bool,
+    ) -> Result<bool, ClientError> {
         let (queue, mut burst) = (self.queue.clone(), Burst::default());
-        let published = burst.publish(client, &queue, count);
+        let before = self.model.bounds();
+        let published = burst.publish(client, &queue, count, redeclares);
         let published = self.while_listening(published).await?;
         burst.ids.iter().for_each(|id| self.model.published(*id));
         burst
@@ -179,6 +188,10 @@ impl InspectionRound {
         self.oracle.confirmed(&burst.confirmed);
         if published.is_err() {
             self.model.published_unnamed();
+        }
+        if let Some(counts) = burst.counted {
+            let verdict = self.model.check_redeclare(before, count, counts);
+            self.report_if_connected(verdict).await?;
         }
         Ok(published.is_ok())
     }
@@ -340,6 +353,8 @@ async fn send_inspection(
 struct Burst {
     ids: Vec<MessageId>,
     confirmed: Vec<MessageId>,
+    /// The counts of a redeclare that did not wait for the confirms.
+    counted: Option<(u64, u32)>,
 }
 
 impl Burst {
@@ -350,10 +365,14 @@ impl Burst {
         client: &mut Client,
         queue: &str,
         count: usize,
+        redeclares: bool,
     ) -> Result<(), ClientError> {
         client.confirm().await?;
         for _ in 0..count {
             self.ids.push(client.publish("", queue, false).await?);
+        }
+        if redeclares {
+            self.counted = Some(client.count_by_redeclare(queue).await?);
         }
         while client.unconfirmed() > 0 {
             match client.next_event(CONFIRM_TIMEOUT).await? {
