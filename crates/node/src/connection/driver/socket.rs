@@ -38,6 +38,9 @@ pub(crate) struct ClientSocket<S> {
     discards_output: bool,
     last_read: Instant,
     last_write: Instant,
+    deadline: Instant,
+    /// May fire before the deadline. Each request moves that forth and back, and making a timer earlier
+    /// takes the runtime's lock and can wake another thread.
     timer: Pin<Box<Sleep>>,
     traffic: Meter<SocketTraffic>,
     reported_traffic: SocketTraffic,
@@ -123,8 +126,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
             input: wants_input && self.poll_read(cx)?.is_ready(),
             drained: wrote.drained,
             caught_up: wrote.drained && was_full,
-            timer: self.timer.as_mut().poll(cx).is_ready(),
+            timer: self.poll_deadline(cx).is_ready(),
         })
+    }
+
+    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            std::task::ready!(self.timer.as_mut().poll(cx));
+            if self.timer.deadline() >= self.deadline {
+                return Poll::Ready(());
+            }
+            self.timer.as_mut().reset(self.deadline);
+        }
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -155,6 +168,7 @@ impl<S> ClientSocket<S> {
             discards_output: false,
             last_read: now,
             last_write: now,
+            deadline: now,
             timer: Box::pin(tokio::time::sleep_until(now)),
             traffic: Meter::new(now),
             reported_traffic: SocketTraffic::default(),
@@ -172,7 +186,8 @@ impl<S> ClientSocket<S> {
 
     /// Sets the deadline of the following polls.
     pub(crate) fn set_deadline(&mut self, deadline: Instant) {
-        if self.timer.deadline() != deadline {
+        self.deadline = deadline;
+        if deadline < self.timer.deadline() {
             self.timer.as_mut().reset(deadline);
         }
     }
