@@ -79,9 +79,7 @@ impl Output {
             out.clear();
             (self.written, self.accepted, self.delivered) = (0, 0, 0);
             // Release the capacity left over from a burst.
-            if out.capacity() > 4 * WRITE_HIGH {
-                out.shrink_to(WRITE_HIGH);
-            }
+            out.shrink_to(4 * WRITE_HIGH);
             if self.needs_flush {
                 match Pin::new(stream).poll_flush(cx) {
                     Poll::Ready(Ok(())) => self.needs_flush = false,
