@@ -6,7 +6,9 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::client::target::Target;
 use crate::workloads::amqp10::Amqp10Options;
 use crate::workloads::amqp10_idle::Amqp10IdleOptions;
+use crate::workloads::http::HttpOptions;
 use crate::workloads::queue_features::QueueFeature;
+use crate::workloads::sequential::SequentialOptions;
 use crate::workloads::stream::StreamPhase;
 use crate::workloads::{Workload, catalog};
 
@@ -36,6 +38,10 @@ Exit codes: 0 success, 1 confirmed messages were lost, 2 the run did not complet
 pub enum Command {
     /// Publish and consume for a fixed time; count, time and verify every message.
     Load(LoadOptions),
+    /// Measure a client that handles one message at a time.
+    Sequential(SequentialOptions),
+    /// Measure requests to the HTTP API beside many idle consumers.
+    Http(HttpOptions),
     /// Measure queue and binding declarations, sequential and pipelined, then delete them.
     Declare(DeclareOptions),
     /// Measure throughput of a queue with a TTL, length limit, priorities or dead-lettering.
@@ -317,7 +323,7 @@ pub struct CompareOptions {
         requires = "base_pids"
     )]
     pub other_pids: Vec<u32>,
-    /// Workloads to run; defaults to all but those of streams and AMQP 1.0.
+    /// Workloads to run; defaults to all but those of streams, AMQP 1.0 and HTTP.
     #[arg(value_parser = catalog::find, value_name = "NAME")]
     pub names: Vec<Workload>,
     /// Run the workloads of the manual's comparison with RabbitMQ.

@@ -5,8 +5,9 @@
 //! each have a connection and a thread. When the remaining deliveries have arrived, [`verify`]
 //! checks them against the publishes, and [`report`] prints a summary line and a line of JSON.
 //!
-//! The other workloads measure declarations, queue features, message groups, RPC, streams, AMQP 1.0
-//! and idle CPU use, or run named command lines of this program against two brokers alternately.
+//! The other workloads measure sequential clients, declarations, queue features, message groups, RPC,
+//! streams, AMQP 1.0, the HTTP API and idle CPU use, or run named command lines of this program
+//! against two brokers alternately.
 //!
 //! It uses only the workspace's clients and codecs, so it works with any broker.
 //!
@@ -46,7 +47,8 @@ use clap::Parser as _;
 
 use cli::{Cli, Command};
 use workloads::{
-    amqp10, amqp10_idle, compare, declare, groups, idle, load, queue_features, rpc, stream,
+    amqp10, amqp10_idle, compare, declare, groups, http, idle, load, queue_features, rpc,
+    sequential, stream,
 };
 
 /// Exit code for lost confirmed messages.
@@ -64,6 +66,8 @@ fn main() -> ExitCode {
             report.print();
             0
         }),
+        Command::Sequential(options) => sequential::run(&options).map(print_rate),
+        Command::Http(options) => http::run(&options).map(print_rate),
         Command::Rules(options) => queue_features::run(&options).map(print_rate),
         Command::Groups(options) => groups::run(&options).map(print_rate),
         Command::Calls(options) => rpc::run(&options).map(print_rate),

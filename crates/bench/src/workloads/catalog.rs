@@ -1,7 +1,7 @@
 //! The named workloads of `warren-bench compare`.
 
 use super::Figure::{
-    Confirms, Cpu, Declarations, Deliveries, LatencyMedian, LatencyP99, Memory, Messages,
+    Confirms, Cpu, Declarations, Deliveries, LatencyMedian, LatencyP99, Memory, Messages, Requests,
     RoundTrips,
 };
 use super::Nodes::{All, First, Several};
@@ -31,8 +31,8 @@ pub const MANUAL: &[Workload] = &[
     workload("replicated-1k", "Quorum queue, 1 KiB", First, &[Confirms], replicated!("client-local", "--multi-ack --size 1024")),
     workload("replicated-1k-remote", "Quorum queue, clients on other nodes, 1 KiB", Several, &[Confirms], replicated!("client-local", "--multi-ack --size 1024")),
     workload("replicated-1k-spread", "Six quorum queues, clients on all nodes, 1 KiB", Several, &[Confirms], replicated!("balanced", "--multi-ack --size 1024 --queues 6 --producers 6 --consumers 6")),
-    workload("replicated-fanout-10", "Fanout to ten quorum queues, 1 KiB", First, &[Deliveries], replicated!("balanced", "--multi-ack --size 1024 --exchange-type fanout --queues 10 --consumers 10")),
-    workload("replicated-topic-10k", "Topic, 10,000 bindings to ten quorum queues, 1 KiB", First, &[Confirms], replicated!("balanced", "--multi-ack --size 1024 --exchange-type topic --bindings 10000 --queues 10 --consumers 10")),
+    workload("replicated-fanout-10", "Fanout to ten quorum queues, 1 KiB", First, &[Deliveries], "load --queue-type quorum --confirm 1000 --multi-ack --size 1024 --exchange-type fanout --queues 10 --consumers 10"),
+    workload("replicated-topic-10k", "Topic, 10,000 bindings to ten quorum queues, 1 KiB", First, &[Confirms], "load --queue-type quorum --confirm 1000 --multi-ack --size 1024 --exchange-type topic --bindings 10000 --queues 10 --consumers 10"),
     workload("amqp10-replicated-1k", "Quorum queue over AMQP 1.0, 1 KiB", First, &[Confirms], "amqp10"),
     workload("ordered-1k-keys", "1,000 keys in order, 16 consumers, 1 KiB", All, &[Deliveries], "groups"),
     workload("latency-200", "Quorum queue at 200 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 200")),
@@ -44,6 +44,28 @@ pub const MANUAL: &[Workload] = &[
     workload("stream-replay-100", "Stream replay, 100 B", First, &[Deliveries], "stream replay"),
     workload("stream-replay-1k", "Stream replay, 1 KiB", First, &[Deliveries], "stream replay --size 1024"),
     workload("stream-replay-amqp-100", "Stream replay over AMQP, 100 B", First, &[Deliveries], "stream replay-amqp"),
+    workload("classic-confirm-each", "Classic queue, one confirm at a time", First, &[Confirms], "sequential confirm-each --queue-type classic"),
+    workload("classic-declare-publish", "Classic queue, declare before each publish", First, &[Messages], "sequential declare-publish --queue-type classic"),
+    workload("classic-prefetch-1", "Classic queue, prefetch 1", First, &[Deliveries], "sequential prefetch-1 --queue-type classic"),
+    workload("classic-get-ack", "Classic queue, get and ack", First, &[Deliveries], "sequential get-ack --queue-type classic"),
+    workload("classic-get-no-ack", "Classic queue, get without acks", First, &[Deliveries], "sequential get-no-ack --queue-type classic"),
+    workload("classic-rpc", "Classic queue, RPC", First, &[RoundTrips], "sequential rpc --queue-type classic"),
+    workload("classic-1k", "Classic queue, default placement, 1 KiB", First, &[Confirms], "load --queue-type classic --confirm 1000 --prefetch 1000 --multi-ack --size 1024"),
+    workload("classic-64k", "Classic queue, default placement, 64 KiB", First, &[Confirms], "load --queue-type classic --confirm 20 --prefetch 20 --multi-ack --size 65536"),
+    workload("classic-1m", "Classic queue, default placement, 1 MiB", First, &[Confirms], "load --queue-type classic --confirm 4 --prefetch 4 --multi-ack --size 1048576"),
+    workload("classic-fanout-10", "Fanout to ten classic queues, 1 KiB", First, &[Deliveries], "load --queue-type classic --confirm 1000 --multi-ack --size 1024 --exchange-type fanout --queues 10 --consumers 10"),
+    workload("classic-topic-10k", "Topic, 10,000 bindings to ten classic queues, 1 KiB", First, &[Confirms], "load --queue-type classic --confirm 1000 --multi-ack --size 1024 --exchange-type topic --bindings 10000 --queues 10 --consumers 10"),
+    workload("quorum-confirm-each", "Quorum queue, one confirm at a time", First, &[Confirms], "sequential confirm-each --queue-type quorum"),
+    workload("quorum-declare-publish", "Quorum queue, declare before each publish", First, &[Messages], "sequential declare-publish --queue-type quorum"),
+    workload("quorum-prefetch-1", "Quorum queue, prefetch 1", First, &[Deliveries], "sequential prefetch-1 --queue-type quorum"),
+    workload("quorum-get-ack", "Quorum queue, get and ack", First, &[Deliveries], "sequential get-ack --queue-type quorum"),
+    workload("quorum-get-no-ack", "Quorum queue, get without acks", First, &[Deliveries], "sequential get-no-ack --queue-type quorum"),
+    workload("quorum-rpc", "Quorum queue, RPC", First, &[RoundTrips], "sequential rpc --queue-type quorum"),
+    workload("quorum-1k", "Quorum queue, default placement, 1 KiB", First, &[Confirms], "load --queue-type quorum --confirm 1000 --prefetch 1000 --multi-ack --size 1024"),
+    workload("quorum-64k", "Quorum queue, default placement, 64 KiB", First, &[Confirms], "load --queue-type quorum --confirm 20 --prefetch 20 --multi-ack --size 65536"),
+    workload("quorum-1m", "Quorum queue, default placement, 1 MiB", First, &[Confirms], "load --queue-type quorum --confirm 4 --prefetch 4 --multi-ack --size 1048576"),
+    workload("http-queue", "One queue over HTTP, beside 1,000 consumers", All, &[Requests], "http queue"),
+    workload("http-overview", "The overview over HTTP, beside 1,000 consumers", All, &[Requests], "http overview"),
 ];
 
 /// The other workloads.
@@ -135,6 +157,8 @@ mod tests {
                 Command::Amqp10Idle(_) => assert_eq!(workload.figures, [Memory]),
                 Command::Amqp10(_)
                 | Command::Declare(_)
+                | Command::Sequential(_)
+                | Command::Http(_)
                 | Command::Rules(_)
                 | Command::Groups(_)
                 | Command::Calls(_)

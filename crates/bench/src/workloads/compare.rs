@@ -99,7 +99,10 @@ fn select(options: &CompareOptions) -> Result<Vec<Workload>> {
     } else if options.names.is_empty() {
         // A broker may support no other protocol than AMQP 0-9-1.
         let is_amqp091 = |workload: &Workload| {
-            !workload.command.starts_with("stream ") && !workload.command.starts_with("amqp10")
+            let others = ["stream ", "amqp10", "http "];
+            !others
+                .iter()
+                .any(|other| workload.command.starts_with(other))
         };
         catalog::all().filter(is_amqp091).collect()
     } else {

@@ -7,10 +7,12 @@ pub mod catalog;
 pub mod compare;
 pub mod declare;
 pub mod groups;
+pub mod http;
 pub mod idle;
 pub mod load;
 pub mod queue_features;
 pub mod rpc;
+pub mod sequential;
 pub mod stream;
 
 use anyhow::{Result, bail};
@@ -59,10 +61,12 @@ pub enum Figure {
     Confirms,
     /// Declarations per second.
     Declarations,
-    /// Messages per second through a queue feature.
+    /// Messages per second through a queue feature, or of a sequential client.
     Messages,
     /// RPC calls per second.
     RoundTrips,
+    /// HTTP requests per second.
+    Requests,
     /// The median time from publish to delivery.
     LatencyMedian,
     /// The 99th percentile of that time.
@@ -82,6 +86,7 @@ impl Figure {
             Self::Declarations => "declarations/s",
             Self::Messages => "messages/s",
             Self::RoundTrips => "calls/s",
+            Self::Requests => "requests/s",
             Self::LatencyMedian => "median latency, ms",
             Self::LatencyP99 => "p99 latency, ms",
             Self::Cpu => "CPU, cores",
@@ -107,7 +112,11 @@ impl Figure {
             Self::LatencyMedian => latency_ms(0.5),
             Self::LatencyP99 => latency_ms(0.99),
             Self::Cpu => report.cpu_cores,
-            Self::Declarations | Self::Messages | Self::RoundTrips | Self::Memory => None,
+            Self::Declarations
+            | Self::Messages
+            | Self::RoundTrips
+            | Self::Requests
+            | Self::Memory => None,
         }
     }
 }
@@ -170,6 +179,14 @@ impl Workload {
             Command::Declare(mut options) => {
                 (options.urls.url, options.seconds) = (urls, settings.seconds);
                 declare::run(&options)?.first_per_second()
+            }
+            Command::Sequential(mut options) => {
+                (options.urls.url, options.seconds) = (urls, settings.seconds);
+                sequential::run(&options)?
+            }
+            Command::Http(mut options) => {
+                (options.urls.url, options.seconds) = (urls, settings.seconds);
+                http::run(&options)?
             }
             Command::Rules(mut options) => {
                 (options.urls.url, options.seconds) = (urls, settings.seconds);

@@ -51,7 +51,8 @@ pub fn run(options: &CallsOptions) -> Result<f64> {
     Ok(calls as f64 / duration.as_secs_f64())
 }
 
-fn exclusive(queue: &str) -> QueueDeclare<'_> {
+/// Returns the declaration of an exclusive queue.
+pub fn exclusive(queue: &str) -> QueueDeclare<'_> {
     QueueDeclare {
         exclusive: true,
         ..request::declare_queue(queue, false)

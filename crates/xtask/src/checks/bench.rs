@@ -9,8 +9,10 @@ use crate::repository::Repository;
 use crate::run;
 
 /// These workloads measure CPU use, latency and a rate, and use all protocols and the plugins.
-const WORKLOADS: [&str; 5] = [
+const WORKLOADS: [&str; 7] = [
     "amqp10-replicated-1k",
+    "classic-rpc",
+    "http-queue",
     "latency-200",
     "ordered-1k-keys",
     "replicated-1k-remote",
