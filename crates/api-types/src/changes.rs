@@ -65,8 +65,8 @@ pub struct ChangedObject {
     pub after: Value,
     /// Whether a password or a parameter's value was written. Neither is stored.
     pub secret_changed: bool,
-    /// `last-binding-gone` for an auto-delete exchange that the change left unused, or why an undo
-    /// skips the object.
+    /// `last-binding-gone` for an auto-delete exchange that the change left unused, `pruned` for a queue
+    /// that an apply deletes afterwards, or why an undo skips the object.
     pub cause: Option<String>,
 }
 
@@ -108,8 +108,8 @@ pub struct RoutingUndo {
     /// The queues that lose messages.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<QueueLoss>,
-    /// Up to 1,000 objects that the undo leaves out. Their `cause` is `already-exists` or
-    /// `temporary-object-gone`.
+    /// Up to 1,000 objects that the undo leaves out. Their `cause` is `already-exists`,
+    /// `added-queue-stays` or `temporary-object-gone`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<ChangedObject>,
     /// The number of further skipped objects, if there are any.

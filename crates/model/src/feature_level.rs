@@ -208,6 +208,8 @@ impl FeatureLevel {
     pub const FIXED_DEADLINES: FeatureLevel = FeatureLevel(10);
     /// An undo accepts objects that were declared again, and skips temporary ones that have gone.
     pub const TOLERANT_UNDO: FeatureLevel = FeatureLevel(10);
+    /// Enables [`Command::Apply`].
+    pub const TOPOLOGY_CHANGES: FeatureLevel = FeatureLevel(10);
     /// A restore keeps every message of a bounded queue, and the offsets of shovels.
     pub const COMPLETE_RESTORES: FeatureLevel = FeatureLevel(10);
     /// A redeclare counts the publishes that are not committed yet, instead of waiting for them.
@@ -283,6 +285,7 @@ impl Command {
             Command::ChangeLink(change) => change.action.level(),
             Command::Attributed(attributed) => attributed.level(),
             Command::Undo(_) => FeatureLevel::ROUTING_HISTORY,
+            Command::Apply(_) => FeatureLevel::TOPOLOGY_CHANGES,
             Command::Authored(_) => FeatureLevel::LINK_AUTHORS,
             Command::ChangeConsumerGroup(_) => FeatureLevel::CONSUMER_GROUPS,
         }

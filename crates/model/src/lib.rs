@@ -40,4 +40,6 @@ pub use feature_level::FeatureLevel;
 pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 pub use outcome::{CommandOutcome, Refusal};
 pub use queue_settings::QueueSettings;
-pub use table::{author, change, command, consumer_group, definition, link, outcome, ring, update};
+pub use table::{
+    author, change, command, consumer_group, definition, link, outcome, ring, topology, update,
+};

@@ -42,6 +42,7 @@ mutants! {
     TruncationForgotten "truncation-forgotten" "a follower keeps conflicting entries instead of truncating its log",
     BindingSkipped "binding-skipped" "one node skips some bindings when it applies them",
     NewestChangesUnwritten "newest-changes-unwritten" "the open block of the routing history is not stored",
+    ApplyInTwoEntries "apply-in-two-entries" "an apply commits its additions before its removals",
     UndoRemovesNothing "undo-removes-nothing" "an undo keeps the objects that its change created",
     RouteWithoutLease "route-without-lease" "a node routes without a lease",
     LeaseWithoutTable "lease-without-table" "a node keeps its lease although it has not applied all acknowledged commands",

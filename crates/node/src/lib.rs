@@ -66,6 +66,8 @@ mod testing;
 mod worker;
 
 pub use admin::Admin;
+pub use admin::apply::prune::{PruneError, QueueUsage};
+pub use admin::apply::{AppliedTopology, ApplyError};
 pub use admin::backup;
 pub use admin::browse;
 pub use admin::history::{HistorySample, HistorySeries, NodeLoad, QueueMetrics, TopObjects};

@@ -30,6 +30,7 @@ pub mod changes;
 mod command;
 mod exchange;
 mod history;
+pub mod plan;
 mod policy;
 mod record;
 mod record_scope;

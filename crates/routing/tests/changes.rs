@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod plans;
 mod recorded;
 mod world;
 

@@ -189,6 +189,7 @@ impl Command {
             Self::SetVhostLimit { .. } => "vhost-limit.set",
             Self::SetUserLimit { .. } => "user-limit.set",
             Self::Import { .. } => "definitions.import",
+            Self::Apply(_) => crate::topology::TopologyChange::ACTION,
             Self::Undo(_) => "routing.undo",
             Self::ChangeLink(change) => link_finish(change)?,
             Self::Authored(authored) => match &authored.change {

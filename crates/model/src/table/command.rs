@@ -222,6 +222,8 @@ pub enum Command {
     Undo(Box<crate::change::Undo>),
     /// Changes the arguments of a queue or an exchange in place.
     UpdateArguments(Box<crate::update::ArgumentUpdate>),
+    /// Applies a planned change of a topology atomically.
+    Apply(Box<crate::topology::TopologyChange>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by
@@ -473,6 +475,17 @@ pub struct Binding {
     pub arguments: Vec<u8>,
     /// The requesting session. Another session's exclusive queue is refused with 405.
     pub session: SessionId,
+}
+
+impl Binding {
+    /// Returns the source and the destination.
+    #[must_use]
+    pub fn ends(&self) -> [Destination; 2] {
+        [
+            Destination::Exchange(self.source.clone()),
+            self.destination.clone(),
+        ]
+    }
 }
 
 /// The queue or exchange that a binding leads to.

@@ -77,6 +77,20 @@ pub enum Definition {
     Arguments(Box<ArgumentUpdate>),
 }
 
+impl Definition {
+    /// Returns the queue or exchange that this defines, if it is one.
+    #[must_use]
+    pub fn as_destination(&self) -> Option<Destination> {
+        if let Self::Queue(queue) = self {
+            Some(Destination::Queue(queue.name.clone()))
+        } else if let Self::Exchange(exchange) = self {
+            Some(Destination::Exchange(exchange.name.clone()))
+        } else {
+            None
+        }
+    }
+}
+
 /// Converts a command to the equivalent definition. A command that defines nothing is returned as
 /// the error.
 impl TryFrom<Command> for Definition {
@@ -130,6 +144,7 @@ impl TryFrom<Command> for Definition {
             | Command::Authored(_)
             | Command::Attributed(_)
             | Command::Undo(_)
+            | Command::Apply(_)
             | Command::Import { .. }
             | Command::Barrier
             | Command::Replay(_)

@@ -8,4 +8,5 @@ pub mod definition;
 pub mod link;
 pub mod outcome;
 pub mod ring;
+pub mod topology;
 pub mod update;

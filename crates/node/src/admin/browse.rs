@@ -32,7 +32,7 @@ use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, QueueRef, Refusal, SessionId};
 
 /// Delay between attempts to reach a queue's leader.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The reason why a queue operation failed or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
@@ -327,7 +327,8 @@ async fn execute_since(
     }
     let attempts = async {
         loop {
-            match execute_once(handles, queue, &operation, recoveries).await {
+            let kind = QueueRequestKind::Admin(Box::new(operation.clone()));
+            match request_once(handles, queue, kind, recoveries).await {
                 None if recoveries_of(handles, queue) != recoveries => {
                     return Err(QueueOperationError::Recovered);
                 }
@@ -358,7 +359,7 @@ fn required_level(operation: &QueueOperation) -> FeatureLevel {
     }
 }
 
-fn recoveries_of(handles: &PublishHandles, queue: QueueRef) -> u64 {
+pub(super) fn recoveries_of(handles: &PublishHandles, queue: QueueRef) -> u64 {
     match queue.location {
         QueueLocation::Shard(shard) => handles.messenger.recoveries(shard),
         QueueLocation::Node(..) => 0,
@@ -374,10 +375,11 @@ impl Drop for RequestSession<'_> {
     }
 }
 
-async fn execute_once(
+/// Sends a request to a queue's leader. Returns `None` if the response may have been lost.
+pub(super) async fn request_once(
     handles: &PublishHandles,
     queue: QueueRef,
-    operation: &QueueOperation,
+    kind: QueueRequestKind,
     recoveries: u64,
 ) -> Option<QueueResponse> {
     let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -390,7 +392,7 @@ async fn execute_once(
     if recoveries_of(handles, queue) != recoveries {
         return None;
     }
-    let kind = QueueRequestKind::Admin(Box::new(operation.clone()));
+    let is_deletion = matches!(kind, QueueRequestKind::Delete { .. });
     let request = QueueRequest {
         session: session.1,
         id: 0,
@@ -404,6 +406,10 @@ async fn execute_once(
     loop {
         let message = inbox.recv().await?;
         if let InboxMessage::Queue(ToSession::Response { response, .. }) = message {
+            // The counts precede the result of a deletion.
+            if is_deletion && matches!(response, QueueResponse::Counts { .. }) {
+                continue;
+            }
             return Some(response);
         }
         let is_queue_shard = |shard| queue.location == QueueLocation::Shard(shard);

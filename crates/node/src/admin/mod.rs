@@ -3,6 +3,7 @@
 //! Sessions and workers update [`crate::stats`] as they run. [`observe`] and [`queues::counts`]
 //! collect data from all nodes on demand, and [`history`] does so periodically.
 
+pub(crate) mod apply;
 pub mod backup;
 pub mod browse;
 mod connections;

@@ -2,7 +2,6 @@
 
 use crate::admin::Admin;
 use crate::auth::audit::{self, Actor};
-use crate::auth::proposals::Proposer;
 use std::time::Duration;
 use warren_consensus::ProposeError;
 use warren_model::{Command, CommandOutcome};
@@ -58,10 +57,7 @@ impl Admin {
         actor: &Actor,
         describe: impl Fn(UndoPlan) -> F,
     ) -> Result<F::Output, UndoError> {
-        let proposer = Proposer {
-            cluster: self.cluster.clone(),
-            counters: self.counters.clone(),
-        };
+        let proposer = self.proposer();
         let mut failure = UndoError::Unplaced;
         for _ in 0..ATTEMPTS_MAX {
             let plan = self.plan_undo(id).await.inspect_err(|error| {

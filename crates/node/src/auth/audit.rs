@@ -501,6 +501,20 @@ impl AuditAction {
             Command::SetUserLimit { user, limit, value } => {
                 Self::new("user-limit.set", "", user, format!("{limit:?} {value:?}"))
             }
+            Command::Apply(change) => {
+                let [set, removed] =
+                    [&change.put, &change.remove].map(|list| match list.is_empty() {
+                        true => "nothing".to_owned(),
+                        false => summarize_import(list),
+                    });
+                let detail = format!("sets {set}; removes {removed}");
+                Self::new(
+                    command.recorded_action()?,
+                    &change.vhost,
+                    &change.vhost,
+                    detail,
+                )
+            }
             Command::Import { definitions } => {
                 Self::new("definitions.import", "", "", summarize_import(definitions))
             }

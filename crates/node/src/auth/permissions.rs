@@ -359,12 +359,33 @@ impl Principal {
         key: &[u8],
     ) -> Result<(), Refusal> {
         let is_topic = || (table.exchange(vhost, exchange)).is_some_and(|x| x.kind == "topic");
+        self.check_topic_if(&is_topic, table, vhost, access, exchange, key)
+    }
+
+    /// Authorizes (403) the key of a binding to a topic exchange that is not in the table yet.
+    pub fn check_new_topic_binding(&self, table: &Table, binding: &Binding) -> Result<(), Refusal> {
+        let Binding {
+            vhost, source, key, ..
+        } = binding;
+        self.check_topic_if(&|| true, table, vhost, Access::Read, source, key)
+    }
+
+    fn check_topic_if(
+        &self,
+        is_topic: &dyn Fn() -> bool,
+        table: &Table,
+        vhost: &str,
+        access: Access,
+        exchange: &str,
+        key: &[u8],
+    ) -> Result<(), Refusal> {
         let (key_bytes, key) = (key, || String::from_utf8_lossy(key));
         let verdict = match &self.rights {
             Rights::Link(link) => {
                 let mut authors = link.restricting(table);
-                return authors
-                    .try_for_each(|a| a.check_topic(table, vhost, access, exchange, key_bytes));
+                return authors.try_for_each(|a| {
+                    a.check_topic_if(is_topic, table, vhost, access, exchange, key_bytes)
+                });
             }
             Rights::Internal(patterns) => {
                 let (user, writes) = (self.name(), access == Access::Write);

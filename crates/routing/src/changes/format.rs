@@ -10,6 +10,7 @@
 //!
 //! Keys and values are those of [`crate::record`]. A change's id follows from its position.
 
+use super::filter::KeyNames;
 use crate::record::{Reader, kind, put_sized};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +85,22 @@ fn read_all<'a, T, C: FromIterator<T>>(
 }
 
 impl<'a> Change<'a> {
+    /// Returns whether the change may have removed a binding to one of these queues.
+    pub fn may_have_unbound(&self, vhost: &str, queues: &BTreeSet<String>) -> bool {
+        let is_unbind = |object: &ObjectChange<'_>| {
+            let names = KeyNames::of(&object.key);
+            object.key.first() == Some(&kind::BINDING)
+                && object.after.is_none()
+                && names.vhost.as_deref() == Some(vhost)
+                && names.queue.is_some_and(|queue| queues.contains(&*queue))
+        };
+        self.summary.is_some() || self.objects.iter().any(is_unbind)
+    }
+
+    pub(crate) fn has_object(&self, key: &[u8]) -> bool {
+        self.objects.iter().any(|object| *object.key == *key)
+    }
+
     pub(super) fn append_to(&self, block: &mut Vec<u8>) {
         block.extend([0; 4]);
         let (start, header) = (block.len(), &self.header);
@@ -144,6 +161,12 @@ impl<'a> ObjectChange<'a> {
     /// Returns false for the author of a policy, and for previous arguments.
     pub fn is_visible(&self) -> bool {
         !is_hidden(&self.key)
+    }
+
+    /// Returns whether this is a queue that an apply has pruned. It is unchanged, because its
+    /// deletion is a later change.
+    pub fn is_pruned(&self) -> bool {
+        self.key.first() == Some(&kind::QUEUE) && self.before == self.after
     }
 
     pub(super) fn has_effect(&self) -> bool {

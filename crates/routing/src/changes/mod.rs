@@ -17,7 +17,7 @@ mod describe;
 mod filter;
 mod format;
 mod log;
-mod proposed;
+pub(crate) mod proposed;
 mod reader;
 mod recorder;
 pub(crate) mod undo;

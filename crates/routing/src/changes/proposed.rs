@@ -50,7 +50,7 @@ fn between(
 }
 
 /// Returns the key and the value of a definition's record. That of a limit omits the other limits.
-fn to_record(definition: &Definition) -> Option<(Vec<u8>, Vec<u8>)> {
+pub(crate) fn to_record(definition: &Definition) -> Option<(Vec<u8>, Vec<u8>)> {
     Some(match definition {
         Definition::Vhost { name } => (record::vhost_key(name), record::empty_value()),
         Definition::VhostDetails { vhost, details } => (

@@ -141,7 +141,8 @@ impl<'a> AppliedEntry<'a> {
             }
             is_same
         });
-        objects.retain(ObjectChange::has_effect);
+        let prunes = matches!(command, Command::Apply(_));
+        objects.retain(|object| object.has_effect() || (prunes && object.is_pruned()));
         Some(objects)
     }
 

@@ -120,10 +120,12 @@ pub enum TableEvent {
     },
 }
 
-/// Returns the definitions that an import or an undo applies, or `None` for another command.
+/// Returns the definitions that an import, an apply or an undo sets, or `None` for another command.
 pub fn created_definitions(command: &Command) -> Option<Cow<'_, [Definition]>> {
     if let Command::Import { definitions } = command {
         Some(definitions.into())
+    } else if let Command::Apply(change) = command {
+        Some(change.put.as_slice().into())
     } else if let Command::Undo(undo) = command {
         Some(crate::changes::undo::restored_definitions(undo).into())
     } else {
@@ -172,6 +174,8 @@ impl Table {
                     next = next.wrapping_add(queues as u16);
                     if let Command::Undo(undo) = command {
                         self.undo(undo, first, definitions, applied)
+                    } else if let Command::Apply(change) = command {
+                        self.apply_topology(change, first, applied)
                     } else {
                         self.import(index, first, definitions, applied)
                     }
@@ -185,7 +189,7 @@ impl Table {
         outcomes
     }
 
-    /// Applies any command other than an import or an undo. If the command creates a queue, `id`
+    /// Applies a command without [`created_definitions`]. If the command creates a queue, `id`
     /// becomes its id.
     pub(crate) fn apply_one(
         &mut self,
@@ -286,7 +290,7 @@ impl Table {
             Command::ChangeConsumerGroup(change) => self.change_consumer_group(change, applied),
             // The state machine removes every wrapper that is well formed.
             Command::Attributed(_) => Err(Refusal::precondition_failed("malformed command")),
-            Command::Import { .. } | Command::Undo(_) => {
+            Command::Import { .. } | Command::Undo(_) | Command::Apply(_) => {
                 unreachable!("`apply` handles these because it allocates their queue ids")
             }
         };

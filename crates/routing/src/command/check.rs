@@ -93,6 +93,17 @@ pub fn check_exchange_deletion(vhost: &str, name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Checks that an exchange may be the destination of a binding.
+pub(crate) fn check_bindable(vhost: &str, name: &str) -> Result<(), Refusal> {
+    if is_system_exchange(name.as_bytes()) {
+        return Err(Refusal::access_refused(format!(
+            "{} cannot be the destination of a binding: only the broker publishes to it",
+            text::exchange(vhost, name)
+        )));
+    }
+    Ok(())
+}
+
 /// Checks that the queue name may be declared. RabbitMQ runs this before it checks permissions, and
 /// refuses a reserved name even if the queue exists.
 ///
@@ -280,13 +291,8 @@ impl Table {
                 Destination::Exchange(name) => text::no_exchange(&binding.vhost, name),
             });
         }
-        if let Destination::Exchange(name) = &binding.destination
-            && is_system_exchange(name.as_bytes())
-        {
-            return Err(Refusal::access_refused(format!(
-                "{} cannot be the destination of a binding: only the broker publishes to it",
-                text::exchange(&binding.vhost, name)
-            )));
+        if let Destination::Exchange(name) = &binding.destination {
+            check_bindable(&binding.vhost, name)?;
         }
         self.exchanges[source]
             .matcher

@@ -117,7 +117,7 @@ pub(crate) struct Policies {
 
 /// A policy with its compiled pattern.
 #[derive(Clone, Debug)]
-struct CompiledPolicy {
+pub(crate) struct CompiledPolicy {
     policy: Policy,
     pattern: Pattern,
     /// Whether classic queues support all of the policy's keys.
@@ -136,8 +136,16 @@ enum PolicyTarget<'a> {
     Queue(&'a str, &'a str, FeatureLevel),
 }
 
+/// Returns whether a policy defines federation links.
+pub(crate) fn federates(policy: &Policy) -> bool {
+    (FieldTable::parse(&policy.definition)
+        .unwrap_or_default()
+        .iter())
+    .any(|(name, _)| name.as_bytes().starts_with(b"federation-upstream"))
+}
+
 impl CompiledPolicy {
-    fn new(policy: Policy, level: FeatureLevel) -> Result<Self, Refusal> {
+    pub(crate) fn new(policy: Policy, level: FeatureLevel) -> Result<Self, Refusal> {
         let text = &policy.pattern;
         let pattern = Pattern::for_level(level, text, PATTERN_BYTES_MAX).map_err(|error| {
             let reason = match Pattern::with_size_limit(text, PATTERN_BYTES_MAX) {

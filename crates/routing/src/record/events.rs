@@ -57,6 +57,8 @@ impl RecordChange {
         let [before, after] = [&self.previous, &self.value]
             .map(|value| Record::decode(&self.key, value.as_deref()?).ok());
         match (before, after) {
+            // A pruned queue is reported when it is deleted.
+            (Some(Record::Queue { .. }), _) if self.previous == self.value => Vec::new(),
             (Some(Record::User(before)), Some(Record::User(after))) => {
                 user_updates(&before, &after)
             }

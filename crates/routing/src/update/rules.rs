@@ -127,7 +127,7 @@ impl Table {
     }
 
     /// Returns the declaration of an existing queue, with other arguments.
-    pub(super) fn queue_declaration(&self, slot: u32, arguments: &[u8]) -> DeclareQueue {
+    pub(crate) fn queue_declaration(&self, slot: u32, arguments: &[u8]) -> DeclareQueue {
         let queue = &self.queues[slot];
         DeclareQueue {
             vhost: self.vhost_name(queue.vhost).to_string(),
@@ -143,7 +143,7 @@ impl Table {
     }
 
     /// Returns the declaration of an existing exchange, with other arguments.
-    pub(super) fn exchange_declaration(&self, slot: u32, arguments: &[u8]) -> DeclareExchange {
+    pub(crate) fn exchange_declaration(&self, slot: u32, arguments: &[u8]) -> DeclareExchange {
         let exchange = &self.exchanges[slot];
         DeclareExchange {
             vhost: self.vhost_name(exchange.vhost).to_string(),

@@ -56,6 +56,7 @@ async fn describe(node: &Node, mut plan: UndoPlan) -> RoutingUndo {
             let cause = match reason {
                 SkipReason::Exists => "already-exists",
                 SkipReason::Gone => "temporary-object-gone",
+                SkipReason::Added => "added-queue-stays",
             };
             Some(ChangedObject {
                 cause: Some(cause.to_owned()),

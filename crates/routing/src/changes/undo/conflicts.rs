@@ -274,8 +274,7 @@ impl UndoCheck<'_> {
     fn policy_restoration(&self, policy: &Policy) -> Result<(), Conflict> {
         self.table.vhost(&policy.vhost)?;
         let key = policy_key(&policy.vhost, &policy.name);
-        let federates = (crate::arguments::parse(&policy.definition)?.iter())
-            .any(|(name, _)| name.as_bytes().starts_with(b"federation-upstream"));
+        let federates = crate::policy::federates(policy);
         let is_update = self
             .table
             .policy(&policy.vhost, false, &policy.name)

@@ -18,6 +18,7 @@ use crate::{ApplyOutput, Table};
 use std::borrow::Cow;
 use warren_model::change::{Undo, UndoRecord};
 use warren_model::command::{Binding, DeclareQueue, Destination, QueueLocation};
+use warren_model::topology::TopologyChange;
 use warren_model::update::ArgumentUpdate;
 use warren_model::{CommandOutcome, Definition, QueueId, Refusal, SessionId, mutant};
 
@@ -119,9 +120,11 @@ impl Table {
         }
         let mut records = Vec::with_capacity(change.objects.len());
         for object in &change.objects {
+            // A pruned queue returns like a deleted one, or is skipped if it still exists.
+            let expected = object.after.clone().filter(|_| !object.is_pruned());
             let mut restored = object.before.clone().map(Cow::into_owned);
             if object.key.first() == Some(&kind::QUEUE)
-                && object.after.is_none()
+                && expected.is_none()
                 && let Some(value) = &restored
                 && let Some(Definition::Queue(queue)) = to_definition(&object.key, value)
             {
@@ -131,11 +134,12 @@ impl Table {
             }
             records.push(UndoRecord {
                 key: object.key.to_vec(),
-                expected: object.after.clone().map(Cow::into_owned),
+                expected: expected.map(Cow::into_owned),
                 restored,
             });
         }
-        let skipped = skips::extract(self, &mut records, departures);
+        let keeps_queues = change.header.action == TopologyChange::ACTION;
+        let skipped = skips::extract(self, &mut records, departures, keeps_queues);
         let undo = Undo {
             change: id,
             records,
@@ -212,9 +216,9 @@ impl Table {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "an undo removes nothing else"
+        reason = "an undo or an apply removes nothing else"
     )]
-    fn remove_definition(
+    pub(crate) fn remove_definition(
         &mut self,
         definition: &Definition,
         applied: &mut ApplyOutput,

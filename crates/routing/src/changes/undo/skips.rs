@@ -29,6 +29,8 @@ pub enum SkipReason {
     Exists,
     /// The object, or an end of the binding, was temporary and has gone.
     Gone,
+    /// An apply has added the queue, which may have messages by now.
+    Added,
 }
 
 /// The record keys of the temporary queues and exchanges that have gone since a change.
@@ -97,8 +99,7 @@ fn is_departure(object: &ObjectChange<'_>, cause: &str) -> bool {
     let Some(Definition::Queue(queue)) = to_definition(&object.key, before) else {
         return false;
     };
-    let arguments = crate::arguments::parse(&queue.arguments).unwrap_or_default();
-    queue.auto_delete || !queue.durable || arguments.get("x-expires").is_some()
+    crate::plan::is_temporary(&queue)
 }
 
 /// Removes the records that the undo leaves out, and returns them as the changes they would have been.
@@ -106,6 +107,7 @@ pub(super) fn extract(
     table: &Table,
     records: &mut Vec<UndoRecord>,
     departures: &Departures,
+    keeps_queues: bool,
 ) -> Vec<(ObjectChange<'static>, SkipReason)> {
     // An object that the change itself deleted returns, even if a successor has come and gone.
     let mut gone = departures.0.clone();
@@ -131,6 +133,11 @@ pub(super) fn extract(
             SkipReason::Exists
         } else if ends(&record.key).iter().any(|end| gone.contains(end)) {
             SkipReason::Gone
+        } else if keeps_queues
+            && record.restored.is_none()
+            && record.key.first() == Some(&kind::QUEUE)
+        {
+            SkipReason::Added
         } else {
             records.push(record);
             continue;
