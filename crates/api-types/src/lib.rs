@@ -24,6 +24,7 @@ pub mod links;
 pub mod local;
 pub mod login;
 pub mod migration;
+pub mod plan;
 pub mod preview;
 pub mod queues;
 pub mod restore;

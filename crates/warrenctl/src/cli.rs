@@ -304,7 +304,7 @@ pub enum Noun {
         after_help = "Example: warrenctl trace --exchange events --key 'orders.#' --count 10"
     )]
     Trace(trace::Options),
-    /// Export and import definitions.
+    /// Export, import, plan and apply definitions.
     #[command(subcommand)]
     Definitions(definitions::Verb),
     /// Back up and restore definitions and messages while clients run.

@@ -43,6 +43,9 @@ pub enum Failure {
     /// A health check failed.
     #[error("{0}")]
     Unhealthy(String),
+    /// A virtual host differs from its definitions file.
+    #[error("{0}")]
+    Drift(String),
     /// Writing to standard output or to a file failed.
     #[error("failed to write output: {0}")]
     Output(String),
@@ -52,6 +55,7 @@ impl Failure {
     /// Returns the process exit code for this failure.
     pub fn exit_code(&self) -> u8 {
         match self {
+            Self::Drift(_) => 1,
             Self::Usage(_) => EX_USAGE,
             Self::Data(_) => 65,
             Self::Input(_) => 66,

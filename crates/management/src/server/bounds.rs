@@ -31,6 +31,7 @@ pub(crate) struct ResourceLimits {
     sessions: Arc<Semaphore>,
     memory: Arc<Ledger>,
     imports: Arc<Semaphore>,
+    plans: Arc<Semaphore>,
 }
 
 impl ResourceLimits {
@@ -39,7 +40,15 @@ impl ResourceLimits {
             sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
             memory,
             imports: Arc::new(Semaphore::new(1)),
+            plans: Arc::new(Semaphore::new(1)),
         }
+    }
+
+    /// Waits for the node's single permit to plan, which copies a virtual host's topology. Several
+    /// teams may deploy at once, and the memory of a waiting request is already reserved.
+    pub(crate) async fn acquire_plan_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        let permit = self.plans.clone().acquire_owned().await;
+        permit.map_err(|_| Error::unavailable("the node is shutting down"))
     }
 
     /// Acquires the node's single import permit.

@@ -40,7 +40,7 @@ use warren_node::Node;
 use warren_node::audit::Actor;
 
 /// Timeout for committing and applying an import.
-const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of attempts, each with newly chosen queue locations.
 const ATTEMPTS_MAX: usize = 5;
 

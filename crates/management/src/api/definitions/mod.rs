@@ -6,6 +6,7 @@ pub(crate) mod export;
 pub(crate) mod import;
 mod pairs;
 pub(crate) mod parse;
+mod plan;
 mod previous;
 pub(crate) mod proposed;
 mod refusals;

@@ -357,7 +357,7 @@ impl ImportParser<'_> {
 
 /// Formats the names in an entry so that it can be found in a large file, such as
 /// ` (queue 'orders', vhost 'shop')`. Returns an empty string if it has none.
-fn describe_entry(list: &str, row: &JsonBody) -> String {
+pub(super) fn describe_entry(list: &str, row: &JsonBody) -> String {
     let name_label = match list {
         "vhosts" => "vhost",
         "users" => "user",

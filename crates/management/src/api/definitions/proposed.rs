@@ -102,19 +102,12 @@ impl<'a> ProposedTopology<'a> {
         let destinations = self.destinations.entry(exchange.to_owned()).or_default();
         let mut commands = Vec::new();
         for copy in scan.into_bindings() {
-            let destination = match copy.to_exchange {
-                true => Destination::Exchange(copy.destination.to_string()),
-                false => Destination::Queue(copy.destination.to_string()),
-            };
-            destinations.insert(destination.clone());
-            commands.push(Command::Bind(Binding {
-                vhost: self.vhost.to_owned(),
-                source: exchange.to_owned(),
-                destination,
-                key: copy.key.into(),
-                arguments: copy.arguments.into(),
+            let binding = Binding {
                 session: PLACEHOLDER_SESSION,
-            }));
+                ..Binding::from(&copy)
+            };
+            destinations.insert(binding.destination.clone());
+            commands.push(Command::Bind(binding));
         }
         Ok(commands)
     }

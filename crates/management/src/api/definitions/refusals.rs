@@ -46,16 +46,21 @@ impl Refusals {
 
     /// Returns an error that lists the reasons, one per line, or `Ok` if there are none.
     pub(super) fn into_result(self) -> Result<(), Error> {
+        match self.is_empty() {
+            true => Ok(()),
+            false => Err(self.into_error("nothing was imported")),
+        }
+    }
+
+    /// Returns an error that lists the reasons after `outcome`.
+    pub(super) fn into_error(self, outcome: &str) -> Error {
         let count = match self.reasons.len() {
-            0 => return Ok(()),
-            1 => String::new(),
+            0 | 1 => String::new(),
             REPORTED_MAX => format!("{REPORTED_MAX} or more entries were refused:\n"),
             count => format!("{count} entries were refused:\n"),
         };
         let all = self.reasons.join("\n");
-        Err(Error::bad_request(format!(
-            "nothing was imported: {count}{all}"
-        )))
+        Error::bad_request(format!("{outcome}: {count}{all}"))
     }
 }
 

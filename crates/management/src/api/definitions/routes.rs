@@ -1,14 +1,21 @@
-//! The routes for exports and imports.
+//! The routes for exports, imports and plans.
 
-use super::{export, import, schemas};
+use super::{export, import, plan, schemas};
 use crate::api::users::routes::FORCE;
-use crate::auth::rights::AccessRule::Administrator;
+use crate::auth::rights::AccessRule::{Administrator, Vhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Imported, One};
 use crate::route::query::Query;
+use crate::route::schema::typed;
 use crate::route::{Budget, Route, get, post};
+use warren_api_types::plan::{AppliedPlan, DefinitionsPlan};
 
 const DOWNLOAD: Query = Query::text("download", "File name under which to save the response");
+const PRUNE: Query = Query::flag("prune", "Remove the objects that the file lacks");
+const MATCH: Query = Query::text(
+    "match",
+    "Prune only names that match this regular expression",
+);
 const IMPORT_OPTIONS: [Query; 5] = [
     Query::flag("dry_run", "Validate and report without applying any change"),
     Query::flag("report", "Return a report of the import"),
@@ -49,6 +56,21 @@ pub(crate) fn routes() -> Vec<Route> {
             .describe("Import definitions into a virtual host", Imported)
             .body(schemas::definitions)
             .query(IMPORT_OPTIONS)
+            .budget(Budget::Definitions),
+        post("/api/definitions/{vhost}/plan", plan::plan, Vhost, Linearizable)
+            .describe("Compare a virtual host with a definitions file", One(typed::<DefinitionsPlan>))
+            .body(schemas::definitions)
+            .query([PRUNE, MATCH])
+            .budget(Budget::Definitions),
+        post("/api/definitions/{vhost}/apply", plan::apply, Vhost, Linearizable)
+            .describe("Make a virtual host match a definitions file atomically; an outdated plan or a loss returns 409", One(typed::<AppliedPlan>))
+            .body(schemas::definitions)
+            .query([
+                PRUNE,
+                MATCH,
+                Query::text("plan", "Apply only the plan with this id"),
+                Query::flag("allow_loss", "Apply even if messages are lost, or queues with consumers are deleted"),
+            ])
             .budget(Budget::Definitions),
     ]
 }

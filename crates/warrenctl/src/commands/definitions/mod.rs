@@ -4,6 +4,7 @@
 //! objects. Exported files are readable only by their owner, because they contain secrets.
 
 pub mod file;
+mod plan;
 pub mod rabbitmq_export;
 mod syntax;
 
@@ -45,6 +46,14 @@ pub enum Verb {
     /// Prompts for confirmation if existing users, policies or other objects would change.
     #[command(after_help = "Example: warrenctl definitions import cluster.json --dry-run")]
     Import(Import),
+    /// Show what applying a definitions file to a virtual host would add, change, remove and lose.
+    #[command(after_help = "Example: warrenctl definitions plan shop.yaml --vhost shop --prune")]
+    Plan(plan::PlanOptions),
+    /// Give a virtual host the exchanges, queues, bindings and policies of a file in one atomic change.
+    ///
+    /// Shows the plan and prompts for confirmation. `routing undo` reverses the change.
+    #[command(after_help = "Example: warrenctl definitions apply shop.yaml --vhost shop --prune")]
+    Apply(plan::ApplyOptions),
 }
 
 /// Arguments shared by export and import.
@@ -112,6 +121,8 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             &options.path(),
             *for_rabbitmq,
         ),
+        Verb::Plan(options) => plan::plan(context, options),
+        Verb::Apply(options) => plan::apply(context, options),
         Verb::Import(import) => {
             let Import {
                 options,

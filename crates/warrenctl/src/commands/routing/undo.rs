@@ -74,7 +74,11 @@ fn describe(plan: &RoutingUndo) -> String {
             .map(|more| format!("skipped: {more} more\n")),
     );
     text += &preview::describe_losses(&plan.queues);
-    if plan.objects.iter().any(|object| object.kind == "queue") {
+    if plan
+        .objects
+        .iter()
+        .any(|object| object.kind == "queue" && object.before.is_null())
+    {
         text.push_str("A deleted queue returns empty.\n");
     }
     if (plan.objects.iter()).any(|object| object.kind == "exchange" && object.before.is_null()) {

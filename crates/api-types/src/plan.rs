@@ -1,0 +1,98 @@
+//! The difference between a definitions file and a virtual host, and the result of applying it.
+
+use crate::definitions::WithoutEffect;
+use crate::preview::{Accuracy, Preview};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The change that gives a virtual host the exchanges, queues, bindings and policies of a file.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct DefinitionsPlan {
+    /// Identifies the change and the present state of its objects. Pass it to apply as `plan`.
+    pub id: String,
+    /// The virtual host.
+    pub vhost: String,
+    /// The objects that change, and the losses of the queues that stay.
+    #[serde(flatten)]
+    pub preview: Preview,
+    /// The objects that are pruned together with their messages.
+    pub pruned: Vec<PrunedStore>,
+    /// The objects that the file lacks and pruning keeps, other than built-in and temporary ones.
+    pub kept: Vec<KeptObject>,
+    /// The parts of the file that are left out, or stored without effect.
+    pub without_effect: Vec<WithoutEffect>,
+    /// The effects that an undo does not reverse.
+    pub irreversible: Vec<String>,
+    /// Whether applying the plan needs `allow_loss`.
+    pub needs_allow_loss: bool,
+    /// The number of the file's routing tests, all of which have passed.
+    pub routing_tests: u64,
+}
+
+/// A pruned queue, or a pruned exchange that keeps a history of messages.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct PrunedStore {
+    /// `queue` or `exchange`.
+    pub kind: String,
+    /// The name.
+    pub name: String,
+    /// Its messages in any state, or null if its leader did not respond.
+    pub messages: Option<u64>,
+    /// Its consumers, or null if its leader did not respond.
+    pub consumers: Option<u32>,
+}
+
+/// An object that stays although the file lacks it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct KeptObject {
+    /// `queue`, `exchange` or `policy`.
+    pub kind: String,
+    /// The name.
+    pub name: String,
+    /// Why it stays.
+    pub reason: String,
+}
+
+/// The result of applying a definitions file.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct AppliedPlan {
+    /// The change in the routing history, which an undo takes. Null if there was nothing to do.
+    pub change: Option<u64>,
+    /// The pruned queues that have been deleted.
+    pub deleted_queues: Vec<String>,
+    /// The pruned queues that have only been unbound.
+    pub remaining_queues: Vec<KeptObject>,
+    /// The plan that was applied.
+    pub plan: DefinitionsPlan,
+}
+
+impl DefinitionsPlan {
+    /// Returns whether the virtual host already matches the file.
+    pub fn is_empty(&self) -> bool {
+        self.preview.added + self.preview.changed + self.preview.removed == 0
+    }
+
+    /// Describes each effect that needs `allow_loss`.
+    pub fn losses(&self) -> impl Iterator<Item = String> {
+        let restricted = self.preview.queues.iter().filter(|loss| {
+            loss.total() > 0 || loss.at_risk > 0 || loss.accuracy == Accuracy::Unknown
+        });
+        (self.pruned.iter().filter_map(PrunedStore::loss))
+            .chain(restricted.map(ToString::to_string))
+    }
+}
+
+impl PrunedStore {
+    /// Describes what is lost with the object, if anything.
+    pub fn loss(&self) -> Option<String> {
+        let effect = match self.messages.zip(self.consumers) {
+            Some((0, 0)) => return None,
+            Some((messages, 0)) => format!("is deleted with {messages} messages"),
+            Some((messages, consumers)) => {
+                format!("is deleted with {messages} messages and {consumers} consumers")
+            }
+            None => "may lose messages: it could not be examined".to_owned(),
+        };
+        Some(format!("{} '{}' {effect}", self.kind, self.name))
+    }
+}

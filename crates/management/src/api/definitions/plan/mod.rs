@@ -1,0 +1,222 @@
+//! Plans and applies a definitions file as the topology of one virtual host.
+//!
+//! No node stores a plan. An apply plans again, and compares the id with the one that its caller saw.
+//! The log entry repeats that check for the time until it is applied.
+//!
+//! Once proposed, an apply continues even if the client disconnects.
+
+mod authorize;
+mod file;
+mod link_ends;
+mod report;
+
+use super::import::IMPORT_TIMEOUT;
+use crate::auth::access::{self, Access};
+use crate::error::Error;
+use crate::server::bounds::ResourceLimits;
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Upload};
+use crate::server::listing::run_blocking;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use file::TopologyFile;
+use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
+use warren_api_types::plan::{AppliedPlan, DefinitionsPlan, KeptObject};
+use warren_definitions::routing_tests;
+use warren_model::topology::TopologyChange;
+use warren_model::{Definition, FeatureLevel};
+use warren_node::audit::{self, Actor};
+use warren_node::{ApplyError, Node};
+use warren_routing::Pattern;
+use warren_routing::plan::{PlanError, Prune, STALE_PLAN, plan_topology};
+
+/// The start of an error after which the cluster is as it was.
+const UNCHANGED: &str = "nothing was changed";
+/// The number of losses that a refusal names.
+const NAMED_LOSSES_MAX: usize = 5;
+
+/// A plan, in the forms for the log and for the caller.
+struct Planned {
+    change: TopologyChange,
+    report: DefinitionsPlan,
+    /// The authors that the file names for its policies.
+    authors: Vec<Definition>,
+    permit: OwnedSemaphorePermit,
+}
+
+pub(crate) async fn plan(
+    State(node): NodeState,
+    Extension(bounds): Extension<ResourceLimits>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+    Upload(body): Upload,
+) -> Result<Json<DefinitionsPlan>, Error> {
+    Ok(Json(
+        make_plan(&node, &bounds, &vhost, &parameters, body)
+            .await?
+            .report,
+    ))
+}
+
+pub(crate) async fn apply(
+    State(node): NodeState,
+    Extension(bounds): Extension<ResourceLimits>,
+    Extension(caller): Extension<Access>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+    Upload(body): Upload,
+) -> Result<Json<AppliedPlan>, Error> {
+    if flag(&parameters, "dry_run")? {
+        return Err(Error::bad_request(
+            "apply has no dry_run; request a plan instead",
+        ));
+    }
+    if node.metadata().table().level() < FeatureLevel::TOPOLOGY_CHANGES {
+        return Err(Error::precondition_failed(
+            "applying definitions requires a newer release on all nodes",
+        ));
+    }
+    let (allows_loss, actor) = (flag(&parameters, "allow_loss")?, access::current_actor());
+    let mut planned = make_plan(&node, &bounds, &vhost, &parameters, body).await?;
+    authorize::authorize(&node, &caller, &mut planned.change, &planned.authors)
+        .await
+        .map_err(|error| error.with_context(UNCHANGED))?;
+    if let Some(reason) = find_objection(&planned.report, parameters.get("plan"), allows_loss) {
+        audit::change_refused(&actor, TopologyChange::ACTION, &vhost, &vhost, &reason);
+        return Err(conflict(&reason));
+    }
+    let task = tokio::spawn(async move { commit(&node, planned, allows_loss, &actor).await });
+    let interrupted = |_| Error::unavailable("the apply was interrupted; it is safe to retry");
+    task.await.map_err(interrupted)?.map(Json)
+}
+
+async fn make_plan(
+    node: &Arc<Node>,
+    bounds: &ResourceLimits,
+    vhost: &str,
+    parameters: &QueryParams,
+    body: JsonBody,
+) -> Result<Planned, Error> {
+    let is_pruning = flag(parameters, "prune")?;
+    let pattern = parameters.get("match").map(str::to_owned);
+    match pattern.as_deref() {
+        Some(_) if !is_pruning => return Err(Error::bad_request("match applies only with prune")),
+        // An unset variable in a script must not select the names of all teams.
+        Some("") => {
+            return Err(Error::bad_request(
+                "match is empty; omit it to prune all names",
+            ));
+        }
+        Some(_) | None => {}
+    }
+    // The thread keeps the permit, because it continues if the request ends.
+    let permit = bounds.acquire_plan_permit().await?;
+    let (planner, vhost) = (node.clone(), vhost.to_owned());
+    let (plan, file, tests, permit) = run_blocking(move || {
+        let pattern = (pattern.as_deref().map(Pattern::new).transpose()).map_err(|error| {
+            Error::bad_request(format!("match is not a valid regular expression: {error}"))
+        })?;
+        let tests = routing_tests::check(&body.0, Some(&vhost))?;
+        let file = TopologyFile::parse(&planner, &vhost, body)?;
+        let prune = is_pruning.then(|| Prune {
+            pattern,
+            link_ends: link_ends::find(&planner, &vhost),
+        });
+        let lock_table = || planner.metadata().table().read();
+        match plan_topology(lock_table, &vhost, &file.definitions, prune.as_ref()) {
+            Ok(plan) => Ok((plan, file, tests, permit)),
+            Err(PlanError::Refused(refusals)) => Err(file.refuse(refusals)),
+            Err(error @ PlanError::TooLarge) => Err(Error::bad_request(error.to_string())),
+        }
+    })
+    .await?;
+    let mut report = report::describe(node, &plan, file.left_out).await;
+    report.routing_tests = tests as u64;
+    Ok(Planned {
+        change: plan.change,
+        report,
+        authors: file.authors,
+        permit,
+    })
+}
+
+/// Returns why the caller may not want this plan.
+fn find_objection(
+    plan: &DefinitionsPlan,
+    shown: Option<&str>,
+    allows_loss: bool,
+) -> Option<String> {
+    if let Some(shown) = shown.filter(|shown| *shown != plan.id) {
+        return Some(format!(
+            "the objects concerned, the file or the options have changed since plan '{shown}'; plan again"
+        ));
+    }
+    (plan.needs_allow_loss && !allows_loss).then(|| {
+        let losses = Vec::from_iter(plan.losses().take(NAMED_LOSSES_MAX)).join("; ");
+        format!("{losses}; to accept that, add ?allow_loss=true")
+    })
+}
+
+async fn commit(
+    node: &Node,
+    planned: Planned,
+    allows_loss: bool,
+    actor: &Actor,
+) -> Result<AppliedPlan, Error> {
+    let mut result = AppliedPlan {
+        plan: planned.report,
+        ..AppliedPlan::default()
+    };
+    if planned.change.is_empty() {
+        return Ok(result);
+    }
+    let applied = node
+        .admin()
+        .apply_topology(planned.change, actor, IMPORT_TIMEOUT)
+        .await?;
+    drop(planned.permit);
+    result.change = applied.id;
+    for (name, deleted) in node
+        .admin()
+        .delete_pruned(&applied, allows_loss, actor)
+        .await
+    {
+        match deleted {
+            Ok(()) => result.deleted_queues.push(name),
+            Err(error) => result.remaining_queues.push(KeptObject {
+                kind: "queue".to_owned(),
+                name,
+                reason: error.to_string(),
+            }),
+        }
+    }
+    Ok(result)
+}
+
+/// Parses a flag strictly, so that a mistyped one does not change what a request does.
+fn flag(parameters: &QueryParams, name: &str) -> Result<bool, Error> {
+    (parameters.get(name).map_or(Ok(false), str::parse))
+        .map_err(|_| Error::bad_request(format!("{name} must be true or false")))
+}
+
+fn conflict(reason: &str) -> Error {
+    Error::new(StatusCode::CONFLICT, "conflict", reason).with_context(UNCHANGED)
+}
+
+impl From<ApplyError> for Error {
+    fn from(error: ApplyError) -> Self {
+        match error {
+            ApplyError::Refused(refusal) if refusal.code == STALE_PLAN => {
+                conflict(&format!("{}; plan again", refusal.text))
+            }
+            ApplyError::Refused(refusal) => Self::bad_request(refusal.text).with_context(UNCHANGED),
+            ApplyError::Propose(error) if !error.changed_nothing() => Self::unavailable(format!(
+                "{error}; the change may have been applied; it is safe to retry"
+            )),
+            ApplyError::Propose(_) | ApplyError::Unplaced | ApplyError::Read(_) => {
+                Self::unavailable(error.to_string()).with_context(UNCHANGED)
+            }
+        }
+    }
+}

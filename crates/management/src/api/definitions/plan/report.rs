@@ -1,0 +1,118 @@
+//! Describes a plan: its objects, its losses, and what an undo would not reverse.
+
+use crate::api::preview::{ChangeSet, preview};
+use crate::api::topology::effects::without_effect;
+use std::collections::BTreeSet;
+use warren_api_types::definitions::WithoutEffect;
+use warren_api_types::plan::{DefinitionsPlan, KeptObject, PrunedStore};
+use warren_model::Definition;
+use warren_node::Node;
+use warren_routing::plan::TopologyPlan;
+
+pub(super) async fn describe(
+    node: &Node,
+    planned: &TopologyPlan,
+    left_out: Vec<WithoutEffect>,
+) -> DefinitionsPlan {
+    let (put, remove) = (&planned.change.put, &planned.change.remove);
+    let kept = Vec::from_iter(planned.kept.iter().map(|(definition, reason)| {
+        let (kind, name) = kind_and_name(definition);
+        let reason = reason.to_string();
+        KeptObject { kind, name, reason }
+    }));
+    let mut plan = DefinitionsPlan {
+        id: planned.id.clone(),
+        vhost: planned.change.vhost.clone(),
+        preview: preview(node, ChangeSet { put, remove }).await,
+        pruned: pruned_stores(node, remove).await,
+        kept,
+        without_effect: left_out,
+        ..DefinitionsPlan::default()
+    };
+    for definition in put {
+        tokio::task::consume_budget().await;
+        for what in without_effect(definition) {
+            let object = definition.to_string();
+            plan.without_effect.push(WithoutEffect { object, what });
+        }
+    }
+    // Pruned queues are listed once, with their consumers.
+    let pruned: BTreeSet<_> = (plan.pruned.iter())
+        .filter_map(|store| (store.kind == "queue").then_some(&store.name))
+        .collect();
+    plan.preview
+        .queues
+        .retain(|loss| !pruned.contains(&loss.name));
+    let has_losses = plan.losses().next().is_some();
+    plan.needs_allow_loss = has_losses;
+    plan.irreversible = irreversible(planned, has_losses);
+    plan
+}
+
+async fn pruned_stores(node: &Node, removed: &[Definition]) -> Vec<PrunedStore> {
+    let (mut stores, mut ids) = (Vec::new(), Vec::new());
+    for definition in removed {
+        tokio::task::consume_budget().await;
+        let table = node.metadata().table().read();
+        let store = if let Definition::Queue(queue) = definition {
+            table.queue(&queue.vhost, &queue.name)
+        } else if let Definition::Exchange(exchange) = definition {
+            table.history_queue(&exchange.vhost, &exchange.name)
+        } else {
+            None
+        };
+        if let Some(store) = store {
+            stores.push(kind_and_name(definition));
+            ids.push(store.id);
+        }
+    }
+    let usages = node.admin().queue_usage(ids).await;
+    let rows = stores
+        .into_iter()
+        .zip(usages)
+        .map(|((kind, name), usage)| PrunedStore {
+            kind,
+            name,
+            messages: usage.map(|usage| usage.messages),
+            consumers: usage.map(|usage| usage.consumers),
+        });
+    rows.collect()
+}
+
+fn irreversible(planned: &TopologyPlan, has_losses: bool) -> Vec<String> {
+    if !planned.is_reversible {
+        return vec!["the whole change, which is too large for the routing history".to_owned()];
+    }
+    let change = &planned.change;
+    let adds_queues = change
+        .put
+        .iter()
+        .any(|new| matches!(new, Definition::Queue(_)));
+    let effects = [
+        (adds_queues, "added queues stay, unbound"),
+        (
+            !change.pruned_queues.is_empty(),
+            "pruned queues return empty",
+        ),
+        (
+            has_losses,
+            "lost messages and cancelled consumers do not return",
+        ),
+    ];
+    let effects = effects.into_iter().filter(|(applies, _)| *applies);
+    effects.map(|(_, text)| text.to_owned()).collect()
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "only these kinds are listed by name"
+)]
+fn kind_and_name(definition: &Definition) -> (String, String) {
+    let (kind, name) = match definition {
+        Definition::Queue(queue) => ("queue", queue.name.clone()),
+        Definition::Exchange(exchange) => ("exchange", exchange.name.clone()),
+        Definition::Policy(policy) => ("policy", policy.name.clone()),
+        _ => ("object", definition.to_string()),
+    };
+    (kind.to_owned(), name)
+}
