@@ -110,6 +110,10 @@ pub const ALL: [(&str, &str); 50] = [
         "all nodes that route have the same routing history",
     ),
     (
+        crate::workloads::apply::ATOMIC_APPLY,
+        "each message is routed by the topology before or after an apply or its undo, and pruning loses none",
+    ),
+    (
         crate::workloads::undo::UNDO,
         "an acknowledged change is in the routing history, and exactly one of two concurrent undos reverses it",
     ),

@@ -4,6 +4,7 @@
 //! shared, so that clients conflict. State that a failure leaves unknown is never asserted on: a
 //! client stops using a private name if a change to it got no response.
 
+pub(crate) mod apply;
 mod backup;
 mod consume;
 mod consumer_group;
@@ -74,6 +75,8 @@ pub enum Workload {
     Backup,
     /// Undoes changes to private objects, and compares the nodes' routing histories.
     Undo,
+    /// Applies, undoes and prunes private topologies while messages are published to them.
+    Apply,
     /// Dead-letters messages of both AMQP versions from one private queue to another.
     DeadLetter,
     /// Detaches AMQP 1.0 links with unsettled deliveries, and relies on their credit in between.
@@ -88,7 +91,7 @@ pub enum Workload {
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -108,6 +111,7 @@ impl Workload {
         Self::AwaitSettled,
         Self::Backup,
         Self::Undo,
+        Self::Apply,
         Self::DeadLetter,
         Self::Detach,
         Self::DynamicQueue,
@@ -138,6 +142,7 @@ impl Workload {
             Self::Cancel => "cancel",
             Self::Backup => "backup",
             Self::Undo => "undo",
+            Self::Apply => "apply",
             Self::DeadLetter => "dead-letter",
             Self::Detach => "detach",
             Self::Subscribe => "subscribe",
@@ -248,6 +253,7 @@ impl WorkloadContext {
             Workload::AwaitSettled => queues::await_settled::run(&mut self).await,
             Workload::Cancel => queues::cancel::run(&mut self).await,
             Workload::Undo => undo::run(&mut self).await,
+            Workload::Apply => apply::run(&mut self).await,
             Workload::DeadLetter => queues::dead_letter::run(&mut self).await,
             Workload::Detach => queues::detach::run(&mut self).await,
             Workload::DynamicQueue => queues::dynamic_queue::run(&mut self).await,
