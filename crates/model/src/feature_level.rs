@@ -200,6 +200,8 @@ impl FeatureLevel {
     pub const LOSS_REPORTS: FeatureLevel = FeatureLevel(10);
     /// Nodes agree on a time for messages that steps of their wall clocks do not affect.
     pub const STEADY_CLOCKS: FeatureLevel = FeatureLevel(10);
+    /// Enables requests that search a queue for selected messages.
+    pub const MESSAGE_SEARCH: FeatureLevel = FeatureLevel(10);
     /// Enables requests for the messages that a change would remove from a queue.
     pub const PREVIEWS: FeatureLevel = FeatureLevel(10);
     /// Enables [`Command::UpdateArguments`] and the records of previous arguments.

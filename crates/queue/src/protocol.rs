@@ -10,6 +10,8 @@
 #![allow(missing_docs)]
 
 pub mod link;
+pub mod matcher;
+pub mod search;
 pub mod survey;
 
 use crate::load::{LoadRequest, LoadResponse};
@@ -20,6 +22,7 @@ use bytes::Bytes;
 use link::{LinkNotice, LinkRequest};
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
+use search::{SearchRequest, SearchStep};
 use survey::{Survey, SurveyRequest};
 use warren_model::{
     ConsumerId, ConsumerOptions, Credit, QueueId, SessionId, Settlement, ShardId, Subscription,
@@ -522,6 +525,8 @@ pub enum QueueResponse {
     /// The leader cannot tell the result of an `EarlyCount`. The session must send `Count` once its batch
     /// has an outcome.
     NeedsCommit,
+    /// The response to [`QueueOperation::Search`].
+    Searched(Box<SearchStep>),
 }
 
 /// An administrative operation on a queue. Requires feature level 3.
@@ -560,6 +565,9 @@ pub enum QueueOperation {
     /// Examines a queue or stream for a preview. Response: [`QueueResponse::Survey`]. Requires feature
     /// level 10.
     Survey(Box<SurveyRequest>),
+    /// Like `Browse`, but copies only selected messages. Response: [`QueueResponse::Searched`].
+    /// Requires feature level 10.
+    Search(Box<SearchRequest>),
 }
 
 /// The blocked message groups of a queue. It is empty for a queue without groups.

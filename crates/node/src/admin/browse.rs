@@ -5,9 +5,11 @@
 //! it. After a failure it may be in both queues, but never in neither.
 
 mod delayed;
+mod search;
 mod settled;
 
 pub use delayed::{DelayedId, cancel_delayed};
+pub use search::{ReadyId, Selection};
 pub use settled::{QueueMark, publish_time_max, unfinished_before};
 
 use crate::admin::Admin;
@@ -23,6 +25,7 @@ use crate::cluster::wire::{
 use crate::publish::PublishHandles;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use bytes::Bytes;
+use ring::digest::{Context, SHA256};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -290,6 +293,15 @@ impl QueueBrowser {
     }
 }
 
+/// Returns the part of a message's id that tells it from a later message at the same position.
+fn digest_of(queue: QueueRef, message: &BrowsedMessage) -> u64 {
+    let mut context = Context::new(&SHA256);
+    context.update(&queue.id.0.to_be_bytes());
+    context.update(&message.record);
+    let digest = context.finish().as_ref().first_chunk().copied();
+    u64::from_be_bytes(digest.unwrap_or_default())
+}
+
 /// Fails if an earlier release may lead `target`, and take moved messages for duplicates.
 pub(super) fn check_keeps_moved_messages(
     handles: &PublishHandles,
@@ -355,6 +367,7 @@ fn required_level(operation: &QueueOperation) -> FeatureLevel {
         QueueOperation::Progress => FeatureLevel::MESSAGE_GROUPS,
         QueueOperation::LastValue { .. } => FeatureLevel::EXCHANGE_HISTORY,
         QueueOperation::Survey(_) => FeatureLevel::PREVIEWS,
+        QueueOperation::Search(_) => FeatureLevel::MESSAGE_SEARCH,
         QueueOperation::Load(_) => FeatureLevel::BACKUPS,
     }
 }

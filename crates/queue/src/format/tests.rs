@@ -426,6 +426,44 @@ fn early_counts() -> [(&'static str, Vec<u8>); 2] {
     ]
 }
 
+fn search_messages() -> [(&'static str, Vec<u8>); 2] {
+    use crate::protocol::search::{SearchPurpose, SearchRequest, SearchStep, Selector};
+    let operation = QueueOperation::Search(Box::new(SearchRequest {
+        set: MessageSet::Parked,
+        after: None,
+        before: 2,
+        count: 3,
+        position: Some(4),
+        selector: Selector {
+            message_id: Some("m".into()),
+            routing_key: Some("k".into()),
+            headers: vec![5],
+            body_contains: Some("b".into()),
+            min_age_ms: 6,
+            max_age_ms: Some(7),
+        },
+        purpose: SearchPurpose::Delete,
+    }));
+    let response = QueueResponse::Searched(Box::new(SearchStep {
+        messages: Vec::new(),
+        examined: 2,
+        last: Some(BrowseCursor::default()),
+        is_complete: true,
+        total: 3,
+        next: 4,
+    }));
+    [
+        (
+            "search-10",
+            request(QueueRequestKind::Admin(operation.into())),
+        ),
+        (
+            "searched-10",
+            to_session(ToSession::Response { id: 5, response }),
+        ),
+    ]
+}
+
 fn survey_messages() -> [(&'static str, Vec<u8>); 3] {
     use crate::protocol::survey::{QueueSurvey, Survey, SurveyRequest, SurveyedMessage};
     let response = |response| to_session(ToSession::Response { id: 5, response });
@@ -536,6 +574,7 @@ fn formats_match_golden_bytes() {
         .chain(links::stored_formats())
         .chain(links::requests())
         .chain(links::notices())
+        .chain(search_messages())
         .chain(survey_messages())
         .chain(links::reservations())
         .chain(early_counts());

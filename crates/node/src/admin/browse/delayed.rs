@@ -4,10 +4,9 @@
 //! because the queue was declared again or its shard was recovered. An id therefore includes a digest
 //! of the queue's id and the message, which is compared before anything is removed.
 
-use super::{Bookmark, QueueBrowser, QueueOperationError};
+use super::{Bookmark, QueueBrowser, QueueOperationError, digest_of};
 use crate::admin::Admin;
 use crate::cluster::wire::{BrowseCursor, BrowsedMessage, MessageSet};
-use ring::digest::{Context, SHA256};
 use std::fmt;
 use warren_model::QueueRef;
 
@@ -22,14 +21,10 @@ pub struct DelayedId {
 impl DelayedId {
     /// Returns the id of a message from a queue's delayed set.
     pub fn of(queue: QueueRef, message: &BrowsedMessage) -> Self {
-        let mut context = Context::new(&SHA256);
-        context.update(&queue.id.0.to_be_bytes());
-        context.update(&message.record);
-        let digest = context.finish().as_ref().first_chunk().copied();
         Self {
             due_ms: message.cursor.due_ms,
             position: message.cursor.position,
-            digest: u64::from_be_bytes(digest.unwrap_or_default()),
+            digest: digest_of(queue, message),
         }
     }
 

@@ -650,6 +650,7 @@ fn to_reply(response: QueueResponse) -> HostReply {
         | QueueResponse::Groups(_)
         | QueueResponse::Progress(_)
         | QueueResponse::Survey(_)
+        | QueueResponse::Searched(_)
         | QueueResponse::NeedsReservation(_)
         | QueueResponse::NeedsCommit
         | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(

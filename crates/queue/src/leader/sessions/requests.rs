@@ -454,6 +454,10 @@ impl ServedQueue {
                     |messages| Disposition::Now(QueueResponse::Browsed { messages, next });
                 return messages.map_or(Disposition::Later, respond);
             }
+            QueueOperation::Search(request) => {
+                let respond = |step| Disposition::Now(QueueResponse::Searched(Box::new(step)));
+                return (queue.search_step(request, context)).map_or(Disposition::Later, respond);
+            }
             QueueOperation::LastValue { routing_key } => {
                 // Position 0 is never used, so browsing before position 1 finds nothing.
                 let position = queue.last_value(routing_key).unwrap_or(0);

@@ -18,6 +18,7 @@ mod progress;
 mod reconfigure;
 mod refusals;
 mod resources;
+mod search;
 mod settings;
 mod settings_combined;
 mod streams;

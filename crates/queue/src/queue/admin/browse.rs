@@ -1,20 +1,15 @@
-//! Administrative operations on a queue: statistics, browsing, pausing, purging, and removing or
-//! unparking messages.
+//! Administrative operations on a queue: statistics, pausing, purging, and removing or unparking
+//! messages.
 
-use crate::protocol::{BrowseCursor, BrowsedMessage, MessageSet};
+use crate::protocol::MessageSet;
 use crate::queue::ready::ReadyMessages;
-use crate::queue::records::lookup::{LookupMiss, SizeAccuracy};
+use crate::queue::records::lookup::SizeAccuracy;
 use crate::queue::{MessageInfo, Queue, QueueChange, QueueEnv};
 use crate::stats::{DeduplicationStats, QueueGauges};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeliveryPhase, DeliveryState};
 use warren_model::message::Message;
 use warren_protocol::Properties;
-
-/// The record bytes after which a browse stops. The last message may exceed the limit.
-const BROWSE_BYTES_MAX: usize = 1 << 20;
-/// Maximum messages returned by one browse.
-const BROWSE_MESSAGES_MAX: u32 = 2048;
 
 /// How statistics get the first messages of a queue, if their records are not in memory.
 #[derive(Debug)]
@@ -211,90 +206,6 @@ impl Queue {
         ready.len() + delayed.len() as u64
     }
 
-    /// Copies the messages of `set` that follow the cursor `after` and precede the position
-    /// `before`, in order. Returns `None` if the first record must be read from disk or repaired,
-    /// because an empty result marks the end.
-    pub(crate) fn browse(
-        &mut self,
-        set: MessageSet,
-        (after, before): (Option<BrowseCursor>, u64),
-        count: u32,
-        context: &mut impl QueueEnv,
-    ) -> Option<Vec<BrowsedMessage>> {
-        let count = count.min(BROWSE_MESSAGES_MAX) as usize;
-        let cursors: Vec<BrowseCursor> = match set {
-            MessageSet::Ready if self.is_grouped() => self
-                .ready_in_queue_order(after, before)
-                .take(count)
-                .collect(),
-            MessageSet::Ready => self.ready.iter_after(after, before).take(count).collect(),
-            MessageSet::Delayed => {
-                let delayed = self.delayed_after(after, before, context.now_ms());
-                delayed.take(count).collect()
-            }
-            MessageSet::Parked => {
-                let from = after.map_or(0, |cursor| cursor.position.saturating_add(1));
-                let parked = self
-                    .dead_letters
-                    .iter()
-                    .flat_map(|dead| dead.parked.range(from.min(before)..before));
-                let cursor = |(&position, _)| BrowseCursor {
-                    position,
-                    ..BrowseCursor::default()
-                };
-                parked.map(cursor).take(count).collect()
-            }
-        };
-        let (mut messages, mut bytes) = (Vec::new(), 0);
-        for (n, &cursor) in cursors.iter().enumerate() {
-            let info = self.lookup(cursor.position, context);
-            if matches!(info, Err(LookupMiss::Awaited))
-                || (info.is_err() && self.is_unreadable(cursor.position))
-            {
-                let next = cursors[n..].iter().map(|cursor| cursor.position);
-                self.hint_next(cursor.position, |_, count| next.take(count).collect());
-                return (n > 0).then_some(messages);
-            }
-            let Some(message) =
-                (info.ok()).and_then(|info| self.copy_message(cursor, &info, context))
-            else {
-                break;
-            };
-            bytes += message.record.len();
-            messages.push(message);
-            if bytes >= BROWSE_BYTES_MAX {
-                break;
-            }
-        }
-        Some(messages)
-    }
-
-    fn copy_message(
-        &mut self,
-        cursor: BrowseCursor,
-        info: &MessageInfo,
-        context: &mut impl QueueEnv,
-    ) -> Option<BrowsedMessage> {
-        let parked = self
-            .dead_letters
-            .as_ref()
-            .and_then(|dead| dead.parked.get(&info.position));
-        let since_ms = match parked {
-            Some(parked) => parked.since_ms,
-            None if info.arrived_ms > 0 && self.delay_key(info.position).is_some() => {
-                info.arrived_ms
-            }
-            None => self.waiting_since_ms(info),
-        };
-        Some(BrowsedMessage {
-            cursor,
-            redelivered: self.is_redelivery(info),
-            age_ms: context.now_ms().saturating_sub(since_ms),
-            reason: parked.map(|parked| parked.reason),
-            record: self.annotated_record(info.position, context)?.to_vec(),
-        })
-    }
-
     /// Removes those of `positions` that are in `set` and returns their number.
     pub(crate) fn remove_from(
         &mut self,
@@ -322,7 +233,8 @@ impl Queue {
         position: u64,
         context: &mut impl QueueEnv,
     ) -> bool {
-        if !self.ready.contains(position, self.due_ms(position)) {
+        let due_ms = self.due_ms(position);
+        if !self.ready.contains(position, due_ms) {
             return false;
         }
         let Some((info, accuracy)) = self.estimate(position, context) else {
@@ -331,7 +243,10 @@ impl Queue {
         if accuracy == SizeAccuracy::Estimated {
             self.schedule_recount();
         }
-        self.take_ready(&info)
+        // `take_ready` would count towards the consumers' pace, and so widen the range of messages
+        // that a crash flags as redelivered.
+        self.ready
+            .remove(position, due_ms, info.metadata.body_bytes)
     }
 
     /// Makes those of `positions` that are parked ready again, resetting their TTL and failure

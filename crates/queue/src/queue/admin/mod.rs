@@ -4,4 +4,5 @@ pub(super) mod browse;
 pub(super) mod delayed;
 pub(super) mod load;
 pub(super) mod progress;
+mod search;
 pub(super) mod survey;

@@ -1,0 +1,56 @@
+//! The request with which an operator searches a queue, one bounded step at a time. The leader keeps
+//! no state between the steps.
+
+use super::{BrowseCursor, BrowsedMessage, MessageSet};
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The conditions that a message must all meet. The default selects every message.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub struct Selector {
+    pub message_id: Option<String>,
+    pub routing_key: Option<String>,
+    /// The entries of a field table, in which each number and boolean is given as its text.
+    pub headers: Vec<u8>,
+    pub body_contains: Option<String>,
+    /// Inclusive bounds of [`BrowsedMessage::age_ms`].
+    pub min_age_ms: u64,
+    pub max_age_ms: Option<u64>,
+}
+
+/// What happens to the messages that a search finds.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SearchPurpose {
+    Read,
+    Move,
+    /// The result has empty records.
+    Delete,
+}
+
+/// Asks for up to `count` selected messages that follow the cursor `after` and precede the position
+/// `before`.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct SearchRequest {
+    pub set: MessageSet,
+    pub after: Option<BrowseCursor>,
+    pub before: u64,
+    pub count: u32,
+    /// Restricts the search to the ready message at this position.
+    pub position: Option<u64>,
+    pub selector: Selector,
+    pub purpose: SearchPurpose,
+}
+
+/// The result of one step, which may have found nothing yet.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default)]
+pub struct SearchStep {
+    pub messages: Vec<BrowsedMessage>,
+    pub examined: u64,
+    /// The last message that was examined.
+    pub last: Option<BrowseCursor>,
+    /// Whether no message is left to examine.
+    pub is_complete: bool,
+    /// The number of messages in the set.
+    pub total: u64,
+    /// The position that the queue's next message will get.
+    pub next: u64,
+}
