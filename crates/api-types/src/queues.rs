@@ -15,6 +15,12 @@ pub struct BulkResult {
     /// The bookmark at which the next request resumes, if `more` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
+    /// The number of messages that the request has examined, if `more` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub examined: Option<u64>,
+    /// The number of ready, parked or delayed messages when the request began, if `more` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total: Option<u64>,
     /// The number of dead letters that are returned to each queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queues: Option<BTreeMap<String, u64>>,

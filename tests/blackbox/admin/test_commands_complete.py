@@ -94,6 +94,7 @@ CASES = {
     "queue quorum-status": Case(f"q {IN}"), "queue transfer-leader": Case(f"q node2 {IN}"), "queue grow": Case("node2"), "queue shrink": Case("node2 --yes", DATA),
     "queue purge": Case(f"q --yes {IN}"), "queue pause": Case(f"q2 {IN}", first=(f"queue declare q2 {IN}",)), "queue resume": Case(f"q {IN}"), "queue parked": Case(f"q {IN}"),
     "message peek": Case(f"q {IN}"), "message move": Case(f"q q {IN}"), "message return": Case(f"q {IN}"),
+    "message delete": Case(f"q --message-id none --yes {IN}"),
     "message consume": Case(f"q --until-empty {IN}"), "queue delayed": Case(f"q {IN}"), "stream peek": Case(f"s {IN}"),
     "stream tail": Case(f"s {IN}", first=(f"message publish --key s --payload x {IN}",)),
     "queue groups": Case(f"q {IN}"), "queue await-settled": Case(f"q absent {IN}", DATA),

@@ -88,6 +88,7 @@ CHANGES = [
     ("PUT", "stream/super-streams/%2F/ws", {"partitions": 1}), ("DELETE", "stream/super-streams/%2F/ws", None),
     ("PUT", "queues/%2F/w/pause", None), ("DELETE", "queues/%2F/w/pause", None), ("POST", "queues/%2F/w/move", {"queue": "w"}), ("POST", "queues/%2F/w/return", {}),
     ("DELETE", "queues/%2F/w/delayed/1-1-1", None), ("POST", "queues/%2F/w/delayed/purge", None), ("POST", "queues/%2F/w/consume", {"close": True}),
+    ("POST", "queues/%2F/w/messages/search", {}), ("POST", "queues/%2F/w/messages/delete", {"message_id": "none"}),
     ("DELETE", "queues/%2F/w/parked", None), ("POST", "queues/%2F/w/parked/return", None), ("POST", "queues/%2F/w/parked/move", {"queue": "w"}),
     *(("POST", f"restores/{'0' * 32}/{step}", None) for step in ("check", "begin", "load", "finish", "links", "end")), ("POST", "restores/abort", None), ("POST", "restores/preview", {}),
     ("POST", "parameters/c/%2F/w/preview", {"value": 1}),

@@ -70,6 +70,8 @@ CHANGES = {
     ("post", "/api/parameters/{component}/{vhost}/{name}/preview"): {"value": {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "other"}},
     ("post", "/api/exchanges/{vhost}/{exchange}/publish"): MESSAGE,
     ("post", "/api/queues/{vhost}/{queue}/get"): GET,
+    ("post", "/api/queues/{vhost}/{queue}/messages/search"): {"min_age_ms": 0},
+    ("post", "/api/queues/{vhost}/{queue}/messages/delete"): {"message_id": "none"},
     ("post", "/api/queues/{vhost}/{queue}/return"): {"dry_run": True},
     ("post", "/api/queues/{vhost}/{queue}/move"): {"queue": "idle", "count": 1},
     ("post", "/api/queues/{vhost}/{queue}/parked/move"): {"queue": "idle"},

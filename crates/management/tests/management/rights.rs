@@ -81,6 +81,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         post streams/{vhost}/{queue}/truncate, put streams/{vhost}/{queue}/offsets/{name}, delete streams/{vhost}/{queue}/offsets/{name},
         put stream/super-streams/{vhost}/{name}, delete stream/super-streams/{vhost}/{name},
         put queues/{vhost}/{queue}/pause, delete queues/{vhost}/{queue}/pause, get queues/{vhost}/{queue}/messages,
+        post queues/{vhost}/{queue}/messages/search, post queues/{vhost}/{queue}/messages/delete,
         post queues/{vhost}/{queue}/move, post queues/{vhost}/{queue}/return, get queues/{vhost}/{queue}/parked,
         get queues/{vhost}/{queue}/delayed, delete queues/{vhost}/{queue}/delayed/{id}, post queues/{vhost}/{queue}/delayed/purge,
         get queues/{vhost}/{queue}/groups, get queues/{vhost}/{queue}/settled,

@@ -196,9 +196,8 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
             use message::Verb::*;
             match verb {
                 Peek(_) => true,
-                Publish(_) | Consume(_) | Get(_) | Move(_) | Return(_) | Import(_) | Purge(_) => {
-                    false
-                }
+                Publish(_) | Consume(_) | Get(_) | Move(_) | Return(_) | Delete(_) | Import(_)
+                | Purge(_) => false,
             }
         }
         Noun::Migrate(verb) => {

@@ -1,198 +1,36 @@
-//! Handlers that browse a queue's ready and parked messages without consuming them, move them,
+//! Handlers that browse and search a queue's messages without consuming them, move or delete them,
 //! return dead letters to their source queues, and pause the queue. A parked message is one that
 //! had to be dead-lettered but had no destination.
 //!
 //! The AMQP permissions apply: `read` on the queue, and `configure` to pause it. Sending a message
 //! to another queue requires the permissions for publishing to that queue through the default
 //! exchange.
-//!
-//! A request works for at most `WORK_TIME_MAX`. If messages remain, the response has `more` set and
-//! a bookmark in `from`. Passing that bookmark as the `from` query parameter resumes the operation.
 
-use crate::api::messages::page::MessagePage;
-use crate::api::messages::{optional_u64, stream};
+use super::page::MessagePage;
+use super::scan::{QueueScan, find_queue};
+use super::{optional_u64, selection, stream};
 use crate::api::topology::queues;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
-use crate::json::arguments;
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::extract::State;
 use axum::http::{Method, StatusCode};
 use axum::{Extension, Json};
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
 use warren_api_types::queues::BulkResult;
 use warren_model::QueueRef;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
-use warren_node::browse::{self, Bookmark, QueueBrowser, QueueOperationError};
-use warren_node::{Node, audit};
+use warren_node::audit;
+use warren_node::browse::{self, QueueOperationError, Selection};
 use warren_protocol::Properties;
 use warren_queue::death::DeathOrigin;
 use warren_queue::delivery_state::DeathReason;
 use warren_queue::headers::rewrite_for_delivery;
+use warren_queue::protocol::search::SearchPurpose;
 use warren_queue::protocol::{BrowsedMessage, MessageSet};
-
-/// Maximum time that one request spends moving or deleting messages.
-const WORK_TIME_MAX: Duration = Duration::from_secs(8);
-
-impl From<QueueOperationError> for Error {
-    fn from(error: QueueOperationError) -> Self {
-        match error {
-            QueueOperationError::Deleted => Self::not_found(error.to_string()),
-            // Not 503, because a retry through a node of an earlier release would lose the messages.
-            QueueOperationError::TargetDeduplicates => Self::bad_request(error.to_string()),
-            QueueOperationError::Unsupported
-            | QueueOperationError::TimedOut
-            | QueueOperationError::Recovered
-            | QueueOperationError::TargetRefused => Self::unavailable(error.to_string()),
-        }
-    }
-}
-
-/// Like [`browse::find`], for an operation that streams do not support.
-pub(super) async fn find_queue(
-    node: &Node,
-    login: &HttpLogin,
-    vhost: &str,
-    name: &str,
-    configures: bool,
-) -> Result<QueueRef, Error> {
-    let queue = browse::find(node.admin(), &login.principal, vhost, name, configures).await?;
-    match node.streams().find(vhost, name) {
-        Ok(_) => Err(Error::bad_request(format!(
-            "'{name}' is a stream, which does not support this operation; to read it, use `warrenctl stream peek NAME` or `warrenctl stream tail NAME`"
-        ))),
-        Err(_) => Ok(queue),
-    }
-}
-
-/// The state of one request's pass over a queue's messages.
-struct QueueScan {
-    node: Arc<Node>,
-    login: HttpLogin,
-    vhost: String,
-    name: String,
-    walk: QueueBrowser,
-    deadline: Instant,
-    messages: u64,
-    /// The bookmark at which the next request should resume, set if the deadline has passed.
-    resume_from: Option<String>,
-    /// The action name for the audit log. Set only for operations that modify the queue.
-    action: Option<&'static str>,
-}
-
-/// Writes the audit record on drop, because a request that failed or was cancelled may still have
-/// changed the queue.
-impl Drop for QueueScan {
-    fn drop(&mut self) {
-        if let Some(action) = self.action {
-            let detail = format!("{} messages", self.messages);
-            audit::queue_changed(
-                &self.login.audit_actor(),
-                action,
-                &self.vhost,
-                &self.name,
-                &detail,
-            );
-        }
-    }
-}
-
-impl QueueScan {
-    async fn start(
-        node: Arc<Node>,
-        login: HttpLogin,
-        (vhost, name): (String, String),
-        message_set: Option<Extension<MessageSet>>,
-        parameters: &QueryParams,
-    ) -> Result<Self, Error> {
-        let from = parameters
-            .get("from")
-            .map_or(Some(Bookmark::START), Bookmark::parse)
-            .ok_or_else(|| {
-                Error::bad_request("from must be a bookmark returned by an earlier response")
-            })?;
-        let queue = find_queue(&node, &login, &vhost, &name, false).await?;
-        Ok(Self {
-            walk: QueueBrowser::new(
-                node.admin(),
-                queue,
-                message_set.map_or(MessageSet::Ready, |message_set| message_set.0),
-                from,
-            ),
-            node,
-            login,
-            vhost,
-            name,
-            deadline: Instant::now() + WORK_TIME_MAX,
-            messages: 0,
-            resume_from: None,
-            action: None,
-        })
-    }
-
-    /// Returns the next batch of messages, or `None` once `limit` messages are processed, none
-    /// remain, or the deadline has passed.
-    async fn next_batch(
-        &mut self,
-        limit: Option<u64>,
-    ) -> Result<Option<Vec<BrowsedMessage>>, Error> {
-        let remaining = limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.messages));
-        let before = self.walk.bookmark();
-        let found = self
-            .walk
-            .next(u32::try_from(remaining).unwrap_or(u32::MAX))
-            .await?;
-        let must_resume = !found.is_empty() && Instant::now() >= self.deadline;
-        self.resume_from = before.encode().filter(|_| must_resume);
-        Ok(Some(found).filter(|found| !found.is_empty() && self.resume_from.is_none()))
-    }
-
-    /// Resolves a destination queue after checking that the user may publish to it. Returns `None`
-    /// if the queue does not exist.
-    async fn resolve_destination(&self, name: &str) -> Result<Option<QueueRef>, Error> {
-        self.login
-            .principal
-            .decide(|| self.find_destination(name))
-            .await
-    }
-
-    fn find_destination(&self, name: &str) -> Result<Option<QueueRef>, Error> {
-        let (table, user) = (self.node.metadata().table().read(), &self.login.principal);
-        self.node
-            .access()
-            .check_publish(&table, user, &self.vhost, "", name.as_bytes())?;
-        if self
-            .node
-            .access()
-            .skips_queue(&table, user, &self.vhost, name)
-        {
-            return Err(Error::not_authorised(format!(
-                "user '{}' may not write to queue '{name}'",
-                user.name()
-            )));
-        }
-        let view = table.queue(&self.vhost, name);
-        Ok(view.map(|view| QueueRef {
-            id: view.id,
-            location: view.place,
-        }))
-    }
-
-    fn finish(self) -> Json<BulkResult> {
-        Json(BulkResult {
-            messages: self.messages,
-            more: self.resume_from.is_some(),
-            from: self.resume_from.clone(),
-            ..BulkResult::default()
-        })
-    }
-}
 
 /// Pauses a queue's deliveries (PUT) or resumes them (DELETE).
 pub(crate) async fn pause(
@@ -229,22 +67,74 @@ pub(crate) async fn browse(
         let mut response = stream::read(&node, &login, &names, &parameters).await?;
         return Ok(Json(response["messages"].take()));
     }
-    let mut scan = QueueScan::start(node.clone(), login, names, message_set, &parameters).await?;
+    let set = message_set.map_or(MessageSet::Ready, |set| set.0);
+    let mut scan = QueueScan::start(node.clone(), login, names, set, &parameters).await?;
     let mut page = MessagePage::new(&parameters, &node)?;
-    while page.has_room()
-        && let Some(batch) = scan.next_batch(Some(page.count.into())).await?
-    {
-        scan.messages += batch.len() as u64;
-        for found in batch {
-            let fields = [
-                ("redelivered", found.redelivered.into()),
-                ("age_ms", found.age_ms.into()),
-            ];
-            let reason = found.reason.map(|reason| ("reason", reason.name().into()));
-            page.push(&found.record, fields.into_iter().chain(reason))?;
-        }
-    }
+    scan.fill(&mut page).await?;
     Ok(Json(page.rows.into()))
+}
+
+/// Returns a page of the selected ready messages without changing them.
+pub(crate) async fn search(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    PathParams(names): PathParams<(String, String)>,
+    parameters: QueryParams,
+    body: JsonBody,
+) -> Result<Json<Value>, Error> {
+    let mut page = MessagePage::new(&parameters, &node)?;
+    let mut scan = QueueScan::start(node, login, names, MessageSet::Ready, &parameters).await?;
+    // Clients take a successful search as proof that no node ignores the selection of a move.
+    if !scan.browser.supports_selection() {
+        return Err(QueueOperationError::Unsupported.into());
+    }
+    scan.selection = selection::parse_strictly(&body, &[])?;
+    scan.fill(&mut page).await?;
+    let from = scan.rest();
+    let mut response =
+        json!({"examined": scan.examined, "total": scan.total, "more": from.is_some()});
+    if let Some(from) = from {
+        response["from"] = from.into();
+    }
+    response["messages"] = page.rows.into();
+    Ok(Json(response))
+}
+
+/// Deletes the selected ready messages. Like a purge, it does not dead-letter them.
+pub(crate) async fn delete(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    PathParams(names): PathParams<(String, String)>,
+    parameters: QueryParams,
+    body: JsonBody,
+) -> Result<Json<BulkResult>, Error> {
+    let mut scan = QueueScan::start(node, login, names, MessageSet::Ready, &parameters).await?;
+    scan.selection = selection::parse_strictly(&body, &["count", "dry_run"])?;
+    scan.limit = optional_u64(&body, "count")?;
+    if scan.selection == Selection::default() {
+        return Err(Error::bad_request(
+            "no condition selects the messages to delete; to delete all, purge the queue",
+        ));
+    }
+    if body.flag("dry_run")? {
+        return count_selected(scan).await;
+    }
+    scan.action = Some("message.delete");
+    while let Some(found) = scan.next_batch(SearchPurpose::Delete).await? {
+        scan = scan.delete_batch(positions_of(&found)).await?;
+    }
+    Ok(scan.finish())
+}
+
+async fn count_selected(mut scan: QueueScan) -> Result<Json<BulkResult>, Error> {
+    while let Some(found) = scan.next_batch(SearchPurpose::Delete).await? {
+        scan.messages += found.len() as u64;
+    }
+    Ok(scan.finish())
+}
+
+fn positions_of(messages: &[BrowsedMessage]) -> Vec<u64> {
+    messages.iter().map(|found| found.cursor.position).collect()
 }
 
 /// An action that empties a queue's set of parked or delayed messages.
@@ -268,21 +158,21 @@ pub(crate) async fn empty_set(
         SetAction::ReturnParked => (MessageSet::Parked, "parked.return"),
         SetAction::CancelDelayed => (MessageSet::Delayed, "delayed.purge"),
     };
-    let mut scan = QueueScan::start(node, login, names, Some(Extension(set)), &parameters).await?;
+    let mut scan = QueueScan::start(node, login, names, set, &parameters).await?;
     scan.action = Some(audited);
-    while let Some(found) = scan.next_batch(None).await? {
-        let positions = found.iter().map(|found| found.cursor.position).collect();
-        scan.messages += match action {
+    while let Some(found) = scan.next_batch(SearchPurpose::Delete).await? {
+        let positions = positions_of(&found);
+        match action {
             SetAction::DeleteParked | SetAction::CancelDelayed => {
-                scan.walk.remove(positions).await?
+                scan = scan.delete_batch(positions).await?;
             }
-            SetAction::ReturnParked => scan.walk.unpark(positions).await?,
-        };
+            SetAction::ReturnParked => scan.messages += scan.browser.unpark(positions).await?,
+        }
     }
     Ok(scan.finish())
 }
 
-/// Moves messages to another queue.
+/// Moves the selected messages to another queue.
 pub(crate) async fn move_to(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
@@ -291,24 +181,25 @@ pub(crate) async fn move_to(
     parameters: QueryParams,
     body: JsonBody,
 ) -> Result<Json<BulkResult>, Error> {
-    let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
-    let (name, limit) = (body.required_str("queue")?, optional_u64(&body, "count")?);
+    let set = message_set.map_or(MessageSet::Ready, |set| set.0);
+    let mut scan = QueueScan::start(node, login, names, set, &parameters).await?;
+    let name = body.required_str("queue")?;
+    scan.selection = selection::parse(&body)?;
+    scan.limit = optional_u64(&body, "count")?;
     let target = scan
         .resolve_destination(name)
         .await?
         .ok_or_else(|| queues::queue_not_found(&scan.vhost, name))?;
+    if body.flag("dry_run")? {
+        return count_selected(scan).await;
+    }
     scan.action = Some("message.move");
-    while let Some(found) = scan.next_batch(limit).await? {
-        let outgoing = found.iter().filter_map(|f| {
-            Some((
-                f.cursor.position,
-                record_for_resend(&f.record, None)?,
-                target,
-            ))
-        });
-        scan.walk
-            .move_messages(outgoing.collect(), &mut scan.messages)
-            .await?;
+    while let Some(found) = scan.next_batch(SearchPurpose::Move).await? {
+        let outgoing = Vec::from_iter(found.into_iter().filter_map(|found| {
+            let record = record_for_resend(&found.record, None)?;
+            Some((found.cursor.position, record, target))
+        }));
+        scan = scan.move_batch(outgoing).await?;
     }
     Ok(scan.finish())
 }
@@ -335,8 +226,6 @@ fn record_for_resend(record: &[u8], origin: Option<DeathOrigin<'_>>) -> Option<B
 /// Selects the dead letters to return to their source queues.
 struct DeadLetterFilter {
     reason: Option<String>,
-    age_ms: std::ops::RangeInclusive<u64>,
-    headers: Map<String, Value>,
     /// Also selects messages whose `x-death` header Warren did not write. A publisher can name any
     /// queue in that header.
     foreign: bool,
@@ -354,15 +243,8 @@ impl DeadLetterFilter {
                 reasons.join(", ")
             )));
         }
-        let headers = body
-            .0
-            .get("headers")
-            .map_or(Some(Map::new()), |headers| headers.as_object().cloned());
         Ok(Self {
             reason: reason.map(str::to_owned),
-            age_ms: optional_u64(body, "min_age_ms")?.unwrap_or(0)
-                ..=optional_u64(body, "max_age_ms")?.unwrap_or(u64::MAX),
-            headers: headers.ok_or_else(|| Error::bad_request("headers must be an object"))?,
             foreign: body.flag("foreign")?,
         })
     }
@@ -375,20 +257,12 @@ impl DeadLetterFilter {
         let headers = Properties::parse(Message::read(&found.record, 0).ok()?.properties)
             .ok()?
             .headers?;
-        let has_headers = self.headers.is_empty() || {
-            let all = arguments::to_json(headers.as_bytes());
-            self.headers
-                .iter()
-                .all(|(name, value)| name != "BCC" && all.get(name) == Some(value))
-        };
         let has_reason = |origin: &DeathOrigin<'_>| {
             self.reason
                 .as_ref()
                 .is_none_or(|r| r.as_bytes() == origin.reason)
         };
-        DeathOrigin::from_headers(headers).filter(|origin| {
-            has_reason(origin) && has_headers && self.age_ms.contains(&found.age_ms)
-        })
+        DeathOrigin::from_headers(headers).filter(has_reason)
     }
 }
 
@@ -401,16 +275,17 @@ pub(crate) async fn return_dead_letters(
     parameters: QueryParams,
     body: JsonBody,
 ) -> Result<Json<BulkResult>, Error> {
-    let mut scan = QueueScan::start(node, login, names, None, &parameters).await?;
+    let mut scan = QueueScan::start(node, login, names, MessageSet::Ready, &parameters).await?;
+    scan.selection = selection::parse(&body)?;
     let (filter, is_dry_run) = (DeadLetterFilter::parse(&body)?, body.flag("dry_run")?);
     scan.action = (!is_dry_run).then_some("message.return");
     let mut source_queues: BTreeMap<String, (Option<QueueRef>, u64)> = BTreeMap::new();
-    while let Some(found) = scan.next_batch(None).await? {
+    while let Some(batch) = scan.next_batch(SearchPurpose::Move).await? {
         let mut outgoing = Vec::new();
-        for (found, origin) in found
-            .iter()
-            .filter_map(|f| Some((f, filter.matching_origin(f)?)))
-        {
+        for found in batch {
+            let Some(origin) = filter.matching_origin(&found) else {
+                continue;
+            };
             let name = String::from_utf8_lossy(origin.queue);
             let source_queue = match source_queues.get(&*name) {
                 Some((source_queue, _)) => *source_queue,
@@ -431,9 +306,7 @@ pub(crate) async fn return_dead_letters(
         if is_dry_run {
             scan.messages += outgoing.len() as u64;
         } else if !outgoing.is_empty() {
-            scan.walk
-                .move_messages(outgoing, &mut scan.messages)
-                .await?;
+            scan = scan.move_batch(outgoing).await?;
         }
     }
     let mut response = scan.finish();

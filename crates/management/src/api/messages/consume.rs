@@ -9,8 +9,8 @@
 //! receipt works once, so a repeated request cannot acknowledge messages that nobody has seen.
 
 use super::amqp::{FetchedMessage, LocalClient, SettleMode};
-use super::browse::find_queue;
 use super::page::COUNT_MAX;
+use super::scan::find_queue;
 use super::transfer::exact_fields;
 use super::{fetch, message_json, optional_u64};
 use crate::auth::access::HttpLogin;

@@ -1,8 +1,8 @@
 //! Handlers that list a queue's delayed messages and cancel one. Like a purge, both require the read
 //! permission.
 
-use super::browse::find_queue;
 use super::page::MessagePage;
+use super::scan::find_queue;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
 use crate::server::extract::{NodeState, PathParams, QueryParams};

@@ -1,7 +1,7 @@
 //! The handler that lists a queue's blocked message groups. It requires the read permission, because
 //! keys are message data.
 
-use super::browse::find_queue;
+use super::scan::find_queue;
 use crate::auth::access::{Access, HttpLogin};
 use crate::error::Error;
 use crate::limits::PEER_TIMEOUT;

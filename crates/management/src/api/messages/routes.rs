@@ -1,7 +1,7 @@
 //! The routes that operate on messages as the calling user.
 
 use super::browse::SetAction;
-use super::{browse, consume, delayed, groups, schemas, settled, stream, transfer};
+use super::{browse, consume, delayed, groups, scan, schemas, settled, stream, transfer};
 use crate::auth::rights::AccessRule::{Administrator, Vhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Array, Done, One};
@@ -14,6 +14,11 @@ use warren_queue::protocol::MessageSet;
 const FROM: Query = Query::text(
     "from",
     "Bookmark from an earlier response with `more` set; resumes from there",
+);
+const WORK_MS: Query = Query::new(
+    "work_ms",
+    || range(0, scan::WORK_MS_MAX),
+    "Milliseconds after which the request returns with `more` set; default 8000",
 );
 const COUNT: Query = Query::new(
     "count",
@@ -46,10 +51,20 @@ pub(crate) fn routes() -> Vec<Route> {
             .describe("Browse the first `count` ready messages without consuming them", Array(schemas::peeked))
             .query([COUNT, TRUNCATE])
             .budget(Budget::Session),
+        post("/api/queues/{vhost}/{queue}/messages/search", browse::search, Vhost, Linearizable)
+            .describe("Search the ready messages without consuming them", One(schemas::search_page))
+            .body(schemas::new_search)
+            .query([COUNT, TRUNCATE, FROM, WORK_MS])
+            .budget(Budget::Session),
+        post("/api/queues/{vhost}/{queue}/messages/delete", browse::delete, Vhost, Linearizable)
+            .describe("Delete selected ready messages", One(typed::<BulkResult>))
+            .body(schemas::new_deletion)
+            .query([FROM, WORK_MS])
+            .budget(Budget::Session),
         post("/api/queues/{vhost}/{queue}/move", browse::move_to, Vhost, Linearizable)
             .describe("Move ready messages to another queue", One(typed::<BulkResult>))
             .body(schemas::new_move)
-            .query([FROM])
+            .query([FROM, WORK_MS])
             .budget(Budget::Session),
         post("/api/queues/{vhost}/{queue}/import", transfer::import, Administrator, Linearizable)
             .describe("Append the messages of an offline export to a queue, without routing them", Done)
@@ -58,7 +73,7 @@ pub(crate) fn routes() -> Vec<Route> {
         post("/api/queues/{vhost}/{queue}/return", browse::return_dead_letters, Vhost, Linearizable)
             .describe("Return dead letters to the queues from which they were last dead-lettered", One(typed::<BulkResult>))
             .body(schemas::new_return)
-            .query([FROM])
+            .query([FROM, WORK_MS])
             .budget(Budget::Session),
         get("/api/queues/{vhost}/{queue}/parked", browse::browse, Vhost, Linearizable)
             .describe("Browse the first `count` parked messages, with the reason for each", Array(schemas::peeked))
@@ -67,18 +82,18 @@ pub(crate) fn routes() -> Vec<Route> {
             .with(MessageSet::Parked),
         delete("/api/queues/{vhost}/{queue}/parked", browse::empty_set, Vhost, Linearizable)
             .describe("Delete the parked messages", One(typed::<BulkResult>))
-            .query([FROM])
+            .query([FROM, WORK_MS])
             .budget(Budget::Session)
             .with(SetAction::DeleteParked),
         post("/api/queues/{vhost}/{queue}/parked/return", browse::empty_set, Vhost, Linearizable)
             .describe("Make the parked messages ready again", One(typed::<BulkResult>))
-            .query([FROM])
+            .query([FROM, WORK_MS])
             .budget(Budget::Session)
             .with(SetAction::ReturnParked),
         post("/api/queues/{vhost}/{queue}/parked/move", browse::move_to, Vhost, Linearizable)
             .describe("Move parked messages to another queue", One(typed::<BulkResult>))
             .body(schemas::new_move)
-            .query([FROM])
+            .query([FROM, WORK_MS])
             .budget(Budget::Session)
             .with(MessageSet::Parked),
         get("/api/queues/{vhost}/{queue}/delayed", delayed::list, Vhost, Linearizable)
@@ -90,7 +105,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .budget(Budget::Session),
         post("/api/queues/{vhost}/{queue}/delayed/purge", browse::empty_set, Vhost, Linearizable)
             .describe("Cancel all delayed messages", One(typed::<BulkResult>))
-            .query([FROM])
+            .query([FROM, WORK_MS])
             .budget(Budget::Session)
             .with(SetAction::CancelDelayed),
         get("/api/queues/{vhost}/{queue}/groups", groups::list, Vhost, Linearizable)

@@ -18,6 +18,7 @@ pub(crate) fn message() -> Schema {
 pub(crate) fn peeked() -> Schema {
     content()
         .explained("age_ms", integer(), "The time since the message entered the queue")
+        .explained("id", text(), "Selects this ready message in a later request")
         .explained("reason", text(), "Why a parked message was dead-lettered")
         .explained("offset", count(), "The offset of a stream's message")
         .explained("timestamp_ms", count(), "The Unix time at which a stream's message was appended")
@@ -133,8 +134,42 @@ pub(crate) fn new_get() -> Schema {
         .named("NewGet")
 }
 
-pub(crate) fn new_move() -> Schema {
+#[rustfmt::skip]
+fn selection() -> Schema {
     object()
+        .explained("id", text(), "The `id` of one browsed message")
+        .field("message_id routing_key", text())
+        .explained("headers", object(), "Required headers; a number or boolean equals its text")
+        .explained("body_contains", text(), "Case-sensitive text in the body")
+        .field("min_age_ms max_age_ms", count())
+}
+
+pub(crate) fn new_search() -> Schema {
+    selection().named("NewSearch")
+}
+
+#[rustfmt::skip]
+pub(crate) fn search_page() -> Schema {
+    object()
+        .field("messages", array(peeked()))
+        .explained("examined", count(), "The number of messages that the request has examined")
+        .explained("total", count(), "The number of ready messages when it examined the first")
+        .explained("more", boolean(), "Whether messages remain to be examined")
+        .explained("from", text(), "The bookmark at which the next request resumes")
+        .required("messages examined total more")
+        .named("SearchPage")
+}
+
+pub(crate) fn new_deletion() -> Schema {
+    selection()
+        .field("count", count())
+        .field("dry_run", boolean())
+        .named("NewMessageDeletion")
+}
+
+pub(crate) fn new_move() -> Schema {
+    selection()
+        .field("dry_run", boolean())
         .field("queue", text())
         .field("count", count())
         .required("queue")
@@ -143,10 +178,8 @@ pub(crate) fn new_move() -> Schema {
 
 pub(crate) fn new_return() -> Schema {
     let reasons = ["rejected", "expired", "maxlen", "delivery_limit"];
-    object()
+    selection()
         .field("reason", choice(&reasons))
-        .field("headers", object())
         .field("dry_run foreign", boolean())
-        .field("min_age_ms max_age_ms", count())
         .named("NewReturn")
 }

@@ -1,6 +1,6 @@
 //! The handler that `warrenctl queue await-settled` polls.
 
-use super::browse::find_queue;
+use super::scan::find_queue;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
 use crate::server::extract::{NodeState, PathParams, QueryParams};

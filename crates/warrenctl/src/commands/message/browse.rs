@@ -1,20 +1,18 @@
-//! Subcommands of `queue` and `message` that operate on a queue's contents: peek, move, return dead
-//! letters, manage parked messages, and pause deliveries.
+//! Subcommands of `queue` and `message` that operate on a queue's contents: peek, move, delete, return
+//! dead letters, manage parked messages, and pause deliveries.
 //!
-//! A parked message is a dead letter that had no destination and stays in its queue. The node
-//! limits the duration of a bulk request and returns a cursor when time runs out;
-//! `send_with_cursor` repeats the request until it completes.
+//! A parked message is a dead letter that had no destination and stays in its queue.
 
 use serde_json::{Value, json};
-use warren_api_types::queues::BulkResult;
 
-use super::amqp10;
-use crate::client::{Method, Request};
+use super::selection::MessageSelection;
+use super::{amqp10, scan};
+use crate::client::Method;
+use crate::commands::Context;
 use crate::commands::listing::VhostResource;
-use crate::commands::{Context, arguments};
 use crate::failure::Failure;
-use crate::output;
 
+const SEARCH: &str = "messages/search";
 /// Columns of a message list. The last one applies only to parked messages.
 const COLUMNS: [&str; 7] = [
     "routing_key",
@@ -28,6 +26,15 @@ const COLUMNS: [&str; 7] = [
 const WIDE_ONLY: [&str; 1] = ["properties"];
 
 /// Arguments of `message peek`.
+#[derive(Debug, clap::Args)]
+pub struct Search {
+    #[command(flatten)]
+    shown: Peek,
+    #[command(flatten)]
+    selection: MessageSelection,
+}
+
+/// Arguments of the commands that list messages.
 #[derive(Debug, clap::Args)]
 pub struct Peek {
     #[command(flatten)]
@@ -71,9 +78,29 @@ pub struct Move {
     queue: VhostResource,
     /// Destination queue.
     target: String,
-    /// Maximum number of messages; defaults to all ready messages.
+    /// Maximum number of messages; defaults to all that are selected.
     #[arg(long)]
     count: Option<u64>,
+    /// Show how many messages would be moved, without moving any.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    selection: MessageSelection,
+}
+
+/// Arguments of `message delete`.
+#[derive(Debug, clap::Args)]
+pub struct Delete {
+    #[command(flatten)]
+    queue: VhostResource,
+    /// Maximum number of messages; defaults to all that are selected.
+    #[arg(long)]
+    count: Option<u64>,
+    /// Show how many messages would be deleted, without deleting any.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    selection: MessageSelection,
 }
 
 /// Arguments of `message return`.
@@ -84,15 +111,6 @@ pub struct Return {
     /// Return only messages last dead-lettered for this reason.
     #[arg(long, value_parser = ["rejected", "expired", "maxlen", "delivery_limit"])]
     reason: Option<String>,
-    /// Return only messages that entered this queue at least SECONDS ago.
-    #[arg(long, value_name = "SECONDS")]
-    older_than: Option<u32>,
-    /// Return only messages that entered this queue at most SECONDS ago.
-    #[arg(long, value_name = "SECONDS")]
-    newer_than: Option<u32>,
-    /// Return only messages with this header; may be repeated.
-    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = arguments::pair)]
-    headers: Vec<(String, Value)>,
     /// Include messages whose x-death header was written by another broker or a publisher, and so
     /// may name any queue.
     #[arg(long)]
@@ -100,6 +118,8 @@ pub struct Return {
     /// Show how many messages would go to each queue, without moving any.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    selection: MessageSelection,
 }
 
 fn path(queue: &VhostResource, endpoint: &str) -> String {
@@ -122,8 +142,22 @@ pub fn set_paused(context: &Context, queue: &VhostResource, paused: bool) -> Res
 }
 
 /// Shows ready messages.
-pub fn peek(context: &Context, options: &Peek) -> Result<(), Failure> {
-    show(context, options, "messages", &COLUMNS[..COLUMNS.len() - 1])
+pub fn peek(context: &Context, options: &Search) -> Result<(), Failure> {
+    let (shown, columns) = (&options.shown, &COLUMNS[..COLUMNS.len() - 1]);
+    if options.selection.is_empty() {
+        return show(context, shown, "messages", columns);
+    }
+    let (path, body) = (
+        path(&shown.queue, SEARCH),
+        options.selection.add_to(json!({}))?,
+    );
+    let found = scan::search(context, &path, &body, (shown.count, shown.truncate))?;
+    let (columns, wide_only) = (
+        [columns, &["id"]].concat(),
+        ["exchange", "payload_bytes", "properties"],
+    );
+    let found = amqp10::readable(context.format, found.into());
+    context.print_narrowed_list(&found, &path, &columns, &wide_only)
 }
 
 fn show(
@@ -166,8 +200,12 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
             "Delete the parked messages of queue '{}' in vhost '{}'",
             queue.name, queue.vhost
         ))?;
-        let deleted = send_bulk_request(context, Method::Delete, &path(queue, "parked"), None)?;
-        print_counts(context, &deleted, "deleted")
+        scan::change(
+            context,
+            (Method::Delete, &path(queue, "parked")),
+            None,
+            "deleted",
+        )
     } else {
         show(context, &options.shown, "parked", &COLUMNS)
     }
@@ -175,116 +213,56 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
 
 /// Moves ready messages.
 pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
-    let body = json!({"queue": options.target, "count": options.count});
-    post(context, &path(&options.queue, "move"), body, "moved")
+    let body = json!({"queue": options.target, "count": options.count, "dry_run": options.dry_run});
+    let body = options.selection.add_to(body)?;
+    if options.dry_run || !options.selection.is_empty() {
+        require_selection_support(context, &options.queue)?;
+    }
+    let done = outcome("moved", options.dry_run);
+    post(context, &path(&options.queue, "move"), body, &done)
 }
 
 /// Returns dead letters to their source queues.
 pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Failure> {
-    let ms = |seconds: Option<u32>| seconds.map(|seconds| u64::from(seconds) * 1000);
-    let body = json!({
+    let body = options.selection.add_to(json!({
         "reason": options.reason,
-        "min_age_ms": ms(options.older_than),
-        "max_age_ms": ms(options.newer_than),
-        "headers": arguments::object(&options.headers),
         "foreign": options.foreign,
         "dry_run": options.dry_run,
-    });
-    let done = if options.dry_run {
-        "would be returned"
-    } else {
-        "returned"
-    };
-    post(context, &path(&options.queue, "return"), body, done)
+    }))?;
+    if !options.selection.has_only_headers_and_age() {
+        require_selection_support(context, &options.queue)?;
+    }
+    let done = outcome("returned", options.dry_run);
+    post(context, &path(&options.queue, "return"), body, &done)
+}
+
+/// Deletes the selected ready messages.
+pub fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
+    if options.selection.is_empty() {
+        let reason = "select the messages, for example with --message-id; to delete all, use `warrenctl message purge NAME`";
+        return Err(Failure::Usage(reason.to_owned()));
+    }
+    let body = json!({"count": options.count, "dry_run": options.dry_run});
+    let (queue, body) = (&options.queue, options.selection.add_to(body)?);
+    if !options.dry_run {
+        context.confirm(&format!(
+            "Delete the selected messages of queue '{}' in vhost '{}'",
+            queue.name, queue.vhost
+        ))?;
+    }
+    let done = outcome("deleted", options.dry_run);
+    post(context, &path(queue, "messages/delete"), body, &done)
+}
+
+/// Fails while any node runs a release that would ignore the selection and move every message.
+fn require_selection_support(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
+    scan::search(context, &path(queue, SEARCH), &json!({}), (0, 0)).map(drop)
+}
+
+fn outcome(done: &str, is_dry_run: bool) -> String {
+    format!("{}{done}", if is_dry_run { "would be " } else { "" })
 }
 
 pub(super) fn post(context: &Context, path: &str, body: Value, done: &str) -> Result<(), Failure> {
-    let response = send_bulk_request(context, Method::Post, path, Some(body))?;
-    print_counts(context, &response, done)
-}
-
-fn send_bulk_request(
-    context: &Context,
-    method: Method,
-    path: &str,
-    body: Option<Value>,
-) -> Result<BulkResult, Failure> {
-    send_with_cursor(body, |query, body| {
-        let request = Request {
-            query,
-            body,
-            ..Request::new(method, path)
-        };
-        Ok(context.client.send_typed(&request)?.body)
-    })
-}
-
-/// Repeats a request from the returned `from` cursor until it completes, and sums the counts in the
-/// responses.
-fn send_with_cursor(
-    mut body: Option<Value>,
-    mut send: impl FnMut(&[(&str, &str)], Option<&Value>) -> Result<BulkResult, Failure>,
-) -> Result<BulkResult, Failure> {
-    let limit = body.as_ref().and_then(|body| body["count"].as_u64());
-    let mut sum = send(&[], body.as_ref())?;
-    while let Some(from) = &sum.from {
-        if let (Some(body), Some(limit)) = (&mut body, limit) {
-            body["count"] = limit.saturating_sub(sum.messages).into();
-        }
-        let mut next = send(&[("from", from)], body.as_ref())?;
-        next.messages += sum.messages;
-        for (total, earlier) in [
-            (&mut next.queues, sum.queues),
-            (&mut next.missing, sum.missing),
-        ] {
-            for (name, count) in earlier.into_iter().flatten() {
-                *total.get_or_insert_default().entry(name).or_default() += count;
-            }
-        }
-        sum = next;
-    }
-    Ok(sum)
-}
-
-fn print_counts(context: &Context, result: &BulkResult, done: &str) -> Result<(), Failure> {
-    output::print(context.format, &json!(result), || {
-        let messages = output::count(result.messages as usize, "message");
-        let mut text = format!("{messages} {done}\n");
-        for (counts, label) in [
-            (&result.queues, "to queue"),
-            (&result.missing, "not returned: missing queue"),
-        ] {
-            for (name, count) in counts.iter().flatten() {
-                text += &format!("  {count} {label} '{}'\n", output::cell_of(name));
-            }
-        }
-        text
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::Typed;
-
-    #[test]
-    fn bulk_request_resumes_from_cursor() {
-        let mut responses = vec![
-            json!({"messages": 4, "more": false, "queues": {"a": 1, "c": 3}}),
-            json!({"messages": 3, "more": true, "from": "here", "queues": {"a": 2, "b": 1}}),
-        ];
-        let mut requests = Vec::new();
-        let sum = send_with_cursor(Some(json!({"count": 10})), |query, body| {
-            requests.push(json!([query, body]));
-            Ok(Typed::parse(responses.pop().unwrap_or_default(), "")?.body)
-        });
-        assert_eq!(
-            json!(requests),
-            json!([[[], {"count": 10}], [[["from", "here"]], {"count": 7}]])
-        );
-        assert_eq!(
-            json!(sum.unwrap_or_default()),
-            json!({"messages": 7, "more": false, "queues": {"a": 3, "b": 1, "c": 3}})
-        );
-    }
+    scan::change(context, (Method::Post, path), Some(body), done)
 }

@@ -8,6 +8,8 @@ pub mod delayed;
 mod get;
 mod import;
 mod publish;
+mod scan;
+mod selection;
 mod session;
 pub mod stream;
 
@@ -35,9 +37,10 @@ Example: warrenctl message publish --queue orders --payload hello --header regio
     /// Get messages from a queue; they are requeued unless --take is given.
     #[command(after_help = "Example: warrenctl message get orders --count 5")]
     Get(get::Get),
-    /// Show a queue's next messages without removing them or marking them as redelivered.
-    #[command(after_help = "Example: warrenctl message peek orders --count 5")]
-    Peek(browse::Peek),
+    /// Show or search a queue's messages without removing them or marking them as redelivered.
+    #[command(after_help = "Example: warrenctl message peek orders --count 5
+Example: warrenctl message peek orders --header tenant=acme --body-contains refund")]
+    Peek(browse::Search),
     /// Move a queue's ready messages to another queue.
     #[command(after_help = "Example: warrenctl message move orders orders.later --count 100")]
     Move(browse::Move),
@@ -46,6 +49,11 @@ Example: warrenctl message publish --queue orders --payload hello --header regio
         after_help = "Example: warrenctl message return orders.dead --reason rejected --dry-run"
     )]
     Return(browse::Return),
+    /// Delete selected ready messages from a queue, without dead-lettering them.
+    #[command(
+        after_help = "Example: warrenctl message delete orders --message-id order-1042 --yes"
+    )]
+    Delete(browse::Delete),
     /// Append the messages that `warren export` wrote to their queues, which must exist.
     #[command(after_help = "Example: warrenctl message import export/messages.jsonl")]
     Import(import::Import),
@@ -63,6 +71,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Peek(options) => browse::peek(context, options),
         Verb::Move(options) => browse::move_to(context, options),
         Verb::Return(options) => browse::return_dead_letters(context, options),
+        Verb::Delete(options) => browse::delete(context, options),
         Verb::Import(options) => import::run(context, options),
         Verb::Purge(queue) => queue::confirm_and_purge(context, queue),
     }

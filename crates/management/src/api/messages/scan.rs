@@ -1,0 +1,286 @@
+//! One request's pass over a queue's messages.
+//!
+//! A request works for a limited time. If messages remain, the response has `more` set and a
+//! bookmark in `from`, from which the client can resume. Nothing runs between the requests, so a
+//! client cancels a scan by not resuming it. A scan holds one batch of messages at a time.
+
+use super::page::MessagePage;
+use super::selection;
+use crate::auth::access::HttpLogin;
+use crate::error::Error;
+use crate::server::bounds::reserve;
+use crate::server::extract::QueryParams;
+use axum::Json;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use warren_api_types::queues::BulkResult;
+use warren_memory::{Charge, Pool, round_down};
+use warren_model::QueueRef;
+use warren_node::browse::{self, Bookmark, QueueBrowser, QueueOperationError, Selection};
+use warren_node::{Node, audit};
+use warren_queue::protocol::search::SearchPurpose;
+use warren_queue::protocol::{BrowsedMessage, MessageSet};
+
+/// The default and maximum time after which a request starts no further batch.
+pub(super) const WORK_MS_MAX: u64 = 8000;
+/// How long the change of one batch may take, even without a client.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl From<QueueOperationError> for Error {
+    fn from(error: QueueOperationError) -> Self {
+        match error {
+            QueueOperationError::Deleted => Self::not_found(error.to_string()),
+            // Not 503, because a retry through a node of an earlier release would lose the messages.
+            QueueOperationError::TargetDeduplicates => Self::bad_request(error.to_string()),
+            QueueOperationError::Unsupported
+            | QueueOperationError::TimedOut
+            | QueueOperationError::Recovered
+            | QueueOperationError::TargetRefused => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
+/// Like [`browse::find`], for an operation that streams do not support.
+pub(super) async fn find_queue(
+    node: &Node,
+    login: &HttpLogin,
+    vhost: &str,
+    name: &str,
+    configures: bool,
+) -> Result<QueueRef, Error> {
+    let queue = browse::find(node.admin(), &login.principal, vhost, name, configures).await?;
+    match node.streams().find(vhost, name) {
+        Ok(_) => Err(Error::bad_request(format!(
+            "'{name}' is a stream, which does not support this operation; to read it, use `warrenctl stream peek NAME` or `warrenctl stream tail NAME`"
+        ))),
+        Err(_) => Ok(queue),
+    }
+}
+
+pub(super) struct QueueScan {
+    node: Arc<Node>,
+    login: HttpLogin,
+    pub(super) vhost: String,
+    name: String,
+    set: MessageSet,
+    pub(super) browser: QueueBrowser,
+    pub(super) selection: Selection,
+    /// The number of messages that the handler has processed, and the most that it may.
+    pub(super) messages: u64,
+    pub(super) limit: Option<u64>,
+    /// The action name for the audit log. Set only for operations that modify the queue.
+    pub(super) action: Option<&'static str>,
+    pub(super) examined: u64,
+    /// The size of the set at the first batch, or 0 if the leader cannot report it.
+    pub(super) total: u64,
+    is_complete: bool,
+    deadline: Instant,
+    batch_memory: Charge,
+}
+
+/// Writes the audit record on drop, because a request that failed or was cancelled may still have
+/// changed the queue.
+impl Drop for QueueScan {
+    fn drop(&mut self) {
+        let Some(action) = self.action else { return };
+        let detail = match selection::describe(&self.selection).join(", ").as_str() {
+            "" => format!("{} messages", self.messages),
+            conditions => format!("{} messages selected by {conditions}", self.messages),
+        };
+        let actor = self.login.audit_actor();
+        audit::queue_changed(&actor, action, &self.vhost, &self.name, &detail);
+    }
+}
+
+impl QueueScan {
+    /// Checks that the user may read the queue, and selects all messages of `set`.
+    pub(super) async fn start(
+        node: Arc<Node>,
+        login: HttpLogin,
+        (vhost, name): (String, String),
+        set: MessageSet,
+        parameters: &QueryParams,
+    ) -> Result<Self, Error> {
+        let from = parameters
+            .get("from")
+            .map_or(Some(Bookmark::START), Bookmark::parse)
+            .ok_or_else(|| {
+                Error::bad_request("from must be a bookmark returned by an earlier response")
+            })?;
+        let work_ms = parameters.number::<u64>("work_ms")?.unwrap_or(WORK_MS_MAX);
+        if work_ms > WORK_MS_MAX {
+            return Err(Error::bad_request(format!(
+                "work_ms must be an integer from 0 to {WORK_MS_MAX}"
+            )));
+        }
+        let queue = find_queue(&node, &login, &vhost, &name, false).await?;
+        Ok(Self {
+            browser: QueueBrowser::new(node.admin(), queue, set, from),
+            batch_memory: node.alarms().memory.charge(Pool::HttpBodies),
+            node,
+            login,
+            vhost,
+            name,
+            set,
+            selection: Selection::default(),
+            messages: 0,
+            limit: None,
+            action: None,
+            examined: 0,
+            total: 0,
+            is_complete: false,
+            deadline: Instant::now() + Duration::from_millis(work_ms),
+        })
+    }
+
+    /// Returns the next selected messages, or `None` once the limit is reached, none remain, or the
+    /// deadline has passed.
+    pub(super) async fn next_batch(
+        &mut self,
+        purpose: SearchPurpose,
+    ) -> Result<Option<Vec<BrowsedMessage>>, Error> {
+        self.batch_memory.set(0);
+        // Every request makes progress, however short its time.
+        while !self.is_complete
+            && self.remaining() > 0
+            && (self.examined == 0 || Instant::now() < self.deadline)
+        {
+            let count = u32::try_from(self.remaining()).unwrap_or(u32::MAX);
+            let step = self.browser.search(&self.selection, purpose, count).await?;
+            if self.examined == 0 {
+                self.total = step.total;
+            }
+            self.examined += step.examined;
+            self.is_complete = step.is_complete;
+            if !step.messages.is_empty() {
+                let sizes = step
+                    .messages
+                    .iter()
+                    .map(|found| size_of_val(found) + found.record.len());
+                let bytes = round_down(sizes.sum::<usize>() as u64);
+                reserve(&mut self.batch_memory, bytes, "messages")?;
+                return Ok(Some(step.messages));
+            }
+        }
+        Ok(None)
+    }
+
+    fn remaining(&self) -> u64 {
+        self.limit.unwrap_or(u64::MAX).saturating_sub(self.messages)
+    }
+
+    /// Adds the selected messages to a page, until it is full.
+    pub(super) async fn fill(&mut self, page: &mut MessagePage) -> Result<(), Error> {
+        // A node of an earlier release would ignore an id, and move all messages.
+        let has_ids = self.set == MessageSet::Ready && self.browser.supports_selection();
+        self.limit = Some(page.count.into());
+        while page.has_room()
+            && let Some(batch) = self.next_batch(SearchPurpose::Read).await?
+        {
+            // The page charges the messages from here on.
+            self.batch_memory.set(0);
+            let batch_end = self.messages + batch.len() as u64;
+            for found in batch {
+                let fields = [
+                    Some(("redelivered", found.redelivered.into())),
+                    Some(("age_ms", found.age_ms.into())),
+                    found.reason.map(|reason| ("reason", reason.name().into())),
+                    has_ids.then(|| ("id", self.browser.id_of(&found).to_string().into())),
+                ];
+                page.push(&found.record, fields.into_iter().flatten())?;
+                self.messages += 1;
+                if !page.has_room() && self.messages < batch_end {
+                    self.browser.resume_after(&found);
+                    self.is_complete = false;
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves a batch, each message given as position, record and target queue.
+    pub(super) async fn move_batch(
+        mut self,
+        batch: Vec<(u64, Bytes, QueueRef)>,
+    ) -> Result<Self, Error> {
+        complete_despite_disconnect(async move {
+            (self.browser.move_messages(batch, &mut self.messages)).await?;
+            Ok(self)
+        })
+        .await
+    }
+
+    /// Deletes the messages at `positions`.
+    pub(super) async fn delete_batch(mut self, positions: Vec<u64>) -> Result<Self, Error> {
+        complete_despite_disconnect(async move {
+            let deleted = self.browser.remove(positions).await?;
+            self.messages += deleted;
+            Ok(self)
+        })
+        .await
+    }
+
+    /// Resolves a destination queue after checking that the user may publish to it. Returns `None`
+    /// if the queue does not exist.
+    pub(super) async fn resolve_destination(&self, name: &str) -> Result<Option<QueueRef>, Error> {
+        self.login
+            .principal
+            .decide(|| self.find_destination(name))
+            .await
+    }
+
+    fn find_destination(&self, name: &str) -> Result<Option<QueueRef>, Error> {
+        let (table, user) = (self.node.metadata().table().read(), &self.login.principal);
+        self.node
+            .access()
+            .check_publish(&table, user, &self.vhost, "", name.as_bytes())?;
+        if self
+            .node
+            .access()
+            .skips_queue(&table, user, &self.vhost, name)
+        {
+            return Err(Error::not_authorised(format!(
+                "user '{}' may not write to queue '{name}'",
+                user.name()
+            )));
+        }
+        let view = table.queue(&self.vhost, name);
+        Ok(view.map(|view| QueueRef {
+            id: view.id,
+            location: view.place,
+        }))
+    }
+
+    /// Returns the bookmark of the messages that have not been examined, if there are any.
+    pub(super) fn rest(&self) -> Option<String> {
+        (self.browser.bookmark().encode()).filter(|_| !self.is_complete)
+    }
+
+    pub(super) fn finish(self) -> Json<BulkResult> {
+        let from = self.rest().filter(|_| self.remaining() > 0);
+        let more = from.is_some();
+        Json(BulkResult {
+            messages: self.messages,
+            more,
+            from,
+            examined: more.then_some(self.examined),
+            total: (more && self.total > 0).then_some(self.total),
+            ..BulkResult::default()
+        })
+    }
+}
+
+/// Runs the change of one batch as a task. A disconnect drops the handler, which would leave moved
+/// messages in both queues, and the audit record without them.
+async fn complete_despite_disconnect(
+    change: impl Future<Output = Result<QueueScan, QueueOperationError>> + Send + 'static,
+) -> Result<QueueScan, Error> {
+    match tokio::spawn(timeout(BATCH_TIMEOUT, change)).await {
+        Ok(Ok(result)) => Ok(result?),
+        Ok(Err(_)) => Err(QueueOperationError::TimedOut.into()),
+        Err(error) => Err(Error::unavailable(error.to_string())),
+    }
+}

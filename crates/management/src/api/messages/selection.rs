@@ -1,0 +1,109 @@
+//! Parses the fields of a request body that select messages, and describes them for the audit log.
+
+use super::optional_u64;
+use crate::error::Error;
+use crate::json::arguments;
+use crate::server::extract::JsonBody;
+use serde_json::{Map, Value};
+use warren_node::browse::{ReadyId, Selection};
+use warren_queue::protocol::search::Selector;
+
+const FIELDS: [&str; 7] = [
+    "id",
+    "message_id",
+    "routing_key",
+    "headers",
+    "body_contains",
+    "min_age_ms",
+    "max_age_ms",
+];
+/// Maximum size of each text, and of all headers together.
+const CONDITION_BYTES_MAX: usize = 4096;
+
+pub(super) fn parse(body: &JsonBody) -> Result<Selection, Error> {
+    let text = |name: &str| match body.optional_str(name)? {
+        // An unset variable in a script must not select every message.
+        Some("") if name != "routing_key" => {
+            Err(Error::bad_request(format!("{name} must not be empty")))
+        }
+        Some(text) => check_size(name, text.len()).map(|()| Some(text.to_owned())),
+        None => Ok(None),
+    };
+    let headers = match body.0.get("headers") {
+        None | Some(Value::Null) => Vec::new(),
+        Some(Value::Object(headers)) => arguments::to_table(&fields_as_text(headers))?,
+        Some(_) => return Err(Error::bad_request("headers must be an object")),
+    };
+    check_size("headers", headers.len())?;
+    let id = body.optional_str("id")?.map(|id| {
+        ReadyId::parse(id).ok_or_else(|| {
+            Error::bad_request("invalid id; use one from a search, or select by message id")
+        })
+    });
+    Ok(Selection {
+        id: id.transpose()?,
+        selector: Selector {
+            message_id: text("message_id")?,
+            routing_key: text("routing_key")?,
+            headers,
+            body_contains: text("body_contains")?,
+            min_age_ms: optional_u64(body, "min_age_ms")?.unwrap_or(0),
+            max_age_ms: optional_u64(body, "max_age_ms")?,
+        },
+    })
+}
+
+/// Like [`parse`], but refuses fields besides the conditions and `others`, because a misspelt
+/// condition would select too much.
+pub(super) fn parse_strictly(body: &JsonBody, others: &[&str]) -> Result<Selection, Error> {
+    let known = [&FIELDS[..], others].concat();
+    match body.0.keys().find(|name| !known.contains(&name.as_str())) {
+        Some(name) => Err(Error::bad_request(format!(
+            "unknown field '{name}'; use {}",
+            known.join(", ")
+        ))),
+        None => parse(body),
+    }
+}
+
+/// Lists the conditions. It omits the values of headers and bodies, which may be the very data that
+/// the operator had to delete.
+pub(super) fn describe(Selection { selector, id }: &Selection) -> Vec<String> {
+    let headers = arguments::to_json(&selector.headers);
+    let names = headers.as_object().into_iter().flat_map(Map::keys);
+    let conditions = [
+        id.map(|id| format!("id {id}")),
+        (selector.message_id.as_ref()).map(|id| format!("message id '{id}'")),
+        (selector.routing_key.as_ref()).map(|key| format!("routing key '{key}'")),
+        (selector.body_contains.as_ref()).map(|_| "text in the body".to_owned()),
+        (selector.min_age_ms > 0).then(|| format!("age from {} ms", selector.min_age_ms)),
+        selector.max_age_ms.map(|ms| format!("age up to {ms} ms")),
+    ];
+    (conditions.into_iter().flatten())
+        .chain(names.map(|name| format!("header '{name}'")))
+        .collect()
+}
+
+fn check_size(name: &str, bytes: usize) -> Result<(), Error> {
+    if bytes > CONDITION_BYTES_MAX {
+        return Err(Error::bad_request(format!(
+            "{name} has {bytes} bytes; the limit is {CONDITION_BYTES_MAX}"
+        )));
+    }
+    Ok(())
+}
+
+fn fields_as_text(fields: &Map<String, Value>) -> Map<String, Value> {
+    (fields.iter())
+        .map(|(name, value)| (name.clone(), as_text(value)))
+        .collect()
+}
+
+fn as_text(value: &Value) -> Value {
+    match value {
+        Value::Null | Value::String(_) => value.clone(),
+        Value::Bool(_) | Value::Number(_) => value.to_string().into(),
+        Value::Array(items) => items.iter().map(as_text).collect(),
+        Value::Object(fields) => fields_as_text(fields).into(),
+    }
+}

@@ -1,0 +1,85 @@
+//! The options with which `message peek`, `move`, `return` and `delete` select ready messages.
+
+use clap::builder::NonEmptyStringValueParser;
+use serde_json::{Map, Value, json};
+
+use crate::commands::arguments;
+use crate::failure::Failure;
+
+const HEADING: &str = "Selection (a message must match all)";
+
+/// The conditions on a message.
+#[derive(Debug, Default, PartialEq, clap::Args)]
+pub struct MessageSelection {
+    /// Select messages with this message-id property.
+    #[arg(long, help_heading = HEADING, value_parser = NonEmptyStringValueParser::new())]
+    message_id: Option<String>,
+    /// Select messages with this header or application property; may be repeated.
+    #[arg(long = "header", help_heading = HEADING, value_name = "NAME=VALUE", value_parser = header)]
+    headers: Vec<(String, Value)>,
+    /// Select messages with exactly this routing key.
+    #[arg(long, help_heading = HEADING, visible_alias = "routing-key")]
+    key: Option<String>,
+    /// Select messages whose body contains TEXT; case-sensitive.
+    #[arg(long, help_heading = HEADING, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    body_contains: Option<String>,
+    /// Select messages that entered this queue at least SECONDS ago.
+    #[arg(long, help_heading = HEADING, value_name = "SECONDS")]
+    older_than: Option<u32>,
+    /// Select messages that entered this queue at most SECONDS ago.
+    #[arg(long, help_heading = HEADING, value_name = "SECONDS")]
+    newer_than: Option<u32>,
+    /// Select the one message that `message peek` shows with this id.
+    #[arg(long, help_heading = HEADING, value_parser = NonEmptyStringValueParser::new())]
+    id: Option<String>,
+}
+
+impl MessageSelection {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether every release applies these conditions when it returns dead letters.
+    pub(super) fn has_only_headers_and_age(&self) -> bool {
+        let others = [&self.message_id, &self.key, &self.body_contains, &self.id];
+        others.into_iter().all(Option::is_none)
+    }
+
+    /// Adds the conditions to a request body.
+    pub(super) fn add_to(&self, mut body: Value) -> Result<Value, Failure> {
+        let mut headers = Map::new();
+        for (name, value) in &self.headers {
+            if headers.insert(name.clone(), value.clone()).is_some() {
+                return Err(Failure::Usage(format!(
+                    "--header names '{name}' twice; run the command once for each value"
+                )));
+            }
+        }
+        let ms = |seconds: Option<u32>| json!(seconds.map(|seconds| u64::from(seconds) * 1000));
+        for (name, value) in [
+            ("id", json!(self.id)),
+            ("message_id", json!(self.message_id)),
+            ("routing_key", json!(self.key)),
+            ("headers", Value::Object(headers)),
+            ("body_contains", json!(self.body_contains)),
+            ("min_age_ms", ms(self.older_than)),
+            ("max_age_ms", ms(self.newer_than)),
+        ] {
+            if !value.is_null() {
+                body[name] = value;
+            }
+        }
+        Ok(body)
+    }
+}
+
+/// Like [`arguments::pair`], but keeps a number as text if JSON would change its spelling. Otherwise
+/// `version=1.10` would select the messages of version 1.1.
+fn header(text: &str) -> Result<(String, Value), String> {
+    let (name, value) = arguments::pair(text)?;
+    let (typed, spelled) = (&text[name.len() + 1..], value.to_string());
+    if value.is_number() && spelled != typed {
+        return Ok((name, typed.into()));
+    }
+    Ok((name, value))
+}
