@@ -116,10 +116,18 @@ export type Message = {
     Record<"properties" | "application_properties" | "message_annotations" | "footer", Fields>
   > & { body?: unknown; body_truncated?: boolean };
   age_ms: number;
+  id?: string;
   reason?: string;
 };
 export type DelayedMessage = Message & { id: string; due_ms: number };
 export type StreamMessage = Message & { offset: number; timestamp_ms: number };
+export type SearchPage = {
+  messages: Message[];
+  examined: number;
+  total: number;
+  more: boolean;
+  from?: string;
+};
 export type StreamPage = {
   messages: StreamMessage[];
   first_offset: number;
@@ -258,6 +266,8 @@ export type BulkResult = {
   messages: number;
   more: boolean;
   from?: string;
+  examined?: number;
+  total?: number;
   queues?: Record<string, number>;
   missing?: Record<string, number>;
 };

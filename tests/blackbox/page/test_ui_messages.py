@@ -145,6 +145,37 @@ def test_json_body_is_indented_without_changing_values(api: Api, vhost: str, tab
     assert bodies.all_text_contents() == [raw, broken, deep]
 
 
+def test_search_pages_and_one_result_is_deleted_or_moved(api: Api, vhost: str, tab: Tab) -> None:
+    for queue in ("q", "other"):
+        api.put("queues", vhost, queue, body={"durable": False})
+    for payload in ["good", f"bad {MARKUP}", *["bad"] * 10]:
+        publish(api, vhost, "q", payload)
+    tab.go("queues", vhost, "q")
+    card = tab.card("Messages")
+    results, status = card.locator("article"), card.get_by_role("status")
+    tab.press("Search", card)
+    tab.fill(card, Body_contains="bad")
+    tab.press("Find")
+    expect(status).to_have_text("Examined 11 of 12 messages, found 10")
+    tab.shoot("queue-search")
+    tab.press("Next matches")
+    expect(results).to_have_count(1)
+    tab.destroy("Delete message", "q", results)
+    expect(status).to_have_text("Examined 11 of 11 messages, found 10")
+    tab.press("Move message", results.first)
+    tab.submit(Destination_queue="other")
+    expect(status).to_have_text("Examined 10 of 10 messages, found 9")
+    assert [m["payload"] for m in api.get("queues", vhost, "other", "messages")] == [f"bad {MARKUP}"]
+
+    pending = []
+    tab.page.route(re.compile("/messages/search"), lambda route: pending.append(route))
+    tab.press("Find")
+    tab.press("Stop", card)
+    tab.page.unroute_all()
+    tab.press("Continue")
+    expect(results).to_have_count(9)
+
+
 def test_queue_list_uses_rabbitmq_labels(api: Api, vhost: str, tab: Tab) -> None:
     arguments = {"x-queue-type": "quorum", "x-message-ttl": 60_000, "x-dead-letter-exchange": "amq.fanout"}
     api.put("queues", vhost, "labelled", body={"durable": True, "arguments": arguments})

@@ -6,8 +6,9 @@ import { getExactly, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
 import { actionButton } from "../parts/dialog.js";
-import { card, empty } from "../parts/widgets.js";
+import { button, card, empty } from "../parts/widgets.js";
 import { MessageList } from "./list.js";
+import { MessageSearch } from "./search.js";
 
 const [DEFAULT_COUNT, LARGE_COUNT] = [10, 100];
 
@@ -16,26 +17,43 @@ export class Messages {
   #result;
   /** Incremented for each fetch, so that responses to older requests are discarded. */
   #requestId = 0;
+  #isSearching = false;
 
   /** @param {{names: string[], draw(): void}} view @param {"messages" | "parked"} route */
   constructor(view, route) {
     this.view = view;
     this.route = route;
     this.list = new MessageList(view);
+    this.search = new MessageSearch(view);
   }
 
-  /** @param {string} title @param {Content} actions */
-  card(title, actions) {
+  /**
+   * @param {string} title @param {Content} actions
+   * @param {(item: Message) => Content} actionsFor Returns the buttons of one message.
+   */
+  card(title, actions, actionsFor = () => false) {
+    const showHead = () => {
+      this.#isSearching = false;
+      this.search.clear();
+      return this.#fetchMessages(DEFAULT_COUNT);
+    };
+    const showSearch = () => {
+      this.clear();
+      this.#isSearching = true;
+      this.view.draw();
+    };
     return card(
       title,
-      this.#body(),
-      actionButton("Get messages", () => this.#fetchMessages(DEFAULT_COUNT)),
+      this.#isSearching ? this.search.render(actionsFor) : this.#body(actionsFor),
+      actionButton("Get messages", showHead),
+      this.route === "messages" && !this.#isSearching && button("Search", showSearch),
       actions,
     );
   }
 
   /** Fetches the messages again after a change that may have removed them. */
   async reload() {
+    this.search.reload();
     if (!this.#result) return;
     await this.#fetchMessages(this.#result.count).catch((error) => {
       console.warn(error);
@@ -45,18 +63,25 @@ export class Messages {
   }
 
   clear() {
+    this.search.clear();
     this.#result = undefined;
     this.#requestId++;
   }
 
-  #body() {
+  /** @param {(item: Message) => Content} actionsFor */
+  #body(actionsFor) {
     if (!this.#result) return empty("Getting messages here does not consume or requeue them.");
     const { messages, at } = this.#result;
     const more =
       messages.length === DEFAULT_COUNT &&
       actionButton(`Get ${LARGE_COUNT}`, () => this.#fetchMessages(LARGE_COUNT));
     const when = `${pluralize(messages.length, "message")} from the head, as of ${at.toLocaleTimeString()}`;
-    return this.list.render(messages, (_, at) => ({ title: h("strong", "", at + 1) }), when, more);
+    return this.list.render(
+      messages,
+      (item, at) => ({ title: h("strong", "", at + 1), action: actionsFor(item) }),
+      when,
+      more,
+    );
   }
 
   /** @param {number} count */

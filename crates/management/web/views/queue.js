@@ -7,6 +7,7 @@ import { bytes, duration, number, rate } from "../lib/format.js";
 import { loadHistory } from "../lib/history.js";
 import { permitted } from "../lib/session.js";
 import { View } from "../lib/view.js";
+import { singleMessageActions } from "../messages/actions.js";
 import { DelayedMessages } from "../messages/delayed.js";
 import { groupsCard, loadGroups } from "../messages/groups.js";
 import { Messages } from "../messages/head.js";
@@ -74,6 +75,7 @@ export class QueueView extends View {
 
   disconnectedCallback() {
     removeEventListener("warren-change", this.#reloadMessages);
+    this.#ready.clear();
     this.#stream.stop();
     super.disconnectedCallback();
   }
@@ -137,7 +139,11 @@ export class QueueView extends View {
       ),
       stream && reads && this.#stream.card(stream.first_offset),
       stream && streamCards(stream, allowed),
-      !stream && reads && this.#ready.card("Messages", messageActions(queue, allowed)),
+      !stream &&
+        reads &&
+        this.#ready.card("Messages", messageActions(queue, allowed), (message) =>
+          singleMessageActions(queue, allowed, message),
+        ),
       !reads && unreadableCard(queue),
       reads && !!queue.messages_delayed && this.#delayed.card(queue),
       reads &&

@@ -1,0 +1,47 @@
+// Buttons that move or delete one ready message.
+
+/** @import { AllowedNames, BulkResult, Message, Queue } from "../api.js" */
+import { path, post } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { openDialog } from "../parts/dialog.js";
+import { input } from "../parts/fields.js";
+import { bulkOutcome } from "../parts/queue-actions.js";
+import { button } from "../parts/widgets.js";
+
+const EXCERPT_CHARS = 200;
+
+/**
+ * The caller must check that the user has read permission on the queue.
+ * @param {Queue} queue @param {AllowedNames} allowed @param {Message} message
+ */
+export function singleMessageActions({ vhost, name }, allowed, { id, payload }) {
+  if (!id) return false;
+  /** @type {(verb: string, route: string, queue?: string) => Promise<string>} */
+  const apply = async (verb, route, queue) => {
+    /** @type {BulkResult} */
+    const result = await post(path`queues/${vhost}/${name}/` + route, { id, queue });
+    if (!result.messages)
+      throw new Error("The message is no longer ready: it has been delivered or removed.");
+    return bulkOutcome(verb, result);
+  };
+  const excerpt = () => h("pre", "", payload.slice(0, EXCERPT_CHARS));
+  const move = () =>
+    openDialog({
+      title: `Move this message out of queue “${name}” in ${vhost}`,
+      body: [excerpt(), input("Destination queue", "queue", { required: true })],
+      verb: "Move message",
+      act: (form) => apply("Moved", "move", form.queue),
+    });
+  const remove = () =>
+    openDialog({
+      title: `Delete this message from queue “${name}” in ${vhost}?`,
+      body: [excerpt(), h("p", "", "It will be permanently deleted, and not dead-lettered.")],
+      verb: "Delete message",
+      destroys: true,
+      act: () => apply("Deleted", "messages/delete"),
+    });
+  return [
+    allowed.write.includes("amq.default") && button("Move message", move),
+    button("Delete message", remove, "danger"),
+  ];
+}
