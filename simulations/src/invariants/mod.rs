@@ -20,6 +20,7 @@ mod messages;
 mod no_ack_losses;
 mod routing;
 mod rules;
+mod selections;
 mod settled_mark;
 mod shovels;
 mod steady_state;
@@ -61,6 +62,7 @@ pub use routing::patterns::matches;
 pub(crate) use routing::routing_history::{HistorySample, RoutingHistories};
 pub use rules::SettingsChecker;
 pub(crate) use rules::{Arrival, ArrivalOrder, Guarantees, LengthLimit};
+pub(crate) use selections::Selections;
 pub(crate) use settled_mark::SettledMark;
 pub use shovels::Shovels;
 pub(crate) use steady_state::{Breach, SteadyState, Verdict};
@@ -72,7 +74,7 @@ pub(crate) const LINK_CREDIT: &str = "link-credit";
 pub(crate) const LINKS_CONTINUE: &str = "links-continue";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 50] = [
+pub const ALL: [(&str, &str); 52] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -176,6 +178,10 @@ pub const ALL: [(&str, &str); 50] = [
     (
         Backups::NAME,
         "a backup holds every message that was confirmed before its instant, and an interrupted restore loads each once and in order",
+    ),
+    (
+        Selections::NAME,
+        "deleting or moving selected messages removes exactly those, loses no moved one, and keeps the order of the others",
     ),
     (
         Cancellations::NAME,

@@ -87,11 +87,13 @@ pub enum Workload {
     Subscribe,
     /// Starts consumers of a private queue that stop reading, and later resume or disconnect.
     Freeze,
+    /// Deletes and moves selected messages of a private queue.
+    Select,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -117,6 +119,7 @@ impl Workload {
         Self::DynamicQueue,
         Self::Subscribe,
         Self::Freeze,
+        Self::Select,
     ];
 
     /// Returns the name used in output.
@@ -140,6 +143,7 @@ impl Workload {
             Self::MessageGroups => "message-groups",
             Self::AwaitSettled => "await-settled",
             Self::Cancel => "cancel",
+            Self::Select => "select",
             Self::Backup => "backup",
             Self::Undo => "undo",
             Self::Apply => "apply",
@@ -251,6 +255,7 @@ impl WorkloadContext {
             Workload::Vhost => vhost::run(&mut self).await,
             Workload::MessageGroups => queues::message_groups::run(&mut self).await,
             Workload::AwaitSettled => queues::await_settled::run(&mut self).await,
+            Workload::Select => queues::select::run(&mut self).await,
             Workload::Cancel => queues::cancel::run(&mut self).await,
             Workload::Undo => undo::run(&mut self).await,
             Workload::Apply => apply::run(&mut self).await,

@@ -9,4 +9,5 @@ pub(super) mod dynamic_queue;
 pub(super) mod exclusive;
 pub(super) mod inspect;
 pub(super) mod message_groups;
+pub(super) mod select;
 pub(super) mod subscribe;
