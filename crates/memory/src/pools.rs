@@ -9,10 +9,7 @@
 //! - A pool always gets its [minimum](Ledger::bounds), and may pass its limit by one message.
 //! - Links may take [allowances](Ledger::link_allowance) for large messages, and up to 1 MiB each.
 //! - Each connection keeps its socket buffers and its smallest publish and delivery windows.
-//!
-//! Short peaks are counted only by the next measurement of [`Pool::Other`]: each shard's read from the
-//! disk, the copies that threads are working on, and freed pages that the allocator still has. With
-//! many messages of 8 MiB, they can take a node in a container of 512 MiB beyond that size.
+//! - One disk read at a time proceeds without room in [`Pool::Caches`].
 
 use crate::Ledger;
 use std::ops::RangeInclusive;
@@ -70,7 +67,7 @@ pools! {
     Deliveries, "deliveries", Buffered;
     /// Partly received and uncommitted publishes, and those in flight beyond their publisher's window.
     Publishes, "publishes", Buffered;
-    /// Cached messages and log entries of durable queues.
+    /// Cached messages and log entries of durable queues, and their reads from the disk.
     Caches, "caches", Cache;
     /// Spare buffers of connections, and publishes and restored messages that await their confirms.
     Buffers, "buffers", Cache;
@@ -117,7 +114,9 @@ impl Ledger {
         let encoded_message = (self.message_max / 2 * 3).clamp(4 * MIB, 128 * MIB);
         let exactly = |bytes: usize| (bytes as u64, bytes as u64);
         let (minimum, maximum) = match pool {
-            Pool::Queues | Pool::PeerFrames | Pool::Caches | Pool::Buffers => (0, watermark),
+            Pool::Queues | Pool::PeerFrames | Pool::Buffers => (0, watermark),
+            // A message that was read must stay until its consumer is ready for it.
+            Pool::Caches => (2 * self.message_max, watermark),
             Pool::Backups => (watermark / 16, watermark),
             // A delivery briefly has a second copy.
             Pool::Deliveries => ((watermark / 4).max(8 * MIB), watermark.min(ceiling / 3)),

@@ -130,3 +130,29 @@ def test_many_publishers_of_large_messages_fit(tmp_path: Path) -> None:
         peak = peak_size(cluster.pid(1))
         print(f"peak: {peak // MIB} MiB")
         assert peak < LIMIT
+
+
+@pytest.mark.timed
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("reader", ["consumers", "gets", "statistics"])
+def test_large_messages_of_many_queues_are_read_within_the_limit(tmp_path: Path, reader: str) -> None:
+    queues = names(200)
+    with container(tmp_path) as (cluster, port), contextlib.closing(Driver(cluster, port)) as driver:
+        driver.declare(*queues, bound_to="amq.fanout")
+        assert driver.flood("amq.fanout", "", 8 * MIB, 8 * MIB, properties={"timestamp": 1})
+
+        def receive(queue: str) -> int:
+            channel = driver.channel()
+            if reader == "gets":
+                return len(channel.get(queue).body)
+            channel.consume(queue)
+            return len(channel.deliveries(1, timeout=TIMEOUT_S)[0].body)
+
+        if reader == "statistics":
+            eventually(lambda: all(queue.get("head_message_timestamp") for queue in cluster.api(1).get("queues")), TIMEOUT_S)
+        else:
+            with ThreadPoolExecutor(len(queues)) as threads:
+                assert set(threads.map(receive, queues)) == {8 * MIB}
+        peak = peak_size(cluster.pid(1))
+        print(f"peak: {peak // MIB} MiB")
+        assert peak < LIMIT

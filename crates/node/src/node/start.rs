@@ -394,6 +394,7 @@ impl Node {
             alarms: self.alarms.clone(),
             proposer: self.proposer.clone(),
             publish: self.publish.clone(),
+            serial_reads: Arc::default(),
             stream_chunks: self.streams().chunks.clone(),
             storage: self.storage.clone(),
             shards: self.shards.clone(),

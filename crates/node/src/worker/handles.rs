@@ -1,5 +1,6 @@
 //! The connections between the queue workers and the rest of the node, in both directions.
 
+use super::shards::persistence::SerialQueue;
 use super::{ShardMessage, WorkerMessage};
 use crate::alarms::Alarms;
 use crate::auth::proposals::Proposer;
@@ -34,6 +35,8 @@ pub(crate) struct WorkerHandles {
     pub(crate) proposer: Proposer,
     pub(crate) publish: Arc<PublishHandles>,
     pub(crate) stream_chunks: Arc<SharedChunks>,
+    /// The disk reads for which the caches have no room.
+    pub(crate) serial_reads: SerialQueue,
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) workers: WorkerInboxes,

@@ -3,6 +3,7 @@
 //!
 //! Cached records and log entries never block publishers. Instead, while the node is near its
 //! watermark, each worker lowers its [`CacheLimit`] and evicts. It raises the limit again gradually.
+//! Each queue can pass that limit by one message, so a worker also evicts as soon as the pool is full.
 
 use super::{Worker, WorkerHandles, WorkerMessage};
 use crate::cluster::wire::QueueResponse;
@@ -18,6 +19,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum time before the cache limit rises, or before all queues are visited again under the
 /// lowest limit.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// The growth of a worker's caches that justifies an earlier visit, if their pool is full.
+const GROWTH_BYTES: u64 = 1 << 20;
 /// An iteration holds its responses until it ends, and one entry is copied for every reader that waits
 /// for it. Beyond this size, a blocking thread builds the batches and sends them one at a time.
 const INLINE_READ_BYTES_MAX: usize = 8 << 20;
@@ -29,6 +32,8 @@ const ENCODED_READ_WEIGHT: usize = 8;
 pub(super) struct WorkerMemory {
     queues: Charge,
     caches: Charge,
+    /// The lowest size of the caches since memory was last reclaimed.
+    caches_low: u64,
     pub(super) keys: Charge,
     /// The earliest time of the next warning about evicted keys, on the monotonic clock.
     pub(super) warn_at: Duration,
@@ -44,12 +49,19 @@ impl WorkerMemory {
         Self {
             queues: ledger.charge(Pool::Queues),
             caches: ledger.charge(Pool::Caches),
+            caches_low: 0,
             keys: ledger.charge(Pool::Keys),
             warn_at: Duration::ZERO,
             cache_limit: CacheLimit::default(),
             adjusted_at: Duration::ZERO,
             inline_read_bytes: 0,
         }
+    }
+
+    /// Returns whether the caches keep growing although their pool is full.
+    fn are_caches_overflowing(&self) -> bool {
+        self.caches.bytes() > self.caches_low + GROWTH_BYTES
+            && self.caches.ledger().is_full(Pool::Caches)
     }
 
     /// Returns whether the iteration may build another stream batch itself.
@@ -86,7 +98,9 @@ impl Worker {
     /// Lowers the cache limit and evicts, until memory is no longer scarce or nothing is left.
     pub(super) fn reclaim_memory(&mut self) {
         while self.handles.alarms.memory.is_scarce()
-            && (self.memory.cache_limit != CacheLimit::MIN || self.has_memory_settled())
+            && (self.memory.cache_limit != CacheLimit::MIN
+                || self.has_memory_settled()
+                || self.memory.are_caches_overflowing())
         {
             self.memory.cache_limit = self.memory.cache_limit.lowered();
             self.memory.adjusted_at = self.now.monotonic;
@@ -97,12 +111,15 @@ impl Worker {
                 total = total + active.leader.memory();
             }
             self.report_memory(total);
+            self.memory.caches_low = self.memory.caches.bytes();
         }
     }
 
-    /// Raises a lowered cache limit by one step if memory is available again.
-    pub(super) fn restore_cache_limit(&mut self) {
-        if self.memory.cache_limit != CacheLimit::MAX
+    /// Evicts from overflowing caches, or raises a lowered limit by one step if memory is available again.
+    pub(super) fn adjust_cache_limit(&mut self) {
+        if self.memory.are_caches_overflowing() {
+            self.reclaim_memory();
+        } else if self.memory.cache_limit != CacheLimit::MAX
             && self.has_memory_settled()
             && !self.handles.alarms.memory.is_scarce()
         {
@@ -144,6 +161,7 @@ impl Worker {
         }
         self.memory.inline_read_bytes = 0;
         self.memory.caches.set(now.reclaimable);
+        self.memory.caches_low = self.memory.caches_low.min(now.reclaimable);
         self.memory.queues.set(now.required);
     }
 }

@@ -101,6 +101,7 @@ pub(crate) enum ShardMessage {
     ReadCompleted {
         term: u64,
         contents: DiskReadResult,
+        charge: warren_memory::Charge,
     },
     /// A background job of this store has completed.
     JobCompleted(StoreId, Box<Result<JobResult, StorageError>>),

@@ -475,7 +475,7 @@ impl Worker {
         let (handles, mut next, mut memory) = (self.handles.clone(), None, MemoryUse::default());
         let is_reconciling = self.continue_reconciling();
         let scan_delay = (self.continue_reports() || is_reconciling).then_some(Duration::ZERO);
-        self.restore_cache_limit();
+        self.adjust_cache_limit();
         let cache_limit = self.memory.cache_limit;
         for group in self.groups() {
             let mut wanted = None;

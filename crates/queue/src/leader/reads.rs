@@ -61,6 +61,8 @@ pub trait RecordStorage {
 #[derive(Debug)]
 pub struct DiskRead {
     queues: Vec<QueueReads>,
+    /// The estimated size of the result.
+    pub bytes: usize,
 }
 
 /// One queue's share of a read.
@@ -201,7 +203,10 @@ impl QueueLeader {
             queues.push(part);
         }
         self.reads.is_in_flight = true;
-        Some(DiskRead { queues })
+        Some(DiskRead {
+            queues,
+            bytes: cost,
+        })
     }
 
     /// Passes the result of the in-flight read to the queues.

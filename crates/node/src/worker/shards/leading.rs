@@ -33,10 +33,15 @@ impl Worker {
                     leader.node_reattached(node, context)
                 });
             }
-            ShardMessage::ReadCompleted { term, contents } => {
+            ShardMessage::ReadCompleted {
+                term,
+                contents,
+                charge,
+            } => {
                 self.with_leader_in_term(group, term, |leader, context| {
                     leader.complete_read(&contents, context)
                 });
+                drop(charge);
             }
             ShardMessage::HandingOver(done) => {
                 if let Some(active) = self.leaders.get_mut(&group) {

@@ -32,7 +32,7 @@ pub(in crate::worker) type StorageReply = oneshot::Sender<Result<(), StorageErro
 pub(in crate::worker) type LoadReply = oneshot::Sender<Result<Option<Bytes>, StorageError>>;
 
 /// The waiting tasks of a serial queue, or `None` if no thread is running it.
-type SerialQueue = Arc<Mutex<Option<VecDeque<Box<dyn FnOnce() + Send>>>>>;
+pub(crate) type SerialQueue = Arc<Mutex<Option<VecDeque<Box<dyn FnOnce() + Send>>>>>;
 
 /// A worker's state for disk work.
 #[derive(Default)]
@@ -77,7 +77,7 @@ impl Worker {
         self.run_serially(queue, task);
     }
 
-    fn run_serially(&self, queue: SerialQueue, task: impl FnOnce() + Send + 'static) {
+    pub(super) fn run_serially(&self, queue: SerialQueue, task: impl FnOnce() + Send + 'static) {
         let mut waiting = queue.lock();
         let is_running = waiting.is_some();
         waiting.get_or_insert_default().push_back(Box::new(task));

@@ -7,6 +7,7 @@ use crate::worker::{QueueGroup, ShardMessage, Worker, WorkerHandles};
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
+use warren_memory::Pool;
 use warren_model::{QueueId, ShardId};
 use warren_queue::leader::{DiskRead, RecordSource, RecordStorage};
 use warren_queue::stream_read::{StoredValues, StreamRead, StreamStorage};
@@ -20,11 +21,25 @@ impl Worker {
     /// Starts a background read. The leader of `term` receives the result in a later iteration.
     pub(in crate::worker) fn begin_read(&self, shard: ShardId, term: u64, read: DiskRead) {
         let mut reader = self.shard_reader(shard);
-        self.handles.cluster.local.spawn_blocking(move || {
+        // The storage engine has a second copy during the read.
+        let bytes = 2 * read.bytes as u64;
+        let mut charge = self.handles.alarms.memory.charge(Pool::Caches);
+        let has_room = charge.try_set(bytes);
+        let task = move || {
             let contents = read.perform(&mut reader);
-            (reader.handles.workers)
-                .send_to_shard(shard, ShardMessage::ReadCompleted { term, contents });
-        });
+            charge.set(bytes / 2);
+            let completed = ShardMessage::ReadCompleted {
+                term,
+                contents,
+                charge,
+            };
+            reader.handles.workers.send_to_shard(shard, completed);
+        };
+        if has_room {
+            self.handles.cluster.local.spawn_blocking(task);
+        } else {
+            self.run_serially(self.handles.serial_reads.clone(), task);
+        }
     }
 
     /// Serves a request from a replica that does not lead, if it reads a part of a stream that the
