@@ -3,31 +3,19 @@
 //! Invariant: the charge falls only in [`UnreadAccount::set_unread`], so a message stays counted while
 //! it passes from its reservation to the output.
 
-use super::line::{ALARM_DELAY, Bypass, Line, Usage, Waiter};
+use super::line::{Bypass, Line, Usage, Waiter};
 use super::progress::ReadProgress;
+use super::{ALARM_DELAY, STALL_TIMEOUT, TICK};
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use warren_host::BufferedTotal;
 use warren_memory::{Charge, Pool, low_mark};
 
-/// How long a client may read nothing before an alarm can close it.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a connection that holds or awaits memory checks its state.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// An unused reservation expires, because its queue's leader may be gone. It must outlast a slow
-/// read of the message.
-const RESERVATION_TIMEOUT: Duration = Duration::from_secs(20);
-/// A stream reader checks its reservation when it writes, so an early expiry is safe.
-const STREAM_RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection may have this fraction of the limit reserved at once, plus one message. It is also the
-/// share of all links.
-const RESERVED_DIVISOR: u64 = 8;
 /// This much of a link's unread deliveries counts as held by the link, and so raises no alarm.
 const LINK_BYTES: u64 = 1 << 20;
 /// The bytes that a connection writes from streams at a time while the node is congested.
@@ -202,7 +190,7 @@ impl UnreadAccount {
         let recipient = *self.order.front()?;
         let (bytes, usage, now) = (self.requests[&recipient], self.usage(), Instant::now());
         // While memory is ample, the next message may travel while the client reads the last.
-        let share = usage.limit / RESERVED_DIVISOR;
+        let share = usage.share();
         if self.reserved_bytes() > share || (!is_reading && usage.used > share) {
             self.leave_line();
             return None;
@@ -216,8 +204,10 @@ impl UnreadAccount {
         self.waiting_since = None;
         self.withdraw(recipient);
         let timeout = match recipient {
-            Recipient::Consumer(_) | Recipient::Get(_) => RESERVATION_TIMEOUT,
-            Recipient::Streams => STREAM_RESERVATION_TIMEOUT,
+            // The queue's leader may be gone, or only slow to read the message.
+            Recipient::Consumer(_) | Recipient::Get(_) => STALL_TIMEOUT - 2 * ALARM_DELAY,
+            // A stream reader checks its reservation when it writes, so an early expiry is safe.
+            Recipient::Streams => ALARM_DELAY,
         };
         self.reservations.insert(recipient, (bytes, now + timeout));
         if recipient == Recipient::Streams {
@@ -236,7 +226,7 @@ impl UnreadAccount {
         // No close frees the memory of links, so they get only a part of the pool.
         let exceeds_share = is_link
             && !self.unblocks_links
-            && self.handles.unread.link_bytes.load(SeqCst) > self.usage().limit / RESERVED_DIVISOR;
+            && self.handles.unread.link_bytes.load(SeqCst) > self.usage().share();
         let is_prefetch = is_prefetch || exceeds_share;
         // Stalled links must leave a bypass to those who empty their destinations.
         let heard_at = if is_link {
@@ -316,7 +306,7 @@ impl UnreadAccount {
         if now < self.check_at {
             return Ok(());
         }
-        self.check_at = now + CHECK_INTERVAL;
+        self.check_at = now + TICK;
         self.reservations.retain(|_, (_, expiry)| now < *expiry);
         self.set_unread(self.unread_bytes);
         let bytes = self.unread_bytes + self.reply_bytes.get();

@@ -11,18 +11,11 @@
 //!
 //! Cost: O(log waiters) per operation.
 
+use super::{ALARM_DELAY, TICK};
 use crate::cluster::inbox::InboxMessage;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-
-/// Each bypass has this fraction of the pool's limit.
-const BYPASS_DIVISOR: u64 = 16;
-/// Clients that were last heard this soon after the pool filled are like those that filled it.
-const SAME_WAVE: Duration = Duration::from_secs(1);
-/// The wait that raises the delivery alarm.
-pub(super) const ALARM_DELAY: Duration = Duration::from_secs(5);
 
 /// A part of the pool for clients that are likely to read.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +31,13 @@ pub(super) enum Bypass {
 pub(super) struct Usage {
     pub(super) used: u64,
     pub(super) limit: u64,
+}
+
+impl Usage {
+    /// Returns the part of the pool for one connection's reservations, for all links, or for the bypasses.
+    pub(super) fn share(self) -> u64 {
+        self.limit / 8
+    }
 }
 
 /// The start of a wait, and the session's number.
@@ -92,24 +92,24 @@ impl Line {
 
     /// Returns the waiter that may reserve now, and the bypass if it needs one.
     pub(super) fn next(&self, usage: Usage) -> Option<(Ticket, Option<Bypass>)> {
-        let bypass_bytes = usage.limit / BYPASS_DIVISOR;
         let used = usage.used.saturating_sub(self.lent.iter().sum());
         // The headroom keeps a frozen client in a bypass from raising the memory alarm.
-        let fits = |bytes: u64| used + bytes + bytes.max(2 * bypass_bytes) <= usage.limit;
+        let fits = |bytes: u64| used + bytes + bytes.max(usage.share()) <= usage.limit;
         if let Some(&oldest) = self.idle.first()
-            && (used <= 2 * bypass_bytes || fits(self.waiters[&oldest].bytes))
+            && (used <= usage.share() || fits(self.waiters[&oldest].bytes))
         {
             return Some((oldest, None));
         }
+        // Clients that were last heard when the pool filled are like those that filled it.
         let latest = (self.by_last_heard.last())
-            .filter(|(heard_at, _)| self.filled_at.is_none_or(|at| *heard_at >= at + SAME_WAVE));
+            .filter(|(heard_at, _)| self.filled_at.is_none_or(|at| *heard_at >= at + TICK));
         let candidates = [
             (self.readers.first(), Bypass::Readers),
             (latest.map(|(_, ticket)| ticket), Bypass::Latest),
         ];
         candidates.into_iter().find_map(|(ticket, bypass)| {
             let (ticket, lent) = (*ticket?, self.lent[bypass as usize]);
-            (lent == 0 || lent + self.waiters[&ticket].bytes <= bypass_bytes)
+            (lent == 0 || lent + self.waiters[&ticket].bytes <= usage.share() / 2)
                 .then_some((ticket, Some(bypass)))
         })
     }

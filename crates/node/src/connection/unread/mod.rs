@@ -24,6 +24,14 @@ pub(super) use account::{Allowance, Recipient, UnreadAccount};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+/// The resolution of all decisions. Accounts are checked this often, and closer events count as one.
+const TICK: Duration = Duration::from_secs(1);
+/// A wait for memory, an alarm or a pause in reading counts once it has lasted this long.
+const ALARM_DELAY: Duration = Duration::from_secs(5);
+/// How long a client may read nothing before an alarm can close it.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state that a node's accounts share.
 #[derive(Default)]

@@ -1,14 +1,10 @@
 //! Infers from a connection's traffic whether its client reads.
 
-use std::time::Duration;
+use super::{ALARM_DELAY, TICK};
 use tokio::time::Instant;
 
 /// More than the kernel's buffers take for a client that has never read.
 const PROOF_BYTES: u64 = 8 << 20;
-/// A reader that has waited this long for memory may have frozen meanwhile.
-const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
-/// A worker's other frames, such as its result, are this close to its settlement.
-const TASK_END: Duration = Duration::from_secs(1);
 /// A client that keeps its AMQP 1.0 window closed still takes heartbeats.
 const HEARTBEAT_BYTES: u64 = 8;
 
@@ -58,16 +54,18 @@ impl ReadProgress {
     /// Returns whether a client with unsettled deliveries is not busy with them, because it sends frames
     /// while it waits. It may be collecting a batch.
     pub(super) fn check_awake(&mut self, since: Instant, heard_at: Instant, now: Instant) -> bool {
-        if heard_at >= since.max(self.settled_at) + TASK_END {
+        // A worker's other frames, such as its result, are close to its settlement.
+        if heard_at >= since.max(self.settled_at) + TICK {
             self.awake_at.get_or_insert(heard_at);
         }
-        self.awake_at.is_some_and(|at| now >= at + TASK_END)
+        self.awake_at.is_some_and(|at| now >= at + TICK)
     }
 
     /// Returns whether a client that has been waiting for memory `since` then is known to read.
     pub(super) fn check_reader(&mut self, since: Instant, now: Instant) -> bool {
+        // A reader may have frozen during a long wait.
         self.proven_at
-            .take_if(|at| now >= since.max(*at) + PROOF_TIMEOUT);
+            .take_if(|at| now >= since.max(*at) + 2 * ALARM_DELAY);
         self.proven_at.is_some()
     }
 }

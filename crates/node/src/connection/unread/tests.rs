@@ -1,7 +1,6 @@
 //! Tests of reservations and of the rule for closing, under a watermark of 64 MiB.
 
-use super::account::STALL_TIMEOUT;
-use super::{Recipient, UnreadAccount};
+use super::{Recipient, STALL_TIMEOUT, UnreadAccount};
 use crate::Node;
 use std::sync::Arc;
 use std::time::Duration;
