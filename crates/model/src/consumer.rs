@@ -121,6 +121,12 @@ impl Credit {
         bytes: 2 * 1024 * 1024,
     };
 
+    /// Returns the largest body that needs neither a reservation of memory nor credit for all its bytes.
+    #[inline]
+    pub fn overdraft(unreserved_bytes_max: u32) -> u32 {
+        unreserved_bytes_max.div_ceil(8)
+    }
+
     /// Returns the credit charged for a record of `len` bytes.
     #[inline]
     pub fn cost(len: u32) -> i64 {

@@ -156,3 +156,16 @@ def test_large_messages_of_many_queues_are_read_within_the_limit(tmp_path: Path,
         peak = peak_size(cluster.pid(1))
         print(f"peak: {peak // MIB} MiB")
         assert peak < LIMIT
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize(("count", "size"), [(200, MIB), (400, 500 * KIB)])
+def test_frozen_consumers_of_a_fanout_block_no_publisher(tmp_path: Path, count: int, size: int) -> None:
+    with container(tmp_path, shards=3) as (cluster, port), contextlib.closing(Driver(cluster, port)) as driver:
+        driver.declare(*names(count), bound_to="amq.fanout")
+        for queue in names(count):
+            driver.stall(queue, 1, prefetch=100)
+        assert driver.flood("amq.fanout", "", size, 8 * MIB)
+        driver.await_quiet()
+        assert "memory alarm raised" not in cluster.nodes[0].log
+        assert peak_size(cluster.pid(1)) < LIMIT

@@ -240,7 +240,7 @@ impl QueueClient {
             Some((&block[..], item.offset))
         }));
         for item in &deliveries.items {
-            if item.len > unreserved_max {
+            if item.len > warren_model::Credit::overdraft(unreserved_max) {
                 self.unread.release(Consumer(item.consumer));
             }
             if attached.is_none_or(|(consumer, ..)| consumer != item.consumer) {

@@ -4,8 +4,9 @@
 //! the socket. With a full window each, many consumers on a connection that does not read would
 //! pull whole backlogs into memory. Instead, the n-th consumer starts with an n-th of
 //! [`BUDGET_BYTES`], so the total grows only logarithmically. The same rule divides a part of
-//! the watermark among all consumers of the node. Busy consumers then enlarge their windows from a
-//! fixed pool. While memory is scarce or the node is congested, all windows shrink to the minimum.
+//! the watermark among all consumers of the node. Busy consumers then enlarge their windows from their
+//! connection's pool, together by at most the node's budget.
+//! While memory is scarce or the node is congested, all windows shrink to the minimum.
 //!
 //! The session resizes a window by returning more or less credit than was used.
 //!
@@ -20,7 +21,7 @@ use super::QueueClient;
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::{ControlAction, QueueRequestKind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use warren_model::{Credit, FeatureLevel};
 
 const BUDGET_BYTES: u32 = 4 * Credit::WINDOW.bytes;
@@ -51,20 +52,23 @@ pub(super) struct CreditWindow {
     /// The credit that the session collects before it returns it.
     batch: u32,
     pool: CreditPool,
-    _node_count: Arc<()>,
+    /// The bytes that all windows of the node have taken from their pools, and the limit on them.
+    node: Arc<AtomicU64>,
+    node_budget: u64,
 }
 
 impl CreditPool {
     /// Creates the window of a connection's `nth` consumer, counting from 1. The clones of
-    /// `node_count` count the node's windows.
+    /// `node` count the node's windows.
     fn open_window(
         &self,
         nth: usize,
-        node_count: &Arc<()>,
+        node: &Arc<AtomicU64>,
         watermark: u64,
         is_scarce: bool,
     ) -> CreditWindow {
-        let of_node = watermark / NODE_BUDGET_DIVISOR / Arc::strong_count(node_count) as u64;
+        let node_budget = watermark / NODE_BUDGET_DIVISOR;
+        let of_node = node_budget / Arc::strong_count(node) as u64;
         let share = (u64::from(BUDGET_BYTES) / nth as u64).min(of_node.max(NODE_SHARE_MIN));
         let share = (share as u32).clamp(WINDOW_MIN, Credit::WINDOW.bytes);
         CreditWindow {
@@ -72,7 +76,8 @@ impl CreditPool {
             share,
             batch: 0,
             pool: self.clone(),
-            _node_count: node_count.clone(),
+            node: node.clone(),
+            node_budget,
         }
     }
 }
@@ -87,6 +92,8 @@ impl CreditWindow {
     /// Returns by how much the window could grow after `used` bytes were delivered.
     fn possible_growth(&self, used: u32) -> u32 {
         let pooled = (POOL_BYTES - self.pool.0.load(Relaxed)).min(used / GROWTH_DIVISOR);
+        let of_node = self.node_budget.saturating_sub(self.node.load(Relaxed));
+        let pooled = of_node.min(pooled.into()) as u32;
         let available = self.share.saturating_sub(self.bytes) + pooled;
         used.min(available).min(Credit::WINDOW.bytes - self.bytes)
     }
@@ -102,6 +109,10 @@ impl CreditWindow {
     fn resize(&mut self, bytes: u32) {
         let [before, after] = [self.bytes, bytes].map(|size| size.saturating_sub(self.share));
         self.pool.0.fetch_add(after.wrapping_sub(before), Relaxed);
+        if after != before {
+            let change = u64::from(after).wrapping_sub(before.into());
+            self.node.fetch_add(change, Relaxed);
+        }
         self.bytes = bytes;
         debug_assert!(self.pool.0.load(Relaxed) <= POOL_BYTES);
         debug_assert!(
@@ -215,11 +226,13 @@ mod tests {
     }
 
     #[test]
-    fn windows_of_many_connections_start_within_the_watermark() {
+    fn windows_of_many_connections_stay_within_the_watermark() {
         let count = Arc::default();
         let open = |_| CreditPool::default().open_window(1, &count, 64 << 20, false);
-        let windows: Vec<_> = (0..100).map(open).collect();
+        let mut windows: Vec<_> = (0..100).map(open).collect();
         assert!(windows.iter().map(|window| window.bytes).sum::<u32>() < 24 << 20);
+        windows.iter_mut().for_each(grow_fully);
+        assert!(windows.iter().map(|window| window.bytes).sum::<u32>() < 28 << 20);
         drop(windows);
         assert_eq!(open(0).bytes, Credit::WINDOW.bytes);
     }

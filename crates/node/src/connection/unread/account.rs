@@ -196,7 +196,11 @@ impl UnreadAccount {
             return None;
         }
         let is_prefetch = self.is_congested() && has_unsettled(recipient);
-        if !self
+        // Stalled links must not delay the messages that another link holds at its own expense.
+        let held = self.unread_bytes + self.reserved_bytes() + u64::from(bytes);
+        if self.link_charge.is_some() && held <= LINK_BYTES {
+            self.leave_line();
+        } else if !self
             .change_line(|account, line| account.take_turn(line, bytes.into(), is_prefetch, now))
         {
             return None;

@@ -43,8 +43,8 @@ pub(crate) struct UnreadTotals {
     stalled: Mutex<(u64, u64)>,
     /// The part of the pool that belongs to this node's links.
     link_bytes: AtomicU64,
-    /// Each credit window holds a clone, which counts it.
-    pub(super) windows: Arc<()>,
+    /// Each credit window holds a clone, which counts it. The value is their growth beyond their shares.
+    pub(super) windows: Arc<AtomicU64>,
 }
 
 impl UnreadTotals {

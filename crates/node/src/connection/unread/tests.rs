@@ -174,4 +174,6 @@ async fn stalled_links_leave_room_for_the_link_that_unblocks_them() {
         link.unblocks_links = index == 19;
         assert_eq!(receive(link), index < 2 || index == 19);
     }
+    links[5].request(CONSUMER, 200 << 10);
+    assert!(links[5].reserve_next(true, |_| true, |_| false).is_some());
 }

@@ -1,5 +1,8 @@
 //! Keeps a large message in its queue until a consumer's node has reserved memory for it.
 //!
+//! A consumer's credit also counts as reserved, for a body up to [`QueueEnv::unreserved_bytes_max`]. Only
+//! a small message may [overdraw](Credit::overdraft) it, because all consumers could do so at once.
+//!
 //! The queue asks the consumer whose turn it is, and no more consumers at once than it has messages,
 //! which preserves round-robin order and priorities. A consumer that was asked leaves the rotation, and
 //! returns to its front with the reservation. If its session reports a delay, the next one is asked.
@@ -8,7 +11,7 @@
 
 use super::Consumers;
 use crate::queue::{MessageInfo, Queue, QueueEnv};
-use warren_model::ConsumerId;
+use warren_model::{ConsumerId, Credit};
 
 /// A message with a shorter TTL could expire during the round trip, so it needs no reservation.
 const TTL_MIN_MS: u64 = 100;
@@ -73,7 +76,7 @@ impl Queue {
         }
     }
 
-    /// Returns the next consumer that has a reservation of this size, and asks those before it.
+    /// Returns the next consumer that has memory for a message of this size, and asks those before it.
     #[cold]
     fn find_reservation(&mut self, bytes: u32, context: &mut impl QueueEnv) -> Option<u32> {
         loop {
@@ -85,6 +88,9 @@ impl Queue {
             }
             if has_asked_enough {
                 return None;
+            }
+            if i64::from(bytes) <= consumer.credit.min(context.unreserved_bytes_max().into()) {
+                return Some(index);
             }
             consumer.reservation = Reservation::Requested;
             context.reserve(consumer.id, bytes);
@@ -110,7 +116,7 @@ impl Queue {
     #[inline]
     fn reservation_for(&self, info: &MessageInfo, context: &impl QueueEnv) -> Option<u32> {
         let bytes = info.metadata.body_bytes;
-        let is_needed = bytes > context.unreserved_bytes_max()
+        let is_needed = bytes > Credit::overdraft(context.unreserved_bytes_max())
             && self.deadline_ms(info) >= self.waiting_since_ms(info).saturating_add(TTL_MIN_MS)
             && !self.settings.exceeds_limits(1, bytes.into());
         is_needed.then_some(bytes)

@@ -131,3 +131,20 @@ fn large_message_is_read_only_after_its_reservation() {
     rig.control(1, Reserved(3));
     assert_eq!(rig.delivered(), [(1, 100)]);
 }
+
+#[test]
+fn message_beyond_the_credit_needs_a_reservation_and_keeps_the_turn() {
+    for mut rig in rigs(&QueueSettings::default(), 0) {
+        rig.env.unreserved_bytes_max = Some(8);
+        let (consumer, credit) = (1, Credit { bytes: 2 });
+        rig.request(QueueRequestKind::InitialCredit { consumer, credit });
+        rig.consume(1, 0, 0);
+        rig.consume(2, 0, 0);
+        rig.publish([plain(100)]);
+        assert_eq!(rig.delivered(), []);
+        rig.control(1, Reserved(3));
+        rig.publish([plain(101)]);
+        assert_eq!(rig.delivered(), [(1, 100), (2, 101)]);
+        assert_eq!(take_requests(&mut rig), [(1, 3)]);
+    }
+}
