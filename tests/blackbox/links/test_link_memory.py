@@ -128,3 +128,20 @@ def test_link_is_throttled_after_its_unread_source_closes(tmp_path):
         source.fill("q", [b"small"] * 2)
         site.take("q", 5)
         until(lambda: prefetch_counts() == [5])
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize(("source", "destination"), [("local_uri", "uri"), ("uri", "local_uri")])
+def test_backlog_of_an_exchange_shovel_does_not_block_it(tmp_path, source, destination):
+    count = 24
+    with Node(tmp_path, {"limits.memory_watermark": "16MiB"}) as node:
+        site = Site(node.api(), node.amqp)
+        site.channel.queue_declare("q", arguments={"x-max-length": count, "x-overflow": "reject-publish"})
+        site.fill("q", [b"full"] * count)
+        uris = getattr(site, source), getattr(site, destination)
+        site.put("shovel", "s", shovel(*uris, src_queue=None, src_exchange="amq.fanout", src_prefetch_count=1))
+        site.await_shovel(state="running")
+        for _ in range(count):
+            assert site.channel.routed("amq.fanout", "", bytes(1 << 20))
+        site.api.delete("queues", site.vhost, "q", "contents")
+        site.await_shovel(forwarded=count)

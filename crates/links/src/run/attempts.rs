@@ -302,11 +302,13 @@ impl<'a, T: Transfer> Attempts<'a, T> {
 
     fn attach_destination(&mut self, destination: Connection) {
         let (task, (_, uris)) = (self.task, self.pick_uris());
-        self.pump.turns = task
-            .is_own_cluster(&destination)
-            .then(|| task.turns.clone());
+        let is_own_cluster = task.is_own_cluster(&destination);
+        self.pump.turns = is_own_cluster.then(|| task.turns.clone());
         self.pump.destination = Some(destination);
-        (self.transfer).connected(uris.each_ref().map(|uri| task.endpoint(uri)));
+        (self.transfer).connected(
+            uris.each_ref().map(|uri| task.endpoint(uri)),
+            is_own_cluster,
+        );
     }
 
     /// Serves the ends that are connected, until `work` completes.

@@ -8,7 +8,7 @@ use super::pump::Pump;
 use super::stream_position::PositionTracker;
 use super::subscription::{Consumer, Retention, Subscription};
 use super::{Endpoint, Flow, Task, Transfer, destination, headers};
-use crate::client::{Connection, amqp10, passive_queue, short};
+use crate::client::{Connection, amqp10, passive_queue, short, table};
 use crate::definition::TransferOptions;
 use crate::definition::amqp10::Protocol;
 use crate::definition::shovel::{Destination, Limit, Shovel, Source};
@@ -53,6 +53,7 @@ pub(super) async fn run(task: &Task, shovel: &Shovel) {
         exchange,
         key,
         queue: String::new(),
+        is_blocked_by_own_alarms: false,
         forward_entry: OwnedTable::new(),
         deadline: shovel.lifetime.map(|lifetime| Instant::now() + lifetime),
         stored,
@@ -103,6 +104,8 @@ struct ShovelTransfer<'a> {
     key: Option<Bytes>,
     /// The queue that is being consumed.
     queue: String,
+    /// Whether a memory alarm of this cluster stops the shovel, even one that it would relieve.
+    is_blocked_by_own_alarms: bool,
     forward_entry: OwnedTable,
     deadline: Option<Instant>,
     /// The remaining count that was last proposed.
@@ -138,7 +141,14 @@ impl ShovelTransfer<'_> {
             // The broker creates the temporary queue.
             Source::Exchange { .. } if source.is_amqp10() => Ok(0),
             Source::Exchange { name, key } => {
+                let mut arguments = OwnedTable::new();
+                // A backlog in memory could raise an alarm that only this shovel can end.
+                if self.is_blocked_by_own_alarms && self.task.is_own_cluster(source) {
+                    arguments.put("x-queue-mode", "lazy");
+                }
+                let arguments = arguments.to_bytes();
                 let exclusive = QueueDeclare {
+                    arguments: table(&arguments),
                     exclusive: true,
                     ..QueueDeclare::default()
                 };
@@ -254,7 +264,9 @@ impl Transfer for ShovelTransfer<'_> {
         Target::Shovel(self.shovel.destination.clone())
     }
 
-    fn connected(&mut self, ends: [Endpoint<'_>; 2]) {
+    fn connected(&mut self, ends: [Endpoint<'_>; 2], is_own_cluster: bool) {
+        self.is_blocked_by_own_alarms =
+            is_own_cluster && ends.iter().any(|(uri, _)| uri.address.is_some());
         self.forward_entry = self.describe(ends);
     }
 

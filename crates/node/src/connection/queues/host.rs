@@ -159,6 +159,10 @@ impl QueueClient {
         }) = &command
         {
             self.exclusive = true;
+            if self.credit_awaits_acks {
+                // The queue holds the backlog of a shovel from an exchange.
+                self.unread.confine_to_link_share();
+            }
         }
         self.flush();
         let actor = || self.identity.actor();

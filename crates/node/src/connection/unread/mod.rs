@@ -41,7 +41,7 @@ pub(crate) struct UnreadTotals {
     has_waiters: AtomicBool,
     /// The number of accounts that have stopped reading, and their unread bytes.
     stalled: Mutex<(u64, u64)>,
-    /// The part of the pool that belongs to this node's links.
+    /// The part of the pool that belongs to links.
     link_bytes: AtomicU64,
     /// Each credit window holds a clone, which counts it. The value is their growth beyond their shares.
     pub(super) windows: Arc<AtomicU64>,
