@@ -119,7 +119,8 @@ impl QueueClient {
                 })
             }),
         };
-        if publish.was_buffered && receivers.is_ok() && self.handles.alarms.is_buffer_alarm() {
+        // A link that relieves the alarm may publish forever, and must not keep dead clients open.
+        if publish.was_buffered && receivers.is_ok() && self.is_blocked_by_alarm() {
             *self.handles.alarms.publish_finished_at.lock() = Some(Instant::now());
         }
         let histories = self.publisher.take_history_count();
