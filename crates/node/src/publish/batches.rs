@@ -174,6 +174,8 @@ pub(super) struct ShardBatches {
     last_get: u64,
     /// See [`Publisher::abandon_shard`].
     is_abandoned: bool,
+    /// Whether a batch has found no leader in time, and none was announced since.
+    has_timed_out: bool,
 }
 
 impl Publisher {
@@ -349,7 +351,8 @@ impl Publisher {
         self.flush();
         // The shard's log tracks this session's batch numbers until its leader learns that the
         // session has ended.
-        if self.to_shards.contains_key(&shard) {
+        if let Some(to) = self.to_shards.get_mut(&shard) {
+            to.has_timed_out = false;
             self.contacted_workers
                 .extend(self.handles.cluster.worker_for_shard(shard));
         }
@@ -397,16 +400,20 @@ impl Publisher {
             if first.sent && now >= first.since + timeout {
                 return Err(OutcomeUnknown::NoResponse(*shard, timeout));
             }
+            // The retries of many publishers would otherwise keep the memory alarm raised for all queues.
+            let is_urgent = to.has_timed_out && self.is_memory_scarce && self.excess.bytes() > 0;
             let unsent = to
                 .in_flight
                 .iter()
-                .take_while(|(_, b)| now >= b.since + leader_wait)
+                .take_while(|(_, b)| {
+                    now >= b.since + leader_wait || (is_urgent && b.tagged.len() > 0)
+                })
                 .find(|(_, b)| !b.sent);
             let Some((&from, _)) = unsent else { continue };
             // No later batch was sent either, because an available leader would have received them
             // all.
             let refused = to.in_flight.split_off(&from);
-            to.last = from - 1;
+            (to.last, to.has_timed_out) = (from - 1, true);
             let has_settlements = refused.values().any(|b| !b.batch.settled.is_empty());
             for (_, batch) in refused {
                 self.in_flight_bytes -= batch.batch.block.len();
