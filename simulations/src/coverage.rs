@@ -60,11 +60,13 @@ pub enum Case {
     ForcedCluster,
     /// A former member was fenced.
     Fence,
+    /// A node closed a connection that did not read.
+    FrozenClose,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 15] = [
+    const ALL: [(Self, &'static str, &'static str); 16] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -96,6 +98,7 @@ impl Case {
             "forces a new cluster",
         ),
         (Self::Fence, "fence", "this node is fenced"),
+        (Self::FrozenClose, "frozen-close", "has read nothing"),
     ];
 
     /// Returns the case that a timeline event shows, if any.

@@ -106,6 +106,8 @@ pub(crate) struct Tuning {
 pub(crate) struct ClientHabits {
     /// Maximum think time between two operations.
     pub(crate) think: Duration,
+    /// How long the first consumers of the freeze workload stay frozen, if not briefly.
+    pub(crate) first_freeze: Option<Duration>,
     /// AMQP heartbeat interval in seconds; 0 disables heartbeats.
     pub(crate) heartbeat_s: u16,
     /// Probability, per write, that a client drops its connection partway through the write.
@@ -199,6 +201,7 @@ impl Options {
             habits: ClientHabits {
                 // Each publisher sends 4.5 messages on average, and then pauses for 45 ms on average.
                 think: Duration::from_millis(70),
+                first_freeze: None,
                 heartbeat_s: 10,
                 disconnect_probability: 0.0,
                 has_half_open_connections: false,

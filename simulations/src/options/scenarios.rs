@@ -87,6 +87,13 @@ pub const SCENARIOS: &[Scenario] = &[
         script: lost_consumer,
     },
     Scenario {
+        name: "frozen-consumers",
+        description: "consumers stop reading until the delivery alarm closes them",
+        reaches: &[Subject::Case(Case::FrozenClose)],
+        seconds: 40,
+        script: frozen_consumers,
+    },
+    Scenario {
         name: "split",
         description: "an entry is overwritten on one of five voters, and still commits",
         reaches: &[Subject::Case(Case::SplitSwap)],
@@ -461,6 +468,16 @@ fn lost_consumer(options: &mut Options) {
     options.workloads = vec![Workload::Rules; 16];
     options.faults.clear();
     add_fault(options, FaultKind::Kill, 0, 6..15);
+}
+
+fn frozen_consumers(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 1);
+    options.workloads = vec![Workload::Freeze; 12];
+    options.habits.first_freeze = Some(Duration::from_secs(36));
+    options.tuning.unreserved_bytes_max = 4 << 10;
+    options.tuning.unread_bytes_max = 4 << 10;
+    options.faults.clear();
+    add_fault(options, FaultKind::Kill, 0, 3..4);
 }
 
 fn split(options: &mut Options) {

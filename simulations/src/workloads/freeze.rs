@@ -7,7 +7,7 @@
 use super::WorkloadContext;
 use super::stream::running_node;
 use crate::client::{Client, ClientError, Event, OPERATION_TIMEOUT};
-use crate::cluster::node_task::run_on;
+use crate::cluster::node_task::run_on_within;
 use crate::invariants::Messages;
 use crate::message::MessageId;
 use std::net::Ipv4Addr;
@@ -46,7 +46,9 @@ async fn run_round(
         Duration::from_millis(*ctx.pick(&[200, 1500])),
         ctx.chance(0.5),
     );
-    run_on(&ctx.cluster, node, move |node| {
+    let pause = ctx.habits.first_freeze.take().unwrap_or(pause);
+    let timeout = pause + Duration::from_secs(3);
+    run_on_within(&ctx.cluster, node, timeout, move |node| {
         freeze(node, name.clone(), pause, resumes)
     })
     .await;
