@@ -101,7 +101,7 @@ def test_frozen_consumers_of_every_kind_block_no_other_client(tmp_path, nodes, s
 def test_alarm_closes_frozen_consumers_but_no_worker_or_slow_reader(tmp_path, alarm):
     with start(tmp_path) as driver:
         driver.declare("tasks")
-        assert driver.flood("", "q", LARGE, 8 * LARGE) and driver.flood("", "tasks", 64 * KIB, 6 * MIB)
+        assert driver.flood("", "q", LARGE, 16 * LARGE) and driver.flood("", "tasks", 64 * KIB, 6 * MIB)
         slow, worker = driver.channel(), driver.channel()
         worker.consume("tasks")
         slow.send("basic.get", queue="q")
@@ -114,6 +114,7 @@ def test_alarm_closes_frozen_consumers_but_no_worker_or_slow_reader(tmp_path, al
             QUEUE_CONSUMERS[kind](driver)
         driver.await_quiet()
         driver.cluster.api(1).put("nodes", "node1", "watermarks", body={"memory": {"bytes": WATERMARK}})
+        eventually(lambda: log_lines(driver, f"{alarm} alarm raised"), 20)
         # At 16 KiB/s, the node's socket does not become writable within 30 s.
         while not log_lines(driver, CLOSED):
             assert time.monotonic() < started + 90
