@@ -72,9 +72,10 @@ pub use unacked::UnackedTracker;
 pub(crate) const DYNAMIC_QUEUES: &str = "dynamic-queues";
 pub(crate) const LINK_CREDIT: &str = "link-credit";
 pub(crate) const LINKS_CONTINUE: &str = "links-continue";
+pub(crate) const UPDATE: &str = "update";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 52] = [
+pub const ALL: [(&str, &str); 53] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -118,6 +119,10 @@ pub const ALL: [(&str, &str); 52] = [
     (
         crate::workloads::undo::UNDO,
         "an acknowledged change is in the routing history, and exactly one of two concurrent undos reverses it",
+    ),
+    (
+        UPDATE,
+        "an updated queue delivers all its messages, flags redeliveries, and accepts only its current and previous arguments",
     ),
     (
         Declares::NAME,

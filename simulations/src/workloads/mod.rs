@@ -71,6 +71,8 @@ pub enum Workload {
     MessageGroups,
     /// Marks the end of a private queue, and polls until the earlier messages are finished.
     AwaitSettled,
+    /// Changes the arguments of a private queue that has a backlog and consumers.
+    Update,
     /// Creates backups while messages circulate between private queues, and restores them.
     Backup,
     /// Undoes changes to private objects, and compares the nodes' routing histories.
@@ -93,7 +95,7 @@ pub enum Workload {
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -111,6 +113,7 @@ impl Workload {
         Self::Cancel,
         Self::MessageGroups,
         Self::AwaitSettled,
+        Self::Update,
         Self::Backup,
         Self::Undo,
         Self::Apply,
@@ -142,6 +145,7 @@ impl Workload {
             Self::Vhost => "vhost",
             Self::MessageGroups => "message-groups",
             Self::AwaitSettled => "await-settled",
+            Self::Update => "update",
             Self::Cancel => "cancel",
             Self::Select => "select",
             Self::Backup => "backup",
@@ -255,6 +259,7 @@ impl WorkloadContext {
             Workload::Vhost => vhost::run(&mut self).await,
             Workload::MessageGroups => queues::message_groups::run(&mut self).await,
             Workload::AwaitSettled => queues::await_settled::run(&mut self).await,
+            Workload::Update => queues::update::run(&mut self).await,
             Workload::Select => queues::select::run(&mut self).await,
             Workload::Cancel => queues::cancel::run(&mut self).await,
             Workload::Undo => undo::run(&mut self).await,

@@ -11,3 +11,4 @@ pub(super) mod inspect;
 pub(super) mod message_groups;
 pub(super) mod select;
 pub(super) mod subscribe;
+pub(super) mod update;
