@@ -91,6 +91,7 @@ CASES = {
     "routing history": Case(), "routing undo": Case("0 --yes", **NONE), "routing test": Case("{folder}/tested.yaml", **ALONE),
     "exchange list": Case(), "exchange show": Case("amq.topic"), "exchange declare": Case(f"e {IN}"), "exchange delete": Case(f"gone --yes {IN}", first=(EXCHANGE,)),
     "queue list": Case(), "queue show": Case(f"q {IN}"), "queue declare": Case(f"q2 {IN}"), "queue delete": Case(f"gone --yes {IN}", first=(QUEUE,)),
+    "queue update": Case(f"gone --argument note=1 {IN}", first=(QUEUE,)), "exchange update": Case(f"gone --argument note=1 {IN}", first=(EXCHANGE,)),
     "queue quorum-status": Case(f"q {IN}"), "queue transfer-leader": Case(f"q node2 {IN}"), "queue grow": Case("node2"), "queue shrink": Case("node2 --yes", DATA),
     "queue purge": Case(f"q --yes {IN}"), "queue pause": Case(f"q2 {IN}", first=(f"queue declare q2 {IN}",)), "queue resume": Case(f"q {IN}"), "queue parked": Case(f"q {IN}"),
     "message peek": Case(f"q {IN}"), "message move": Case(f"q q {IN}"), "message return": Case(f"q {IN}"),

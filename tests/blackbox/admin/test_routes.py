@@ -81,6 +81,7 @@ CHANGES = [
     ("PUT", "vhosts/w", {}), ("DELETE", "vhosts/%2F", None), ("POST", "vhosts/%2F/deletion/protection", None), ("DELETE", "vhosts/%2F/deletion/protection", None), ("POST", "vhosts/%2F/start/node1", None), ("PUT", "users/w", {"tags": ""}), ("POST", "users/bulk-delete", {"users": ["w"]}), ("DELETE", "users/guest", None),
     ("PUT", "permissions/%2F/guest", {"configure": "", "write": "", "read": ""}), ("DELETE", "permissions/%2F/guest", None),
     ("PUT", "exchanges/%2F/w", {"type": "direct"}), ("DELETE", "exchanges/%2F/w", None), ("PUT", "queues/%2F/w", {}), ("DELETE", "queues/%2F/w", None),
+    ("POST", "queues/%2F/w/update", {"remove": ["a"]}), ("POST", "exchanges/%2F/w/update", {"remove": ["a"]}),
     ("POST", "bindings/%2F/e/amq.topic/q/w", {}), ("POST", "definitions", {}), ("POST", "definitions/%2F", {}),
     ("POST", "exchanges/%2F/amq.topic/publish", {"properties": {}, "routing_key": "", "payload": "", "payload_encoding": "string"}),
     ("POST", "queues/%2F/w/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"}), ("DELETE", "queues/%2F/w/contents", None),

@@ -202,3 +202,11 @@ def test_change_applies_on_all_nodes_before_its_response(connect):
         assert sender.send(b"") == RELEASED
         assert call("DELETE", "/queues/q") == (200, {"message_count": 1})
         assert look("GET", "/queues/q")[0] == 404
+
+
+def test_previous_arguments_are_accepted_after_an_update(broker, call):
+    assert call("PUT", "/queues/q", {})[0] == 201
+    broker.api.post("queues", broker.vhost, "q", "update", body=QUORUM)
+    status, queue = call("PUT", "/queues/q", {})
+    assert (status, queue["type"]) == (200, "quorum")
+    assert call("PUT", "/queues/q", {"arguments": {"x-max-length": 1}})[0] == 409

@@ -27,7 +27,7 @@ ENVIRONMENT = {
 #: The pages with examples for a running cluster, in the order in which a new user reads them.
 PAGES = [
     REPOSITORY / "README.md",
-    *(DOCS / f"{page}.md" for page in ("use/routing", "use/streams", "use/stream-protocol", "use/amqp-1.0", "operate/routing-history", "operate/previews", "examples/README")),
+    *(DOCS / f"{page}.md" for page in ("use/routing", "use/updates", "use/streams", "use/stream-protocol", "use/amqp-1.0", "operate/routing-history", "operate/previews", "examples/README")),
 ]
 #: The doctor's findings about the test machine are not part of the documented output.
 PROGRAMS = """

@@ -49,3 +49,24 @@ def test_edits_keep_untouched_fields_even_if_they_change_meanwhile(api, vhost, t
     policy = {"pattern": "", "priority": 2**53 + 1, "definition": {"max-length": 2**53 + 1}}
     assert policy.items() <= edit(("policies", vhost, "edited"), policy, {}, Apply_to="queues").items()
     api.delete("users", "edited")
+
+
+def test_arguments_are_edited_in_place_after_a_confirmation_of_losses(api, vhost, tab):
+    api.put("queues", vhost, "edited", body={"durable": True, "arguments": {"x-max-priority": 3, "note": "kept"}})
+    for _ in range(3):
+        api.post("exchanges", vhost, "amq.default", "publish", body={"routing_key": "edited", "properties": {}, "payload": "", "payload_encoding": "string"})
+    tab.go("queues", vhost, "edited")
+    tab.press("Edit arguments")
+    tab.fill(tab.dialog, Arguments="note = kept\nx-max-length = 1")
+    tab.press("Update")
+    expect(tab.dialog).to_contain_text("Press Update again")
+    expect(tab.dialog).to_contain_text("loses 2 of 3")
+    tab.submit()
+    assert api.get("queues", vhost, "edited")["arguments"] == {"note": "kept", "x-max-length": 1}
+    expect(tab.main).to_contain_text("Previous arguments")
+
+    api.put("exchanges", vhost, "edited")
+    tab.go("exchanges", vhost, "edited")
+    tab.press("Edit arguments")
+    tab.submit(Arguments="alternate-exchange = amq.fanout")
+    assert api.get("exchanges", vhost, "edited")["arguments"] == {"alternate-exchange": "amq.fanout"}

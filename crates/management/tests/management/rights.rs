@@ -78,6 +78,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         "get aliveness-test/{vhost}, put exchanges/{vhost}/{exchange}, delete exchanges/{vhost}/{exchange},
         post exchanges/{vhost}/{exchange}/publish, put queues/{vhost}/{queue}, delete queues/{vhost}/{queue},
         delete queues/{vhost}/{queue}/contents, post queues/{vhost}/{queue}/get,
+        post queues/{vhost}/{queue}/update, post exchanges/{vhost}/{exchange}/update,
         post streams/{vhost}/{queue}/truncate, put streams/{vhost}/{queue}/offsets/{name}, delete streams/{vhost}/{queue}/offsets/{name},
         put stream/super-streams/{vhost}/{name}, delete stream/super-streams/{vhost}/{name},
         put queues/{vhost}/{queue}/pause, delete queues/{vhost}/{queue}/pause, get queues/{vhost}/{queue}/messages,
