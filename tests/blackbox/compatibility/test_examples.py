@@ -28,6 +28,8 @@ ENVIRONMENT = {
 PAGES = [
     REPOSITORY / "README.md",
     *(DOCS / f"{page}.md" for page in ("use/routing", "use/updates", "use/streams", "use/stream-protocol", "use/amqp-1.0", "operate/routing-history", "operate/previews", "examples/README")),
+    # This page changes the directory.
+    DOCS / "operate/routing-as-code.md",
 ]
 #: The doctor's findings about the test machine are not part of the documented output.
 PROGRAMS = """

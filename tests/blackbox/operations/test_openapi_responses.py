@@ -89,6 +89,8 @@ CHANGES = {
     ("post", "/api/definitions"): {"users": [{"name": "idle", "password": "q", "tags": ""}]},
     ("post", "/api/all-configuration"): {},
     ("post", "/api/definitions/{vhost}"): {"parameters": [{"component": "shovel", "name": "invalid", "value": {}}]},
+    ("post", "/api/definitions/{vhost}/plan"): {"queues": [{"name": "planned"}]},
+    ("post", "/api/definitions/{vhost}/apply"): {"queues": [{"name": "planned"}]},
     ("put", "/api/queues/quorum/{vhost}/{queue}/leader"): {"node": "node2"},
     ("post", "/api/cluster/drain/{node}"): None,
     ("post", "/api/cluster/revive/{node}"): None,

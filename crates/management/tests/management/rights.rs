@@ -68,6 +68,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get exchanges/{vhost}/{exchange}/bindings/source, get exchanges/{vhost}/{exchange}/bindings/destination,
         get streams/{vhost}, get streams/{vhost}/{queue}, get stream/{vhost}/{queue}/tracking, get stream/super-streams/{vhost},
         get queues/{vhost}, get queues/{vhost}/{queue}, get queues/{vhost}/{queue}/bindings, get queues/quorum/{vhost}/{queue}/status,
+        post definitions/{vhost}/plan, post definitions/{vhost}/apply,
         get bindings/{vhost}, get bindings/{vhost}/e/{source}/{kind}/{destination}, get policies/{vhost}, get operator-policies/{vhost},
         get policies/{vhost}/{name}, get operator-policies/{vhost}/{name}, get topology/{vhost}, get binding-summary/{vhost}, get totals/{vhost}, get session/permissions/{vhost},
         get bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",

@@ -1,0 +1,226 @@
+"""`definitions plan` and `apply` make a virtual host match a file, atomically and without silent losses."""
+
+import itertools
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from launcher import Cluster, Node
+from programs import warrenctl
+from targets import ApiError, eventually
+
+NUMBERS = itertools.count()
+
+
+class Site:
+    """A new virtual host."""
+
+    def __init__(self, node):
+        self.node, self.api, self.vhost = node, node.api(), f"site{next(NUMBERS)}"
+        self.api.put("vhosts", self.vhost)
+
+    def run(self, verb, file, *options, status=0):
+        return warrenctl(self.node, "definitions", verb, "-", "--vhost", self.vhost, "--yes", *options, stdin=json.dumps(file, indent=1), status=status)
+
+    def post(self, verb, file, query="prune=true", api=None):
+        return (api or self.api).request("POST", "definitions", self.vhost, verb, body=file, query=query, timeout=120)[1]
+
+    def refusal(self, *arguments, **options):
+        with pytest.raises(ApiError) as error:
+            self.post("apply", *arguments, **options)
+        return error.value.status
+
+    def export(self):
+        return self.api.get("definitions", self.vhost)
+
+    def queues(self):
+        return [queue["name"] for queue in self.export()["queues"]]
+
+    def connect(self):
+        return self.node.connect(vhost=self.vhost)
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("plans")
+    with Node(folder, {"audit.file": str(folder / "audit")}) as node:
+        yield node
+
+
+@pytest.fixture
+def site(node):
+    return Site(node)
+
+
+def topology(*queues, bound=(), exchange="x", key="#"):
+    return {
+        "exchanges": [{"name": exchange, "type": "topic"}],
+        "queues": [{"name": queue} if isinstance(queue, str) else queue for queue in queues],
+        "bindings": [{"source": exchange, "destination": queue, "destination_type": "queue", "routing_key": key} for queue in bound],
+    }
+
+
+def policy(name, length_max=5):
+    return {"policies": [{"name": name, "pattern": "", "definition": {"max-length": length_max}}]}
+
+
+def test_apply_removes_the_drift_and_one_undo_restores_it(site):
+    site.post("apply", topology("kept", "old", bound=["kept"]) | policy("old"))
+    before = site.export()
+    site.run("plan", site.api.get("definitions"), "--prune", "--exit-code")
+    file = topology({"name": "kept", "arguments": {"x-message-ttl": 60000}}, "new", bound=["new"], exchange="y") | policy("new")
+    assert "4 to add, 1 to change, 4 to remove" in site.run("plan", file, "--prune", "--exit-code", status=1).stdout
+    assert site.export() == before
+
+    done = json.loads(site.run("apply", file, "--prune", "--allow-loss", "-o", "json").stdout)
+    assert done["deleted_queues"] == ["old"]
+    site.run("plan", file, "--prune", "--exit-code")
+
+    warrenctl(site.node, "routing", "undo", str(done["change"]), "--yes")
+    site.api.delete("queues", site.vhost, "new")
+    assert site.export() == before
+
+
+def test_apply_refuses_a_plan_only_if_its_objects_have_changed(site):
+    file = topology("q", bound=["q"]) | policy("p")
+    shown = site.post("plan", file, "")["id"]
+    site.post("apply", policy("p", 7), "")
+    assert site.refusal(file, f"plan={shown}") == 409
+    site.run("apply", file, "--plan", shown, status=65)
+    assert site.queues() == []
+    shown = site.post("plan", file, "")["id"]
+    site.api.put("queues", site.vhost, "unrelated")
+    site.run("apply", file, "--plan", shown)
+
+
+@pytest.mark.parametrize("loss", ["ready", "unacked", "consumer", "stream", "limit", "history"])
+def test_loss_needs_its_own_flag(site, loss):
+    file = topology({"name": "q", "arguments": {"x-max-length": 0}}) if loss == "limit" else topology()
+    with site.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "stream"} if loss == "stream" else {})
+        if loss == "consumer":
+            channel.basic_consume("q", lambda *_: None)
+        elif loss == "history":
+            channel.exchange_declare("recent", "x-recent-history", durable=True)
+            channel.basic_publish("recent", "", b"m")
+        else:
+            channel.basic_publish("", "q", b"m")
+        if loss == "unacked":
+            eventually(lambda: channel.basic_get("q")[0], 30)
+        before = site.export()
+        assert site.refusal(file) == 409
+        assert "--allow-loss" in site.run("apply", file, "--prune", status=65).stderr
+        assert site.export() == before
+        site.post("apply", file, "prune=true&allow_loss=true")
+    assert site.post("plan", file)["objects"] == []
+
+
+def test_prune_spares_the_queues_of_a_shovel_in_another_vhost(site):
+    site.post("apply", topology("from", "to", "unused", bound=["from"]))
+    uri = f"amqp:///{site.vhost}"
+    shovel = {"src-uri": uri, "src-queue": "from", "dest-uri": uri, "dest-queue": "to"}
+    site.api.post("definitions", "/", body={"parameters": [{"component": "shovel", "name": "paused", "value": shovel}]})
+    plan = site.post("plan", {"queues": []})
+    assert [[row["name"] for row in plan[field]] for field in ("objects", "kept")] == [["unused"], ["from", "to", "x"]]
+
+
+def test_bad_input_changes_nothing(site):
+    file = topology("q")
+    site.post("apply", file)
+    before = site.export()
+    failing = [{"exchange": "x", "routing_key": "k", "queues": ["q"]}]
+    for bad in ({}, {"queues": None}, {"queus": file["queues"], "bindings": []}, {"queues": [{"name": "q", "vhost": "other"}]}, topology("q", "r") | {"routing_tests": failing}):
+        assert site.refusal(bad) == 400, bad
+    for query in ("prune=yes", "match=q", "prune=true&match=", "prune=true&match=(", "prune=true&dry_run=true"):
+        assert site.refusal(topology("new"), query) == 400, query
+    error = site.run("apply", {"queues": [{"name": "new"}, {"name": "q", "durable": False}]}, status=65).stderr
+    assert "queues[1] at line 6" in error
+    assert site.export() == before
+
+
+def test_apply_needs_the_permissions_of_its_parts_and_is_audited(site):
+    site.post("apply", topology("other", bound=["other"]))
+    site.api.put("users", "team", body={"password": "p", "tags": "management"})
+    site.api.put("permissions", site.vhost, "team", body=dict.fromkeys(("configure", "write", "read"), "^team"))
+    site.api.put("topic-permissions", site.vhost, "team", body={"exchange": "team.x", "write": "", "read": "^eu"})
+    team, before = site.node.api("team", "p"), site.export()
+    for file, query in (
+        (topology("foreign"), ""),
+        (topology(exchange="foreign"), ""),
+        (topology({"name": "other", "arguments": {"x-max-length": 9}}), ""),
+        (topology({"name": "team.q", "arguments": {"x-dead-letter-exchange": "x"}}), ""),
+        (topology("team.q", bound=["team.q"]), ""),
+        (topology("team.q", bound=["team.q"], exchange="team.x", key="us"), ""),
+        (policy("team"), ""),
+        (topology("other"), "prune=true"),
+        (topology(), "prune=true"),
+    ):
+        assert site.refusal(file, query, api=team) == 401, file
+    assert site.export() == before
+    site.post("apply", topology("team.q", bound=["team.q"], exchange="team.x", key="eu"), "prune=true&match=%5Eteam", api=team)
+    assert site.queues() == ["other", "team.q"]
+
+    def audited():
+        records = map(json.loads, site.node.read_log("audit").split("\n")[:-1])
+        return {(record.get("action"), record.get("outcome")) for record in records if record.get("user") == "team"}
+
+    eventually(lambda: audited() >= {("POST", "refused"), ("definitions.apply", "ok")}, 30)
+
+
+@pytest.mark.suite("scenarios")
+def test_pruned_queue_stays_if_it_is_used_or_restored_during_the_wait(node):
+    names = ["bound", "consumed", "empty", "filled", "unacked"]
+    used, undone = sites = Site(node), Site(node)
+    with ThreadPoolExecutor() as pool, used.connect() as connection:
+        for site in sites:
+            site.post("apply", topology(*names, "unbound", bound=names))
+        results = [pool.submit(site.post, "apply", topology()) for site in sites]
+        eventually(lambda: not any(site.export()["bindings"] for site in sites), 30)
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_bind("bound", "x")
+        channel.basic_consume("consumed", lambda *_: None)
+        for queue in ("filled", "unacked"):
+            channel.basic_publish("", queue, b"m")
+        assert channel.basic_get("unacked")[0]
+        change = undone.api.request("GET", "routing", "history", query=f"vhost={undone.vhost}")[1]["changes"][0]
+        undone.api.post("routing", "history", str(change["id"]), "undo")
+        remaining = [[queue["name"] for queue in result.result()["remaining_queues"]] for result in results]
+    assert remaining == [site.queues() for site in sites] == [["bound", "consumed", "filled", "unacked"], [*names, "unbound"]]
+
+
+@pytest.mark.suite("scenarios")
+def test_each_message_is_routed_by_one_topology_on_every_node(tmp_path):
+    with Cluster(tmp_path, 3, shards=3) as cluster, ThreadPoolExecutor() as pool:
+        site, stop = Site(cluster.nodes[0]), threading.Event()
+        queues = [f"q{number}" for number in range(30)]
+
+        def publish(node):
+            with node.connect(vhost=site.vhost) as connection:
+                channel, count = connection.channel(), 0
+                channel.confirm_delivery()
+                while not stop.is_set():
+                    # This raises if the message is returned or nacked.
+                    channel.basic_publish("x", "k", b"m", mandatory=True)
+                    count += 1
+                return count
+
+        site.post("apply", topology("q0", bound=["q0"]))
+        publishers = [pool.submit(publish, node) for node in cluster.nodes]
+        with site.connect() as connection:
+            channel = connection.channel()
+
+            def depth(queue):
+                return channel.queue_declare(queue, passive=True).method.message_count
+
+            try:
+                for number, queue in enumerate(queues):
+                    site.post("apply", topology(*queues[: number + 1], bound=[queue]), api=cluster.api(number % 3 + 1))
+                    eventually(lambda queue=queue: depth(queue), 30)
+            finally:
+                stop.set()
+            assert sum(publisher.result() for publisher in publishers) == sum(map(depth, queues))
