@@ -26,7 +26,7 @@ use crate::publish::PublishHandles;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -237,7 +237,8 @@ impl QueueBrowser {
     }
 
     /// Moves messages, each given as position, record and target queue. Adds the number that the
-    /// targets accepted to `moved`, even if others were refused.
+    /// targets accepted to `moved`, even if others were refused. Returns the targets that no longer
+    /// exist, each with the number of its messages, which stay in this queue.
     ///
     /// # Errors
     /// See [`QueueOperationError`].
@@ -245,7 +246,7 @@ impl QueueBrowser {
         &self,
         messages: Vec<(u64, Bytes, QueueRef)>,
         moved: &mut u64,
-    ) -> Result<(), QueueOperationError> {
+    ) -> Result<BTreeMap<QueueRef, u64>, QueueOperationError> {
         let targets: BTreeSet<QueueRef> = messages.iter().map(|(.., target)| *target).collect();
         for target in targets {
             check_keeps_moved_messages(&self.handles, target)?;
@@ -260,9 +261,9 @@ impl QueueBrowser {
             drop(report.send(results))
         });
         let count = messages.len();
-        for (tag, record, target) in messages {
+        for (position, record, target) in messages {
             publisher.send(InternalMessage {
-                tag,
+                tag: (position, target),
                 record,
                 to: target,
             });
@@ -271,15 +272,18 @@ impl QueueBrowser {
         while all.len() < count {
             all.extend(results.recv().await.ok_or(QueueOperationError::TimedOut)?);
         }
-        let taken = all
-            .into_iter()
-            .filter(|(_, result)| *result == PublishResult::Accepted);
-        let taken: Vec<u64> = taken.map(|(position, _)| position).collect();
-        let all_accepted = taken.len() == count;
+        let (mut taken, mut deleted, mut was_refused) = (Vec::new(), BTreeMap::new(), false);
+        for ((position, target), result) in all {
+            match result {
+                PublishResult::Accepted => taken.push(position),
+                PublishResult::QueueDeleted => *deleted.entry(target).or_default() += 1,
+                PublishResult::Refused => was_refused = true,
+            }
+        }
         *moved += taken.len() as u64;
         self.remove(taken).await?;
-        all_accepted
-            .then_some(())
+        (!was_refused)
+            .then_some(deleted)
             .ok_or(QueueOperationError::TargetRefused)
     }
 

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
+use warren_host::PublishOutcome;
 use warren_model::QueueRef;
 use warren_model::command::QueueLocation;
 
@@ -49,6 +50,8 @@ pub(crate) enum PublishResult {
     /// The queue refused the message, or the queue or this node was unreachable for too long. The
     /// queue may still have received it.
     Refused,
+    /// The queue no longer exists.
+    QueueDeleted,
 }
 
 /// Handle to the publishing task. The task ends once this is dropped and all results are reported.
@@ -205,15 +208,15 @@ impl<T> PublisherTask<T> {
     }
 
     fn collect(&mut self, publisher: &mut Publisher) {
-        for (PublishTag { sequence, .. }, is_accepted) in publisher.outcomes() {
-            let result = if is_accepted {
-                PublishResult::Accepted
-            } else {
-                PublishResult::Refused
+        publisher.report_outcomes(|PublishTag { sequence, .. }, outcome| {
+            let result = match outcome {
+                PublishOutcome::Accepted => PublishResult::Accepted,
+                PublishOutcome::QueueDeleted => PublishResult::QueueDeleted,
+                PublishOutcome::Neutral | PublishOutcome::Rejected { .. } => PublishResult::Refused,
             };
             self.results
                 .extend(self.in_flight.remove(&sequence).map(|tag| (tag, result)));
-        }
+        });
     }
 
     fn refuse_waiting(&mut self) {

@@ -133,7 +133,7 @@ async fn each_internal_message_gets_its_own_result() {
     };
     let cases = [
         (a, PublishResult::Accepted),
-        (gone, PublishResult::Refused),
+        (gone, PublishResult::QueueDeleted),
         (a, PublishResult::Accepted),
     ];
     let mut expected = Vec::new();

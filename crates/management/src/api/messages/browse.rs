@@ -199,7 +199,11 @@ pub(crate) async fn move_to(
             let record = record_for_resend(&found.record, None)?;
             Some((found.cursor.position, record, target))
         }));
-        scan = scan.move_batch(outgoing).await?;
+        let left;
+        (scan, left) = scan.move_batch(outgoing).await?;
+        if !left.is_empty() {
+            return Err(queues::queue_not_found(&scan.vhost, name));
+        }
     }
     Ok(scan.finish())
 }
@@ -266,6 +270,26 @@ impl DeadLetterFilter {
     }
 }
 
+/// A queue to which dead letters return, with their numbers.
+#[derive(Default)]
+struct ReturnTarget {
+    /// `None` if the queue does not exist.
+    queue: Option<QueueRef>,
+    returned: u64,
+    left: u64,
+}
+
+impl ReturnTarget {
+    /// Corrects the numbers if the queue is among those that were deleted during a batch.
+    fn record_deletions(&mut self, left: &BTreeMap<QueueRef, u64>) {
+        if let Some(count) = self.queue.and_then(|queue| left.get(&queue)) {
+            self.queue = None;
+            self.returned -= count;
+            self.left += count;
+        }
+    }
+}
+
 /// Returns dead letters to the queues from which they were last dead-lettered. Messages whose
 /// source queue no longer exists stay in place.
 pub(crate) async fn return_dead_letters(
@@ -279,7 +303,7 @@ pub(crate) async fn return_dead_letters(
     scan.selection = selection::parse(&body)?;
     let (filter, is_dry_run) = (DeadLetterFilter::parse(&body)?, body.flag("dry_run")?);
     scan.action = (!is_dry_run).then_some("message.return");
-    let mut source_queues: BTreeMap<String, (Option<QueueRef>, u64)> = BTreeMap::new();
+    let mut source_queues: BTreeMap<String, ReturnTarget> = BTreeMap::new();
     while let Some(batch) = scan.next_batch(SearchPurpose::Move).await? {
         let mut outgoing = Vec::new();
         for found in batch {
@@ -288,13 +312,13 @@ pub(crate) async fn return_dead_letters(
             };
             let name = String::from_utf8_lossy(origin.queue);
             let source_queue = match source_queues.get(&*name) {
-                Some((source_queue, _)) => *source_queue,
+                Some(target) => target.queue,
                 None => scan.resolve_destination(&name).await?,
             };
-            source_queues
-                .entry(name.into())
-                .or_insert((source_queue, 0))
-                .1 += 1;
+            let target = source_queues.entry(name.into()).or_default();
+            target.queue = source_queue;
+            target.returned += u64::from(source_queue.is_some());
+            target.left += u64::from(source_queue.is_none());
             outgoing.extend(source_queue.and_then(|source_queue| {
                 Some((
                     found.cursor.position,
@@ -306,18 +330,23 @@ pub(crate) async fn return_dead_letters(
         if is_dry_run {
             scan.messages += outgoing.len() as u64;
         } else if !outgoing.is_empty() {
-            scan = scan.move_batch(outgoing).await?;
+            let left;
+            (scan, left) = scan.move_batch(outgoing).await?;
+            if !left.is_empty() {
+                source_queues
+                    .values_mut()
+                    .for_each(|target| target.record_deletions(&left));
+            }
         }
     }
     let mut response = scan.finish();
-    let counts = |exists: bool| {
-        let selected = (source_queues.iter()).filter(|(_, (queue, _))| queue.is_some() == exists);
-        Some(
-            selected
-                .map(|(name, (_, count))| (name.clone(), *count))
-                .collect(),
-        )
+    let counts = |count: fn(&ReturnTarget) -> u64| {
+        let all = source_queues
+            .iter()
+            .map(|(name, target)| (name.clone(), count(target)));
+        Some(all.filter(|(_, count)| *count > 0).collect())
     };
-    (response.queues, response.missing) = (counts(true), counts(false));
+    response.queues = counts(|target| target.returned);
+    response.missing = counts(|target| target.left);
     Ok(response)
 }

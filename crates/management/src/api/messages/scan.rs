@@ -12,6 +12,7 @@ use crate::server::bounds::reserve;
 use crate::server::extract::QueryParams;
 use axum::Json;
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -201,14 +202,15 @@ impl QueueScan {
         Ok(())
     }
 
-    /// Moves a batch, each message given as position, record and target queue.
+    /// Moves a batch, each message given as position, record and target queue. Also returns how many
+    /// messages have stayed for each target that no longer exists.
     pub(super) async fn move_batch(
         mut self,
         batch: Vec<(u64, Bytes, QueueRef)>,
-    ) -> Result<Self, Error> {
+    ) -> Result<(Self, BTreeMap<QueueRef, u64>), Error> {
         complete_despite_disconnect(async move {
-            (self.browser.move_messages(batch, &mut self.messages)).await?;
-            Ok(self)
+            let left = (self.browser.move_messages(batch, &mut self.messages)).await?;
+            Ok((self, left))
         })
         .await
     }
@@ -275,9 +277,9 @@ impl QueueScan {
 
 /// Runs the change of one batch as a task. A disconnect drops the handler, which would leave moved
 /// messages in both queues, and the audit record without them.
-async fn complete_despite_disconnect(
-    change: impl Future<Output = Result<QueueScan, QueueOperationError>> + Send + 'static,
-) -> Result<QueueScan, Error> {
+async fn complete_despite_disconnect<T: Send + 'static>(
+    change: impl Future<Output = Result<T, QueueOperationError>> + Send + 'static,
+) -> Result<T, Error> {
     match tokio::spawn(timeout(BATCH_TIMEOUT, change)).await {
         Ok(Ok(result)) => Ok(result?),
         Ok(Err(_)) => Err(QueueOperationError::TimedOut.into()),

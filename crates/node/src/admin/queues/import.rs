@@ -46,7 +46,9 @@ impl Admin {
             for ((), result) in results.recv().await.ok_or_else(stopping)? {
                 match result {
                     PublishResult::Accepted => outstanding -= 1,
-                    PublishResult::Refused => return Err(PublishError::Nacked),
+                    PublishResult::Refused | PublishResult::QueueDeleted => {
+                        return Err(PublishError::Nacked);
+                    }
                 }
             }
         }

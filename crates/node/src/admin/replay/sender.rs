@@ -236,7 +236,7 @@ impl<'a> ReplaySender<'a> {
             let results = self.results.recv().await?;
             for ((index, queue, bytes), result) in results {
                 self.unconfirmed -= bytes;
-                if result == PublishResult::Refused && !self.has_failed[index] {
+                if result != PublishResult::Accepted && !self.has_failed[index] {
                     self.has_failed[index] = !self.may_refuse(queue).await;
                 }
             }
