@@ -150,6 +150,8 @@ pub(super) struct Consumers {
     pub(super) turn_ends_ms: Option<u64>,
     /// Consumers whose sessions have yet to answer a request for a reservation.
     unanswered: BTreeSet<u32>,
+    /// Consumers that were asked for a reservation in this pass through the rotation.
+    asked: BTreeSet<u32>,
     /// Consumers that may have kept a reservation for a message that was not yet deliverable.
     reserved: BTreeSet<u32>,
     /// Links that may be waiting for a report.

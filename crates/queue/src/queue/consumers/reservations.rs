@@ -3,9 +3,10 @@
 //! A consumer's credit also counts as reserved, for a body up to [`QueueEnv::unreserved_bytes_max`]. Only
 //! a small message may [overdraw](Credit::overdraft) it, because all consumers could do so at once.
 //!
-//! The queue asks the consumer whose turn it is, and no more consumers at once than it has messages,
-//! which preserves round-robin order and priorities. A consumer that was asked leaves the rotation, and
-//! returns to its front with the reservation. If its session reports a delay, the next one is asked.
+//! The queue asks the consumer whose turn it is, and no more consumers at once than it has messages. A
+//! consumer that was asked leaves the rotation, and returns to its front with the reservation. If its
+//! session reports a delay, the next one is asked. While an answer is missing, nobody is asked twice and
+//! lower priorities wait, or the nearest node would get most of a burst.
 //!
 //! Cost: one round trip to the session for each large message.
 
@@ -94,14 +95,16 @@ impl Queue {
             }
             consumer.reservation = Reservation::Requested;
             context.reserve(consumer.id, bytes);
-            self.consumers.unanswered.insert(index);
+            self.consumers.record_request(index);
             self.waive_reservations_on_overflow();
         }
     }
 
-    /// Whether there is an unanswered request for each ready message, or for the one that is arriving.
-    pub(in crate::queue) fn awaits_reservations(&self) -> bool {
+    /// Whether there is an unanswered request for each ready message or for the one that is arriving, or
+    /// the next consumer must let an unanswered one go first.
+    pub(in crate::queue) fn awaits_reservations(&mut self) -> bool {
         self.consumers.unanswered.len() as u64 >= self.ready.len().max(1)
+            || self.consumers.next_would_overtake()
     }
 
     /// Returns the memory that must be reserved for the next get, if any.
@@ -175,6 +178,24 @@ impl Queue {
 }
 
 impl Consumers {
+    fn record_request(&mut self, index: u32) {
+        self.unanswered.insert(index);
+        if !self.asked.insert(index) {
+            self.asked = [index].into();
+        }
+    }
+
+    fn next_would_overtake(&mut self) -> bool {
+        let (Some(awaited), Some(index)) = (self.unanswered.first().copied(), self.next_in_turn())
+        else {
+            return false;
+        };
+        let next = self.get(index);
+        next.reservation == Reservation::None
+            && (self.asked.contains(&index)
+                || next.options.priority < self.get(awaited).options.priority)
+    }
+
     fn grant_reservation(&mut self, index: u32, bytes: u32) {
         self.unanswered.remove(&index);
         let Some(consumer) = self.get_mut(index) else {

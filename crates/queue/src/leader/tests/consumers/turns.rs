@@ -69,6 +69,20 @@ fn all_kinds_of_consumers_take_turns() {
 }
 
 #[test]
+fn burst_of_large_messages_follows_turns_and_priorities() {
+    for mut rig in rigs(&QueueSettings::default()) {
+        rig.env.unreserved_bytes_max = Some(2);
+        rig.consume(4, 0, 0);
+        rig.consume(5, 0, -1);
+        rig.publish((100..124).map(plain));
+        answer_all(&mut rig);
+        let mut receivers = receivers(&mut rig);
+        receivers.sort_unstable();
+        assert_eq!(receivers, [[1; 6], [2; 6], [3; 6], [4; 6]].concat());
+    }
+}
+
+#[test]
 fn burst_takes_one_round_trip() {
     for mut rig in rigs(&QueueSettings::default()) {
         rig.publish((0..7).map(plain));
