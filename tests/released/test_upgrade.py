@@ -232,3 +232,23 @@ def test_valid_argument_takes_effect_after_the_upgrade(tmp_path: Path) -> None:
             eventually(lambda: warrenctl(cluster.nodes[0], "routing", "diff"), 30, "the routing tables are identical")
         eventually(lambda: "groups_blocked" in cluster.api(1).get("queues", "/", "valid"), TIMEOUT_S, "the queue is grouped")
         assert deliverable(cluster, 1) == ungrouped | {"valid": ["a1", "b1"]}
+
+
+def test_connections_are_selected_and_counted_across_releases(tmp_path: Path) -> None:
+    """A released node ignores the filter of a request for connections, and sends none."""
+    cluster = Cluster(tmp_path, 2, shards=2)
+    cluster.nodes[0].binary = released_server("8b40c5b")
+    with cluster, cluster.nodes[0].connect() as old, cluster.nodes[1].connect() as new:
+        cluster.api(1).put("vhosts", "empty")
+        for queue, connection in {"old": old, "new": new}.items():
+            channel = connection.channel()
+            channel.queue_declare(queue, exclusive=True)
+            channel.basic_consume(queue, print, consumer_tag=queue)
+        for api in map(cluster.api, cluster.all()):
+            totals = api.get("overview")["object_totals"]
+            assert (totals["connections"], totals["channels"]) == (2, 2)
+            assert api.get("vhosts", "empty", "connections") == api.get("consumers", "empty") == []
+            for queue, node in {"old": "node1", "new": "node2"}.items():
+                row = api.get("queues", "/", queue)
+                assert [consumer["consumer_tag"] for consumer in row["consumer_details"]] == [queue]
+                assert api.get("connections", row["owner_pid_details"]["name"])["node"] == node
