@@ -8,6 +8,7 @@ import secrets
 import signal
 import subprocess
 import threading
+import time
 import uuid
 from types import SimpleNamespace
 from urllib.parse import unquote
@@ -245,3 +246,35 @@ def test_deletion_survives_failover_and_restart(tmp_path):
         with channel_of(other) as ch:
             ch.consume(queue, no_ack=True)
             assert [(got.body, got.redelivered) for got in ch.deliveries(len(expected))] == expected
+
+
+@pytest.mark.timed
+def test_search_of_a_million_messages_is_faster_than_consuming_them(tmp_path):
+    with Cluster(tmp_path, 3, shards=1) as cluster, channel_of(cluster.nodes[0]) as ch, Connection(cluster.amqp(1), timeout=TIMEOUT_S) as raw:
+        queue, bulk = declare(ch, {"x-queue-type": "quorum"}), raw.channel()
+        frames = bulk.publish_bytes("", queue, b"x" * 200, headers={"tenant": "a"}) * 10_000
+        for _ in range(100):
+            raw.send_raw(frames)
+        bulk.confirm_select()
+        bulk.publish_confirmed("", queue, b"last", headers={"tenant": "b"})
+
+        def terms():
+            return cluster.view(1)["term"], cluster.api(1).get("queues", "quorum", "/", queue, "status")["term"]
+
+        before, started = terms(), time.monotonic()
+        assert peek(cluster.nodes[0], queue, "--header", "tenant=b") == ["last"]
+        search_s = time.monotonic() - started
+        assert terms() == before
+
+        # The consumer parses nothing, so that only the broker limits its speed.
+        started, tail = time.monotonic(), b""
+        bulk.consume(queue, no_ack=True)
+        raw.sock.settimeout(TIMEOUT_S)
+        while b"last\xce" not in tail:
+            received = raw.sock.recv(1 << 20)
+            assert received
+            tail = tail[-8:] + received[-32:]
+        consume_s = time.monotonic() - started
+        print(f"search: {search_s:.2f} s, consumption: {consume_s:.2f} s")
+        assert search_s < consume_s
+        raw.drop()
