@@ -24,6 +24,8 @@ pub(crate) struct Annotations<'a> {
     published: Elements<'a>,
     /// Header values by the name of their annotation. They take precedence.
     headers: BTreeMap<&'a [u8], Field<'a>>,
+    /// Whether the message is from an AMQP 1.0 publisher.
+    is_native: bool,
 }
 
 impl<'a> Annotations<'a> {
@@ -55,6 +57,7 @@ impl<'a> Annotations<'a> {
         Self {
             published: sections.annotations,
             headers,
+            is_native: true,
         }
     }
 
@@ -85,18 +88,25 @@ impl<'a> Annotations<'a> {
                 }
             }
             for (name, value) in &self.headers {
-                write_header(name, *value, map);
+                let is_from_amqp10 = self.is_native || name.starts_with(b"x-opt-");
+                write_header(name, *value, is_from_amqp10, map);
             }
         });
     }
 }
 
-fn write_header(name: &[u8], value: Field<'_>, map: &mut Encoder<'_>) {
+fn write_header(name: &[u8], value: Field<'_>, is_from_amqp10: bool, map: &mut Encoder<'_>) {
     map.value(Value::Symbol(name));
     match (name, value) {
         (names::DEATH_ANNOTATION, Field::Array(deaths)) => write_deaths(deaths, map),
         (names::RECEIVED_TIME_ANNOTATION, Field::I64(ms)) => {
             map.value(Value::Timestamp(ms));
+        }
+        // A long AMQP 0-9-1 string becomes binary, but a receiver's stack trace must stay text.
+        (_, Field::LongStr(bytes))
+            if is_from_amqp10 && str::from_utf8(bytes).is_ok_and(|s| !s.contains('\0')) =>
+        {
+            map.value(Value::String(bytes));
         }
         _ => write_field(value, 0, map),
     }
