@@ -56,6 +56,12 @@ def consume(connection):
     return channel
 
 
+@pytest.mark.parametrize("path", ["/api/overview", "/api/vhosts", "/api/queues", "/api/consumers/shop", "/api/connections/gone", "/metrics"])
+def test_polled_route_wakes_no_unrelated_connection(cluster, path):
+    assert wake_ups(cluster, path) < BYSTANDERS
+
+
+@pytest.mark.suite("scenarios")
 def test_no_route_wakes_unrelated_connections(cluster):
     api = cluster.nodes[0].api()
     routes = {path for path, methods in api.get("openapi.json")["paths"].items() if "get" in methods}
