@@ -15,6 +15,10 @@ pub struct DefinitionsPlan {
     /// The objects that change, and the losses of the queues that stay.
     #[serde(flatten)]
     pub preview: Preview,
+    /// The removed and changed objects for which `objects` has no room, as in `- queue orders`.
+    pub further_objects: Vec<String>,
+    /// The pruned exchanges that remain the dead-letter or alternate exchange of another object.
+    pub warnings: Vec<String>,
     /// The objects that are pruned together with their messages.
     pub pruned: Vec<PrunedStore>,
     /// The objects that the file lacks and pruning keeps, other than built-in and temporary ones.
@@ -85,12 +89,16 @@ impl DefinitionsPlan {
 impl PrunedStore {
     /// Describes what is lost with the object, if anything.
     pub fn loss(&self) -> Option<String> {
+        let counted =
+            |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
         let effect = match self.messages.zip(self.consumers) {
             Some((0, 0)) => return None,
-            Some((messages, 0)) => format!("is deleted with {messages} messages"),
-            Some((messages, consumers)) => {
-                format!("is deleted with {messages} messages and {consumers} consumers")
-            }
+            Some((messages, 0)) => format!("is deleted with {}", counted(messages, "message")),
+            Some((messages, consumers)) => format!(
+                "is deleted with {} and {}",
+                counted(messages, "message"),
+                counted(consumers.into(), "consumer")
+            ),
             None => "may lose messages: it could not be examined".to_owned(),
         };
         Some(format!("{} '{}' {effect}", self.kind, self.name))

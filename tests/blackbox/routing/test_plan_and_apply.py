@@ -128,6 +128,16 @@ def test_prune_spares_the_queues_of_a_shovel_in_another_vhost(site):
     assert [[row["name"] for row in plan[field]] for field in ("objects", "kept")] == [["unused"], ["from", "to", "x"]]
 
 
+def test_plan_names_every_removal_and_what_has_no_effect(site):
+    queue = {"name": "q", "arguments": {"x-dead-letter-exchange": "x"}}
+    bindings = [topology(bound=["q"], key=str(key))["bindings"][0] for key in range(1100)]
+    site.post("apply", topology("q", {"name": "memory", "durable": False}) | {"bindings": bindings})
+    lines = site.run("plan", {"queues": [queue | {"comment": "ours"}]}, "--prune").stdout.splitlines()
+    assert sum(line.startswith("- binding") for line in lines) == len(bindings)
+    for start in ("- queue memory", "~ queue q", "warning: exchange 'x' is pruned", "no effect: field 'comment'"):
+        assert any(line.startswith(start) for line in lines), start
+
+
 def test_bad_input_changes_nothing(site):
     file = topology("q")
     site.post("apply", file)
@@ -135,7 +145,10 @@ def test_bad_input_changes_nothing(site):
     failing = [{"exchange": "x", "routing_key": "k", "queues": ["q"]}]
     for bad in ({}, {"queues": None}, {"queus": file["queues"], "bindings": []}, {"queues": [{"name": "q", "vhost": "other"}]}, topology("q", "r") | {"routing_tests": failing}):
         assert site.refusal(bad) == 400, bad
-    for query in ("prune=yes", "match=q", "prune=true&match=", "prune=true&match=(", "prune=true&dry_run=true"):
+    for typo in ({"vhost": "typo"}, {"args": {}}, {"auto-delete": True}, {"x-max-length": 1}):
+        assert site.refusal(topology({"name": "new", "vhost": site.vhost}, {"name": "q"} | typo)) == 400, typo
+    assert site.refusal({"policies": policy("p")["policies"] * 2000}) == 400
+    for query in ("prune=yes", "match=q", "prune=true&match=", "prune=true&match=(", "prune=true&match=team-a*", "prune=true&dry_run=true"):
         assert site.refusal(topology("new"), query) == 400, query
     error = site.run("apply", {"queues": [{"name": "new"}, {"name": "q", "durable": False}]}, status=65).stderr
     assert "queues[1] at line 6" in error

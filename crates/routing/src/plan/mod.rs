@@ -16,9 +16,11 @@
 mod additions;
 mod apply;
 mod objects;
+mod references;
 mod removals;
 
 pub use apply::STALE_PLAN;
+pub use references::Reference;
 pub(crate) use removals::is_temporary;
 pub use removals::{KeepReason, Prune};
 
@@ -37,7 +39,7 @@ const CHUNK_SIZE: usize = 512;
 /// Maximum size of a change's records. Routing waits while an entry is applied.
 const CHANGE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of policies in a change. Each may be matched against all queues.
-const POLICIES_MAX: usize = 1000;
+pub const POLICIES_MAX: usize = 1000;
 /// An upper bound for what the history adds to the key and the values of a record.
 const RECORD_OVERHEAD: usize = 13;
 
@@ -50,6 +52,8 @@ pub struct TopologyPlan {
     pub id: String,
     /// The objects that the file lacks and pruning keeps, other than built-in and temporary ones.
     pub kept: Vec<(Definition, KeepReason)>,
+    /// For each pruned exchange that a remaining object names, one such reference.
+    pub dangling: Vec<Reference>,
     /// Whether the change is small enough for the history to keep its objects.
     pub is_reversible: bool,
 }
@@ -85,7 +89,9 @@ pub fn plan_topology<T: Deref<Target = Table>>(
     let mut listed = index_file(file)?;
     let unlisted_bindings = take_existing_bindings(&lock_table, vhost, &mut listed, file.len());
     let mut change = additions::plan(&lock_table, vhost, &listed)?;
-    let kept = prune.map(|prune| prune.plan(&lock_table, file, unlisted_bindings, &mut change));
+    let (kept, dangling) = prune
+        .map(|prune| prune.plan(&lock_table, file, unlisted_bindings, &mut change))
+        .unwrap_or_default();
     let is_policy = |definition: &&Definition| matches!(definition, Definition::Policy(_));
     let policies = change.put.iter().chain(&change.remove).filter(is_policy);
     let (id, bytes) = hash_and_size(&change);
@@ -95,7 +101,8 @@ pub fn plan_topology<T: Deref<Target = Table>>(
     Ok(TopologyPlan {
         change,
         id,
-        kept: kept.unwrap_or_default(),
+        kept,
+        dangling,
         is_reversible: bytes <= LogLimits::default().change_bytes,
     })
 }

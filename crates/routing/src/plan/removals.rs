@@ -4,6 +4,7 @@
 //! is spared with a spared destination. An object stays for as long as one of its bindings does.
 
 use super::CHUNK_SIZE;
+use super::references::{Reference, References};
 use crate::policy::federates;
 use crate::{BindingCopy, Pattern, Table, arguments, check_exchange_deletion};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,25 +55,25 @@ enum Owner {
     Link,
 }
 
-/// Returns whether the broker deletes a queue by itself, once its clients or its node have gone.
+/// Returns whether the broker deletes a queue by itself, once its clients have gone.
 pub(crate) fn is_temporary(queue: &DeclareQueue) -> bool {
-    queue.exclusive
-        || queue.auto_delete
-        || !queue.durable
-        || has_argument(&queue.arguments, "x-expires")
+    queue.exclusive || queue.auto_delete || has_argument(&queue.arguments, "x-expires")
 }
 
 impl Prune {
-    /// Adds the removals to `change`, and returns the objects that are kept although `file` lacks them.
+    /// Adds the removals to `change`. Returns the objects that are kept although `file` lacks them,
+    /// and the references to removed exchanges.
     pub(super) fn plan<T: Deref<Target = Table>>(
         &self,
         lock_table: impl Fn() -> T,
         file: &[Definition],
         unlisted_bindings: Vec<BindingCopy>,
         change: &mut TopologyChange,
-    ) -> Vec<(Definition, KeepReason)> {
+    ) -> (Vec<(Definition, KeepReason)>, Vec<Reference>) {
         // The pattern may be slow, so it runs on copies.
         let mut in_scope = copy_objects(&lock_table, &change.vhost);
+        let mut references = References::default();
+        references.add(in_scope.values().map(|object| &object.definition));
         in_scope.retain(
             |(Destination::Queue(name) | Destination::Exchange(name)), _| self.matches(name),
         );
@@ -113,6 +114,10 @@ impl Prune {
         let mut policies: BTreeMap<_, _> = (lock_table().policies(&change.vhost, false))
             .map(|policy| (policy.name.clone(), policy.clone()))
             .collect();
+        references.add(&Vec::from_iter(
+            policies.values().cloned().map(Definition::Policy),
+        ));
+        references.add(file);
         for definition in file {
             if let Definition::Policy(policy) = definition {
                 policies.remove(&policy.name);
@@ -127,8 +132,9 @@ impl Prune {
                 false => change.remove.push(Definition::Policy(policy)),
             }
         }
+        let dangling = references.dangling(&change.remove);
         change.remove.extend(bindings);
-        kept
+        (kept, dangling)
     }
 
     fn matches(&self, name: &str) -> bool {

@@ -99,6 +99,7 @@ fn any_file() -> impl Strategy<Value = Vec<Definition>> {
             for (&n, &variant) in &queues {
                 file.push(Definition::Queue(DeclareQueue {
                     auto_delete: n == 3,
+                    durable: n != 2,
                     arguments: naming("x-dead-letter-exchange", variant),
                     ..queue(&format!("q{n}"))
                 }));

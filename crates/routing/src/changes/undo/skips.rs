@@ -99,7 +99,7 @@ fn is_departure(object: &ObjectChange<'_>, cause: &str) -> bool {
     let Some(Definition::Queue(queue)) = to_definition(&object.key, before) else {
         return false;
     };
-    crate::plan::is_temporary(&queue)
+    !queue.durable || crate::plan::is_temporary(&queue)
 }
 
 /// Removes the records that the undo leaves out, and returns them as the changes they would have been.

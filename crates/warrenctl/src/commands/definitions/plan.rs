@@ -70,7 +70,7 @@ struct Deployment<'a> {
 pub fn plan(context: &Context, options: &PlanOptions) -> Result<(), Failure> {
     let deployment = Deployment::read(context, &options.scope)?;
     let plan: Typed<DefinitionsPlan> = deployment.post("plan", "planning", &[])?;
-    context.print_text(&plan.json, || describe(&plan))?;
+    context.print_text(&plan.json, || describe(&plan, &options.scope))?;
     if options.exit_code && !plan.is_empty() {
         let Deployment { vhost, file, .. } = deployment;
         return Err(Failure::Drift(format!(
@@ -88,9 +88,9 @@ pub fn apply(context: &Context, options: &ApplyOptions) -> Result<(), Failure> {
     // A script reads one document, which should be the result.
     let prints_result = matches!(context.format, Format::Json | Format::Csv);
     if !prints_result {
-        context.print_text(&plan.json, || describe(&plan))?;
+        context.print_text(&plan.json, || describe(&plan, &options.scope))?;
     } else if !context.yes {
-        output::write_status(describe(&plan).trim_end());
+        output::write_status(describe(&plan, &options.scope).trim_end());
     }
     // The empty plan follows every successful apply, so a repeated job succeeds too.
     let id = options
@@ -193,7 +193,7 @@ fn only_vhost(file: &DefinitionsFile) -> Option<String> {
         .map(str::to_owned)
 }
 
-fn describe(plan: &DefinitionsPlan) -> String {
+fn describe(plan: &DefinitionsPlan, scope: &Scope) -> String {
     let DefinitionsPlan {
         id,
         vhost,
@@ -206,6 +206,7 @@ fn describe(plan: &DefinitionsPlan) -> String {
         object.vhost = None;
     }
     let mut lines = Vec::from_iter(plan.pruned.iter().filter_map(PrunedStore::loss));
+    lines.extend(plan.warnings.iter().map(|text| format!("warning: {text}")));
     lines.extend(plan.kept.iter().map(describe_kept));
     let notes = plan.without_effect.iter();
     lines.extend(notes.map(|note| format!("no effect: {}: {}", note.object, note.what)));
@@ -224,13 +225,19 @@ fn describe(plan: &DefinitionsPlan) -> String {
         ""
     };
     lines.push(match plan.is_empty() {
+        true if !scope.prune => format!("no changes: vhost '{vhost}' has all objects of the file"),
         true => format!("no changes: vhost '{vhost}' matches the file"),
         false => format!(
             "plan {id} for vhost '{vhost}': {} to add, {} to change, {} to remove{condition}",
             effects.added, effects.changed, effects.removed
         ),
     });
-    let mut text = preview::describe_objects(&objects, effects.more_objects());
+    let mut text = preview::describe_objects(&objects, 0);
+    text.extend(plan.further_objects.iter().map(|line| cell_of(line) + "\n"));
+    let more = effects
+        .more_objects()
+        .saturating_sub(plan.further_objects.len() as u64);
+    text.extend((more > 0).then(|| format!("and {more} more to add\n")));
     text += &preview::describe_losses(&effects.queues);
     text.extend(lines.iter().map(|line| cell_of(line) + "\n"));
     text

@@ -2,7 +2,7 @@
 //!
 //! This is stricter than an import, because pruning would remove an object whose entry was skipped.
 
-use super::UNCHANGED;
+use super::{UNCHANGED, fields};
 use crate::api::definitions::authors::parse_author;
 use crate::api::definitions::parse::{describe_entry, is_known_list};
 use crate::api::definitions::refusals::Refusals;
@@ -10,6 +10,7 @@ use crate::api::topology::policies::{self, PolicyKind, PolicySource};
 use crate::error::Error;
 use crate::server::extract::JsonBody;
 use serde_json::{Map, Value};
+use std::collections::BTreeSet;
 use warren_api_types::definitions::WithoutEffect;
 use warren_definitions::objects::{
     is_built_in, is_native_export, normalize_queue_type, parse_binding, parse_exchange,
@@ -32,6 +33,8 @@ pub(super) struct TopologyFile {
     places: Vec<(&'static str, usize)>,
     pub(super) authors: Vec<Definition>,
     pub(super) left_out: Vec<WithoutEffect>,
+    /// The lists and names of the fields that `left_out` reports.
+    ignored_fields: BTreeSet<(&'static str, String)>,
 }
 
 impl TopologyFile {
@@ -43,6 +46,15 @@ impl TopologyFile {
         let (mut file, mut refusals) = (Self::default(), Refusals::default());
         file.check_lists(&lists, &mut refusals);
         let (selects, mut foreign) = (names_vhost(&lists, vhost), 0);
+        let declared = lists
+            .get("vhosts")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
+        let declared: BTreeSet<_> = declared
+            .filter_map(|entry| entry["name"].as_str())
+            .map(str::to_owned)
+            .collect();
         for list in LISTS {
             let Some(Value::Array(entries)) = lists.remove(list) else {
                 continue;
@@ -50,12 +62,13 @@ impl TopologyFile {
             for (position, entry) in entries.into_iter().enumerate() {
                 let other = entry.get("vhost").filter(|named| **named != vhost);
                 let added = match other {
-                    Some(Value::String(_)) if selects => {
+                    // Any other name may be a typo, whose object would be pruned.
+                    Some(Value::String(other)) if selects && declared.contains(other) => {
                         foreign += 1;
                         continue;
                     }
                     // RabbitMQ's export of one virtual host still names it in policies.
-                    Some(other) if list != "policies" => {
+                    Some(other) if selects || list != "policies" => {
                         Err(format!(": belongs to vhost {other}, not to '{vhost}'"))
                     }
                     Some(_) | None => file.add(vhost, (list, position), entry),
@@ -70,7 +83,7 @@ impl TopologyFile {
         }
         if foreign > 0 {
             file.leave_out(
-                format!("{foreign} entries"),
+                format!("entries ({foreign})"),
                 "they belong to other virtual hosts",
             );
         }
@@ -134,6 +147,11 @@ impl TopologyFile {
         let body = JsonBody(fields);
         let definition = (self.parse_entry(list, vhost.to_owned(), &body))
             .map_err(|error| format!("{}: {}", describe_entry(list, &body), error.into_reason()))?;
+        for name in fields::ignored(list, &body.0).map_err(|reason| format!(": {reason}"))? {
+            if self.ignored_fields.insert((list, name.to_owned())) {
+                self.leave_out(format!("field '{name}' of {list}"), "it is not read");
+            }
+        }
         if is_of_server_named_queue(&definition) {
             self.leave_out(
                 definition.to_string(),
@@ -142,6 +160,13 @@ impl TopologyFile {
         } else if !is_built_in(&definition) {
             self.definitions.push(definition);
             self.places.push(place);
+        } else if let Definition::Exchange(exchange) = &definition
+            && !warren_routing::is_predeclared(&exchange.name)
+        {
+            self.leave_out(
+                definition.to_string(),
+                "names that start with amq. are reserved",
+            );
         }
         Ok(())
     }

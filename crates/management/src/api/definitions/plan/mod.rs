@@ -6,6 +6,7 @@
 //! Once proposed, an apply continues even if the client disconnects.
 
 mod authorize;
+mod fields;
 mod file;
 mod link_ends;
 mod report;
@@ -29,7 +30,7 @@ use warren_model::{Definition, FeatureLevel};
 use warren_node::audit::{self, Actor};
 use warren_node::{ApplyError, Node};
 use warren_routing::Pattern;
-use warren_routing::plan::{PlanError, Prune, STALE_PLAN, plan_topology};
+use warren_routing::plan::{POLICIES_MAX, PlanError, Prune, STALE_PLAN, plan_topology};
 
 /// The start of an error after which the cluster is as it was.
 const UNCHANGED: &str = "nothing was changed";
@@ -108,8 +109,14 @@ async fn make_plan(
                 "match is empty; omit it to prune all names",
             ));
         }
+        Some(text) if is_glob(text) => {
+            return Err(Error::bad_request(
+                "match is a regular expression, in which a final * makes the character before it optional; select a prefix as in ^team-a",
+            ));
+        }
         Some(_) | None => {}
     }
+    check_policy_count(node, &body)?;
     // The thread keeps the permit, because it continues if the request ends.
     let permit = bounds.acquire_plan_permit().await?;
     let (planner, vhost) = (node.clone(), vhost.to_owned());
@@ -139,6 +146,37 @@ async fn make_plan(
         authors: file.authors,
         permit,
     })
+}
+
+/// Returns whether a pattern is written like `team-a*`, which also matches `team-b`.
+fn is_glob(pattern: &str) -> bool {
+    let mut last = pattern.chars().rev();
+    last.next() == Some('*')
+        && last
+            .next()
+            .is_some_and(|c| c.is_alphanumeric() || "-_:/".contains(c))
+        && last.next() != Some('\\')
+}
+
+/// Refuses a file with too many new policies before their patterns are compiled. The export of a
+/// cluster has those of all virtual hosts.
+fn check_policy_count(node: &Node, body: &JsonBody) -> Result<(), Error> {
+    let listed = body
+        .0
+        .get("policies")
+        .and_then(serde_json::Value::as_array)
+        .map_or(0, Vec::len);
+    let Some(excess) = listed.checked_sub(POLICIES_MAX + 1) else {
+        return Ok(());
+    };
+    let table = node.metadata().table().read();
+    let mut existing = table
+        .vhosts()
+        .flat_map(|vhost| table.policies(vhost, false));
+    match existing.nth(excess) {
+        Some(_) => Ok(()),
+        None => Err(Error::bad_request(PlanError::TooLarge.to_string())),
+    }
 }
 
 /// Returns why the caller may not want this plan.

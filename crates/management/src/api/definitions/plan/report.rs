@@ -1,13 +1,17 @@
 //! Describes a plan: its objects, its losses, and what an undo would not reverse.
 
 use crate::api::preview::{ChangeSet, preview};
+use crate::api::routing::history::describe_object;
 use crate::api::topology::effects::without_effect;
 use std::collections::BTreeSet;
 use warren_api_types::definitions::WithoutEffect;
 use warren_api_types::plan::{DefinitionsPlan, KeptObject, PrunedStore};
 use warren_model::Definition;
+use warren_model::topology::TopologyChange;
 use warren_node::Node;
-use warren_routing::plan::TopologyPlan;
+use warren_routing::ImportEffect;
+use warren_routing::changes::ObjectChange;
+use warren_routing::plan::{Reference, TopologyPlan};
 
 pub(super) async fn describe(
     node: &Node,
@@ -36,6 +40,23 @@ pub(super) async fn describe(
             plan.without_effect.push(WithoutEffect { object, what });
         }
     }
+    for Reference {
+        object,
+        key,
+        exchange,
+    } in &planned.dangling
+    {
+        plan.warnings.push(format!(
+            "exchange '{exchange}' is pruned, but remains the {key} of {object}"
+        ));
+    }
+    let listed = plan
+        .preview
+        .objects
+        .iter()
+        .filter(|object| !object.before.is_null())
+        .count();
+    plan.further_objects = further_objects(node, &planned.change, listed).await;
     // Pruned queues are listed once, with their consumers.
     let pruned: BTreeSet<_> = (plan.pruned.iter())
         .filter_map(|store| (store.kind == "queue").then_some(&store.name))
@@ -47,6 +68,29 @@ pub(super) async fn describe(
     plan.needs_allow_loss = has_losses;
     plan.irreversible = irreversible(planned, has_losses);
     plan
+}
+
+/// Names the removed and then the changed objects, except for the first `listed`.
+async fn further_objects(node: &Node, change: &TopologyChange, listed: usize) -> Vec<String> {
+    let line = |mark: char, object: Option<ObjectChange<'static>>| {
+        let object = describe_object(&object?)?;
+        Some(format!("{mark} {} {}", object.kind, object.name))
+    };
+    let mut lines = Vec::new();
+    for definition in &change.remove {
+        tokio::task::consume_budget().await;
+        lines.extend(line('-', ObjectChange::removal(definition)));
+    }
+    for definition in &change.put {
+        if let Definition::Arguments(_) | Definition::Policy(_) = definition {
+            tokio::task::consume_budget().await;
+            let table = node.metadata().table().read();
+            if table.import_effect(definition) == ImportEffect::Update {
+                lines.extend(line('~', table.describe_put(definition)));
+            }
+        }
+    }
+    lines.split_off(listed.min(lines.len()))
 }
 
 async fn pruned_stores(node: &Node, removed: &[Definition]) -> Vec<PrunedStore> {
