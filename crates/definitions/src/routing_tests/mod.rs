@@ -32,6 +32,8 @@ const FIELDS: [&str; 6] = [
     "queues",
 ];
 const EXPLAINED_FAILURES_MAX: usize = 100;
+/// The number of explained bindings after which further failures get no explanation.
+const EXPLAINED_BINDINGS_MAX: usize = 100_000;
 
 /// The results of a file's tests.
 #[derive(Debug, Default, Serialize)]
@@ -67,16 +69,28 @@ pub struct Failure {
     pub steps: Vec<Step>,
 }
 
-/// Returns the number of tests in `file`.
+/// Returns the number of tests in `file`. It stops at the first failure and explains nothing, because
+/// a report can be many times larger than the file.
 ///
 /// # Errors
 /// If a test fails, or [`run`] fails.
 pub fn check(file: &Map<String, Value>, vhost: Option<&str>) -> Result<usize, Invalid> {
-    let report = run(file, vhost)?;
-    match report.failures.first() {
-        None => Ok(report.passed),
-        Some(first) => Err(Invalid::new(format!("{}; {first}", report.summary()))),
+    let count = entries(file, LIST)?.len();
+    if count == 0 {
+        return Ok(0);
     }
+    let topology = Topology::new(file, vhost)?;
+    for_each_entry(file, LIST, |position, fields| {
+        let test = Test::parse(&topology.default_vhost, fields)?;
+        match test.run(&topology.table, position, false)? {
+            Some(failure) => Err(Invalid::new(format!(
+                "the test failed: {}",
+                failure.reason()
+            ))),
+            None => Ok(()),
+        }
+    })?;
+    Ok(count)
 }
 
 /// Runs the tests in `file`. Entries that name no virtual host belong to `vhost`.
@@ -88,12 +102,19 @@ pub fn run(file: &Map<String, Value>, vhost: Option<&str>) -> Result<Report, Inv
     if entries(file, LIST)?.is_empty() {
         return Ok(report);
     }
+    let mut explained_bindings = 0;
     let topology = Topology::new(file, vhost)?;
     for_each_entry(file, LIST, |position, fields| {
         let test = Test::parse(&topology.default_vhost, fields)?;
-        let explains = report.failures.len() < EXPLAINED_FAILURES_MAX;
+        let explains = report.failures.len() < EXPLAINED_FAILURES_MAX
+            && explained_bindings < EXPLAINED_BINDINGS_MAX;
         match test.run(&topology.table, position, explains)? {
-            Some(failure) => report.failures.push(failure),
+            Some(failure) => {
+                for step in &failure.steps {
+                    explained_bindings += step.bindings.len();
+                }
+                report.failures.push(failure);
+            }
             None => report.passed += 1,
         }
         Ok(())
@@ -227,8 +248,14 @@ impl std::fmt::Display for Failure {
         if let Some(name) = &self.name {
             write!(out, " '{name}'")?;
         }
+        write!(out, ": {}", self.reason())
+    }
+}
+
+impl Failure {
+    fn reason(&self) -> String {
         if let Some(error) = &self.error {
-            return write!(out, ": the publish is refused: {error}");
+            return format!("the publish is refused: {error}");
         }
         let parts = [
             ("does not reach", &self.missing),
@@ -237,10 +264,6 @@ impl std::fmt::Display for Failure {
         let parts = (parts.iter())
             .filter(|(_, queues)| !queues.is_empty())
             .map(|(verb, queues)| format!("{verb} '{}'", queues.join("', '")));
-        write!(
-            out,
-            ": the message {}",
-            Vec::from_iter(parts).join(", and ")
-        )
+        format!("the message {}", Vec::from_iter(parts).join(", and "))
     }
 }

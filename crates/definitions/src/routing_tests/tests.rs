@@ -70,6 +70,30 @@ fn failure_names_the_queues_and_has_the_route() {
 }
 
 #[test]
+fn check_stops_at_the_first_failure() {
+    let file = shop(json!([{"exchange": "amq.fanout", "queues": []}, "malformed"]));
+    assert_eq!(
+        check(&file, None).unwrap_err().to_string(),
+        "routing_tests[0]: the test failed: the message unexpectedly reaches 'rest'"
+    );
+}
+
+#[test]
+fn large_exchange_limits_the_number_of_explanations() {
+    let test = json!({"exchange": "amq.direct", "queues": ["rest"]});
+    let mut file = shop(vec![test; 51].into());
+    let keys = 0..EXPLAINED_BINDINGS_MAX / 50;
+    file["bindings"] = keys
+        .map(|key| bind("amq.direct", &key.to_string(), "rest"))
+        .collect();
+    let failures = run(&file, None).unwrap().failures;
+    assert_eq!(
+        failures.iter().position(|failure| failure.steps.is_empty()),
+        Some(50)
+    );
+}
+
+#[test]
 fn malformed_test_is_refused() {
     for test in [
         json!({"exchange": "amq.direct", "routingKey": "k", "queues": []}),
