@@ -37,7 +37,11 @@ pub fn first_line(mut input: impl BufRead) -> io::Result<Option<String>> {
 fn decode(bytes: &[u8]) -> io::Result<String> {
     let (text, _, had_errors) = UTF_8.decode(bytes);
     if had_errors {
-        let reason = "not valid UTF-8 or UTF-16 text";
+        let valid = text
+            .chars()
+            .take_while(|c| *c != char::REPLACEMENT_CHARACTER);
+        let line = valid.filter(|c| *c == '\n').count() + 1;
+        let reason = format!("not valid UTF-8 or UTF-16 text at line {line}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     Ok(text.into_owned())
@@ -72,5 +76,12 @@ mod tests {
             assert_eq!(decode(bytes).unwrap(), "s\u{e4}");
         }
         assert!(decode(b"s\xe4").is_err());
+    }
+
+    #[test]
+    fn invalid_or_truncated_character_names_its_line() {
+        for bytes in [b"a\n\xe4\nb".as_slice(), b"a\n\xc3", b"\xff\xfe\n\0a"] {
+            assert!(decode(bytes).unwrap_err().to_string().ends_with("line 2"));
+        }
     }
 }

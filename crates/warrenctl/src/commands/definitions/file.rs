@@ -5,10 +5,20 @@ use std::path::{Path, PathBuf};
 
 use regex::{Captures, Regex};
 use serde_json::Value;
+use warren_definitions::routing_tests;
 
 use super::syntax::Syntax;
 use crate::failure::Failure;
 use crate::text;
+
+/// The lists that describe and test a topology.
+const LISTS: [&str; 5] = [
+    "exchanges",
+    "queues",
+    "bindings",
+    "policies",
+    routing_tests::LIST,
+];
 
 /// A parsed definitions file.
 pub struct DefinitionsFile {
@@ -38,11 +48,15 @@ impl DefinitionsFile {
         Self::parse(name, text)
     }
 
-    fn parse(name: String, text: String) -> Result<Self, Failure> {
+    fn parse(name: String, mut text: String) -> Result<Self, Failure> {
         if text.trim().is_empty() {
             return Err(Failure::Data(format!("{name}, line 1: the file is empty")));
         }
         let syntax = Syntax::detect(Path::new(&name), &text);
+        // Templates often end each document with the start of the next one.
+        if syntax == Syntax::Yaml && text.trim_end().ends_with("\n---") {
+            text.truncate(text.trim_end().len() - "---".len());
+        }
         let json =
             (syntax.parse(&text)).map_err(|error| Failure::Data(format!("{name} {error}")))?;
         if !json.is_object() {
@@ -70,10 +84,23 @@ impl DefinitionsFile {
                     "the file ends before the entries of {list}; write `{list}: []` if there are none"
                 )
             }
-            Some(_) => return Ok(self),
+            Some(_) => return self.require_lists(),
         };
         let line = self.text.trim_end().lines().count();
         Err(Failure::Data(format!("{name}, line {line}: {reason}")))
+    }
+
+    fn require_lists(self) -> Result<Self, Failure> {
+        let is_malformed =
+            |list: &&str| self.json.get(*list).is_some_and(|value| !value.is_array());
+        let Some(list) = LISTS.into_iter().find(is_malformed) else {
+            return Ok(self);
+        };
+        let line = self.syntax.value_line(&self.text, list).unwrap_or(1);
+        Err(Failure::Data(format!(
+            "{}, line {line}: {list} must be a list; write [] if it is empty",
+            self.name
+        )))
     }
 
     /// Adds the line to each entry that a refusal names, as in `queues[3]`.
@@ -126,7 +153,7 @@ mod tests {
 
     #[test]
     fn yaml_keeps_names_that_resemble_other_types() {
-        let text = "---\r\nqueues:\r\n- &first {name: no, durable: yes} # Norway\r\n- <<: *first\r\n  name: 007";
+        let text = "---\r\nqueues:\r\n- &first {name: no, durable: yes} # Norway\r\n- <<: *first\r\n  name: 007\r\n---\r\n";
         let queues = json!([{"name": "no", "durable": true}, {"name": "007", "durable": true}]);
         assert_eq!(read(text).unwrap().json, json!({"queues": queues}));
     }
@@ -136,6 +163,9 @@ mod tests {
         for (text, line) in [
             (" \n", 1),
             ("{}", 1),
+            ("{\"queues\": [],\n\"bindings\": {}}", 2),
+            ("bindings: []\nqueues:\n  name: a", 3),
+            ("queues: []\npolicies:\nbindings: []", 2),
             ("# nothing\n", 1),
             ("{\"queues\": [\n{\"name\": \"a\"},\n{\"na", 3),
             ("{\"queues\": [],\n\"queues\": []}", 2),
@@ -147,6 +177,12 @@ mod tests {
             let error = read(text).err().unwrap().to_string();
             assert!(error.contains(&format!("line {line}")), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn unquoted_topic_pattern_gets_a_remedy() {
+        let error = read("bindings:\n- routing_key: *.paid").err().unwrap();
+        assert!(error.to_string().contains("quote a value"), "{error}");
     }
 
     #[test]

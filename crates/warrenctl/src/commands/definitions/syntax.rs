@@ -25,8 +25,17 @@ pub(super) enum Syntax {
 pub(super) enum SyntaxError {
     #[error("is not JSON: {0}")]
     Json(#[from] serde_json::Error),
-    #[error("is not YAML: {}", .0.render_with_formatter(&UserMessageFormatter))]
+    #[error("is not YAML: {}", describe_yaml_error(.0))]
     Yaml(#[from] Box<serde_saphyr::Error>),
+}
+
+fn describe_yaml_error(error: &serde_saphyr::Error) -> String {
+    let text = error.render_with_formatter(&UserMessageFormatter);
+    // YAML reads a topic pattern such as `*.paid` as an alias.
+    match matches!(error, serde_saphyr::Error::UnknownAnchor { .. }) {
+        true => format!("{text}; quote a value that starts with *"),
+        false => text,
+    }
 }
 
 impl Syntax {
@@ -61,6 +70,18 @@ impl Syntax {
             // The YAML parser has checked this.
             Self::Yaml => Ok(()),
         }
+    }
+
+    /// Returns the line at which the value of the top-level key `key` starts.
+    pub(super) fn value_line(self, text: &str, key: &str) -> Option<u64> {
+        if self == Self::Yaml {
+            let values: HashMap<String, Spanned<IgnoredAny>> =
+                serde_saphyr::from_str_with_options(text, yaml_options()).ok()?;
+            return Some(values.get(key)?.referenced.line());
+        }
+        let values: HashMap<String, &RawValue> = serde_json::from_str(text).ok()?;
+        let start = values.get(key)?.get().as_ptr().addr() - text.as_ptr().addr();
+        Some(text[..start].matches('\n').count() as u64 + 1)
     }
 
     /// Returns the line at which each entry of the top-level list `list` starts.
