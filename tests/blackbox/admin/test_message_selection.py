@@ -85,6 +85,21 @@ def stepping_proxy(node, before=lambda path: None):
             server.shutdown()
 
 
+def interrupted(node, *words):
+    """Returns the output of a command that gets SIGINT during its first request."""
+    started = threading.Event()
+
+    def interrupt(_):
+        assert started.wait(TIMEOUT_S)
+        process.send_signal(signal.SIGINT)
+
+    with stepping_proxy(node, interrupt) as proxy, running_warrenctl([proxy], "message", *words, stderr=subprocess.PIPE) as process:
+        started.set()
+        stdout, stderr = process.communicate(timeout=TIMEOUT_S)
+    assert process.returncode == 69 and b"interrupted;" in stderr, stderr
+    return json.loads(stdout)
+
+
 def test_conditions_select_and_combine(node, ch):
     queue = declare(ch)
     ch.queue_bind(queue, "amq.fanout")
@@ -206,17 +221,9 @@ def test_scan_resumes_reports_progress_and_stops_on_interrupt(node, ch):
     assert moved.stdout == "3 messages moved\n"
     assert re.match(r"examined \d of 8 messages; \d moved", moved.stderr)
 
-    started = threading.Event()
-
-    def interrupt(_):
-        assert started.wait(TIMEOUT_S)
-        process.send_signal(signal.SIGINT)
-
-    with stepping_proxy(node, interrupt) as proxy, running_warrenctl([proxy], "message", "move", queue, target, stderr=subprocess.PIPE) as process:
-        started.set()
-        stdout, stderr = process.communicate(timeout=TIMEOUT_S)
-    assert process.returncode == 69 and b"interrupted;" in stderr, stderr
-    count = 3 + json.loads(stdout)["messages"]
+    found = "".join(message["payload"] for message in interrupted(node, "peek", queue, "--body-contains", "x", "--truncate", "1"))
+    assert found in ("3", "34")
+    count = 3 + interrupted(node, "move", queue, target)["messages"]
     assert 3 < count < 8
     assert ["".join(peek(node, name, "--truncate", "1")) for name in (target, queue)] == ["01234567"[:count], "01234567"[count:]]
 

@@ -30,6 +30,8 @@ pub struct Context {
     /// Whether lists are printed with a header row.
     pub(super) headings: bool,
     pub(super) yes: bool,
+    /// Whether `--watch` repeats the command.
+    pub(super) is_watched: bool,
     /// Whether a table that is about to be printed has shortened cells.
     pub(super) has_shortened_cells: AtomicBool,
 }

@@ -128,6 +128,7 @@ fn new_context(arguments: &Arguments) -> Result<Context, Failure> {
         quiet: arguments.quiet,
         headings: !arguments.quiet,
         yes: arguments.yes,
+        is_watched: arguments.watch.is_some(),
         has_shortened_cells: AtomicBool::new(false),
     })
 }

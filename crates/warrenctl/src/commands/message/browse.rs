@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::selection::MessageSelection;
 use super::{amqp10, scan};
-use crate::client::Method;
+use crate::client::{Method, Request};
 use crate::commands::Context;
 use crate::commands::listing::VhostResource;
 use crate::failure::Failure;
@@ -151,13 +151,18 @@ pub fn peek(context: &Context, options: &Search) -> Result<(), Failure> {
         path(&shown.queue, SEARCH),
         options.selection.add_to(json!({}))?,
     );
-    let found = scan::search(context, &path, &body, (shown.count, shown.truncate))?;
+    let (limits, mut found) = ((shown.count, shown.truncate), Vec::new());
+    let outcome = scan::search(context, &path, &body, limits, &mut found);
+    if outcome.is_err() && found.is_empty() {
+        return outcome;
+    }
     let (columns, wide_only) = (
         [columns, &["id"]].concat(),
         ["exchange", "payload_bytes", "properties"],
     );
     let found = amqp10::readable(context.format, found.into());
-    context.print_narrowed_list(&found, &path, &columns, &wide_only)
+    context.print_narrowed_list(&found, &path, &columns, &wide_only)?;
+    outcome
 }
 
 fn show(
@@ -256,7 +261,13 @@ pub fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
 
 /// Fails while any node runs a release that would ignore the selection and move every message.
 fn require_selection_support(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
-    scan::search(context, &path(queue, SEARCH), &json!({}), (0, 0)).map(drop)
+    let (path, body) = (path(queue, SEARCH), json!({}));
+    let request = Request {
+        query: &[("count", "0")],
+        body: Some(&body),
+        ..Request::new(Method::Post, &path)
+    };
+    context.client.send_request(&request).map(drop)
 }
 
 fn outcome(done: &str, is_dry_run: bool) -> String {

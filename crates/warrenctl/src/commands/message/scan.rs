@@ -1,6 +1,7 @@
 //! Drives a pass over a queue's messages as a series of short requests, and reports its progress.
 //! The node does nothing between the requests, so the pass ends with the command.
 
+use std::sync::Barrier;
 use std::time::Instant;
 
 use serde_json::{Value, json};
@@ -16,14 +17,18 @@ use crate::output;
 /// The duration of one request, and thus the time until an interruption takes effect.
 const WORK_TIME: (&str, &str) = ("work_ms", "1000");
 
-/// Returns up to `count` messages that meet the conditions in `body`.
+/// Collects up to `count` messages that meet the conditions in `body`. After a failure or an
+/// interruption, `found` has the matches so far.
 pub(super) fn search(
     context: &Context,
     path: &str,
     body: &Value,
     (count, truncate): (u32, u32),
-) -> Result<Vec<Value>, Failure> {
-    let (mut found, mut from) = (Vec::<Value>::new(), None::<String>);
+    found: &mut Vec<Value>,
+) -> Result<(), Failure> {
+    // A handler would outlast this search, and catch the signal that ends `--watch`.
+    let stop = (!context.is_watched).then(Stop::on_signal).transpose()?;
+    let mut from = None::<String>;
     let (mut progress, truncate) = (Progress::new(context, "found"), truncate.to_string());
     loop {
         let wanted = (count as usize - found.len()).to_string();
@@ -33,15 +38,20 @@ pub(super) fn search(
             ("truncate", truncate.as_str()),
         ];
         query.extend(from.as_deref().map(|from| ("from", from)));
-        let page = context.client.send_request(&Request {
+        let request = Request {
             query: &query,
             body: Some(body),
             ..Request::new(Method::Post, path)
-        })?;
+        };
+        let page = uninterrupted(|| context.client.send_request(&request))?;
         found.extend_from_slice(listing::rows(&page["messages"], path)?);
         from = page["from"].as_str().map(str::to_owned);
         if from.is_none() || found.len() >= count as usize {
-            return Ok(found);
+            return Ok(());
+        }
+        if stop.as_ref().is_some_and(Stop::is_due) {
+            let reason = "interrupted; more messages may match";
+            return Err(Failure::Unavailable(reason.to_owned()));
         }
         progress.update(
             page["examined"].as_u64(),
@@ -73,8 +83,8 @@ pub(super) fn change(
             body: body.as_ref(),
             ..Request::new(method, path)
         };
-        let part = match send_uninterrupted(context, &request) {
-            Ok(part) => part,
+        let part = match uninterrupted(|| context.client.send_typed::<BulkResult>(&request)) {
+            Ok(response) => response.body,
             Err(failure) => break failure,
         };
         let (examined, total) = (part.examined, part.total);
@@ -97,13 +107,19 @@ pub(super) fn change(
 }
 
 /// Sends a request from another thread. A signal goes to the main thread, where it would abort the
-/// read of the response, and so lose its count.
-fn send_uninterrupted(context: &Context, request: &Request<'_>) -> Result<BulkResult, Failure> {
-    let send = || context.client.send_typed::<BulkResult>(request);
-    let sent = std::thread::scope(|scope| scope.spawn(send).join());
-    Ok(sent
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?
-        .body)
+/// read of the response.
+fn uninterrupted<T: Send>(send: impl FnOnce() -> T + Send) -> T {
+    // The main thread blocks signals during `spawn`, so until then they go to the new thread.
+    let spawned = Barrier::new(2);
+    let sent = std::thread::scope(|scope| {
+        let sender = scope.spawn(|| {
+            spawned.wait();
+            send()
+        });
+        spawned.wait();
+        sender.join()
+    });
+    sent.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn add(sum: &mut BulkResult, part: BulkResult) {

@@ -167,6 +167,7 @@ impl Options {
             quiet: context.quiet || self.silent,
             headings: !(self.silent || self.no_table_headers),
             yes: true,
+            is_watched: context.is_watched,
             has_shortened_cells: false.into(),
         })
     }
