@@ -193,6 +193,9 @@ def test_invalid_selection_deletes_nothing(node, ch):
     ]:
         with pytest.raises(ApiError, match=reason):
             post(node.api(), queue, "messages/delete", **body)
+    for route, query, body in [("messages/delete", "dry_run=true", {}), ("move", "count=0", {"queue": queue}), ("return", "message_id=m", {})]:
+        with pytest.raises(ApiError, match="belongs in the request body"):
+            post(node.api(), queue, route, query, body_contains="k", **body)
     for options, reason in [("--yes", "purge"), ("--body-contains k", "not confirmed"), ("--header a=1 --header a=2 --yes", "twice")]:
         assert reason in warrenctl(node, "message", "delete", queue, *options.split(), status=64).stderr
     assert ch.bodies(queue) == [b"kept"]

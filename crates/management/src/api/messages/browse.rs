@@ -109,6 +109,7 @@ pub(crate) async fn delete(
     body: JsonBody,
 ) -> Result<Json<BulkResult>, Error> {
     let mut scan = QueueScan::start(node, login, names, MessageSet::Ready, &parameters).await?;
+    selection::check_query(&parameters)?;
     scan.selection = selection::parse_strictly(&body, &["count", "dry_run"])?;
     scan.limit = optional_u64(&body, "count")?;
     if scan.selection == Selection::default() {
@@ -184,6 +185,7 @@ pub(crate) async fn move_to(
     let set = message_set.map_or(MessageSet::Ready, |set| set.0);
     let mut scan = QueueScan::start(node, login, names, set, &parameters).await?;
     let name = body.required_str("queue")?;
+    selection::check_query(&parameters)?;
     scan.selection = selection::parse(&body)?;
     scan.limit = optional_u64(&body, "count")?;
     let target = scan
@@ -300,6 +302,7 @@ pub(crate) async fn return_dead_letters(
     body: JsonBody,
 ) -> Result<Json<BulkResult>, Error> {
     let mut scan = QueueScan::start(node, login, names, MessageSet::Ready, &parameters).await?;
+    selection::check_query(&parameters)?;
     scan.selection = selection::parse(&body)?;
     let (filter, is_dry_run) = (DeadLetterFilter::parse(&body)?, body.flag("dry_run")?);
     scan.action = (!is_dry_run).then_some("message.return");

@@ -3,7 +3,7 @@
 use super::optional_u64;
 use crate::error::Error;
 use crate::json::arguments;
-use crate::server::extract::JsonBody;
+use crate::server::extract::{JsonBody, QueryParams};
 use serde_json::{Map, Value};
 use warren_node::browse::{ReadyId, Selection};
 use warren_queue::protocol::search::Selector;
@@ -63,6 +63,18 @@ pub(super) fn parse_strictly(body: &JsonBody, others: &[&str]) -> Result<Selecti
             known.join(", ")
         ))),
         None => parse(body),
+    }
+}
+
+/// Refuses query parameters that belong in the body. Other routes take `count` and `dry_run` in the
+/// query, and ignoring them here would remove messages that were meant to stay.
+pub(super) fn check_query(parameters: &QueryParams) -> Result<(), Error> {
+    let mut fields = FIELDS.into_iter().chain(["count", "dry_run"]);
+    match fields.find(|name| parameters.get(name).is_some()) {
+        Some(name) => Err(Error::bad_request(format!(
+            "{name} belongs in the request body, not in the query"
+        ))),
+        None => Ok(()),
     }
 }
 
