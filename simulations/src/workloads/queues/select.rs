@@ -1,5 +1,8 @@
 //! The selection workload: publishes tagged messages to a private queue, and deletes or moves those
 //! with one tag through changing nodes. It calls the same functions as the HTTP API.
+//!
+//! This queue has no consumers, so its contents are known exactly. The [update](super::update)
+//! workload removes selected messages while consumers run.
 
 use super::cancel::find;
 use crate::client::{Client, ClientError, Event};
@@ -124,14 +127,19 @@ impl Operator {
             Some(_) => self.model.moving.extend(&selected),
             None => self.model.moving.retain(|message| !has_tag(message)),
         }
-        let mut selection = Selection::default();
-        selection.selector.headers =
-            OwnedTable::from_iter([("tag", tag.to_string().as_str())]).to_bytes();
-        let outcome = remove(ctx, self.source.clone(), selection, target).await;
+        let outcome = remove(ctx, self.source.clone(), tagged(tag), target).await;
         let event = format_args!("'{}': remove tag {tag}: {outcome:?}", self.source);
         ctx.oracle.record(&ctx.host, event);
         outcome.map(|()| self.model.removed.extend(selected))
     }
+}
+
+/// Selects the messages with this `tag` header.
+pub(super) fn tagged(tag: i32) -> Selection {
+    let mut selection = Selection::default();
+    selection.selector.headers =
+        OwnedTable::from_iter([("tag", tag.to_string().as_str())]).to_bytes();
+    selection
 }
 
 /// Returns the ready messages in order, and their ids.
@@ -157,18 +165,17 @@ async fn list_on(node: Arc<Node>, name: Arc<str>) -> Option<(Vec<MessageId>, Vec
     }
 }
 
-/// Moves the selected messages to `target`, or deletes them if there is none.
-async fn remove(
+/// Moves the selected messages to `target`, or deletes them if there is none. The future does not
+/// borrow `ctx`, so that consumers can run beside it.
+pub(super) fn remove(
     ctx: &mut WorkloadContext,
     name: Arc<str>,
     selection: Selection,
     target: Option<Arc<str>>,
-) -> Option<()> {
-    let node = running_node(ctx);
-    run_on(&ctx.cluster, node, move |node| {
-        remove_on(node, name.clone(), selection.clone(), target.clone())
-    })
-    .await
+) -> impl Future<Output = Option<()>> + use<> {
+    let (node, cluster) = (running_node(ctx), ctx.cluster.clone());
+    let task = move |node| remove_on(node, name.clone(), selection.clone(), target.clone());
+    async move { run_on(&cluster, node, task).await }
 }
 
 async fn remove_on(

@@ -1,24 +1,26 @@
 //! The update workload: changes the arguments of a private queue through any node, while the queue
-//! has a backlog, two consumers and unacked messages.
+//! has a backlog, two consumers and unacked messages. Meanwhile it deletes and moves selected ones.
 
+use super::select;
 use crate::client::{Client, ClientError, Event};
 use crate::cluster::node_task::run_on;
 use crate::invariants::UPDATE;
 use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use crate::workloads::stream::running_node;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::command::Destination;
 use warren_model::{Command, CommandOutcome, Definition};
 use warren_node::Node;
 use warren_node::audit::Actor;
-use warren_protocol::{OwnedTable, PRECONDITION_FAILED, Properties};
+use warren_protocol::{OwnedTable, PRECONDITION_FAILED, Properties, Table};
 
 /// Enough messages for the leader to log a delivery horizon.
 const BACKLOG: usize = 160;
 const UPDATES: usize = 8;
+const TAGS: i32 = 24;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a queue whose leader responds may deliver nothing.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -43,7 +45,11 @@ pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
 struct Round {
     queue: String,
     confirmed: BTreeSet<MessageId>,
-    received: BTreeSet<MessageId>,
+    /// The messages that a consumer has acknowledged, or that a deletion has selected.
+    finished: BTreeSet<MessageId>,
+    by_tag: BTreeMap<i32, Vec<MessageId>>,
+    /// The messages that may have a copy at the end of the queue.
+    moved: BTreeSet<MessageId>,
     /// The messages that arrived without the redelivered flag.
     unflagged: BTreeSet<MessageId>,
 }
@@ -57,10 +63,13 @@ impl Round {
         let mut versions = vec![OwnedTable::new()];
         client.declare_with(&self.queue, &versions[0]).await?;
         client.confirm().await?;
-        for _ in 0..BACKLOG {
+        for tag in (0..TAGS).cycle().take(BACKLOG) {
+            self.by_tag.entry(tag).or_default().push(client.next_id());
+            let headers = OwnedTable::from_iter([("tag", tag)]).to_bytes();
             let priority = *ctx.pick(&[None, None, None, Some(1), Some(9)]);
             let properties = Properties {
                 priority,
+                headers: Table::parse(&headers).ok(),
                 ..Properties::default()
             };
             client
@@ -89,15 +98,39 @@ impl Round {
                 // The failure of this connection does not concern the consumers.
                 let _ = self.check_declare(ctx, other, &versions).await;
             }
-            for _ in 0..ctx.below(20) {
-                self.receive(ctx, &mut client, Duration::from_millis(50))
-                    .await?;
-            }
+            self.remove_while_consuming(ctx, &mut client).await?;
             ctx.think().await;
         }
         self.drain(ctx, &mut client).await?;
         client.delete_queue(&self.queue).await?;
         client.close().await
+    }
+
+    /// Deletes the messages of one tag, or moves them to the end of the queue, where they must
+    /// still be delivered.
+    async fn remove_while_consuming(
+        &mut self,
+        ctx: &mut WorkloadContext,
+        client: &mut Client,
+    ) -> Result<(), ClientError> {
+        let (tag, selected) = self.by_tag.pop_first().unwrap_or_default();
+        let queue: Arc<str> = self.queue.as_str().into();
+        let target = ctx.chance(0.5).then(|| queue.clone());
+        match target {
+            Some(_) => self.moved.extend(selected),
+            None => self.finished.extend(selected),
+        }
+        let removal = select::remove(ctx, queue, select::tagged(tag), target);
+        let consumption = async {
+            for _ in 0..ctx.below(20) {
+                self.receive(ctx, client, Duration::from_millis(50)).await?;
+            }
+            Ok::<(), ClientError>(())
+        };
+        let (outcome, consumed) = futures::future::join(removal, consumption).await;
+        let event = format_args!("'{}': remove tag {tag}: {outcome:?}", self.queue);
+        ctx.oracle.trace(&ctx.host, event);
+        consumed
     }
 
     /// Declares one of the last three versions. Only the last two are equivalent.
@@ -131,7 +164,7 @@ impl Round {
         let mut silences = 0;
         while client.unconfirmed() > 0
             || client.has_events()
-            || !self.confirmed.is_subset(&self.received)
+            || !self.confirmed.is_subset(&self.finished)
         {
             if self.receive(ctx, client, SILENCE_MAX).await? {
                 silences = 0;
@@ -140,7 +173,7 @@ impl Round {
             let (ready, _) = client.count(&self.queue).await?;
             silences += 1;
             if silences == 3 {
-                let missing = self.confirmed.difference(&self.received).count();
+                let missing = self.confirmed.difference(&self.finished).count();
                 self.report(
                     ctx,
                     &format!("has not delivered {missing} confirmed messages; {ready} are ready"),
@@ -167,6 +200,7 @@ impl Round {
                 let id = MessageId::from_body(&got.message.body);
                 if let Some(id) = id
                     && !got.redelivered
+                    && !self.moved.contains(&id)
                     && !self.unflagged.insert(id)
                 {
                     self.report(
@@ -177,7 +211,7 @@ impl Round {
                 if ctx.chance(0.1) {
                     client.requeue(got.tag).await?;
                 } else {
-                    self.received.extend(id);
+                    self.finished.extend(id);
                     client.ack(got.tag, false).await?;
                 }
             }
