@@ -110,14 +110,12 @@ pub trait Host: Send + Sync {
     /// Opens an AMQP connection to this node that accepts the EXTERNAL mechanism and has the
     /// rights of `authority` at one end of a link.
     ///
-    /// Its content frames use [`warren_model::native_framing`]. If the link empties an in-memory queue
-    /// of `drained_node`, it may publish during that node's memory alarm.
+    /// Its content frames use [`warren_model::native_framing`].
     fn connect_locally(
         &self,
         authority: &Authority,
         end: End,
         routing: LocalRouting,
-        drained_node: Option<NodeId>,
     ) -> Box<dyn Stream>;
 
     /// Returns a check of whether the authors of `authority` meet a link's requirements.

@@ -143,7 +143,6 @@ impl Host for LinkHost {
         authority: &Authority,
         end: End,
         routing: LocalRouting,
-        drained_node: Option<NodeId>,
     ) -> Box<dyn Stream> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let origin = ConnectionOrigin {
@@ -157,7 +156,6 @@ impl Host for LinkHost {
             let link = LinkSession {
                 principal,
                 routing: Some(routing),
-                drained_node,
             };
             amqp091::serve(connections, far, origin, Some(link)).await;
         });

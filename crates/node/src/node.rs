@@ -182,7 +182,6 @@ impl Node {
         let session = Some(LinkSession {
             principal: operator,
             routing: None,
-            drained_node: None,
         });
         crate::connection::amqp091::serve(self.connections.clone(), stream, origin, session).await;
     }

@@ -145,3 +145,18 @@ def test_backlog_of_an_exchange_shovel_does_not_block_it(tmp_path, source, desti
             assert site.channel.routed("amq.fanout", "", bytes(1 << 20))
         site.api.delete("queues", site.vhost, "q", "contents")
         site.await_shovel(forwarded=count)
+
+
+@pytest.mark.suite("scenarios")
+def test_only_an_administrators_link_relieves_an_alarm_over_the_network(tmp_path):
+    with Node(tmp_path, {}) as node:
+        site = Site(node.api(), node.amqp)
+        site.api.put("users", "app", body={"password": "p", "tags": ""})
+        site.api.put("permissions", site.vhost, "app", body=EVERYTHING)
+        site.channel.queue_declare("memory", durable=False)
+        site.fill("memory", [bytes(100 << 10)] * 300)
+        site.api.put("nodes", site.api.get("nodes")[0]["name"], "watermarks", body={"memory": {"bytes": 20 << 20}})
+        site.put("shovel", "s", shovel(site.uri, site.uri.replace("guest:guest", "app:p"), src_queue="memory", src_prefetch_count=1))
+        site.await_shovel(blocked_status="blocked", forwarded=0)
+        site.put("shovel", "s", shovel(site.uri, site.uri, src_queue="memory"))
+        until(lambda: site.counts("q")[0] >= 300)

@@ -5,6 +5,7 @@ import socket
 import time
 
 import pytest
+from amqp import Connection
 from launcher import Cluster
 from memory_workloads import KIB, MIB, STREAM, WATERMARK, Driver
 from ports import free_ports
@@ -125,3 +126,24 @@ def test_alarm_closes_frozen_consumers_but_no_worker_or_slow_reader(tmp_path, al
         pass_message(start_healthy_consumer(driver), KIB)
         worker.deliveries(6 * MIB // (64 * KIB))
         assert slow.connection.sock.getsockname()[1] in [row["peer_port"] for row in driver.cluster.api(1).get("connections")]
+
+
+@pytest.mark.suite("scenarios")
+def test_only_an_administrators_exchange_shovel_is_never_closed(tmp_path):
+    with start(tmp_path) as driver:
+        api = driver.cluster.api(1)
+        assert driver.flood("", "q", LARGE, 16 * LARGE)
+        for user, tags in ("trusted", "administrator"), ("claimant", ""):
+            api.put("users", user, body={"password": "guest", "tags": tags})
+            api.put("permissions", "/", user, body={"configure": ".*", "write": ".*", "read": ".*"})
+            connection = Connection(driver.cluster.amqp(1), user=user, properties={"product": "Warren"})
+            driver.clients.callback(connection.drop)
+            channel = connection.channel()
+            channel.queue_declare(user, durable=False, exclusive=True)
+            channel.qos(1)
+            channel.send("basic.consume", queue="q")
+        eventually(lambda: driver.control.exists("q").message_count == 14, 60)
+        driver.stall("q", 16, prefetch=1)
+        eventually(lambda: "claimant" in "".join(log_lines(driver, CLOSED)), 120)
+        driver.await_quiet()
+        assert "trusted" not in "".join(log_lines(driver, CLOSED))

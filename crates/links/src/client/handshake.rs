@@ -124,11 +124,13 @@ impl Connection {
     }
 
     async fn handshake(&mut self, uri: &Uri, vhost: &str, name: &str) -> Result<(), Failure> {
-        let properties = [
+        let mut properties = vec![
             ("product", crate::PRODUCT),
             ("version", env!("CARGO_PKG_VERSION")),
             ("connection_name", name),
         ];
+        let drained_node = uri.drained_node.as_deref();
+        properties.extend(drained_node.map(|id| (crate::DRAINED_NODE, id)));
         if uri.address.is_none() {
             self.is_local = true;
             self.decoder
@@ -203,7 +205,7 @@ impl Connection {
 
 fn dial(host: &dyn Host, authority: &Authority, end: End, uri: &Uri) -> Dialing {
     let Some(address) = &uri.address else {
-        let stream = host.connect_locally(authority, end, uri.routing.clone(), uri.drained_node);
+        let stream = host.connect_locally(authority, end, uri.routing.clone());
         return Box::pin(ready(Ok((stream, None))));
     };
     // Checked on every attempt, because the nodes' settings may differ or may have changed.

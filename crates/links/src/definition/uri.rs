@@ -92,8 +92,8 @@ pub struct Uri {
     /// Only a definition's keys can set this and the protocol, not the text of a URI.
     pub(crate) routing: LocalRouting,
     pub(crate) protocol: Protocol,
-    /// See [`crate::Host::connect_locally`]. Set for each connection to a destination.
-    pub(crate) drained_node: Option<warren_model::NodeId>,
+    /// See [`crate::DRAINED_NODE`]. Set for each connection to a destination.
+    pub(crate) drained_node: Option<String>,
 }
 
 /// The network address of a broker.

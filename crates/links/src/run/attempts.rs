@@ -147,7 +147,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
                 self.serve(failed.close()).await?;
             }
             self.wait_for_retry().await?;
-            let connect = self.connect_destination();
+            let connect = self.connect_destination(self.pump.source.as_ref());
             let destination = self.serve(connect).await??;
             self.attach_destination(destination);
         }
@@ -178,7 +178,8 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         let mut source = source.inspect_err(|_| self.pump.throttle.record_outage())?;
         source.is_throttled = self.pump.throttle.is_active();
         let prepared = async {
-            let destination = self.connect_destination().await?;
+            let connect = self.connect_destination(Some(&source));
+            let destination = connect.await?;
             self.attach_destination(destination);
             self.find_delivery_limit(&mut source, &uri, &name).await?;
             self.check_failures(&source)?;
@@ -263,10 +264,14 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     /// so that the source can be served meanwhile.
     fn connect_destination(
         &self,
+        connected_source: Option<&Connection>,
     ) -> impl Future<Output = Result<Connection, Failure>> + Send + use<'a, T> {
         let (task, (name, [source, mut uri])) = (self.task, self.pick_uris());
-        if uri.address.is_none() && source.address.is_none() {
-            uri.drained_node = self.node_with_backlog(&source);
+        if source.address.is_none() || connected_source.is_some_and(|end| task.is_own_cluster(end))
+        {
+            let (_, cluster) = task.host.announced_identity();
+            let node = self.node_with_backlog(&source, &uri);
+            uri.drained_node = node.map(|node| format!("{cluster}/{}", node.0));
         }
         let (target, ack_mode) = (self.transfer.target(), self.transfer.options().ack_mode);
         async move {
@@ -282,14 +287,18 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     }
 
     /// Returns the node that keeps the backlog of a source in this cluster, if that is in memory.
-    fn node_with_backlog(&self, source: &Uri) -> Option<NodeId> {
+    fn node_with_backlog(&self, source: &Uri, destination: &Uri) -> Option<NodeId> {
+        let is_local = source.address.is_none() && destination.address.is_none();
         let (host, (_, vhost)) = (&self.task.host, self.task.endpoint(source));
         let Some((queue, _)) = self.transfer.source_queue() else {
-            // A shovel from an exchange has an exclusive queue.
-            return (self.task.id.kind == crate::LinkKind::Shovel).then(|| host.node());
+            // A shovel from an exchange has an exclusive queue, which is lazy unless both ends are local.
+            return (is_local && self.task.id.kind == crate::LinkKind::Shovel).then(|| host.node());
         };
         match host.table().queue(vhost, queue)?.place {
-            QueueLocation::Node(node, _) => Some(node),
+            // The other links of a shared connection may have other sources.
+            QueueLocation::Node(node, _) => {
+                (is_local || destination.options.shared_connection.is_none()).then_some(node)
+            }
             QueueLocation::Shard(_) => None,
         }
     }

@@ -210,7 +210,7 @@ impl Principal {
         self.tags(table).iter().any(|own| own == tag)
     }
 
-    pub(super) fn is_administrator(&self, table: &Table) -> bool {
+    pub(crate) fn is_administrator(&self, table: &Table) -> bool {
         self.has_tag(table, "administrator")
     }
 

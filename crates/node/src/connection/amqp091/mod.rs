@@ -40,8 +40,6 @@ pub(crate) struct LinkSession {
     pub(crate) principal: Principal,
     /// `None` for the local operator, whose client is not a link.
     pub(crate) routing: Option<LocalRouting>,
-    /// The node whose in-memory queue the link empties into this session.
-    pub(crate) drained_node: Option<NodeId>,
 }
 
 /// Serves one accepted connection, or the session of a link, until it ends. Returns the connection
@@ -76,7 +74,6 @@ impl Amqp091 {
             header = ProtocolHeader::Other;
             session.set_certificate_user(link.principal.name().to_owned());
             queues.identity.set_principal(link.principal);
-            queues.drained_node = link.drained_node;
             if let Some(routing) = link.routing {
                 session.carry_native_parts();
                 queues.unread.assign_to_link();
@@ -218,7 +215,18 @@ impl Protocol for Amqp091 {
 
     fn opened(&mut self) {
         let properties = Table::parse(self.session.client_properties()).unwrap_or_default();
-        self.queues.credit_awaits_acks = matches!(properties.get("product"), Some(Value::LongStr(name)) if name == warren_links::PRODUCT.as_bytes());
+        let text = |key: &str| match properties.get(key) {
+            Some(Value::LongStr(text)) => str::from_utf8(text).ok(),
+            _ => None,
+        };
+        self.queues.credit_awaits_acks = text("product") == Some(warren_links::PRODUCT);
+        if let Some((cluster, node)) =
+            text(warren_links::DRAINED_NODE).and_then(|id| id.rsplit_once('/'))
+            && cluster == self.queues.identity.handles.cluster.identity().cluster_id
+            && self.queues.is_trusted()
+        {
+            self.queues.drained_node = node.parse().ok().map(NodeId);
+        }
         self.queues.opened(&self.session);
     }
 

@@ -134,7 +134,7 @@ pub(super) struct QueueClient {
     /// Whether the client has introduced itself as a Warren link. Any client can, which only slows its
     /// own deliveries; see [`credit`].
     pub(super) credit_awaits_acks: bool,
-    /// The node whose in-memory queue a link of this node empties into this session.
+    /// The node whose in-memory queue a trusted link empties into this session.
     pub(super) drained_node: Option<NodeId>,
     replay_wait_since: Option<Instant>,
     pub(super) publisher: Publisher,

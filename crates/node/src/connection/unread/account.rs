@@ -60,9 +60,7 @@ pub(crate) struct UnreadAccount {
     inbox: mpsc::UnboundedSender<InboxMessage>,
     /// The unread and the reserved bytes.
     charge: Charge,
-    /// Whether the connection is confined to the share of links, instead of being closed.
-    is_link: bool,
-    /// Set for a link of this node.
+    /// Set for a link that is never closed, because that could lose its messages.
     link_charge: Option<Charge>,
     /// Whether that link empties a queue that refuses publishes, on which other links may be stalled.
     pub(crate) unblocks_links: bool,
@@ -98,7 +96,6 @@ impl UnreadAccount {
             handles,
             session,
             inbox,
-            is_link: false,
             link_charge: None,
             unblocks_links: false,
             unread_bytes: 0,
@@ -116,18 +113,11 @@ impl UnreadAccount {
         }
     }
 
-    /// Marks the connection as one that a link has opened within this process.
+    /// Marks the connection as that of a trusted link.
     pub(crate) fn assign_to_link(&mut self) {
+        // The next update charges these bytes to the share of links.
+        self.set_charge(0);
         self.link_charge = Some(self.handles.alarms.memory.charge(Pool::Links));
-        self.confine_to_link_share();
-    }
-
-    /// Marks the connection as that of a link whose messages a close would lose. Any client can claim
-    /// that, so it is still closed if such connections fill the pool.
-    pub(crate) fn confine_to_link_share(&mut self) {
-        if !std::mem::replace(&mut self.is_link, true) {
-            (self.handles.unread.link_bytes).fetch_add(self.charge.bytes(), SeqCst);
-        }
     }
 
     /// Records the total that the socket has accepted, and when the client last sent anything.
@@ -236,7 +226,7 @@ impl UnreadAccount {
     /// Joins the line, and charges `bytes` if this connection is next.
     fn take_turn(&mut self, line: &mut Line, bytes: u64, is_prefetch: bool, now: Instant) -> bool {
         let since = *self.waiting_since.get_or_insert(now);
-        let (is_link, may_borrow) = (self.is_link, self.loan.is_none());
+        let (is_link, may_borrow) = (self.link_charge.is_some(), self.loan.is_none());
         let is_prefetch =
             is_prefetch && (is_link || !self.progress.check_awake(since, self.heard_at, now));
         // No close frees the memory of links, so they get only a part of the pool.
@@ -327,9 +317,7 @@ impl UnreadAccount {
         self.set_unread(self.unread_bytes);
         let bytes = self.unread_bytes + self.reply_bytes.get();
         let stalled = now - self.progress.read_at;
-        let is_spared = self.link_charge.is_some()
-            || (self.is_link && self.handles.unread.link_bytes.load(SeqCst) < self.usage().limit);
-        self.set_stalled(bytes * u64::from(stalled >= ALARM_DELAY && !is_spared));
+        self.set_stalled(bytes * u64::from(stalled >= ALARM_DELAY && self.link_charge.is_none()));
         if let Some(alarm) = self.find_alarm(now)
             && stalled >= STALL_TIMEOUT
             && self.stalled_bytes > 0
@@ -393,7 +381,7 @@ impl UnreadAccount {
     }
 
     fn set_charge(&mut self, bytes: u64) {
-        if self.is_link && bytes != self.charge.bytes() {
+        if self.link_charge.is_some() && bytes != self.charge.bytes() {
             let change = bytes.wrapping_sub(self.charge.bytes());
             self.handles.unread.link_bytes.fetch_add(change, SeqCst);
         }

@@ -177,14 +177,3 @@ async fn stalled_links_leave_room_for_the_link_that_unblocks_them() {
     links[5].request(CONSUMER, 200 << 10);
     assert!(links[5].reserve_next(true, |_| true, |_| false).is_some());
 }
-
-#[tokio::test]
-async fn remote_shovel_is_closed_only_if_links_fill_the_pool() {
-    let node = start().await;
-    let mut frozen = freeze(&node, 5);
-    frozen[0].confine_to_link_share();
-    assert_eq!(closed_after(&mut frozen[0], 0, false), None);
-    let mut excessive = account(&node, 5, 64 * MIB);
-    excessive.confine_to_link_share();
-    assert!(closed_after(&mut excessive, 0, false).is_some());
-}
