@@ -4,9 +4,8 @@
 //! the socket. With a full window each, many consumers on a connection that does not read would
 //! pull whole backlogs into memory. Instead, the n-th consumer starts with an n-th of
 //! [`BUDGET_BYTES`], so the total grows only logarithmically. The same rule divides a part of
-//! the watermark among all consumers of the node. Busy consumers then enlarge their windows from their
-//! connection's pool, together by at most the node's budget.
-//! While memory is scarce or the node is congested, all windows shrink to the minimum.
+//! the watermark among all consumers of the node. Busy consumers then enlarge their windows by at most
+//! that part again. While memory is scarce or the node is congested, all windows shrink to the minimum.
 //!
 //! The session resizes a window by returning more or less credit than was used.
 //!
@@ -21,12 +20,10 @@ use super::QueueClient;
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::{ControlAction, QueueRequestKind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use warren_model::{Credit, FeatureLevel};
 
 const BUDGET_BYTES: u32 = 4 * Credit::WINDOW.bytes;
-/// The bytes by which a connection's windows may together exceed their shares.
-const POOL_BYTES: u32 = 8 * Credit::WINDOW.bytes;
 const WINDOW_MIN: u32 = 16 << 10;
 /// The node's budget is this fraction of the watermark. It leaves each consumer [`NODE_SHARE_MIN`].
 const NODE_BUDGET_DIVISOR: u64 = 16;
@@ -39,50 +36,36 @@ const GROWTH_DIVISOR: u32 = 16;
 const LINK_UNACKED_BYTES: usize = 8 << 20;
 const SCARCE_LINK_UNACKED_BYTES: usize = 1 << 20;
 
-/// The bytes that a connection's windows have taken from its pool.
-#[derive(Clone, Debug, Default)]
-pub(super) struct CreditPool(Arc<AtomicU32>);
-
 /// The credit window of one consumer.
 #[derive(Debug)]
 pub(super) struct CreditWindow {
     bytes: u32,
-    /// The size up to which the window takes nothing from the pool.
+    /// The size up to which the window takes nothing from the node's budget.
     share: u32,
     /// The credit that the session collects before it returns it.
     batch: u32,
-    pool: CreditPool,
-    /// The bytes that all windows of the node have taken from their pools, and the limit on them.
+    /// The bytes that all windows of the node have beyond their shares, and the limit on them.
     node: Arc<AtomicU64>,
     node_budget: u64,
 }
 
-impl CreditPool {
+impl CreditWindow {
     /// Creates the window of a connection's `nth` consumer, counting from 1. The clones of
     /// `node` count the node's windows.
-    fn open_window(
-        &self,
-        nth: usize,
-        node: &Arc<AtomicU64>,
-        watermark: u64,
-        is_scarce: bool,
-    ) -> CreditWindow {
+    fn new(nth: usize, node: &Arc<AtomicU64>, watermark: u64, is_scarce: bool) -> Self {
         let node_budget = watermark / NODE_BUDGET_DIVISOR;
         let of_node = node_budget / Arc::strong_count(node) as u64;
         let share = (u64::from(BUDGET_BYTES) / nth as u64).min(of_node.max(NODE_SHARE_MIN));
         let share = (share as u32).clamp(WINDOW_MIN, Credit::WINDOW.bytes);
-        CreditWindow {
+        Self {
             bytes: if is_scarce { WINDOW_MIN } else { share },
             share,
             batch: 0,
-            pool: self.clone(),
             node: node.clone(),
             node_budget,
         }
     }
-}
 
-impl CreditWindow {
     /// Returns how much credit the session may collect, from the next delivery on.
     pub(super) fn next_batch(&mut self) -> u32 {
         self.batch = self.bytes / 8;
@@ -91,9 +74,8 @@ impl CreditWindow {
 
     /// Returns by how much the window could grow after `used` bytes were delivered.
     fn possible_growth(&self, used: u32) -> u32 {
-        let pooled = (POOL_BYTES - self.pool.0.load(Relaxed)).min(used / GROWTH_DIVISOR);
         let of_node = self.node_budget.saturating_sub(self.node.load(Relaxed));
-        let pooled = of_node.min(pooled.into()) as u32;
+        let pooled = of_node.min((used / GROWTH_DIVISOR).into()) as u32;
         let available = self.share.saturating_sub(self.bytes) + pooled;
         used.min(available).min(Credit::WINDOW.bytes - self.bytes)
     }
@@ -108,13 +90,11 @@ impl CreditWindow {
 
     fn resize(&mut self, bytes: u32) {
         let [before, after] = [self.bytes, bytes].map(|size| size.saturating_sub(self.share));
-        self.pool.0.fetch_add(after.wrapping_sub(before), Relaxed);
         if after != before {
             let change = u64::from(after).wrapping_sub(before.into());
             self.node.fetch_add(change, Relaxed);
         }
         self.bytes = bytes;
-        debug_assert!(self.pool.0.load(Relaxed) <= POOL_BYTES);
         debug_assert!(
             bytes == 0 || (WINDOW_MIN.max(self.batch + 1)..=Credit::WINDOW.bytes).contains(&bytes),
             "a window of {bytes} bytes with batches of {}",
@@ -132,16 +112,9 @@ impl Drop for CreditWindow {
 impl QueueClient {
     /// Creates the window of a new consumer or getter.
     pub(super) fn open_window(&self) -> CreditWindow {
-        let (nth, watermark) = (
-            self.attachments.len() + 1,
-            self.handles.alarms.memory.watermark(),
-        );
-        self.credit_pool.open_window(
-            nth,
-            &self.handles.unread.windows,
-            watermark,
-            self.must_shrink_windows(),
-        )
+        let (nth, windows) = (self.attachments.len() + 1, &self.handles.unread.windows);
+        let watermark = self.handles.alarms.memory.watermark();
+        CreditWindow::new(nth, windows, watermark, self.must_shrink_windows())
     }
 
     fn must_shrink_windows(&self) -> bool {
@@ -210,9 +183,9 @@ mod tests {
 
     #[test]
     fn windows_of_many_busy_consumers_stay_within_a_bound() {
-        let pool = CreditPool::default();
+        let node = Arc::default();
         let mut windows: Vec<_> = (1..=200)
-            .map(|nth| pool.open_window(nth, &Arc::default(), u64::MAX, false))
+            .map(|nth| CreditWindow::new(nth, &node, 256 << 20, false))
             .collect();
         assert_eq!(windows[3].bytes, Credit::WINDOW.bytes);
         windows.iter_mut().rev().for_each(grow_fully);
@@ -228,7 +201,7 @@ mod tests {
     #[test]
     fn windows_of_many_connections_stay_within_the_watermark() {
         let count = Arc::default();
-        let open = |_| CreditPool::default().open_window(1, &count, 64 << 20, false);
+        let open = |_| CreditWindow::new(1, &count, 64 << 20, false);
         let mut windows: Vec<_> = (0..100).map(open).collect();
         assert!(windows.iter().map(|window| window.bytes).sum::<u32>() < 24 << 20);
         windows.iter_mut().for_each(grow_fully);
@@ -239,7 +212,7 @@ mod tests {
 
     #[test]
     fn window_shrinks_to_minimum_by_keeping_credit() {
-        let mut window = CreditPool::default().open_window(1, &Arc::default(), u64::MAX, false);
+        let mut window = CreditWindow::new(1, &Arc::default(), u64::MAX, false);
         assert_eq!(window.shrink(1 << 20), 0);
         for _ in 0..3 {
             let (batch, before) = (window.next_batch(), window.bytes);

@@ -42,7 +42,6 @@ use crate::publish::Publisher;
 use crate::publish::replies::ReplyAddress;
 use attachment::Attachment;
 use bytes::Bytes;
-use credit::CreditPool;
 use fences::Fence;
 use hashbrown::HashMap;
 use log::ClientLog;
@@ -169,7 +168,6 @@ pub(super) struct QueueClient {
     proposals: Arc<InFlightCounter>,
     /// Credit withheld from each consumer while the client is not reading.
     withheld: Option<BTreeMap<u32, u32>>,
-    credit_pool: CreditPool,
     log: ClientLog,
     events: ConnectionEvents,
 }
@@ -212,7 +210,6 @@ impl QueueClient {
             exclusive: false,
             proposals: Arc::default(),
             withheld: None,
-            credit_pool: CreditPool::default(),
             log: ClientLog::default(),
         }
     }
