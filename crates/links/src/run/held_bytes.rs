@@ -11,8 +11,8 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, Interval, interval_at};
 use warren_memory::{Charge, Ledger, Pool, round_down};
 
 pub(super) const LINK_BYTES_MIN: usize = 128 * 1024;
@@ -31,8 +31,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// host have one, and all other links another.
 #[derive(Clone)]
 pub(crate) struct Allowance {
-    ordinary: Arc<Semaphore>,
-    draining: Arc<Semaphore>,
+    /// For ordinary links, and for those that empty a full queue.
+    semaphores: [Arc<Semaphore>; 2],
     is_limited: bool,
 }
 
@@ -40,49 +40,23 @@ impl Allowance {
     pub(crate) fn new(is_limited: bool) -> Self {
         let new = || Arc::new(Semaphore::new(ALLOWANCE_PERMITS as usize));
         Self {
-            ordinary: new(),
-            draining: new(),
+            semaphores: [new(), new()],
             is_limited,
         }
     }
 
     /// Returns whether another clone exists.
     pub(crate) fn is_shared(&self) -> bool {
-        Arc::strong_count(&self.ordinary) > 1
-    }
-
-    /// Requests memory for one message. One that exceeds the allowance takes all of it.
-    fn request(&self, bytes: u64, allowance_bytes: u64, is_draining: bool) -> Claim {
-        let semaphore = if is_draining {
-            &self.draining
-        } else {
-            &self.ordinary
-        };
-        let permits = bytes.min(allowance_bytes) * u64::from(ALLOWANCE_PERMITS) / allowance_bytes;
-        let permit = semaphore.clone().acquire_many_owned(permits as u32);
-        let now = Instant::now();
-        let mut recheck = interval_at(now + RECHECK_INTERVAL, RECHECK_INTERVAL);
-        recheck.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Claim::Requested {
-            permit: permit.map(Result::ok).boxed(),
-            recheck,
-            deadline: Some(now + ALLOWANCE_TIMEOUT),
-        }
+        Arc::strong_count(&self.semaphores[0]) > 1
     }
 }
 
-/// A link's claim on its [`Allowance`].
-enum Claim {
-    None,
-    Requested {
-        permit: BoxFuture<'static, Option<OwnedSemaphorePermit>>,
-        recheck: Interval,
-        /// `None` once it has passed.
-        deadline: Option<Instant>,
-    },
-    Granted {
-        _permit: Option<OwnedSemaphorePermit>,
-    },
+/// A link's place in the line for its [`Allowance`].
+struct Request {
+    permit: BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>,
+    recheck: Interval,
+    /// `None` once it has passed.
+    deadline: Option<Instant>,
 }
 
 /// Whether a link may read from its source.
@@ -104,7 +78,9 @@ pub(super) struct HeldBytes {
     allowance: Allowance,
     /// Whether the link empties a queue that refuses publishes.
     is_draining: bool,
-    claim: Claim,
+    /// Must be dropped when it is no longer polled, or it would keep the memory that it is granted.
+    request: Option<Request>,
+    grant: Option<OwnedSemaphorePermit>,
 }
 
 impl HeldBytes {
@@ -115,7 +91,8 @@ impl HeldBytes {
             charge: memory.charge(Pool::Links),
             allowance,
             is_draining: false,
-            claim: Claim::None,
+            request: None,
+            grant: None,
         }
     }
 
@@ -124,8 +101,9 @@ impl HeldBytes {
     }
 
     fn update_charge(&mut self) {
-        self.charge
-            .set(round_down((self.link + self.arriving) as u64));
+        let bytes = self.link + self.arriving;
+        self.charge.set(round_down(bytes as u64));
+        self.grant.take_if(|_| bytes < LINK_BYTES_MIN);
     }
 
     /// Returns whether an incomplete message of this size may have to wait for the allowance.
@@ -135,7 +113,7 @@ impl HeldBytes {
 
     pub(super) fn set_draining(&mut self, is_draining: bool) {
         if std::mem::replace(&mut self.is_draining, is_draining) != is_draining {
-            self.cancel_request();
+            self.request = None;
         }
     }
 
@@ -147,86 +125,59 @@ impl HeldBytes {
     pub(super) fn release(&mut self, bytes: usize) {
         self.link -= bytes;
         self.update_charge();
-        self.return_unused_grant();
     }
 
     /// Must be called when the incomplete message has been added, dropped or lost with its source.
     pub(super) fn end_arrival(&mut self) {
         self.arriving = 0;
         self.update_charge();
-        self.cancel_request();
-        self.return_unused_grant();
+        self.request = None;
     }
 
     /// Returns whether the link has waited for [`ALLOWANCE_TIMEOUT`], and still waits.
     pub(super) fn is_overdue(&self) -> bool {
-        matches!(self.claim, Claim::Requested { deadline: None, .. })
-    }
-
-    fn return_unused_grant(&mut self) {
-        if matches!(self.claim, Claim::Granted { .. })
-            && self.arriving == 0
-            && self.link < LINK_BYTES_MIN
-        {
-            self.claim = Claim::None;
-        }
-    }
-
-    /// A request that is no longer polled would keep the memory that it is granted.
-    fn cancel_request(&mut self) {
-        if matches!(self.claim, Claim::Requested { .. }) {
-            self.claim = Claim::None;
-        }
+        matches!(self.request, Some(Request { deadline: None, .. }))
     }
 
     /// Returns whether the link may read. `incomplete` is the announced size of the message that it
     /// has begun to receive, or 0.
     pub(super) fn poll_room(&mut self, cx: &mut Context<'_>, incomplete: usize) -> Room {
-        if self.arriving > 0 {
-            // The size of an AMQP 1.0 message is known only at its end.
-            self.arriving = self.arriving.max(incomplete);
-            self.update_charge();
-            return Room::Available;
-        }
-        let has_room = self.link.max(incomplete) < LINK_BYTES_MIN
+        let has_room = self.arriving > 0
+            || self.link.max(incomplete) < LINK_BYTES_MIN
             || (self.link < LINK_BYTES_MAX && !self.charge.ledger().is_full(Pool::Links));
-        let room = if !has_room && self.link < LINK_BYTES_MIN {
-            self.poll_allowance(cx, incomplete)
-        } else {
-            self.cancel_request();
-            if has_room {
-                Room::Available
-            } else {
-                Room::Full
-            }
+        if !has_room && self.link >= LINK_BYTES_MIN {
+            self.request = None;
+            return Room::Full;
+        }
+        let is_exempt = !self.allowance.is_limited && incomplete < EXEMPT_BYTES_MAX;
+        let room = match has_room || is_exempt {
+            true => Room::Available,
+            false => self.poll_allowance(cx, incomplete as u64),
         };
-        if room == Room::Available && incomplete > 0 {
-            self.arriving = incomplete;
+        if room == Room::Available {
+            // The size of an AMQP 1.0 message is known only at its end.
+            (self.arriving, self.request) = (self.arriving.max(incomplete), None);
             self.update_charge();
         }
         room
     }
 
-    fn poll_allowance(&mut self, cx: &mut Context<'_>, bytes: usize) -> Room {
-        let is_exempt = !self.allowance.is_limited && bytes < EXEMPT_BYTES_MAX;
-        if matches!(self.claim, Claim::None) && !is_exempt {
-            let total = self.allowance_bytes();
-            self.claim = (self.allowance).request(bytes as u64, total, self.is_draining);
-        }
-        let Claim::Requested {
-            permit,
-            recheck,
-            deadline,
-        } = &mut self.claim
-        else {
-            return Room::Available;
-        };
-        if let Poll::Ready(_permit) = permit.poll_unpin(cx) {
-            self.claim = Claim::Granted { _permit };
+    /// Waits for the memory of one message. One that exceeds the allowance takes all of it.
+    fn poll_allowance(&mut self, cx: &mut Context<'_>, bytes: u64) -> Room {
+        let total = self.allowance_bytes();
+        let permits = (bytes.min(total) * u64::from(ALLOWANCE_PERMITS) / total) as u32;
+        let semaphore = &self.allowance.semaphores[usize::from(self.is_draining)];
+        let request = self.request.get_or_insert_with(|| Request {
+            permit: semaphore.clone().acquire_many_owned(permits).boxed(),
+            recheck: interval_at(Instant::now() + RECHECK_INTERVAL, RECHECK_INTERVAL),
+            deadline: Some(Instant::now() + ALLOWANCE_TIMEOUT),
+        });
+        if let Poll::Ready(permit) = request.permit.poll_unpin(cx) {
+            self.grant = permit.ok();
             return Room::Available;
         }
-        while recheck.poll_tick(cx).is_ready() {}
-        match deadline.take_if(|at| *at <= Instant::now()) {
+        while request.recheck.poll_tick(cx).is_ready() {}
+        match request.deadline.take_if(|at| *at <= Instant::now()) {
             Some(_) => Room::TimedOut,
             None => Room::Full,
         }
@@ -283,7 +234,7 @@ pub(super) mod tests {
         drop(links);
         assert_eq!(node.used(Pool::Links), 0);
         assert_eq!(
-            allowance.ordinary.available_permits(),
+            allowance.semaphores[0].available_permits(),
             ALLOWANCE_PERMITS as usize
         );
         assert!(!allowance.is_shared());
@@ -307,7 +258,7 @@ pub(super) mod tests {
         let mut others = node.charge(Pool::Links);
         others.set(NODE_BYTES_MAX as u64);
         let allowance = Allowance::new(true);
-        allowance.ordinary.forget_permits(usize::MAX);
+        allowance.semaphores[0].forget_permits(usize::MAX);
         let mut link = HeldBytes::new(&node, allowance);
         let start = Instant::now();
         let room = poll_fn(|cx| {
