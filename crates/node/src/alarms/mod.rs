@@ -51,6 +51,10 @@ impl LowResources {
         self.memory || self.disk
     }
 
+    fn reason(self) -> Option<&'static str> {
+        (self.memory.then_some("low on memory")).or(self.disk.then_some("low on disk"))
+    }
+
     /// Returns whether no publish may continue.
     fn blocks_all(self) -> bool {
         self.disk || (self.memory && !self.is_buffer_alarm)
@@ -73,40 +77,29 @@ struct ClusterAlarms {
 }
 
 impl ClusterAlarms {
-    fn is_of_buffers(&self) -> bool {
-        let all = || self.peers.values().chain([&self.own]);
-        all().any(|low| low.any()) && !all().any(|low| low.blocks_all())
-    }
-
-    fn reason(&self) -> Option<&'static str> {
-        let all = || self.peers.values().chain([&self.own]);
-        if all().any(|low| low.memory) {
-            Some("low on memory")
-        } else if all().any(|low| low.disk) {
-            Some("low on disk")
-        } else {
-            None
+    fn combined(&self) -> LowResources {
+        let any = |test: fn(LowResources) -> bool| {
+            test(self.own) || self.peers.values().copied().any(test)
+        };
+        LowResources {
+            memory: any(|low| low.memory),
+            disk: any(|low| low.disk),
+            is_buffer_alarm: any(LowResources::any) && !any(LowResources::blocks_all),
         }
     }
 }
 
 impl AlarmState {
-    /// Returns whether publishers are blocked.
-    pub(crate) fn any(&self) -> bool {
-        self.any.load(Ordering::Relaxed)
-    }
-
-    /// Applies `change`. If the blocking reason or the kind of the alarms changed, returns the new
+    /// Applies `change`. If the cluster's alarms changed, returns the new
     /// reason, where `Some(None)` means unblocked.
     fn change(&self, change: impl FnOnce(&mut ClusterAlarms)) -> Option<Option<&'static str>> {
         let mut state = self.state.lock();
-        let before = state.reason();
+        let before = state.combined();
         change(&mut state);
-        let after = state.reason();
-        self.any.store(after.is_some(), Ordering::Relaxed);
-        let is_of_buffers = state.is_of_buffers();
-        let was_of_buffers = self.is_of_buffers.swap(is_of_buffers, Ordering::Relaxed);
-        (before != after || was_of_buffers != is_of_buffers).then_some(after)
+        let after = state.combined();
+        self.any.store(after.any(), Ordering::Relaxed);
+        (self.is_of_buffers).store(after.is_buffer_alarm, Ordering::Relaxed);
+        (before != after).then_some(after.reason())
     }
 }
 
@@ -161,7 +154,7 @@ impl Alarms {
 
     /// Returns whether publishers are blocked by an alarm on any node.
     pub fn is_active(&self) -> bool {
-        self.raised.any()
+        self.raised.any.load(Ordering::Relaxed)
     }
 
     /// Returns whether publishers are blocked, but only by [buffer alarms](buffers).
@@ -171,7 +164,7 @@ impl Alarms {
 
     /// Returns the blocking reason that is sent to clients, if an alarm is active.
     pub fn alarm_reason(&self) -> Option<&'static str> {
-        self.raised.state.lock().reason()
+        self.low_on_any_node().reason()
     }
 
     /// Returns the resources that this node is low on.
@@ -186,13 +179,7 @@ impl Alarms {
 
     /// Returns the resources that this node or any linked peer is low on.
     pub(crate) fn low_on_any_node(&self) -> LowResources {
-        let state = self.raised.state.lock();
-        let all = || state.peers.values().chain([&state.own]);
-        LowResources {
-            memory: all().any(|low| low.memory),
-            disk: all().any(|low| low.disk),
-            is_buffer_alarm: state.is_of_buffers(),
-        }
+        self.raised.state.lock().combined()
     }
 
     /// Returns whether this node or a linked peer has a memory alarm.
@@ -229,15 +216,11 @@ impl Alarms {
 
     fn broadcast_alarms(&self) {
         let reported = || {
-            if self.is_withdrawn() {
-                LowResources::default()
-            } else {
-                let low = self.low();
-                LowResources {
-                    is_buffer_alarm: low.is_buffer_alarm
-                        && self.cluster.level() >= FeatureLevel::BUFFER_ALARMS,
-                    ..low
-                }
+            let mut low = self.low();
+            low.is_buffer_alarm &= self.cluster.level() >= FeatureLevel::BUFFER_ALARMS;
+            match self.is_withdrawn() {
+                true => LowResources::default(),
+                false => low,
             }
         };
         let to_all = |low: &LowResources| self.cluster.send_to_linked(&alarm_message(*low));
@@ -282,21 +265,14 @@ impl Alarms {
 
     fn block_or_unblock(&self, changed: Option<Option<&'static str>>) {
         match changed {
-            None => {}
-            Some(None) => {
-                tracing::info!("all resource alarms cleared; unblocking publishers");
-                self.messenger
-                    .broadcast_to_sessions(|| InboxMessage::AlarmsChanged);
-            }
-            Some(Some(reason)) => {
-                tracing::warn!(
-                    reason,
-                    "blocking publishers until all resource alarms clear"
-                );
-                self.messenger
-                    .broadcast_to_sessions(|| InboxMessage::AlarmsChanged);
-            }
+            None => return,
+            Some(None) => tracing::info!("all resource alarms cleared; unblocking publishers"),
+            Some(Some(reason)) => tracing::warn!(
+                reason,
+                "blocking publishers until all resource alarms clear"
+            ),
         }
+        (self.messenger).broadcast_to_sessions(|| InboxMessage::AlarmsChanged);
     }
 }
 
@@ -349,7 +325,7 @@ mod tests {
             s.peers.insert(peer, low(true, false));
         });
         assert_eq!(changed, Some(Some("low on memory")));
-        assert!(alarms.any());
+        assert!(alarms.any.load(Ordering::Relaxed));
         assert_eq!(
             alarms.change(|s| {
                 s.peers.remove(&peer);
@@ -360,6 +336,6 @@ mod tests {
             alarms.change(|s| s.own = LowResources::default()),
             Some(None)
         );
-        assert!(!alarms.any());
+        assert!(!alarms.any.load(Ordering::Relaxed));
     }
 }
