@@ -1,7 +1,7 @@
 //! Answers the requests of queues for the memory of a large delivery, and holds back the gets for which
 //! the connection has no room.
 
-use super::{PendingQueueRequest, QueueClient};
+use super::QueueClient;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::ControlAction;
 use crate::connection::unread::Recipient;
@@ -88,15 +88,9 @@ impl QueueClient {
     }
 
     fn resume_get(&mut self, id: u64) {
-        if let Some(request) = self.waiting_gets.remove(&id) {
-            let deadline = Instant::now() + COMMAND_TIMEOUT;
-            self.send_request(
-                id,
-                PendingQueueRequest {
-                    deadline,
-                    ..request
-                },
-            );
+        if let Some(mut request) = self.waiting_gets.remove(&id) {
+            request.deadline = Instant::now() + COMMAND_TIMEOUT;
+            self.send_request(id, request);
         }
     }
 }

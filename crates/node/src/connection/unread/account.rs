@@ -200,14 +200,14 @@ impl UnreadAccount {
         let is_prefetch = self.is_congested() && has_unsettled(recipient);
         // Stalled links must not delay the messages that another link holds at its own expense.
         let held = self.unread_bytes + self.reserved_bytes() + u64::from(bytes);
-        if self.link_charge.is_some() && held <= LINK_BYTES {
-            self.leave_line();
-        } else if !self
-            .change_line(|account, line| account.take_turn(line, bytes.into(), is_prefetch, now))
+        let is_free = self.link_charge.is_some() && held <= LINK_BYTES;
+        if !is_free
+            && !self.change_line(|account, line| {
+                account.take_turn(line, bytes.into(), is_prefetch, now)
+            })
         {
             return None;
         }
-        self.waiting_since = None;
         self.withdraw(recipient);
         let timeout = match recipient {
             // The queue's leader may be gone, or only slow to read the message.
@@ -235,11 +235,7 @@ impl UnreadAccount {
             && self.handles.unread.link_bytes.load(SeqCst) > self.usage().share();
         let is_prefetch = is_prefetch || exceeds_share;
         // Stalled links must leave a bypass to those who empty their destinations.
-        let heard_at = if is_link {
-            self.unblocks_links.then_some(now)
-        } else {
-            Some(self.heard_at)
-        };
+        let heard_at = (self.unblocks_links.then_some(now)).or((!is_link).then_some(self.heard_at));
         let waiter = Waiter {
             bytes,
             is_prefetch,

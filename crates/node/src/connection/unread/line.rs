@@ -59,7 +59,7 @@ pub(super) struct Line {
     /// The waiters without the prefetches.
     idle: BTreeSet<Ticket>,
     readers: BTreeSet<Ticket>,
-    by_last_heard: BTreeSet<(Instant, Ticket)>,
+    by_last_heard: BTreeSet<(Option<Instant>, Ticket)>,
     /// The bytes in use in each bypass.
     lent: [u64; 2],
     /// The last time that the pool had room for all requests.
@@ -73,18 +73,13 @@ impl Line {
         self.leave(ticket);
         self.idle.extend((!waiter.is_prefetch).then_some(ticket));
         self.readers.extend(waiter.is_reader.then_some(ticket));
-        self.by_last_heard
-            .extend(waiter.heard_at.map(|at| (at, ticket)));
+        self.by_last_heard.insert((waiter.heard_at, ticket));
         self.waiters.insert(ticket, waiter);
     }
 
     pub(super) fn leave(&mut self, ticket: Ticket) {
-        if let Some(heard_at) = self
-            .waiters
-            .remove(&ticket)
-            .and_then(|waiter| waiter.heard_at)
-        {
-            self.by_last_heard.remove(&(heard_at, ticket));
+        if let Some(waiter) = self.waiters.remove(&ticket) {
+            self.by_last_heard.remove(&(waiter.heard_at, ticket));
         }
         self.readers.remove(&ticket);
         self.idle.remove(&ticket);
@@ -102,7 +97,7 @@ impl Line {
         }
         // Clients that were last heard when the pool filled are like those that filled it.
         let latest = (self.by_last_heard.last())
-            .filter(|(heard_at, _)| self.filled_at.is_none_or(|at| *heard_at >= at + TICK));
+            .filter(|(heard_at, _)| *heard_at > self.filled_at.map(|at| at + TICK));
         let candidates = [
             (self.readers.first(), Bypass::Readers),
             (latest.map(|(_, ticket)| ticket), Bypass::Latest),
