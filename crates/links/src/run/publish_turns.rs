@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::JoinHandle;
 
 /// Smaller messages need no turn.
 pub(super) const TURN_BYTES_MIN: usize = 512 << 10;
@@ -33,16 +32,16 @@ impl PublishTurns {
         let bytes = u32::try_from(bytes).map_or(TURNS_BYTES_MAX, |n| n.min(TURNS_BYTES_MAX));
         let (permit, (start, started)) =
             (self.0.clone().acquire_many_owned(bytes), oneshot::channel());
+        let (_end, ended) = oneshot::channel();
         // A task holds the permit, because the turn must also expire while its link is not polled.
-        let holder = tokio::spawn(async move {
+        let hold = Box::pin(async move {
             let _permit = permit.await;
             drop(start);
             tokio::time::sleep(TURN_MAX).await;
         });
-        Turn {
-            started: Some(started),
-            holder,
-        }
+        tokio::spawn(futures::future::select(ended, hold).map(drop));
+        let started = Some(started);
+        Turn { started, _end }
     }
 }
 
@@ -50,7 +49,7 @@ impl PublishTurns {
 pub(super) struct Turn {
     /// Closes when the turn starts, and is `None` once that has been reported.
     started: Option<oneshot::Receiver<()>>,
-    holder: JoinHandle<()>,
+    _end: oneshot::Sender<()>,
 }
 
 impl Turn {
@@ -66,11 +65,5 @@ impl Turn {
         let _closed = ready!(started.poll_unpin(cx));
         self.started = None;
         Poll::Ready(())
-    }
-}
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        self.holder.abort();
     }
 }

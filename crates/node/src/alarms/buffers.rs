@@ -19,7 +19,7 @@ const TURN_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Turn {
     session: SessionId,
     started: Instant,
-    last_used: Instant,
+    ends: Instant,
 }
 
 impl Turn {
@@ -27,19 +27,15 @@ impl Turn {
     fn take(turn: &mut Option<Self>, session: SessionId, now: Instant) -> bool {
         let started = match *turn {
             Some(turn) if turn.session == session => turn.started,
-            Some(turn) if !turn.is_overdue(now) => return false,
+            Some(turn) if now < turn.ends => return false,
             Some(_) | None => now,
         };
         *turn = Some(Self {
             session,
             started,
-            last_used: now,
+            ends: (now + TURN_IDLE_MAX).min(started + TURN_MAX),
         });
         true
-    }
-
-    fn is_overdue(self, now: Instant) -> bool {
-        now >= (self.last_used + TURN_IDLE_MAX).min(self.started + TURN_MAX)
     }
 }
 

@@ -14,7 +14,7 @@ pub(crate) struct ConnectionMemory {
     alarms: Arc<Alarms>,
     charge: Charge,
     unfinished: Charge,
-    review: SpareReview,
+    pub(super) review: SpareReview,
 }
 
 impl ConnectionMemory {
@@ -33,11 +33,6 @@ impl ConnectionMemory {
         self.charge.set(round_down(reclaimable));
     }
 
-    /// Returns when [`Self::should_release`] must next be called.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.review.deadline()
-    }
-
     /// Returns whether the connection must release its buffers.
     pub(crate) fn should_release(&mut self, now: Instant, spare: SpareUse) -> bool {
         (self.review).should_release(now, spare, self.alarms.memory.is_scarce())
@@ -53,11 +48,6 @@ impl ConnectionMemory {
             *out = Vec::new();
         }
         is_due
-    }
-
-    /// Schedules another review, for buffers that were in use when they should have been released.
-    pub(crate) fn review_later(&mut self, now: Instant, spare: SpareUse) {
-        self.review.schedule(now, spare);
     }
 
     /// Returns the limit on unprocessed input, which is normally `input_max`. A blocked connection

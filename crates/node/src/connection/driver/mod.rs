@@ -346,7 +346,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         // If the socket accepts the new output at once, no iteration follows to release its buffer.
         if !self.socket.is_full() && !self.protocol.session().out().is_empty() {
             let spare = self.spare_use();
-            self.lifecycle.memory.review_later(now, spare);
+            self.lifecycle.memory.review.schedule(now, spare);
         }
     }
 
@@ -407,7 +407,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
                 self.protocol.deadline(),
                 self.protocol.identity().principal().expires_at(),
                 self.protocol.unread().deadline(),
-                self.lifecycle.memory.deadline(),
+                self.lifecycle.memory.review.deadline(),
             ],
         };
         let heartbeat = self.socket.heartbeat_deadline(self.protocol.heartbeats());
