@@ -151,6 +151,32 @@ def test_alternate_exchange_is_changed_audited_and_undone(node, channel, audit):
     eventually(lambda: any("exchange.update" in line and "alternate-exchange" in line for line in audit.read_text().splitlines()), 30)
 
 
+def test_stream_applies_new_retention(node, channel):
+    arguments = {"x-queue-type": "stream", "x-stream-max-segment-size-bytes": 1000}
+    channel.queue_declare("log", durable=True, arguments=arguments)
+    for _ in range(10):
+        channel.basic_publish("", "log", bytes(2000))
+    command = ("queue", "update", "log", "--argument", "x-max-length-bytes=5000")
+    assert "--allow-loss" in warrenctl(node, *command, status=65).stderr
+    warrenctl(node, *command, "--allow-loss")
+    eventually(lambda: 0 < depth(channel, "log") <= 3, 30)
+    assert accepts(node, "log", arguments)
+
+
+def test_updates_are_events_and_an_unused_queue_expires(node, channel):
+    received = []
+    for queue in ("watcher", "unused"):
+        channel.queue_declare(queue, durable=True)
+    channel.exchange_declare("unused")
+    channel.queue_bind("watcher", "amq.rabbitmq.event", "*.updated")
+    channel.basic_consume("watcher", lambda _, method, properties, __: received.append((method.routing_key, properties.headers["name"])))
+    node.api().post("exchanges", "/", "unused", "update", body={"arguments": {"note": 1}})
+    update(node, "unused", {"x-expires": 1})
+    assert receive(channel, received, 2) == [("exchange.updated", "unused"), ("queue.updated", "unused")]
+    eventually(lambda: "unused" not in [queue["name"] for queue in node.api().get("queues", "/")], 30)
+    channel.queue_delete("watcher")
+
+
 def test_refusals_give_the_reason(node, channel):
     channel.queue_declare("fixed", durable=True, arguments={"x-max-priority": 3})
     channel.queue_declare("transient")
