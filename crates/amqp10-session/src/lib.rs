@@ -21,7 +21,8 @@
 //! - `detach`, `end` and `close` are answered once earlier messages are published, unsettled
 //!   deliveries are back in their queues, and temporary queues are deleted. During an alarm, `detach`
 //!   does not wait for the messages.
-//! - No `disposition` for a link's deliveries follows the broker's `detach`.
+//! - No `disposition` for a link's deliveries follows the broker's `detach`. The response to a sender's
+//!   `detach` therefore waits for its outcomes, except during an alarm.
 //! - A link has at most one pending request, and keeps its handle until the reply. The limits on
 //!   channels and handles therefore also bound the requests.
 //!

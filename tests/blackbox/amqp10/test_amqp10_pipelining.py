@@ -45,7 +45,7 @@ def test_message_uses_the_binding_that_precedes_it(broker):
     assert sender.outcome(sent) == ACCEPTED
 
 
-def test_no_outcome_follows_a_detach(broker):
+def test_outcome_precedes_the_response_to_a_detach(broker):
     queue, session = broker.queue(), broker.session()
     sender = ready_sender(session, queue)
     with one_write(session.client):
@@ -53,6 +53,7 @@ def test_no_outcome_follows_a_detach(broker):
         sender.has_sent_end = True
         session.send(composite("detach", handle=sender.handle, closed=True))
     sender.wait_detached()
+    assert list(session.outcomes) == [0]
     session.outcomes.clear()
     assert session.sender(queue).send(b"second") == ACCEPTED
     assert list(session.outcomes) == [1]

@@ -17,7 +17,7 @@ use crate::limits::{
 use crate::session::SessionCore;
 use crate::status::IncomingLinkStatus;
 use crate::terminus::{Target, recheck_target};
-use crate::unconfirmed::{Outcome, UnsettledId};
+use crate::unconfirmed::{Outcome, PendingPublish, UnsettledId};
 use std::collections::VecDeque;
 use warren_amqp10::{
     Attach, AttachTarget, Flow, ReceiverSettleMode, SenderSettleMode, Transfer, condition,
@@ -50,6 +50,8 @@ pub(crate) struct IncomingLink {
     pub(crate) first_sequence: u64,
     pub(super) unconfirmed: u32,
     pub(super) unconfirmed_bytes: u64,
+    /// The number of unconfirmed publishes that the client has not settled.
+    pub(super) owed_outcomes: u32,
     /// The target queue, once the link has sent to it.
     pub(super) watched: Option<QueueId>,
     /// Whether that queue is gone. The link ends once its messages have their outcomes.
@@ -149,6 +151,7 @@ impl IncomingLink {
             first_sequence: connection.unconfirmed.next_sequence(),
             unconfirmed: 0,
             unconfirmed_bytes: 0,
+            owed_outcomes: 0,
             watched: None,
             is_queue_deleted: false,
             needs_review: false,
@@ -382,9 +385,10 @@ impl IncomingLink {
     }
 
     #[inline]
-    pub(crate) fn complete_publish(&mut self, bytes: u64) {
+    pub(crate) fn complete_publish(&mut self, publish: &PendingPublish) {
         self.unconfirmed -= 1;
-        self.unconfirmed_bytes -= bytes;
+        self.unconfirmed_bytes -= publish.bytes;
+        self.owed_outcomes -= u32::from(publish.delivery_id.is_some());
     }
 
     /// Returns the full credit, if the link should get it now.

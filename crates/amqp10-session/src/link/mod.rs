@@ -141,14 +141,27 @@ impl Link {
             Endpoint::Outgoing(_) => false,
             Endpoint::Stopped => return Ok(self.clean_up(is_leaving, scope)),
         };
-        if has_work || !is_leaving {
+        if has_work || !is_leaving || self.awaits_outcomes(scope) {
             return Ok(false);
         }
         self.stop(scope);
         Ok(self.clean_up(true, scope))
     }
 
-    /// Completes the client's `detach` or `end` for this link if only its backlog delays that. Returns
+    /// Returns whether the response to the client's `detach` must wait for outcomes. None may follow it,
+    /// and rhea stops sending on a session that has an old delivery without one.
+    fn awaits_outcomes(&self, scope: &LinkScope<'_, impl Host>) -> bool {
+        let is_session_ending = scope.session.has_client_ended
+            || scope.session.is_end_sent
+            || scope.connection.is_ending;
+        !is_session_ending
+            && !self.is_detach_sent
+            && self
+                .as_incoming()
+                .is_some_and(|link| link.owed_outcomes > 0)
+    }
+
+    /// Completes the client's `detach` or `end` for this link if only its messages delay that. Returns
     /// whether it did so. The link must then give up its handle.
     #[cold]
     pub(crate) fn detach_early(&mut self, scope: &mut LinkScope<'_, impl Host>) -> bool {

@@ -100,6 +100,7 @@ impl IncomingLink {
         let bytes = (message.payload.len() + MESSAGE_OVERHEAD) as u64;
         self.unconfirmed += 1;
         self.unconfirmed_bytes += bytes;
+        self.owed_outcomes += u32::from(delivery_id.is_some());
         scope.connection.unconfirmed.push(PendingPublish {
             handle: scope.handle,
             delivery_id,

@@ -30,13 +30,19 @@ impl Session {
         connection: &mut ConnectionCore,
     ) {
         let (channel, handle) = (self.core.channel, publish.handle);
-        let link = self.links.get_mut(&handle).and_then(|link| link.incoming());
-        let Some(link) = link.filter(|link| sequence >= link.first_sequence) else {
+        let Some(link) = self.links.get_mut(&handle) else {
             return;
         };
-        link.complete_publish(publish.bytes);
+        let is_detaching = link.has_client_detached();
+        let Some(link) = link
+            .incoming()
+            .filter(|link| sequence >= link.first_sequence)
+        else {
+            return;
+        };
+        link.complete_publish(&publish);
         link.schedule_credit(&mut self.core, connection);
-        if link.is_queue_deleted {
+        if link.is_queue_deleted || is_detaching {
             connection.blocked.insert(LinkId { channel, handle });
         }
         let is_confirm = matches!(publish.outcome, Outcome::Accepted);

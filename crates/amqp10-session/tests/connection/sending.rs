@@ -255,13 +255,29 @@ fn late_outcome_does_not_reach_the_next_session_on_the_channel() {
 }
 
 #[test]
-fn no_outcome_follows_a_detach_by_either_side() {
+fn response_to_a_detach_follows_the_outcomes() {
     let mut peer = sending_to("/queues/q");
-    assert_eq!(peer.send_many(0, 2, 1).detach(0).run(), "detach 0");
-    assert_eq!(peer.confirm(0, Accepted).run(), "");
-    peer.attach(sender(0, "/queues/q")).send_many(0, 1, 1).run();
-    assert_eq!(peer.confirm(0, FULL).run(), "");
+    assert_eq!(peer.send_many(0, 2, 1).detach(0).run(), "");
+    assert_eq!(peer.confirm(0, Accepted).run(), "Accepted 0..=0");
+    assert_eq!(peer.confirm(0, Accepted).run(), "Accepted 1..=1; detach 0");
+}
+
+#[test]
+fn end_of_the_session_waits_for_no_outcome() {
+    let mut peer = sending_to("/queues/q");
+    assert_eq!(
+        peer.send_many(0, 1, 1).detach(0).end().run(),
+        "detach 0; end"
+    );
+}
+
+#[test]
+fn no_outcome_follows_the_brokers_detach() {
+    let mut peer = sending_to("/queues/q");
+    peer.send_many(0, 2, 1).run();
     assert_eq!(peer.send(0, b"").run(), "detach 0 decode-error");
+    assert_eq!(peer.confirm(0, Accepted).run(), "");
+    peer.detach(0).attach(sender(0, "/queues/q")).run();
     assert_eq!(peer.confirm_all().run(), "");
 }
 
