@@ -33,6 +33,9 @@ use warren_model::{
     ConsumerId, ConsumerOptions, Credit, QueueSettings, SessionId, Subscription, mutant,
 };
 
+/// How long a consumer keeps its turn while its node does not answer an offer or a reservation request.
+const ANSWER_TIMEOUT_MS: u64 = 500;
+
 /// Returns the range of all possible consumer and getter ids of a session.
 pub(crate) fn consumers_of(session: SessionId) -> RangeInclusive<ConsumerId> {
     let id = |number| ConsumerId { session, number };
@@ -150,6 +153,8 @@ pub(super) struct Consumers {
     pub(super) turn_ends_ms: Option<u64>,
     /// Consumers whose sessions have yet to answer a request for a reservation.
     unanswered: BTreeSet<u32>,
+    /// The time of the latest request for a reservation.
+    last_asked_ms: u64,
     /// Consumers that were asked for a reservation in this pass through the rotation.
     asked: BTreeSet<u32>,
     /// Consumers that may have kept a reservation for a message that was not yet deliverable.

@@ -225,6 +225,7 @@ impl Queue {
         self.begin_ttl_history(context.level());
         self.enforce_consumer_timeouts(context);
         self.end_grace_if_due(context);
+        self.consumers.skip_overdue_reservations(now_ms);
         let expiry_ms = self.catch_up(true, context);
         self.report_to_links(context);
         let len = self.ready.len();
@@ -239,6 +240,7 @@ impl Queue {
             due_ms.filter(|due_ms| !self.is_behind || *due_ms > now_ms),
             self.expiry.timeout_ms,
             self.consumers.turn_ends_ms,
+            self.consumers.reservations_due_ms(),
             self.unreadable_retry_ms(now_ms),
             self.evict_idle_records(now_ms),
             self.sweep_keys(now_ms),

@@ -12,12 +12,10 @@
 //!
 //! Cost: one round trip for each round, with at most one offer for each ready message.
 
-use super::{Consumer, Consumers};
+use super::{ANSWER_TIMEOUT_MS, Consumer, Consumers};
 use crate::queue::{EventSink, Queue, QueueEnv};
 use warren_model::{ConsumerId, FeatureLevel, mutant};
 
-/// How long a consumer keeps its turn while its node does not answer an offer.
-const OFFER_TIMEOUT_MS: u64 = 500;
 /// A message that expires within this time goes to any consumer that can take it.
 const EXPIRY_MARGIN_MS: u64 = 100;
 
@@ -113,7 +111,7 @@ impl Queue {
             _ if has_holders => self.consumers.return_permits(context),
             Permits::Idle => {
                 self.consumers
-                    .begin_round(self.ready.len(), now_ms + OFFER_TIMEOUT_MS, context)
+                    .begin_round(self.ready.len(), now_ms + ANSWER_TIMEOUT_MS, context)
             }
             Permits::Unneeded | Permits::Held { .. } | Permits::Spent | Permits::Requested => {
                 return false;

@@ -6,11 +6,12 @@
 //! The queue asks the consumer whose turn it is, and no more consumers at once than it has messages. A
 //! consumer that was asked leaves the rotation, and returns to its front with the reservation. If its
 //! session reports a delay, the next one is asked. While an answer is missing, nobody is asked twice and
-//! lower priorities wait, or the nearest node would get most of a burst.
+//! lower priorities wait, or the nearest node would get most of a burst. An overdue answer counts as a
+//! delay, so a paused node does not stop the queue.
 //!
 //! Cost: one round trip to the session for each large message.
 
-use super::Consumers;
+use super::{ANSWER_TIMEOUT_MS, Consumers};
 use crate::queue::{MessageInfo, Queue, QueueEnv};
 use warren_model::{ConsumerId, Credit};
 
@@ -95,7 +96,7 @@ impl Queue {
             }
             consumer.reservation = Reservation::Requested;
             context.reserve(consumer.id, bytes);
-            self.consumers.record_request(index);
+            self.consumers.record_request(index, context.now_ms());
             self.waive_reservations_on_overflow();
         }
     }
@@ -178,7 +179,23 @@ impl Queue {
 }
 
 impl Consumers {
-    fn record_request(&mut self, index: u32) {
+    /// Returns when the queue stops waiting for the missing answers, if there are any.
+    pub(in crate::queue) fn reservations_due_ms(&self) -> Option<u64> {
+        (!self.unanswered.is_empty()).then(|| self.last_asked_ms + ANSWER_TIMEOUT_MS)
+    }
+
+    /// Stops waiting for overdue answers. Their consumers rejoin the rotation with their reservations.
+    pub(in crate::queue) fn skip_overdue_reservations(&mut self, now_ms: u64) {
+        if self
+            .reservations_due_ms()
+            .is_some_and(|due_ms| due_ms <= now_ms)
+        {
+            self.unanswered.clear();
+        }
+    }
+
+    fn record_request(&mut self, index: u32, now_ms: u64) {
+        self.last_asked_ms = now_ms;
         self.unanswered.insert(index);
         if !self.asked.insert(index) {
             self.asked = [index].into();

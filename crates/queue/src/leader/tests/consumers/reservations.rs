@@ -53,6 +53,23 @@ fn message_passes_delayed_and_departed_consumers() {
 }
 
 #[test]
+fn unresponsive_consumer_delays_large_messages_once() {
+    for mut rig in rigs(&QueueSettings::default(), 2) {
+        rig.publish([100, 101, 102].map(plain));
+        rig.control(2, Reserved(3));
+        assert_eq!(take_requests(&mut rig), [(1, 3), (2, 3)]);
+        rig.advance(510);
+        for _ in 0..2 {
+            assert_eq!(take_requests(&mut rig), [(2, 3)]);
+            rig.control(2, Reserved(3));
+        }
+        assert_eq!(rig.delivered(), [(2, 100), (2, 101), (2, 102)]);
+        rig.control(1, Reserved(3));
+        assert_eq!(take_requests(&mut rig), [(1, 0)]);
+    }
+}
+
+#[test]
 fn reservation_covers_one_message_of_its_size() {
     for mut rig in rigs(&QueueSettings::default(), 1) {
         rig.publish([1000, 1, 100].map(plain));
