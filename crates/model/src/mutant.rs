@@ -81,6 +81,7 @@ mutants! {
     RefusalsForgotten "refusals-forgotten" "a publish that a full queue has refused is confirmed when it is resent",
     ExpiresLate "expires-late" "a message expires after twice its TTL",
     PrioritiesForgotten "priorities-forgotten" "a new leader ignores the priorities of existing messages",
+    HorizonScaleIgnored "horizon-scale-ignored" "a delivery horizon is trusted after the priorities have changed",
     PauseForgotten "pause-forgotten" "a new leader delivers from a paused queue",
     ParkedDropped "parked-dropped" "a dead letter without a target is dropped",
     BytesUncounted "bytes-uncounted" "a publish's own size does not count towards the byte limit",

@@ -10,6 +10,7 @@
 //! releases ignore.
 
 use crate::codec::{ByteReader, put_u32, put_u64};
+use warren_model::mutant;
 use warren_model::queue_settings::PriorityScale;
 
 const QUORUM_SCALE: u64 = 256;
@@ -56,6 +57,9 @@ impl DeliveryHorizon {
 
     /// Returns the scale that the bounds refer to, if the horizon names one.
     pub(crate) fn scale(&self) -> Option<PriorityScale> {
+        if mutant!(HorizonScaleIgnored) {
+            return None;
+        }
         match self.bound(Sequence::SCALE) {
             QUORUM_SCALE => Some(PriorityScale::Quorum),
             max => u8::try_from(max).ok().map(PriorityScale::Classic),

@@ -15,6 +15,7 @@ const MODULES: &[&str] = &[
     "consumers::turns",
     "settings",
     "failover",
+    "reconfigure",
     "settings_combined",
     "consumers::groups_model",
 ];
@@ -54,6 +55,7 @@ fn each_mutant_fails_a_test() {
         DeliveredToIgnored,
         ExpiresLate,
         PrioritiesForgotten,
+        HorizonScaleIgnored,
         PauseForgotten,
         ParkedDropped,
         BytesUncounted,
