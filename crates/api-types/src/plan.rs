@@ -1,7 +1,7 @@
 //! The difference between a definitions file and a virtual host, and the result of applying it.
 
 use crate::definitions::WithoutEffect;
-use crate::preview::{Accuracy, Preview};
+use crate::preview::Preview;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -78,9 +78,11 @@ impl DefinitionsPlan {
 
     /// Describes each effect that needs `allow_loss`.
     pub fn losses(&self) -> impl Iterator<Item = String> {
-        let restricted = self.preview.queues.iter().filter(|loss| {
-            loss.total() > 0 || loss.at_risk > 0 || loss.accuracy == Accuracy::Unknown
-        });
+        let restricted = self
+            .preview
+            .queues
+            .iter()
+            .filter(|loss| loss.needs_consent());
         (self.pruned.iter().filter_map(PrunedStore::loss))
             .chain(restricted.map(ToString::to_string))
     }

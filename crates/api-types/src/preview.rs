@@ -18,6 +18,9 @@ pub struct Preview {
     pub objects: Vec<ChangedObject>,
     /// All queues and streams that would or might lose or refuse messages, the largest loss first.
     pub queues: Vec<QueueLoss>,
+    /// Other effects that may be unintended, such as declarations that stop working.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The messages that one queue or stream would lose. Each counts under one cause.
@@ -81,12 +84,21 @@ impl Preview {
         self.objects.sort_by_key(|object| object.before.is_null());
         self.objects.truncate(Self::OBJECTS_MAX);
         self.queues.extend(other.queues);
+        self.warnings.extend(other.warnings);
         self.queues
             .sort_by_key(|loss| std::cmp::Reverse(loss.total()));
     }
 }
 
 impl QueueLoss {
+    /// Whether an update or an apply with this effect needs `allow_loss`.
+    pub fn needs_consent(&self) -> bool {
+        self.total() > 0
+            || self.at_risk > 0
+            || self.deletes_queue
+            || self.accuracy == Accuracy::Unknown
+    }
+
     /// Returns the number of messages that would leave the queue.
     pub fn total(&self) -> u64 {
         self.expired

@@ -481,6 +481,7 @@ export type Preview = {
   removed: number;
   objects: ChangedObject[];
   queues: QueueLoss[];
+  warnings?: string[];
 };
 export type PublisherSequence = {
   name: string;

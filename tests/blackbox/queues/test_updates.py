@@ -131,8 +131,11 @@ def test_previous_arguments_are_accepted_and_change_nothing(node, channel):
         assert node.api().request("POST", "definitions", body={"queues": [row]}, query=query)[1]["without_effect"] == []
     shown = node.api().get("queues", "/", "rolling")
     assert (shown["arguments"], shown["previous_arguments"]) == (new, old)
-    update(node, "rolling", {"x-max-length": 3})
+    warnings = warrenctl(node, "queue", "update", "rolling", "--argument", "x-max-length=3", "--remove", "x-typo").stderr
+    assert 'stops accepting declarations with the arguments {"x-max-length":1,' in warnings
+    assert "no argument 'x-typo'" in warnings
     assert not accepts(node, "rolling", old)
+    assert "warnings" not in update(node, "rolling", new)
 
 
 def test_alternate_exchange_is_changed_audited_and_undone(node, channel, audit):
@@ -171,6 +174,7 @@ def test_updates_are_events_and_an_unused_queue_expires(node, channel):
     channel.queue_bind("watcher", "amq.rabbitmq.event", "*.updated")
     channel.basic_consume("watcher", lambda _, method, properties, __: received.append((method.routing_key, properties.headers["name"])))
     node.api().post("exchanges", "/", "unused", "update", body={"arguments": {"note": 1}})
+    assert "--allow-loss" in warrenctl(node, "queue", "update", "unused", "--argument", "x-expires=1", status=65).stderr
     update(node, "unused", {"x-expires": 1})
     assert receive(channel, received, 2) == [("exchange.updated", "unused"), ("queue.updated", "unused")]
     eventually(lambda: "unused" not in [queue["name"] for queue in node.api().get("queues", "/")], 30)

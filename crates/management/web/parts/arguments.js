@@ -50,8 +50,11 @@ function edit(kind, { vhost, name, arguments: current }) {
     ],
     async preview(values, edited) {
       if (edited.arguments === undefined) return undefined;
-      const { queues } = await dryRun(values.arguments);
-      return lostMessages(queues) ?? h("p", "", "No queue loses messages.");
+      const { queues, warnings = [] } = await dryRun(values.arguments);
+      return [
+        lostMessages(queues) ?? h("p", "", "No queue loses messages."),
+        ...warnings.map((warning) => h("p", "notice warn", warning)),
+      ];
     },
     async act(values) {
       const effects = await dryRun(values.arguments);

@@ -3,7 +3,10 @@
 //!
 //! They have a record of their own, whose key contains that of the object.
 
+use super::changed_arguments;
+use crate::command::aliases::ALTERNATE;
 use crate::command::apply::ApplyOutput;
+use crate::policy::queue_arguments::compared_arguments;
 use crate::record::{self, kind, restore::reject_duplicate};
 use crate::table::Table;
 use warren_model::command::Destination;
@@ -25,6 +28,20 @@ impl Table {
     /// Returns the raw arguments that an object had before its last update, if it was updated.
     pub fn previous_arguments(&self, vhost: &str, target: &Destination) -> Option<&[u8]> {
         (self.previous_arguments.get(&object_key(vhost, target))).map(Vec::as_slice)
+    }
+
+    /// Returns the previous arguments of an update's target, if it would refuse them afterwards.
+    pub fn arguments_ended_by(&self, update: &ArgumentUpdate) -> Option<&[u8]> {
+        let previous = self.previous_arguments(&update.vhost, &update.target)?;
+        let refuses = |stored: &[u8]| {
+            let compared = match update.target {
+                Destination::Queue(_) => compared_arguments(stored, self.level()),
+                Destination::Exchange(_) => vec![ALTERNATE.native],
+            };
+            let changed = changed_arguments(previous, stored);
+            compared.into_iter().any(|name| changed.contains(name))
+        };
+        (refuses(&update.expected) && refuses(&update.arguments)).then_some(previous)
     }
 
     /// Returns an object's last update, which gives a copy of the object the same previous arguments.

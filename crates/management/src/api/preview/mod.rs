@@ -16,12 +16,13 @@ pub(super) mod routes;
 
 use crate::api::links::backlogs;
 use crate::api::routing::history::describe_object;
+use crate::json::arguments;
 use crate::limits::CHUNK_SIZE;
 use warren_api_types::preview::Preview;
 use warren_model::Definition;
 use warren_node::Node;
-use warren_routing::ImportEffect;
 use warren_routing::changes::{ObjectChange, ObjectPage};
+use warren_routing::{ImportEffect, Table};
 
 /// Changes that take effect together. The caller validates them.
 #[derive(Clone, Copy, Default)]
@@ -56,6 +57,9 @@ pub(crate) async fn preview(node: &Node, changes: ChangeSet<'_>) -> Preview {
             *count += 1;
             if list.len() < Preview::OBJECTS_MAX {
                 list.extend(table.describe_put(definition));
+                preview
+                    .warnings
+                    .extend(ended_declaration(&table, definition));
             }
             if let Definition::Policy(_) | Definition::Arguments(_) = definition {
                 settings.push(definition);
@@ -73,4 +77,15 @@ pub(crate) async fn preview(node: &Node, changes: ChangeSet<'_>) -> Preview {
         .queues
         .sort_by_key(|loss| std::cmp::Reverse(loss.total()));
     preview
+}
+
+/// Warns if an update replaces previous arguments, which applications may still declare.
+fn ended_declaration(table: &Table, definition: &Definition) -> Option<String> {
+    let Definition::Arguments(update) = definition else {
+        return None;
+    };
+    let ended = arguments::to_json(table.arguments_ended_by(update)?);
+    Some(format!(
+        "{update} stops accepting declarations with the arguments {ended}"
+    ))
 }

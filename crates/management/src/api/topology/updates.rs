@@ -7,17 +7,19 @@ use crate::api::preview::{ChangeSet, preview};
 use crate::api::propose_change;
 use crate::auth::access::Access;
 use crate::error::Error;
+use crate::json::arguments;
 use crate::names::exchange_name;
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
 use serde_json::Value;
-use warren_api_types::preview::{Accuracy, Preview};
+use warren_api_types::preview::Preview;
 use warren_model::command::Destination;
 use warren_model::update::ArgumentUpdate;
 use warren_model::{Command, Definition};
 use warren_node::Node;
+use warren_routing::Table;
 
 type UpdateResponse = Result<(HeaderMap, Json<Preview>), Error>;
 
@@ -72,17 +74,24 @@ async fn update(
     (node.access())
         .check_change(&access.principal, &Command::UpdateArguments(empty.into()))
         .await?;
-    let (planned, headers) = {
+    let (planned, headers, mut warnings) = {
         let table = node.metadata().table().read();
         let mut wanted = table.edited_definition(vhost, &target, &set, &remove)?;
         set_properties(&mut wanted, body)?;
         (
             table.plan_update(&wanted)?,
             effects::without_effect_header(&wanted),
+            absent_names(&table, vhost, &target, &remove),
         )
     };
     let Some(update) = planned.map(Box::new) else {
-        return Ok((headers, Json(Preview::default())));
+        return Ok((
+            headers,
+            Json(Preview {
+                warnings,
+                ..Preview::default()
+            }),
+        ));
     };
     let command = Command::UpdateArguments(update.clone());
     node.access()
@@ -92,7 +101,8 @@ async fn update(
         put: &[Definition::Arguments(update)],
         remove: &[],
     };
-    let preview = preview(node, changes).await;
+    let mut preview = preview(node, changes).await;
+    preview.warnings.append(&mut warnings);
     if !is_dry_run {
         if !parameters.is_true("allow_loss") {
             refuse_losses(&preview)?;
@@ -116,6 +126,26 @@ fn removed_names(body: &JsonBody) -> Result<Vec<String>, Error> {
         )));
     }
     Ok(names)
+}
+
+/// Warns of removals that may be misspelled. They are no error, so that an update can be repeated.
+fn absent_names(
+    table: &Table,
+    vhost: &str,
+    target: &Destination,
+    remove: &[String],
+) -> Vec<String> {
+    let stored = match target {
+        Destination::Queue(name) => table.queue(vhost, name).map(|queue| queue.arguments),
+        Destination::Exchange(name) => table.exchange(vhost, name).map(|found| found.arguments),
+    };
+    let stored = arguments::to_json(stored.unwrap_or_default());
+    (remove
+        .iter()
+        .filter(|name| stored.get(name.as_str()).is_none()))
+    .take(Preview::OBJECTS_MAX)
+    .map(|name| format!("there is no argument '{name}' to remove"))
+    .collect()
 }
 
 /// Takes over the other fields of a declaration, so that a change of one is refused with its reason.
@@ -145,9 +175,7 @@ fn set_properties(wanted: &mut Definition, body: &JsonBody) -> Result<(), Error>
 
 fn refuse_losses(preview: &Preview) -> Result<(), Error> {
     let mut losses = preview.queues.iter();
-    match losses
-        .find(|loss| loss.total() > 0 || loss.at_risk > 0 || loss.accuracy == Accuracy::Unknown)
-    {
+    match losses.find(|loss| loss.needs_consent()) {
         None => Ok(()),
         Some(loss) => Err(Error::new(
             StatusCode::CONFLICT,

@@ -239,6 +239,7 @@ fn describe(plan: &DefinitionsPlan, scope: &Scope) -> String {
         .saturating_sub(plan.further_objects.len() as u64);
     text.extend((more > 0).then(|| format!("and {more} more to add\n")));
     text += &preview::describe_losses(&effects.queues);
+    text.extend(effects.warnings.iter().map(|line| cell_of(line) + "\n"));
     text.extend(lines.iter().map(|line| cell_of(line) + "\n"));
     text
 }

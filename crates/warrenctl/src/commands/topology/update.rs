@@ -8,6 +8,7 @@ use crate::client::{Method, Request, Typed};
 use crate::commands::listing::VhostResource;
 use crate::commands::{Context, arguments, preview};
 use crate::failure::Failure;
+use crate::output;
 
 /// Arguments of `exchange update`, which `queue update` has too.
 #[derive(Debug, clap::Args)]
@@ -35,7 +36,7 @@ pub struct Update {
 pub struct QueueUpdate {
     #[command(flatten)]
     update: Update,
-    /// Update the queue even if that may lose messages.
+    /// Update the queue even if that may lose messages, or let the queue expire.
     #[arg(long)]
     allow_loss: bool,
 }
@@ -104,6 +105,9 @@ impl Update {
             false if context.quiet => String::new(),
             false => preview::describe_objects(&effects.objects, 0),
         })?;
+        for warning in &effects.warnings {
+            output::write_status(&format!("warning: {}", output::cell_of(warning)));
+        }
         let name = &self.object.name;
         if effects.changed == 0 {
             context.print_status(&format!("{noun} '{name}' is unchanged"));
