@@ -69,18 +69,24 @@ def test_close_waits_for_the_next_leader(tmp_path):
             assert sorted(each.body for each in channel.deliveries(3, TIMEOUT_S)) == [b"0-9-1", b"0-9-1", b"1.0"]
 
 
-def test_no_ack_gets_of_ended_connections_survive_the_leader(tmp_path):
+def test_settlements_of_ended_connections_survive_the_leader(tmp_path):
     with queue_on_another_node(tmp_path, 3) as (cluster, queue, leader, address):
-        with Connection(address, timeout=TIMEOUT_S) as closing, Connection(address, timeout=TIMEOUT_S) as dropped:
-            channels = [closing.channel(), dropped.channel()]
-            for body in (b"1", b"2", b"3"):
+        with contextlib.ExitStack() as stack:
+            channels = [stack.enter_context(Connection(address, timeout=TIMEOUT_S)).channel() for _ in range(4)]
+            for body in (b"taken",) * 4 + (b"left",):
                 channels[0].publish("", queue, body)
-            assert [channel.get(queue).body for channel in channels] == [b"1", b"2"]
+            for number, channel in enumerate(channels):
+                assert channel.get(queue, no_ack=number >= 2).body == b"taken"
             cluster.signal(leader, signal.SIGSTOP)
-            dropped.drop()
+            for channel in channels[:2]:
+                channel.ack(1)
+                channel.qos(1)  # The response shows that the node has read the acknowledgement.
+            for channel in channels[::2]:
+                channel.connection.drop()
+            channels[1].connection.send(0, "connection.close", reply_code=200, reply_text="bye")
             cluster.kill(leader)
         with Connection(address, timeout=TIMEOUT_S) as connection:
-            assert connection.channel().bodies(queue) == [b"3"]
+            assert connection.channel().bodies(queue) == [b"left"]
 
 
 @pytest.mark.suite("scenarios")

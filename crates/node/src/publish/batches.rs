@@ -509,8 +509,8 @@ impl Publisher {
         batches.any(|sent| !sent.batch.items.is_empty())
     }
 
-    /// Adds the settlement of a no-ack get whose response does not await the commit. The session must
-    /// then last until the commit, or a leader change would deliver the message again.
+    /// Adds the settlement of a no-ack get whose response does not await the commit. The response to
+    /// the connection's close awaits it instead.
     pub(crate) fn settle_get(&mut self, shard: ShardId, settled: SettlementItem) {
         self.settle(BatchTarget::Shard(shard), settled);
         let to = self.to_shards.entry(shard).or_default();
@@ -521,6 +521,13 @@ impl Publisher {
     pub(crate) fn has_uncommitted_gets(&self) -> bool {
         (self.to_shards.values())
             .any(|to| !to.is_abandoned && to.in_flight.contains_key(&to.last_get))
+    }
+
+    /// Returns whether any flushed settlement may still have to be sent to a shard's next leader.
+    pub(crate) fn has_uncommitted_settlements(&self) -> bool {
+        let shards = self.to_shards.values().filter(|to| !to.is_abandoned);
+        let mut batches = shards.flat_map(|to| to.in_flight.values());
+        batches.any(|sent| !sent.batch.settled.is_empty())
     }
 
     /// Returns whether a shard's batch still awaits its outcome.

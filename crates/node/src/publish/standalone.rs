@@ -39,16 +39,17 @@ pub(super) struct StandalonePublisher {
 }
 
 impl Publisher {
-    /// Continues the session of a lost connection until its no-ack gets have committed or timed out.
-    pub(crate) fn finish_gets(self, inbox: mpsc::UnboundedReceiver<InboxMessage>) {
+    /// Continues the session of an ended connection until its settlements have committed or timed out.
+    pub(crate) fn finish_settlements(self, inbox: mpsc::UnboundedReceiver<InboxMessage>) {
         let mut session = StandalonePublisher {
             publisher: self,
             inbox,
         };
         tasks::spawn(async move {
-            while session.publisher.has_uncommitted_gets()
+            while session.publisher.has_uncommitted_settlements()
                 && !session.publisher.handles.messenger.refuses_sessions()
-                && session.drive().await.is_ok()
+                // A planned stop closes all sessions, and then waits for them.
+                && matches!(session.drive().await, Ok(()) | Err(SessionInterrupted::Closed(_)))
             {
                 session.publisher.outcomes.clear();
             }

@@ -19,6 +19,7 @@ use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
+use crate::publish::Publisher;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::meter;
 use crate::stats::protocol::ClientProtocol;
@@ -250,6 +251,10 @@ impl Protocol for Amqp10 {
     fn disconnect(&mut self) {
         self.connection.finish_publishes(&mut self.queues);
         self.queues.disconnect();
+    }
+
+    fn into_unfinished_publisher(self) -> Option<Publisher> {
+        self.queues.into_unfinished_publisher()
     }
 
     fn describe(

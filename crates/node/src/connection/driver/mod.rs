@@ -179,7 +179,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         self.lifecycle.finish(&self.protocol.session().view(), end);
         let id = self.protocol.identity().id;
         match self.protocol.into_unfinished_publisher() {
-            Some(publisher) => publisher.finish_gets(self.inbox.into_receiver()),
+            Some(publisher) => publisher.finish_settlements(self.inbox.into_receiver()),
             None => self.handles.messenger.unregister_session(id),
         }
         is_finished.then(|| self.socket.into_stream())

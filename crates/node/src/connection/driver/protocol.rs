@@ -109,7 +109,7 @@ pub(crate) trait Protocol: Sized {
     }
     /// Releases the session's resources after the event loop has ended, including its usage count.
     fn disconnect(&mut self);
-    /// Returns the publisher of a disconnected session, if it has yet to commit no-ack gets.
+    /// Returns the publisher of a disconnected session, if it has yet to commit settlements.
     fn into_unfinished_publisher(self) -> Option<Publisher> {
         None
     }

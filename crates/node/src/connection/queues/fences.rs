@@ -5,10 +5,10 @@ use super::{PendingQueueRequest, QueueClient};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
-    QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
+    ControlAction, QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
 };
 use crate::tasks;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_host::{CONNECTION_CHANNEL, HostReply, QueueSession};
 use warren_model::{NodeId, QueueId, Refusal};
 use warren_protocol::CONNECTION_FORCED;
@@ -34,14 +34,11 @@ impl QueueClient {
             self.closing_fence = Some(id);
             return;
         }
+        if channel == CONNECTION_CHANNEL {
+            self.leave_queues();
+        }
         let mut pending = BTreeMap::new();
         for &address in self.publisher.contacted_workers() {
-            if channel == CONNECTION_CHANNEL {
-                let _ = self
-                    .handles
-                    .messenger
-                    .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
-            }
             self.last_internal_request += 1;
             let message = QueueRequest {
                 session: self.id,
@@ -89,12 +86,32 @@ impl QueueClient {
         }
     }
 
-    /// Sends the remaining work of a closing connection. Nobody will resend its settlements to another
-    /// leader, so they are logged at once.
+    /// Sends the remaining work of a closing connection. Its settlements are logged at once.
     pub(super) fn send_last_batches(&mut self) {
         self.finish_commits();
         self.flush();
         self.publisher.hurry_settlements();
+    }
+
+    /// Ends the session at its queues. While settlements may have to be resent, the shards must keep
+    /// its batch numbers, so only its consumers are removed.
+    pub(super) fn leave_queues(&mut self) {
+        if !self.publisher.has_uncommitted_settlements() {
+            return self.publisher.notify_session_end();
+        }
+        let consumers: BTreeSet<u32> = self.attachments.keys().copied().collect();
+        let mut queues = BTreeSet::new();
+        // The messages of a released consumer must not go to another one of this session.
+        for &consumer in &consumers {
+            if let Some((address, queue)) = self.leader_of(consumer)
+                && !queues.insert(queue)
+            {
+                self.send_supplement(address, queue, QueueRequestKind::Cancel { consumer });
+            }
+        }
+        for consumer in consumers {
+            self.consumer_call(consumer, ControlAction::Release);
+        }
     }
 
     /// Closes the connection on behalf of an operator or the node. If the client's own close is

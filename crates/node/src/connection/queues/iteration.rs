@@ -3,10 +3,9 @@
 
 use super::QueueClient;
 use crate::cluster::inbox::{DirectReply, InboxMessage};
-use crate::cluster::wire::{ControlAction, ToSession};
+use crate::cluster::wire::ToSession;
 use crate::connection::driver::socket::ClientSocket;
 use crate::publish::{Publisher, replies};
-use std::collections::BTreeSet;
 use tokio::time::Instant;
 use warren_host::{Consuming as _, QueueSession};
 use warren_model::message::Message;
@@ -161,15 +160,7 @@ impl QueueClient {
         self.handles.alarms.end_turn(self.id);
         self.identity.release_usage();
         self.events.end();
-        if self.publisher.has_uncommitted_gets() {
-            // The leaders learn of the end only after the commit, which may need an election.
-            let consumers: BTreeSet<u32> = self.attachments.keys().copied().collect();
-            for consumer in consumers {
-                self.consumer_call(consumer, ControlAction::Release);
-            }
-        } else {
-            self.publisher.notify_session_end();
-        }
+        self.leave_queues();
         if self.exclusive {
             self.handles
                 .clone()
@@ -179,7 +170,7 @@ impl QueueClient {
 
     /// Returns the publisher if it must outlive [`Self::disconnect`].
     pub(crate) fn into_unfinished_publisher(self) -> Option<Publisher> {
-        Some(self.publisher).filter(Publisher::has_uncommitted_gets)
+        Some(self.publisher).filter(Publisher::has_uncommitted_settlements)
     }
 }
 
