@@ -59,6 +59,7 @@ impl Queue {
             && self.keyed.is_none()
             && !(self.groups.as_ref()).is_some_and(|groups| groups.has_blocked_groups())
             && self.recount.is_none()
+            && !self.is_reranking()
             && self.delayed.is_empty()
             && self.dead_lettering() == 0
             && !self.has_parked()
@@ -115,6 +116,7 @@ impl Queue {
             dead_letters: _,
             keyed: _,
             recount: _,
+            rerank: _,
             is_behind: _,
             min_len_while_behind: _,
         } = self;

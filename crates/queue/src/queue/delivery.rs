@@ -175,7 +175,7 @@ impl Queue {
             self.log(QueueChange::Active(active));
         }
         self.consumers.turn_ends_ms = None;
-        if !self.can_deliver() || self.is_recounting() {
+        if !self.can_deliver() || self.is_recounting() || self.is_reranking() {
             return self.consumers.release_permits(context);
         }
         self.deliver_ready(context);

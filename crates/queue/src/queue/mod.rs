@@ -62,6 +62,7 @@ use expiry::Expiry;
 use groups::GroupState;
 use keyed::KeyedState;
 use ready::{REQUEUED_RANK, Rank, ReadyMessages};
+use reconfigure::Rerank;
 use records::recount::ByteRecount;
 use replicated::ReplicatedState;
 use std::collections::BTreeSet;
@@ -139,8 +140,9 @@ pub(crate) struct Queue {
     groups: Option<Box<GroupState>>,
     replicated: Option<ReplicatedState>,
     recount: Option<Box<ByteRecount>>,
+    rerank: Option<Box<Rerank>>,
     /// Whether the ready messages may be out of date, because a timer or limit is waiting for a
-    /// record from disk.
+    /// record from disk, or because they are being ranked again.
     is_behind: bool,
     /// The smallest number of ready messages since the queue fell behind, or `None` if it is up to
     /// date.
@@ -222,6 +224,7 @@ impl Queue {
         let now_ms = context.now_ms();
         self.budget =
             TICK_BUDGET + self.next - std::mem::replace(&mut self.next_at_last_tick, self.next);
+        self.advance_rerank(context);
         self.begin_ttl_history(context.level());
         self.enforce_consumer_timeouts(context);
         self.end_grace_if_due(context);
@@ -281,7 +284,7 @@ impl Queue {
     /// Returns the time of the next expiry check.
     fn catch_up(&mut self, may_dispatch: bool, context: &mut impl QueueEnv) -> Option<u64> {
         self.advance_recount(context);
-        self.is_behind = self.is_recounting();
+        self.is_behind = self.is_recounting() || self.is_reranking();
         self.end_delays(context);
         // Deliver first, so that a length limit never drops a message that a consumer could take.
         if may_dispatch

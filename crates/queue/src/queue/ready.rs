@@ -52,10 +52,6 @@ impl RankQueue {
         &self.due
     }
 
-    pub(super) fn undelayed_runs(&self) -> impl Iterator<Item = Range<u64>> {
-        self.runs.starting_at(0)
-    }
-
     /// Returns the positions of the undelayed messages from `position` onwards.
     pub(super) fn positions_from(&self, position: u64) -> impl Iterator<Item = u64> + use<'_> {
         self.runs.starting_at(position).flatten()
@@ -104,7 +100,7 @@ impl ReadyMessages {
     #[inline]
     fn grow(&mut self, rank: Rank, count: u64) -> &mut RankQueue {
         debug_assert!(count > 0, "no message is added");
-        let at = self.ranks.partition_point(|queue| queue.rank > rank);
+        let at = self.index_of(rank);
         if self.ranks.get(at).is_none_or(|queue| queue.rank != rank) {
             // Most queues only ever have one rank.
             self.ranks.reserve_exact(1);
@@ -170,6 +166,46 @@ impl ReadyMessages {
             }
             self.bytes = bytes;
         }
+    }
+
+    /// Returns the first message of [`Self::iter_after`], and the end of its run.
+    pub(super) fn run_after(
+        &self,
+        cursor: Option<BrowseCursor>,
+        before: u64,
+    ) -> Option<(BrowseCursor, u64)> {
+        let first = self.iter_after(cursor, before).next()?;
+        let end = match first.due_ms {
+            u64::MAX => {
+                self.ranks[self.index_of(first.rank)]
+                    .runs
+                    .starting_at(first.position)
+                    .next()?
+                    .end
+            }
+            _ => first.position + 1,
+        };
+        Some((first, end))
+    }
+
+    /// Moves a prefix of a run that [`Self::run_after`] has returned to another rank.
+    pub(super) fn rerank_run(&mut self, rank: Rank, first: BrowseCursor, end: u64) {
+        if first.due_ms != u64::MAX {
+            return self.rerank(rank, first.position, Some(first.due_ms));
+        }
+        let (at, count) = (self.index_of(first.rank), end - first.position);
+        self.ranks[at].runs.remove_run(first.position..end);
+        self.ranks[at].len -= count;
+        self.len -= count;
+        self.insert(rank, first.position..end, 0);
+        while self.ranks[self.top].len == 0 {
+            self.top += 1;
+        }
+    }
+
+    #[inline]
+    fn index_of(&self, rank: Rank) -> usize {
+        self.ranks.partition_point(|queue| queue.rank > rank)
     }
 
     pub(super) fn contains(&self, position: u64, due_ms: Option<u64>) -> bool {

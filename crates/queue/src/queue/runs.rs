@@ -80,6 +80,16 @@ impl PositionSet {
         true
     }
 
+    /// Removes a range of positions that lies within one run.
+    pub(super) fn remove_run(&mut self, run: Range<u64>) {
+        let following = self.earlier.range_mut(run.end..).next();
+        let start = following.map_or(&mut self.last.start, |(_, start)| start);
+        let kept = std::mem::replace(start, run.end)..run.start;
+        // The run is empty now if it ended with the range.
+        self.earlier.remove(&run.end);
+        self.keep_earlier(kept);
+    }
+
     #[inline]
     fn keep_earlier(&mut self, run: Range<u64>) {
         if !run.is_empty() {

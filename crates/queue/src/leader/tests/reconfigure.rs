@@ -1,6 +1,7 @@
 //! Changes of a queue's priorities, type and single active consumer while it is in use.
 
-use super::harness::Rig;
+use super::harness::{QUEUE, Rig};
+use crate::protocol::MessageSet;
 use crate::testing::{TestMessage, plain};
 use std::collections::BTreeSet;
 use warren_model::{QueueSettings, Settlement};
@@ -44,6 +45,37 @@ fn backlog_is_ordered_by_the_new_priorities() {
             rig.fail_over();
             assert_eq!(rig.ready(), order);
         }
+    }
+}
+
+#[test]
+fn long_backlog_is_reranked_over_several_iterations_and_delivered_afterwards() {
+    let mut numbers = Vec::from_iter((0..6000).map(|n| 10 * n + n % 7));
+    numbers.extend((6000..6100).map(|n| 10 * n + 9));
+    for mut rig in Rig::both(&classic(None)) {
+        rig.env.is_warm = true;
+        rig.publish(numbers.iter().copied().map(prioritized));
+        rig.consume(1, 1, 0);
+        for settings in [quorum(), classic(9)] {
+            rig.env.settings = settings;
+            rig.step(|leader, step| leader.refresh_queue(QUEUE, step));
+            assert!(rig.leader.queues[&QUEUE].queue.is_busy());
+        }
+        let browsed = rig.step(|leader, step| {
+            leader.with_queue(QUEUE, step, |served, context| {
+                served
+                    .queue
+                    .browse(MessageSet::Ready, (None, u64::MAX), 1, context)
+                    .is_some()
+            })
+        });
+        assert_eq!(browsed, Some(false));
+        rig.accept_received();
+        rig.advance(1);
+        let mut expected = numbers[1..].to_vec();
+        expected.sort_by_key(|number| std::cmp::Reverse(number % 10));
+        assert_eq!(rig.delivered(), [(1, expected[0])]);
+        assert_eq!(rig.ready(), expected[1..]);
     }
 }
 

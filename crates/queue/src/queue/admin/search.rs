@@ -49,6 +49,10 @@ impl Queue {
         request: &SearchRequest,
         context: &mut impl QueueEnv,
     ) -> Option<SearchStep> {
+        // A cursor would skip or repeat the messages that change their rank.
+        if self.is_reranking() {
+            return None;
+        }
         let selects = !request.selector.is_empty() || request.position.is_some();
         if selects && request.after.is_none() && self.has_overdue_delays(context.now_ms()) {
             return None;

@@ -13,6 +13,9 @@ impl Queue {
         index: Option<&QueueIndex>,
         context: &mut impl QueueEnv,
     ) -> Option<QueueSurvey> {
+        if self.is_reranking() {
+            return None;
+        }
         // The total of the ready messages is an estimate after a leader change.
         let extents = index.into_iter().flat_map(|index| index.extents_from(0));
         let logged_bytes = extents.map(|extent| extent.summary.body_bytes).sum();
