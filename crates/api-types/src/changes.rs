@@ -109,7 +109,7 @@ pub struct RoutingUndo {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<QueueLoss>,
     /// Up to 1,000 objects that the undo leaves out. Their `cause` is `already-exists`,
-    /// `added-queue-stays` or `temporary-object-gone`.
+    /// `added-queue-stays`, `added-exchange-in-use` or `temporary-object-gone`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<ChangedObject>,
     /// The number of further skipped objects, if there are any.

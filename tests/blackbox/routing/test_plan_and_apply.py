@@ -93,6 +93,7 @@ def test_apply_refuses_a_plan_only_if_its_objects_have_changed(site):
     shown = site.post("plan", file, "")["id"]
     site.api.put("queues", site.vhost, "unrelated")
     site.run("apply", file, "--plan", shown)
+    assert site.post("apply", file, f"plan={shown}")["change"] is None
 
 
 @pytest.mark.parametrize("loss", ["ready", "unacked", "consumer", "stream", "limit", "history"])
@@ -122,7 +123,7 @@ def test_loss_needs_its_own_flag(site, loss):
 def test_prune_spares_the_queues_of_a_shovel_in_another_vhost(site):
     site.post("apply", topology("from", "to", "unused", bound=["from"]))
     uri = f"amqp:///{site.vhost}"
-    shovel = {"src-uri": uri, "src-queue": "from", "dest-uri": uri, "dest-queue": "to"}
+    shovel = {"src-uri": uri, "src-queue": "from", "dest-uri": f"amqp://127.0.0.1:{site.node.amqp}/{site.vhost}", "dest-queue": "to"}
     site.api.post("definitions", "/", body={"parameters": [{"component": "shovel", "name": "paused", "value": shovel}]})
     plan = site.post("plan", {"queues": []})
     assert [[row["name"] for row in plan[field]] for field in ("objects", "kept")] == [["unused"], ["from", "to", "x"]]
@@ -136,6 +137,21 @@ def test_plan_names_every_removal_and_what_has_no_effect(site):
     assert sum(line.startswith("- binding") for line in lines) == len(bindings)
     for start in ("- queue memory", "~ queue q", "warning: exchange 'x' is pruned", "no effect: field 'comment'"):
         assert any(line.startswith(start) for line in lines), start
+
+
+def test_exported_objects_of_a_federation_link_are_left_out(site):
+    file = topology({"name": "link", "arguments": {"x-internal-purpose": "federation"}}, bound=["link"])
+    assert [row["name"] for row in site.post("plan", file)["objects"]] == ["x"]
+
+
+def test_undo_keeps_an_added_exchange_that_has_a_subscriber(site):
+    change = site.post("apply", topology("q", bound=["q"]))["change"]
+    with site.connect() as connection:
+        channel = connection.channel()
+        channel.queue_bind(channel.queue_declare("", exclusive=True).method.queue, "x")
+        undone = site.api.post("routing", "history", str(change), "undo")
+    assert {row["name"]: row["cause"] for row in undone["skipped"]} == {"q": "added-queue-stays", "x": "added-exchange-in-use"}
+    assert site.export()["bindings"] == []
 
 
 def test_bad_input_changes_nothing(site):

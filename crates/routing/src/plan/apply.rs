@@ -94,7 +94,7 @@ impl Table {
     }
 
     /// Counts the ends of bindings at a queue or an exchange.
-    fn binding_ends(&self, vhost: &str, end: &Destination) -> Option<u32> {
+    pub(crate) fn binding_ends(&self, vhost: &str, end: &Destination) -> Option<u32> {
         let vhost = self.find_vhost(vhost)?;
         Some(match end {
             Destination::Queue(name) => {

@@ -22,7 +22,7 @@ mod removals;
 pub use apply::STALE_PLAN;
 pub use references::Reference;
 pub(crate) use removals::is_temporary;
-pub use removals::{KeepReason, Prune};
+pub use removals::{KeepReason, Prune, is_link_internal};
 
 use crate::changes::{Change, LogLimits};
 use crate::policy::CompiledPolicy;

@@ -125,12 +125,26 @@ fn comparable(table: FieldTable<'_>) -> Vec<u8> {
     entries.sort_by(|(a, _), (b, _)| a.as_bytes().cmp(b.as_bytes()));
     let mut builder = TableBuilder::new();
     for (key, value) in entries {
-        let widened = (value
-            .as_integer()
-            .and_then(|n| i64::try_from(n).ok())
-            .map(Value::I64))
-        .or_else(|| arguments::as_float(&value).map(Value::F64));
-        builder.put_value(key.as_bytes(), &widened.unwrap_or(value));
+        put_widened(&mut builder, key.as_bytes(), &value);
     }
     builder.into_bytes()
+}
+
+/// Writes a value. An array or a table becomes its length, in a type that no widened number has,
+/// followed by its items.
+fn put_widened(builder: &mut TableBuilder, key: &[u8], value: &Value<'_>) {
+    if let Value::Array(items) = value {
+        builder.put_value(key, &Value::U32(items.iter().count() as u32));
+        items
+            .iter()
+            .for_each(|item| put_widened(builder, b"", &item));
+    } else if let Value::Table(table) = value {
+        builder.put_value(key, &Value::L64(table.iter().map(|_| 1).sum()));
+        (table.iter()).for_each(|(name, item)| put_widened(builder, name.as_bytes(), &item));
+    } else {
+        let integer = value.as_integer().and_then(|n| i64::try_from(n).ok());
+        let widened =
+            (integer.map(Value::I64)).or_else(|| arguments::as_float(value).map(Value::F64));
+        builder.put_value(key, widened.as_ref().unwrap_or(value));
+    }
 }

@@ -9,7 +9,7 @@ use crate::policy::federates;
 use crate::{BindingCopy, Pattern, Table, arguments, check_exchange_deletion};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
-use warren_model::command::{Binding, DeclareQueue, Destination};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::topology::TopologyChange;
 use warren_model::{Definition, QueueId};
 
@@ -58,6 +58,14 @@ enum Owner {
 /// Returns whether the broker deletes a queue by itself, once its clients have gone.
 pub(crate) fn is_temporary(queue: &DeclareQueue) -> bool {
     queue.exclusive || queue.auto_delete || has_argument(&queue.arguments, "x-expires")
+}
+
+/// Returns whether a federation link has declared this queue or exchange for its own use.
+pub fn is_link_internal(definition: &Definition) -> bool {
+    matches!(definition,
+        Definition::Queue(DeclareQueue { arguments, .. })
+        | Definition::Exchange(DeclareExchange { arguments, .. })
+            if has_argument(arguments, LINK_MARKER))
 }
 
 impl Prune {

@@ -306,8 +306,16 @@ fn width_and_order_of_arguments_are_no_drift() {
             Definition::Binding(bound),
         ]
     };
-    let world = imported(file(args([("a", OwnedValue::I32(1)), ("b", text("2"))])));
-    let wanted = file(args([("b", text("2")), ("a", OwnedValue::I64(1))]));
+    let world = imported(file(args([
+        ("a", OwnedValue::I32(1)),
+        ("c", OwnedValue::Array(vec![OwnedValue::I32(1)])),
+        ("b", text("2")),
+    ])));
+    let wanted = file(args([
+        ("b", text("2")),
+        ("a", OwnedValue::I64(1)),
+        ("c", OwnedValue::Array(vec![OwnedValue::I64(1)])),
+    ]));
     assert!(
         plan(&world, &wanted, Some(&Prune::default()))
             .change

@@ -57,6 +57,7 @@ async fn describe(node: &Node, mut plan: UndoPlan) -> RoutingUndo {
                 SkipReason::Exists => "already-exists",
                 SkipReason::Gone => "temporary-object-gone",
                 SkipReason::Added => "added-queue-stays",
+                SkipReason::AddedInUse => "added-exchange-in-use",
             };
             Some(ChangedObject {
                 cause: Some(cause.to_owned()),

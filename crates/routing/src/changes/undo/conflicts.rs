@@ -58,7 +58,7 @@ pub(super) fn check(table: &Table, undo: &Undo) -> Result<(), Refusal> {
     let mut check = UndoCheck {
         table,
         undo,
-        removed_ends: removed_ends(undo),
+        removed_ends: removed_ends(&undo.records),
         restored_types: BTreeMap::new(),
         queues_by_vhost: BTreeMap::new(),
         queue_ids: 0,
@@ -98,9 +98,9 @@ pub(super) fn label(key: &[u8], values: [Option<&[u8]>; 2]) -> String {
 }
 
 /// Counts the ends of the bindings that an undo removes, by the record key of their exchange.
-fn removed_ends(undo: &Undo) -> BTreeMap<Vec<u8>, u32> {
+pub(super) fn removed_ends(records: &[UndoRecord]) -> BTreeMap<Vec<u8>, u32> {
     let mut counts = BTreeMap::new();
-    for record in &undo.records {
+    for record in records {
         if record.restored.is_none() && record.key.first() == Some(&kind::BINDING) {
             let names = KeyNames::of(&record.key);
             let vhost = names.vhost.unwrap_or_default();

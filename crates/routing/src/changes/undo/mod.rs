@@ -138,8 +138,8 @@ impl Table {
                 restored,
             });
         }
-        let keeps_queues = change.header.action == TopologyChange::ACTION;
-        let skipped = skips::extract(self, &mut records, departures, keeps_queues);
+        let is_apply = change.header.action == TopologyChange::ACTION;
+        let skipped = skips::extract(self, &mut records, departures, is_apply);
         let undo = Undo {
             change: id,
             records,

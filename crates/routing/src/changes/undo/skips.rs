@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use warren_model::Definition;
 use warren_model::author::policy_key;
 use warren_model::change::{Cause, UndoRecord};
+use warren_model::command::Destination;
 
 /// The causes that delete only temporary objects.
 const DEPARTURE_CAUSES: [Cause; 6] = [
@@ -31,6 +32,8 @@ pub enum SkipReason {
     Gone,
     /// An apply has added the queue, which may have messages by now.
     Added,
+    /// An apply has added the exchange, and clients have bound to it since.
+    AddedInUse,
 }
 
 /// The record keys of the temporary queues and exchanges that have gone since a change.
@@ -107,7 +110,7 @@ pub(super) fn extract(
     table: &Table,
     records: &mut Vec<UndoRecord>,
     departures: &Departures,
-    keeps_queues: bool,
+    is_apply: bool,
 ) -> Vec<(ObjectChange<'static>, SkipReason)> {
     // An object that the change itself deleted returns, even if a successor has come and gone.
     let mut gone = departures.0.clone();
@@ -133,26 +136,47 @@ pub(super) fn extract(
             SkipReason::Exists
         } else if ends(&record.key).iter().any(|end| gone.contains(end)) {
             SkipReason::Gone
-        } else if keeps_queues
-            && record.restored.is_none()
-            && record.key.first() == Some(&kind::QUEUE)
+        } else if is_apply && record.restored.is_none() && record.key.first() == Some(&kind::QUEUE)
         {
             SkipReason::Added
         } else {
             records.push(record);
             continue;
         };
-        let object = ObjectChange {
-            key: record.key.into(),
-            before: record.expected.map(Into::into),
-            after: record.restored.map(Into::into),
-            secret_changed: false,
-            is_auto_deleted: false,
-        };
-        skipped.push((object, reason));
+        skipped.push((to_object(record), reason));
     }
     records.retain(|record| !kept_authors.contains(&record.key));
+    if is_apply {
+        let removed = super::conflicts::removed_ends(records);
+        let in_use = records.extract_if(.., |record| {
+            removed_exchange_ends(table, record)
+                > Some(removed.get(&record.key).copied().unwrap_or(0))
+        });
+        skipped.extend(in_use.map(|record| (to_object(record), SkipReason::AddedInUse)));
+    }
     skipped
+}
+
+fn to_object(record: UndoRecord) -> ObjectChange<'static> {
+    ObjectChange {
+        key: record.key.into(),
+        before: record.expected.map(Into::into),
+        after: record.restored.map(Into::into),
+        secret_changed: false,
+        is_auto_deleted: false,
+    }
+}
+
+/// Counts the ends of bindings at the exchange that a record removes, if it removes one.
+fn removed_exchange_ends(table: &Table, record: &UndoRecord) -> Option<u32> {
+    let value = record
+        .expected
+        .as_ref()
+        .filter(|_| record.restored.is_none())?;
+    let Definition::Exchange(exchange) = to_definition(&record.key, value)? else {
+        return None;
+    };
+    table.binding_ends(&exchange.vhost, &Destination::Exchange(exchange.name))
 }
 
 /// Whether a client has declared the exchange, queue or binding that a record restores.

@@ -63,13 +63,14 @@ struct Deployment<'a> {
     context: &'a Context,
     scope: &'a Scope,
     file: DefinitionsFile,
+    passed_tests: u64,
     vhost: String,
 }
 
 /// Runs `definitions plan`.
 pub fn plan(context: &Context, options: &PlanOptions) -> Result<(), Failure> {
     let deployment = Deployment::read(context, &options.scope)?;
-    let plan: Typed<DefinitionsPlan> = deployment.post("plan", "planning", &[])?;
+    let plan = deployment.plan()?;
     context.print_text(&plan.json, || describe(&plan, &options.scope))?;
     if options.exit_code && !plan.is_empty() {
         let Deployment { vhost, file, .. } = deployment;
@@ -84,7 +85,7 @@ pub fn plan(context: &Context, options: &PlanOptions) -> Result<(), Failure> {
 /// Runs `definitions apply`.
 pub fn apply(context: &Context, options: &ApplyOptions) -> Result<(), Failure> {
     let deployment = Deployment::read(context, &options.scope)?;
-    let plan: Typed<DefinitionsPlan> = deployment.post("plan", "planning", &[])?;
+    let plan = deployment.plan()?;
     // A script reads one document, which should be the result.
     let prints_result = matches!(context.format, Format::Json | Format::Csv);
     if !prints_result {
@@ -120,8 +121,9 @@ pub fn apply(context: &Context, options: &ApplyOptions) -> Result<(), Failure> {
     };
     let allow_loss = options.allow_loss.to_string();
     let query = [("plan", id.as_str()), ("allow_loss", allow_loss.as_str())];
-    let done: Typed<AppliedPlan> = deployment.post("apply", activity, &query)?;
+    let mut done: Typed<AppliedPlan> = deployment.post("apply", activity, &query)?;
     if prints_result {
+        done.json["plan"]["routing_tests"] = deployment.passed_tests.into();
         context.print_object(&done.json)?;
     }
     report(context, &done);
@@ -130,20 +132,32 @@ pub fn apply(context: &Context, options: &ApplyOptions) -> Result<(), Failure> {
 
 impl<'a> Deployment<'a> {
     fn read(context: &'a Context, scope: &'a Scope) -> Result<Self, Failure> {
-        let file = DefinitionsFile::read(Some(&scope.file))?;
+        let mut file = DefinitionsFile::read(Some(&scope.file))?;
         let vhost = (scope.vhost.clone().or_else(|| only_vhost(&file))).ok_or_else(|| {
             Failure::Usage(format!(
                 "{} does not name exactly one virtual host; select the target with --vhost",
                 file.name
             ))
         })?;
-        require_passing(&file, Some(&vhost))?;
+        let passed_tests = require_passing(&file, Some(&vhost))? as u64;
+        // The node would build the whole topology again to repeat the tests.
+        if let Some(lists) = file.json.as_object_mut() {
+            lists.remove(warren_definitions::routing_tests::LIST);
+        }
         Ok(Self {
             context,
             scope,
             file,
+            passed_tests,
             vhost,
         })
+    }
+
+    fn plan(&self) -> Result<Typed<DefinitionsPlan>, Failure> {
+        let mut plan: Typed<DefinitionsPlan> = self.post("plan", "planning", &[])?;
+        plan.body.routing_tests = self.passed_tests;
+        plan.json["routing_tests"] = self.passed_tests.into();
+        Ok(plan)
     }
 
     fn post<T: DeserializeOwned>(

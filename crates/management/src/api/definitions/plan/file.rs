@@ -21,6 +21,7 @@ use warren_model::author::policy_key;
 use warren_model::command::{Binding, DeclareQueue, Destination};
 use warren_model::{Definition, Refusal, SessionId};
 use warren_node::Node;
+use warren_routing::plan::is_link_internal;
 
 const LISTS: [&str; 4] = ["exchanges", "queues", "bindings", "policies"];
 /// The lists in which RabbitMQ's export of a virtual host describes the virtual host itself.
@@ -33,6 +34,8 @@ pub(super) struct TopologyFile {
     places: Vec<(&'static str, usize)>,
     pub(super) authors: Vec<Definition>,
     pub(super) left_out: Vec<WithoutEffect>,
+    /// The queues and exchanges of federation links, which an export includes.
+    link_objects: BTreeSet<Destination>,
     /// The lists and names of the fields that `left_out` reports.
     ignored_fields: BTreeSet<(&'static str, String)>,
 }
@@ -152,7 +155,22 @@ impl TopologyFile {
                 self.leave_out(format!("field '{name}' of {list}"), "it is not read");
             }
         }
-        if is_of_server_named_queue(&definition) {
+        if let Definition::Binding(binding) = &definition
+            && !self.link_objects.is_empty()
+            && binding
+                .ends()
+                .iter()
+                .any(|end| self.link_objects.contains(end))
+        {
+            return Ok(());
+        }
+        if is_link_internal(&definition) {
+            self.link_objects.extend(definition.as_destination());
+            self.leave_out(
+                definition.to_string(),
+                "a federation link manages it and its bindings",
+            );
+        } else if is_of_server_named_queue(&definition) {
             self.leave_out(
                 definition.to_string(),
                 "a server-named queue belongs to its client",

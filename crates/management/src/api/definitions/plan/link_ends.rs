@@ -1,7 +1,7 @@
 //! Finds the queues and exchanges of a virtual host that shovels use, so that pruning spares them.
 
 use std::collections::BTreeSet;
-use warren_links::{Parameter, Permission};
+use warren_links::{Destination as Target, Parameter, Source};
 use warren_model::command::Destination;
 use warren_model::link::SHOVEL;
 use warren_node::Node;
@@ -17,26 +17,26 @@ pub(super) fn find(node: &Node, vhost: &str) -> BTreeSet<Destination> {
             .collect();
         let shovels = (values.iter())
             .filter_map(|value| Parameter::parse(SHOVEL, &serde_json::from_str(value).ok()?)?.ok());
-        let used = shovels
-            .flat_map(|shovel| shovel.requirements(&home))
-            .filter(|required| required.vhost == vhost);
-        ends.extend(used.filter_map(|required| object_of(required.permission)));
+        for shovel in shovels {
+            let Parameter::Shovel(shovel) = shovel else {
+                continue;
+            };
+            let source = Some(match shovel.source {
+                Source::Queue { name, .. } => Destination::Queue(name),
+                Source::Exchange { name, .. } => Destination::Exchange(name),
+            });
+            let target = match shovel.destination {
+                Target::Queue { name, .. } => Some(Destination::Queue(name)),
+                Target::Exchange { name, .. } => name.map(Destination::Exchange),
+            };
+            // A URI with a host may lead to this cluster too, for example through a load balancer.
+            for (uris, end) in [
+                (shovel.source_uris, source),
+                (shovel.destination_uris, target),
+            ] {
+                ends.extend(end.filter(|_| uris.iter().any(|uri| uri.vhost_or("/") == vhost)));
+            }
+        }
     }
     ends
-}
-
-fn object_of(permission: Permission) -> Option<Destination> {
-    match permission {
-        Permission::ConfigureQueue(name)
-        | Permission::ReadQueue(name)
-        | Permission::WriteQueue(name) => Some(Destination::Queue(name)),
-        Permission::ReadExchange(name, _) | Permission::WriteExchange(name, _) => {
-            Some(Destination::Exchange(name))
-        }
-        Permission::DefineLinks
-        | Permission::Connect
-        | Permission::Impersonate
-        | Permission::KeepRoute
-        | Permission::LogInAs(_) => None,
-    }
 }

@@ -185,7 +185,7 @@ fn find_objection(
     shown: Option<&str>,
     allows_loss: bool,
 ) -> Option<String> {
-    if let Some(shown) = shown.filter(|shown| *shown != plan.id) {
+    if let Some(shown) = shown.filter(|shown| *shown != plan.id && !plan.is_empty()) {
         return Some(format!(
             "the objects concerned, the file or the options have changed since plan '{shown}'; plan again"
         ));
