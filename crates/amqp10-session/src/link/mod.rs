@@ -272,7 +272,8 @@ impl Link {
         let is_resolved = self
             .as_outgoing()
             .is_some_and(|link| link.origin != Origin::Unresolved);
-        Some(match is_resolved {
+        let has_own_queue = self.cleanup.deletion.is_some();
+        Some(match is_resolved || has_own_queue {
             true => Unfinished::Consumer(opening.arrival),
             false => Unfinished::Topology(opening.arrival),
         })

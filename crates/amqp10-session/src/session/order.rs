@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An unfinished attach or management request, with its arrival number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Unfinished {
-    /// It may still change exchanges, queues or bindings.
+    /// It may still change exchanges or queues that a later attach names.
     Topology(u64),
-    /// It only waits for a queue to start its consumer.
+    /// It only starts its consumer, or sets up a queue whose name the client does not know yet.
     Consumer(u64),
 }
 

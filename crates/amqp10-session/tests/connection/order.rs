@@ -47,6 +47,15 @@ fn unavailable_queue_delays_no_other_receiver_or_session() {
 }
 
 #[test]
+fn subscriptions_are_set_up_concurrently() {
+    let mut peer = Peer::with_links(&[]);
+    peer.attach(receiver(0, "/topic/a"))
+        .attach(receiver(1, "/topic/b"))
+        .step();
+    assert_eq!(peer.host.requests.len(), 2);
+}
+
+#[test]
 fn attach_finds_the_queue_of_an_earlier_attach() {
     let mut peer = Peer::with_links(&[]);
     peer.attach(sender(1, "new"))
