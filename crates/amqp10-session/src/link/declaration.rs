@@ -2,7 +2,7 @@
 
 use super::LinkScope;
 use crate::terminus::declare_if_missing;
-use warren_host::{Action, Host, HostReply, NoLease, Operation, Topology as _, is_reply_address};
+use warren_host::{Action, Host, HostReply, NoLease, Operation, Topology as _};
 use warren_model::Refusal;
 use warren_model::command::Destination;
 use warren_protocol::NOT_FOUND;
@@ -38,7 +38,7 @@ impl ImplicitDeclaration {
     ) -> Result<Option<Result<(), Refusal>>, NoLease> {
         let mut running = match self.0.take() {
             Some(running) if running.queue == queue => running,
-            _ if !may_be_missing(queue, scope.host) => return Ok(Some(Ok(()))),
+            _ if !needs_declaration(queue, scope.host) => return Ok(Some(Ok(()))),
             _ => Box::new(Running {
                 queue: queue.to_owned(),
                 operation: Operation::new([
@@ -57,7 +57,8 @@ impl ImplicitDeclaration {
     }
 }
 
-fn may_be_missing(queue: &str, host: &mut impl Host) -> bool {
-    !is_reply_address(queue)
+/// Only the broker creates names with `amq.`. A reply to a client that has left must not end the link.
+fn needs_declaration(queue: &str, host: &mut impl Host) -> bool {
+    !queue.starts_with("amq.")
         && (host.topology().find_queue(queue)).is_err_and(|refusal| refusal.code == NOT_FOUND)
 }

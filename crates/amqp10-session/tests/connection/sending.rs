@@ -304,3 +304,12 @@ fn anonymous_link_declares_nothing_without_the_write_permission() {
     assert_eq!(peer.run(), "detach 0 unauthorized-access");
     assert!(peer.host.declared.is_empty());
 }
+
+#[test]
+fn anonymous_link_declares_no_server_named_queue() {
+    let mut peer = sending_to("");
+    peer.send(0, &message(&addressed("amq.gen-gone", ""), b""))
+        .run();
+    assert!(peer.host.declared.is_empty());
+    assert_eq!(peer.host.published.len(), 1);
+}
