@@ -252,6 +252,8 @@ pub enum QueueRequestKind {
     /// session's `batch`. The response may be [`QueueResponse::NeedsCommit`]. Requires feature level 10.
     EarlyCount {
         batch: u64,
+        /// Whether the client awaits a confirm from that batch.
+        awaits_confirm: bool,
     },
 }
 

@@ -530,6 +530,15 @@ impl Publisher {
         batches.any(|sent| !sent.batch.settled.is_empty())
     }
 
+    /// Returns whether the caller awaits the outcome of any publish in an in-flight batch.
+    pub(crate) fn has_tags(&self, shard: ShardId, number: u64) -> bool {
+        let batch = self
+            .to_shards
+            .get(&shard)
+            .and_then(|to| to.in_flight.get(&number));
+        batch.is_some_and(|batch| batch.tagged.len() > 0)
+    }
+
     /// Returns whether a shard's batch still awaits its outcome.
     pub(crate) fn is_in_flight(&self, shard: ShardId, number: u64) -> bool {
         let to = self.to_shards.get(&shard);

@@ -417,7 +417,10 @@ fn early_counts() -> [(&'static str, Vec<u8>); 2] {
     [
         (
             "early-count-10",
-            request(QueueRequestKind::EarlyCount { batch: 8 }),
+            request(QueueRequestKind::EarlyCount {
+                batch: 8,
+                awaits_confirm: false,
+            }),
         ),
         (
             "needs-commit-10",

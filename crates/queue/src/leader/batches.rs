@@ -12,6 +12,7 @@ use crate::queue::{Admission, QueueChange, QueueEnv};
 use crate::types::refused_items::RefusedItems;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use warren_model::message::preload;
 use warren_model::stream::StreamPayload;
 use warren_model::{
@@ -24,12 +25,15 @@ const ALREADY_SETTLED: QueueId = QueueId(0);
 /// Replaces the position of a settlement that was ignored ahead of its batch. No message has this
 /// position. The settlement could otherwise still remove a message that was reported as released.
 const ALREADY_IGNORED: u64 = 0;
+/// See [`QueueLeader::expect_burst`].
+const BURST_DELAY: Duration = Duration::from_millis(5);
 
 /// A shard leader's bookkeeping for the batches of its sessions.
 #[derive(Debug, Default)]
 pub(super) struct BatchIntake {
-    /// The number of each session's last batch accepted in this term.
-    accepted: BTreeMap<SessionId, u64>,
+    /// The number of each session's last batch accepted in this term, and the time until which its
+    /// next one may wait for others.
+    accepted: BTreeMap<SessionId, (u64, Duration)>,
     /// The latest ended incarnation of each node. The shard state no longer has sequence numbers
     /// for its sessions, so their batches would be skipped.
     ended: BTreeMap<NodeId, Incarnation>,
@@ -198,7 +202,18 @@ impl QueueLeader {
 
     /// Whether this leader has admitted a session's batch. It may instead be waiting, or have been lost.
     pub(super) fn has_accepted(&self, session: SessionId, number: u64) -> bool {
-        (self.term.as_ref()).is_some_and(|term| term.intake.accepted.get(&session) >= Some(&number))
+        let last = (self.term.as_ref()).and_then(|term| term.intake.accepted.get(&session));
+        last.is_some_and(|(last, _)| *last >= number)
+    }
+
+    /// Lets a session's next batch wait briefly, if it arrives soon. A client that redeclares between its
+    /// publishes would otherwise cause a commit for each, although neither it nor a consumer awaits them.
+    pub(super) fn expect_burst(&mut self, session: SessionId, now: Duration) {
+        if let Some(term) = &mut self.term
+            && let Some((_, due)) = term.intake.accepted.get_mut(&session)
+        {
+            *due = now + BURST_DELAY;
+        }
     }
 
     /// Retries the waiting batches. If `ended` names a session, only its batches are retried, and
@@ -238,7 +253,7 @@ impl QueueLeader {
             .rfind(|other| other.session == session);
         let waiting = waiting.map(|before| before.number);
         let mut last = waiting
-            .or(intake.accepted.get(&session).copied())
+            .or(intake.accepted.get(&session).map(|(last, _)| *last))
             .unwrap_or(0)
             .max(applied);
         if mutant!(GapAccepted) {
@@ -302,8 +317,13 @@ impl QueueLeader {
         }
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);
+        let previous = term
+            .intake
+            .accepted
+            .insert(session, (number, Duration::ZERO));
         let entry = if batch.is_urgent() {
-            term.proposals.urgently()
+            term.proposals
+                .due_by(previous.map_or(Duration::ZERO, |(_, due)| due))
         } else {
             term.proposals.lazily()
         };
@@ -331,7 +351,6 @@ impl QueueLeader {
             );
         }
         term.proposals.complete_if_large();
-        term.intake.accepted.insert(session, number);
         if !admitted.refused.is_empty() {
             let refusals = BatchRefusals::new(&batch.items, admitted.refused, step.now.level);
             term.intake

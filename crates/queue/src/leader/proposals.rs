@@ -68,7 +68,12 @@ impl EntryPipeline {
 
     /// Returns the pending entry and makes it due immediately, for a change that is being awaited.
     pub(super) fn urgently(&mut self) -> &mut EntryBuilder {
-        self.deadline = Some(Duration::ZERO);
+        self.due_by(Duration::ZERO)
+    }
+
+    /// Returns the pending entry and makes it due at `time` at the latest.
+    pub(super) fn due_by(&mut self, time: Duration) -> &mut EntryBuilder {
+        self.deadline = Some(self.deadline.map_or(time, |due| due.min(time)));
         &mut self.pending
     }
 

@@ -280,7 +280,10 @@ impl QueueClient {
             && let Some(batch) = self.publisher.last_batch_for(shard, queue.id)
             && self.handles.cluster.level() >= FeatureLevel::EARLY_COUNTS
         {
-            QueueRequestKind::EarlyCount { batch }
+            QueueRequestKind::EarlyCount {
+                batch,
+                awaits_confirm: self.publisher.has_tags(shard, batch),
+            }
         } else {
             QueueRequestKind::Count
         };

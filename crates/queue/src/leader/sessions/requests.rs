@@ -78,13 +78,21 @@ impl QueueLeader {
         if (self.queues.get(&id)).is_some_and(|served| served.is_duplicate_get(&request)) {
             return;
         }
-        if let QueueRequestKind::EarlyCount { batch } = request.kind
-            && !self.has_accepted(session, batch)
+        if let QueueRequestKind::EarlyCount {
+            batch,
+            awaits_confirm,
+        } = request.kind
         {
-            return step
-                .out
-                .outbox
-                .respond(session, request.id, QueueResponse::NeedsCommit);
+            if !self.has_accepted(session, batch) {
+                return step
+                    .out
+                    .outbox
+                    .respond(session, request.id, QueueResponse::NeedsCommit);
+            }
+            let counts = self.queues[&id].counts();
+            if !awaits_confirm && (counts.ready > 0 || counts.consumers == 0) {
+                self.expect_burst(session, step.now.monotonic);
+            }
         }
         if request.kind.consumer().is_some() {
             self.track_session_queue(session, id);

@@ -44,7 +44,13 @@ fn count(rig: &mut Rig, kind: QueueRequestKind) -> Option<u64> {
 fn counts(mut rig: Rig, more: &[TestMessage]) -> (Option<u64>, u64) {
     rig.is_stalled = true;
     assert_eq!(rig.publish([&[plain(1), plain(2)], more].concat()), None);
-    let early = count(&mut rig, QueueRequestKind::EarlyCount { batch: 1 });
+    let early = count(
+        &mut rig,
+        QueueRequestKind::EarlyCount {
+            batch: 1,
+            awaits_confirm: false,
+        },
+    );
     assert_eq!(count(&mut rig, QueueRequestKind::Count), Some(0));
     rig.commit_all();
     (early, count(&mut rig, QueueRequestKind::Count).unwrap())
@@ -103,7 +109,39 @@ fn early_count_needs_commit_if_it_overtakes_its_batch() {
     let mut rig = queue(|_| ());
     rig.publish([plain(1)]);
     assert_eq!(
-        count(&mut rig, QueueRequestKind::EarlyCount { batch: 2 }),
+        count(
+            &mut rig,
+            QueueRequestKind::EarlyCount {
+                batch: 2,
+                awaits_confirm: false
+            }
+        ),
         None
     );
+}
+
+#[test]
+fn publishes_between_redeclares_share_an_entry_unless_they_are_awaited() {
+    for (awaits_confirm, has_consumer, entries) in
+        [(false, false, 2), (true, false, 9), (false, true, 9)]
+    {
+        let mut rig = queue(|_| ());
+        if has_consumer {
+            rig.consume(1, 0, 0);
+        }
+        let before = rig.env.log.len();
+        for batch in 1..=9 {
+            rig.publish([plain(batch)]);
+            rig.request(QueueRequestKind::EarlyCount {
+                batch,
+                awaits_confirm,
+            });
+        }
+        rig.advance(5);
+        assert_eq!(
+            (rig.env.log.len() - before, rig.outcomes.len()),
+            (entries, 9)
+        );
+        assert!(rig.publish([plain(10)]).is_some(), "the burst has ended");
+    }
 }
