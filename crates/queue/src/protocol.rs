@@ -524,7 +524,7 @@ pub enum QueueResponse {
     Survey(Box<Survey>),
     /// The get must be repeated with memory for a body of this size. Requires feature level 10.
     NeedsReservation(u32),
-    /// The leader cannot tell the result of an `EarlyCount`. The session must send `Count` once its batch
+    /// The leader cannot predict the result of an `EarlyCount`. The session must send `Count` once its batch
     /// has an outcome.
     NeedsCommit,
     /// The response to [`QueueOperation::Search`].

@@ -8,7 +8,7 @@
 //! Invariant: each queue's messages are sent in ascending order of position. The chunks of an
 //! interrupted transfer are therefore a valid base for the next one.
 //!
-//! Cost: a copy of the queue indexes. The reader pins only what it has yet to read.
+//! Cost: a copy of the queue indexes. The reader pins only the data that it has yet to read.
 
 pub mod base;
 pub mod incoming;

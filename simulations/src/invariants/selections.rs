@@ -4,7 +4,7 @@
 use crate::message::MessageId;
 use std::collections::BTreeSet;
 
-/// What the only client of a queue without consumers knows about its messages.
+/// The expected messages of a queue that has one client and no consumers.
 #[derive(Default)]
 pub(crate) struct Selections {
     /// The confirmed messages that no operation has selected.

@@ -5,7 +5,7 @@
 //!
 //! The ranking prefers, in this order, a voter that responds, has caught up, reports the mildest fault, has
 //! a working disk, is the placement's next choice, and has the longest log. A voter whose disk hangs is
-//! never chosen. A leader that fails chooses nobody. The first voter to stand for election then wins, if its
+//! never chosen. A leader that fails names no successor. The first voter to stand for election then wins, if its
 //! log is as new as a majority's. A shard's preferred leader asks for the leadership once it has caught up.
 
 use warren_model::NodeId;

@@ -216,7 +216,7 @@ impl DataGenerations {
         self.inner.state.lock().handle_history(peer, history);
     }
 
-    /// Adopts what a verified peer knows of third nodes. Neither node may be rolled back.
+    /// Adopts a verified peer's records of third nodes. Neither node may be rolled back.
     pub fn adopt_histories(&self, theirs: PeerHistories) {
         self.inner.state.lock().adopt_histories(theirs);
     }

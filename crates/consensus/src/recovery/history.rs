@@ -128,7 +128,7 @@ impl HistoryRecord {
         }
     }
 
-    /// Records the history that `node` has presented, which supersedes what others have passed on.
+    /// Records the history that `node` has presented, which supersedes any relayed one.
     pub(super) fn set_direct(&mut self, node: NodeId, history: DataHistory) {
         self.indirect.retain(|(other, _)| *other != node);
         self.peers.insert(node, history);

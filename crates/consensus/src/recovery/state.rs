@@ -245,7 +245,7 @@ impl RecoveryState {
         self.presented.insert(peer, history.clone());
     }
 
-    /// Adopts what a verified peer knows of the nodes that are not linked with this one. This node may
+    /// Adopts a verified peer's records of the nodes that are not linked with this one. This node may
     /// receive that peer's entries, and then lead on its side of a fork.
     pub(super) fn adopt_histories(&mut self, theirs: PeerHistories) {
         for (node, history) in theirs.indirect.into_iter().chain(theirs.direct) {
@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn linked_member_supersedes_what_others_know_of_it() {
+    fn linked_member_supersedes_relayed_records_of_it() {
         let abandoned = follower_of(900, 1).peer_histories();
         let mut state = RecoveryState::default();
         state.adopt_histories(abandoned.clone());

@@ -297,7 +297,7 @@ impl QueueBrowser {
     }
 }
 
-/// Returns the part of a message's id that tells it from a later message at the same position.
+/// Returns the part of a message's id that distinguishes it from a later message at the same position.
 fn digest_of(queue: QueueRef, message: &BrowsedMessage) -> u64 {
     let mut context = Context::new(&SHA256);
     context.update(&queue.id.0.to_be_bytes());

@@ -21,7 +21,7 @@ const IN_FLIGHT_MAX: usize = 4;
 /// The size at which an entry is closed; it may overshoot by one batch. Followers can receive and
 /// store a few MiB within their timeouts, however many clients publish at once.
 const ENTRY_BYTES: usize = 8 << 20;
-/// How long changes that nobody awaits, such as settlements, wait to share an entry. A shard whose
+/// How long changes that no client awaits, such as settlements, wait to share an entry. A shard whose
 /// queues are only consumed from therefore syncs about 20 times per second.
 const LAZY_DELAY: Duration = Duration::from_millis(50);
 

@@ -17,7 +17,7 @@ pub struct Selector {
     pub max_age_ms: Option<u64>,
 }
 
-/// What happens to the messages that a search finds.
+/// The action on the messages that a search finds.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SearchPurpose {
     Read,

@@ -40,7 +40,7 @@ const CHUNK_SIZE: usize = 512;
 const CHANGE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of policies in a change. Each may be matched against all queues.
 pub const POLICIES_MAX: usize = 1000;
-/// An upper bound for what the history adds to the key and the values of a record.
+/// An upper bound for the bytes that the history adds to the key and the values of a record.
 const RECORD_OVERHEAD: usize = 13;
 
 /// The difference between a file and a virtual host.
@@ -107,7 +107,7 @@ pub fn plan_topology<T: Deref<Target = Table>>(
     })
 }
 
-/// Returns a predicate that tells the history's record of `change` from those of concurrent changes.
+/// Returns a predicate that distinguishes the history's record of `change` from those of concurrent changes.
 pub fn is_record_of(change: &TopologyChange) -> impl Fn(&Change<'_>) -> bool + Send + use<> {
     let first = change.put.first().or(change.remove.first());
     let (key, _) = first.map(to_record).unwrap_or_default();

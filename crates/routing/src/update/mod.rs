@@ -3,7 +3,7 @@
 //! The proposer turns a wanted definition into an [`ArgumentUpdate`] with [`plan`]. Both it and `apply`
 //! check the [`rules`]. The replaced arguments are kept as the object's [`previous`] ones.
 //!
-//! Cost: O(n log n) in the number of arguments, whatever the object's bindings.
+//! Cost: O(n log n) in the number of arguments, regardless of the object's bindings.
 
 mod plan;
 pub(crate) mod previous;
@@ -94,7 +94,7 @@ impl Table {
         })
     }
 
-    /// Stores valid arguments, and recomputes what the table derives from them.
+    /// Stores valid arguments, and recomputes the settings that the table derives from them.
     pub(crate) fn set_argument_state(&mut self, state: ArgumentState, applied: &mut ApplyOutput) {
         let (key, before) = self.record_of(state.slot);
         self.set_previous_arguments(&key, state.previous, applied);

@@ -8,7 +8,7 @@
 //! Checks that need a steady period, or run on other threads, are *aligned* instead: they wake at the
 //! multiples of their periods, and so together.
 //!
-//! A node is *alone* while it is the only member, serves clients and has no link. Nobody awaits its
+//! A node is *alone* while it is the only member, serves clients and has no link. No peer awaits its
 //! heartbeats, so they tick only with the aligned checks, and a sleep may be extended to the next tick.
 //! Every sleep has a deadline, so nothing depends on the announcements.
 

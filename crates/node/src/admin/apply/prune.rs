@@ -19,7 +19,7 @@ const BATCH_QUEUES: usize = 512;
 /// How long the leaders get to report their queues.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What would be lost with a queue.
+/// The loss that deleting a queue would cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueUsage {
     /// The ready, unacked, delayed and parked messages.

@@ -5,7 +5,7 @@
 //! Sessions answer at once, and the queue waits for them, so the order of the answers does not matter.
 //!
 //! A consumer whose channel is full leaves the rotation, and the queue *requests* permits, which arrive
-//! after an ack. Nobody waits for those, so a slow consumer does not delay the others during a backlog.
+//! after an ack. No round waits for those, so a slow consumer does not delay the others during a backlog.
 //!
 //! Invariant: a queue keeps permits only while it waits for the answer to an offer, and for one round.
 //! No answer waits for permits, so queues that share channels cannot deadlock.
@@ -19,7 +19,7 @@ use warren_model::{ConsumerId, FeatureLevel, mutant};
 /// A message that expires within this time goes to any consumer that can take it.
 const EXPIRY_MARGIN_MS: u64 = 100;
 
-/// What the queue knows about the prefetch limit of a consumer's channel.
+/// The queue's view of the prefetch limit of a consumer's channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Permits {
     /// The channel has no limit.
@@ -200,7 +200,7 @@ impl Consumers {
             .map_or(Permits::Unneeded, |index| self.get(index).permits)
     }
 
-    /// Offers the consumers of the highest priority what round-robin would give each of `ready` messages.
+    /// Offers the consumers of the highest priority their round-robin shares of `ready` messages.
     fn begin_round(&mut self, ready: u64, until_ms: u64, sink: &mut impl EventSink) {
         let highest = self.rotation.front().map(|(priority, _)| *priority);
         let members: Vec<u32> = (self.rotation.iter())

@@ -5,7 +5,7 @@
 //!
 //! The queue asks the consumer whose turn it is, and no more consumers at once than it has messages. A
 //! consumer that was asked leaves the rotation, and returns to its front with the reservation. If its
-//! session reports a delay, the next one is asked. While an answer is missing, nobody is asked twice and
+//! session reports a delay, the next one is asked. While an answer is missing, no consumer is asked twice and
 //! lower priorities wait, or the nearest node would get most of a burst. An overdue answer counts as a
 //! delay, so a paused node does not stop the queue.
 //!

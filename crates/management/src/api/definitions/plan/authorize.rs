@@ -65,7 +65,7 @@ async fn check_removals(node: &Node, caller: &Access, removed: &[Definition]) ->
                 caller.require_policymaker()?;
                 continue;
             }
-            // Whoever may delete an object thereby deletes its bindings.
+            // A user who may delete an object thereby deletes its bindings.
             Definition::Binding(binding) if binding.ends().iter().any(|end| ends.contains(end)) => {
                 continue;
             }
