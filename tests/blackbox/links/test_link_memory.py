@@ -7,7 +7,8 @@ from launcher import TIMEOUT_S, Node
 from links import EVERYTHING, Site, shovel, until
 from targets import eventually
 
-SIZE = 15 << 20
+#: 17 messages leave room in the pool for the unread deliveries of links, which count up to 1 MiB each.
+SIZE = 29 << 19
 #: The node's 256 MiB, which the last message exceeds, and the virtual host's 128 MiB.
 HELD_MAX = 18 + 8
 LINKS = HELD_MAX + 4
