@@ -130,6 +130,7 @@ CASES = {
     "backup abort": Case(f"q --yes {IN}", **NONE),
     "message import": Case("{folder}/messages.jsonl"),
     "message publish": Case(f"--key q --payload x {IN}"), "message get": Case(f"q {IN}"), "message purge": Case(f"q --yes {IN}"),
+    "definitions plan": Case("{folder}/topology.yaml --vhost complete"), "definitions apply": Case("{folder}/topology.yaml --vhost complete --yes"),
     "definitions export": Case(), "definitions import": Case("{definitions}"), "check": Case("alarms"), "log level": Case(), "log tail": Case(),
     "password hash": Case("x", **ALONE), "cert generate": Case("n --folder {folder}", **ALONE), "completions": Case("bash", **ALONE),
     "config from-rabbitmq": Case("-", **ALONE),
@@ -179,6 +180,7 @@ def told(admin_cluster, tmp_path_factory):
     folder = tmp_path_factory.mktemp("complete")
     (folder / "tested.yaml").write_text("routing_tests: [{exchange: amq.topic, queues: []}]")
     (folder / "messages.jsonl").write_text('{"vhost": "complete", "queue": "q", "exchange": "", "routing_key": "q", "properties": {}, "payload": "x", "payload_encoding": "string"}')
+    (folder / "topology.yaml").write_text("exchanges: [{name: applied, type: topic}]")
     (folder / "new.json").write_text('{"vhosts": [{"name": "complete"}]}')
     for command in ("vhost declare complete", f"queue declare q --type quorum {IN}", f"queue declare s --type stream {IN}",
                     f"super-stream declare kept.s --partitions 1 {IN}", f"binding declare amq.topic q {IN}", "user declare tagless --new-password secret",

@@ -83,6 +83,13 @@ def test_apply_removes_the_drift_and_one_undo_restores_it(site):
     assert site.export() == before
 
 
+def test_rendered_template_selects_its_own_vhost(site):
+    text = f"---\n# Source: empty.yaml\n---\nqueues:\n- {{name: q, vhost: {site.vhost}}}\n"
+    warrenctl(site.node, "definitions", "apply", "-", "--yes", stdin=text)
+    warrenctl(site.node, "definitions", "plan", "-", "--exit-code", stdin=text)
+    assert site.queues() == ["q"]
+
+
 def test_apply_refuses_a_plan_only_if_its_objects_have_changed(site):
     file = topology("q", bound=["q"]) | policy("p")
     shown = site.post("plan", file, "")["id"]

@@ -48,15 +48,12 @@ impl DefinitionsFile {
         Self::parse(name, text)
     }
 
-    fn parse(name: String, mut text: String) -> Result<Self, Failure> {
+    fn parse(name: String, text: String) -> Result<Self, Failure> {
         if text.trim().is_empty() {
             return Err(Failure::Data(format!("{name}, line 1: the file is empty")));
         }
         let syntax = Syntax::detect(Path::new(&name), &text);
-        // Templates often end each document with the start of the next one.
-        if syntax == Syntax::Yaml && text.trim_end().ends_with("\n---") {
-            text.truncate(text.trim_end().len() - "---".len());
-        }
+        let text = syntax.without_empty_documents(text);
         let json =
             (syntax.parse(&text)).map_err(|error| Failure::Data(format!("{name} {error}")))?;
         if !json.is_object() {
@@ -153,7 +150,7 @@ mod tests {
 
     #[test]
     fn yaml_keeps_names_that_resemble_other_types() {
-        let text = "---\r\nqueues:\r\n- &first {name: no, durable: yes} # Norway\r\n- <<: *first\r\n  name: 007\r\n---\r\n";
+        let text = "---\r\n# Source: empty.yaml\r\n---\r\nqueues:\r\n- &first {name: no, durable: yes} # Norway\r\n- <<: *first\r\n  name: 007\r\n---\r\n";
         let queues = json!([{"name": "no", "durable": true}, {"name": "007", "durable": true}]);
         assert_eq!(read(text).unwrap().json, json!({"queues": queues}));
     }

@@ -53,6 +53,27 @@ impl Syntax {
         }
     }
 
+    /// Turns the empty documents with which a rendered template may start into comments. All lines
+    /// keep their numbers.
+    pub(super) fn without_empty_documents(self, mut text: String) -> String {
+        if self == Self::Yaml {
+            let is_empty =
+                |line: &&str| matches!(line.split('#').next().map(str::trim), Some("" | "---"));
+            let len: usize = text
+                .split_inclusive('\n')
+                .take_while(is_empty)
+                .map(str::len)
+                .sum();
+            let comments = text[..len].replace("---", "#");
+            text.replace_range(..len, &comments);
+            // Templates often end each document with the start of the next one.
+            if text.trim_end().ends_with("\n---") {
+                text.truncate(text.trim_end().len() - "---".len());
+            }
+        }
+        text
+    }
+
     pub(super) fn parse(self, text: &str) -> Result<Value, SyntaxError> {
         if self == Self::Json {
             return Ok(serde_json::from_str(text)?);
