@@ -83,6 +83,21 @@ def test_new_priorities_order_ready_and_unacked_messages(node, channel, durable)
     assert drain(channel, queue) == [9, 5, 3, 1]
 
 
+def test_scan_fails_if_the_order_changes(node, channel):
+    def search(query):
+        return node.api().request("POST", "queues", "/", "scanned", "messages", "search", body={}, query=query)[1]
+
+    channel.queue_declare("scanned", durable=True)
+    publish(channel, "scanned", 1, 5, 9)
+    rest = "from=" + search("count=1")["from"]
+    update(node, "scanned", {"x-max-length": 100})
+    assert len(search(rest)["messages"]) == 2
+    for arguments, remove in [({"x-max-priority": 9}, []), ({"x-group-by": "routing-key"}, ["x-max-priority"])]:
+        update(node, "scanned", arguments, remove)
+        with pytest.raises(ApiError, match="409"):
+            search(rest)
+
+
 def test_losses_need_consent_and_reach_the_new_dead_letter_exchange(node, channel):
     for queue in ("bounded", "dead"):
         channel.queue_declare(queue, durable=True)
