@@ -100,7 +100,7 @@ pub use config::{
     Config, FirstUser, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, Stamping,
 };
 pub use connection::registry::{
-    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOrigin, TlsPeer,
+    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOrigin, ConnectionOutline, TlsPeer,
 };
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use connection::stream::StreamListener;

@@ -1,5 +1,6 @@
 """A request wakes only the connections that it concerns. The nodes count those wake-ups in a metric."""
 
+import json
 import re
 from contextlib import ExitStack
 from urllib.error import HTTPError
@@ -59,6 +60,28 @@ def consume(connection):
 @pytest.mark.parametrize("path", ["/api/overview", "/api/vhosts", "/api/queues", "/api/consumers/shop", "/api/connections/gone", "/metrics"])
 def test_polled_route_wakes_no_unrelated_connection(cluster, path):
     assert wake_ups(cluster, path) < BYSTANDERS
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "connections?page=2&page_size=3",
+        "connections?page=1&page_size=3&name=127&sort_reverse=true",
+        "connections?page=1&name=nobody",
+        "channels?page=2&page_size=3",
+    ],
+)
+def test_page_wakes_only_its_connections(cluster, path):
+    api = cluster.nodes[0].api()
+
+    def page(order):
+        url = f"http://{HOST}:{api.port}/api/{path}&columns=name,node,state{order}"
+        with build_opener(ProxyHandler({})).open(Request(url, headers={"Authorization": api.authorization}), timeout=TIMEOUT_S) as response:
+            return json.load(response)
+
+    assert wake_ups(cluster, f"/api/{path}") < BYSTANDERS
+    # Sorting by a field that all rows share asks every connection, and keeps the order.
+    eventually(lambda: page("") == page("&sort=vhost"), TIMEOUT_S)
 
 
 @pytest.mark.suite("scenarios")

@@ -5,7 +5,9 @@
 
 use crate::admin::Admin;
 use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
-use crate::connection::registry::{ClientGauges, ConnectionCounts, ConnectionInfo};
+use crate::connection::registry::{
+    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOutline,
+};
 use crate::stats::connection_filter::{ConnectionFilter, UsedQueues};
 use crate::stats::protocol::ClientProtocol;
 use serde::{Deserialize, Serialize};
@@ -27,6 +29,16 @@ pub(super) struct ConnectionPage {
     more: Option<u64>,
     /// The connections that were counted instead of listed.
     counted: ConnectionCounts,
+    /// The connections that were outlined instead of listed.
+    outlines: Vec<ConnectionOutline>,
+}
+
+/// What a node is asked to return about the selected connections.
+#[derive(Clone, Copy)]
+enum Wanted {
+    List(ConnectionDetail),
+    Outlines,
+    Count,
 }
 
 impl Admin {
@@ -39,8 +51,28 @@ impl Admin {
     ) -> NodeResponses<Vec<ConnectionInfo>> {
         let until = Instant::now() + timeout;
         let list = |node| async move {
-            let all = self.read_pages(node, filter, Some(detail), until).await?;
+            let all = self
+                .read_pages(node, filter, Wanted::List(detail), until)
+                .await?;
             Some(all.items)
+        };
+        self.cluster.request_all(list).await
+    }
+
+    /// Like [`Self::connections`], but wakes no connection.
+    pub async fn connection_outlines(
+        &self,
+        filter: &ConnectionFilter,
+        timeout: Duration,
+    ) -> NodeResponses<Vec<ConnectionOutline>> {
+        let until = Instant::now() + timeout;
+        let list = |node| async move {
+            let mut all = self
+                .read_pages(node, filter, Wanted::Outlines, until)
+                .await?;
+            all.outlines
+                .extend(all.items.iter().map(ConnectionInfo::outline));
+            Some(all.outlines)
         };
         self.cluster.request_all(list).await
     }
@@ -52,7 +84,7 @@ impl Admin {
         timeout: Duration,
     ) -> ConnectionCounts {
         let until = Instant::now() + timeout;
-        let count = |node| self.read_pages(node, filter, None, until);
+        let count = |node| self.read_pages(node, filter, Wanted::Count, until);
         let mut sum = ConnectionCounts::default();
         for (_, all) in self.cluster.request_all(count).await.responses {
             let listed = (all.items.iter())
@@ -64,28 +96,39 @@ impl Admin {
         sum
     }
 
-    /// Reads all pages of one node. Without a `detail`, asks it to count the connections.
+    /// Reads all pages of one node.
     async fn read_pages(
         &self,
         node: NodeId,
         filter: &ConnectionFilter,
-        detail: Option<ConnectionDetail>,
+        wanted: Wanted,
         until: Instant,
     ) -> Option<ConnectionPage> {
-        let (mut items, mut after) = (Vec::new(), 0);
+        let (mut items, mut outlines, mut after) = (Vec::new(), Vec::new(), 0);
         loop {
             let request = AdminRequest::Connections {
                 after,
-                detail: detail.unwrap_or_default(),
+                detail: match wanted {
+                    Wanted::List(detail) => detail,
+                    Wanted::Outlines | Wanted::Count => ConnectionDetail::default(),
+                },
                 only: None,
                 filter: Box::new(filter.clone()),
-                count: detail.is_none(),
+                count: matches!(wanted, Wanted::Count),
+                outline: matches!(wanted, Wanted::Outlines),
             };
             let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
             items.extend(page.items.into_iter().filter(|info| filter.matches(info)));
+            outlines.extend(page.outlines);
             match page.more {
                 Some(more) if more > after => after = more,
-                Some(_) | None => return Some(ConnectionPage { items, ..page }),
+                Some(_) | None => {
+                    return Some(ConnectionPage {
+                        items,
+                        outlines,
+                        ..page
+                    });
+                }
             }
         }
     }
@@ -123,6 +166,7 @@ impl Admin {
                 only: Some(only),
                 filter: Box::default(),
                 count: false,
+                outline: false,
             };
             let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
             // A release that ignores `only` may end its page before or after the last number.
@@ -166,6 +210,18 @@ impl Admin {
         }
     }
 
+    /// Answers a request for outlines.
+    pub(super) fn outline_page(&self, after: u64, filter: &ConnectionFilter) -> ConnectionPage {
+        let entries = self.registry.select(filter, after, CONNECTIONS_PER_PAGE);
+        ConnectionPage {
+            more: entries
+                .get(CONNECTIONS_PER_PAGE - 1)
+                .map(|last| last.info.number),
+            outlines: entries.iter().map(|entry| entry.outline()).collect(),
+            ..ConnectionPage::default()
+        }
+    }
+
     /// Answers a request to list connections.
     pub(super) async fn list_page(
         &self,
@@ -192,7 +248,7 @@ impl Admin {
         ConnectionPage {
             more: items.get(CONNECTIONS_PER_PAGE - 1).map(|last| last.number),
             items,
-            counted: ConnectionCounts::default(),
+            ..ConnectionPage::default()
         }
     }
 }

@@ -166,9 +166,11 @@ pub(crate) async fn execute_request(
             only,
             filter,
             count,
+            outline,
         } => {
             let page = match count {
                 true => admin.count_page(&filter),
+                false if outline => admin.outline_page(after, &filter),
                 false => admin.list_page(after, detail, only, &filter).await,
             };
             serde_json::to_vec(&page).ok()
@@ -327,6 +329,7 @@ mod tests {
                 detail: ConnectionDetail::Connections,
                 only: None,
                 count: false,
+                outline: false,
                 filter,
             }) if filter == Box::default()
         ));

@@ -37,6 +37,9 @@ pub(crate) enum AdminRequest {
         /// Whether to count the connections instead. An older release lists them.
         #[serde(default)]
         count: bool,
+        /// Whether to return only their outlines. An older release lists them.
+        #[serde(default)]
+        outline: bool,
     },
     Node,
     /// Publish counts of the exchanges that sort after `after`, or of the single exchange `only`.

@@ -5,6 +5,7 @@ use super::connections::{
     in_scope, visible_connections,
 };
 use super::consumers::consumer_rows;
+use super::pages::ConnectionRows;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::stats::channel_stats_json;
@@ -25,6 +26,15 @@ pub(crate) async fn list(
         protocol: Some(ClientProtocol::Amqp091),
         ..in_scope(&scope)
     };
+    // Only a connection knows the numbers in its channels' names.
+    if listing.is_page_in_order(&[]) && !listing.has_name_filter() {
+        let rows = ConnectionRows {
+            detail: ConnectionDetail::Channels,
+            count: |outline| outline.channels,
+            build: channel_rows,
+        };
+        return rows.page(&node, &access, filter, &listing).await;
+    }
     let (all, headers) =
         visible_connections(&node, &access, ConnectionDetail::Channels, filter).await;
     let rows = listing.apply(all.iter().flat_map(channel_rows).collect())?;

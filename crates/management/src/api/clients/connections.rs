@@ -5,6 +5,7 @@
 //! `monitoring` or `administrator` tag sees only their own connections. Users may always close
 //! their own connections.
 
+use super::pages::ConnectionRows;
 use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::json::arguments;
@@ -102,6 +103,14 @@ pub(crate) async fn list(
     listing: Listing,
 ) -> ListResponse {
     let filter = in_scope(&scope);
+    if listing.is_page_in_order(&["name"]) {
+        let rows = ConnectionRows {
+            detail: ConnectionDetail::Connections,
+            count: |_| 1,
+            build: |conn| vec![connection_json(conn)],
+        };
+        return rows.page(&node, &access, filter, &listing).await;
+    }
     let (all, headers) =
         visible_connections(&node, &access, ConnectionDetail::Connections, filter).await;
     let rows = listing.apply(all.iter().map(connection_json).collect())?;

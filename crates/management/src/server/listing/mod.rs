@@ -129,6 +129,40 @@ impl Listing {
         filter.is_none_or(|filter| filter.is_match(name))
     }
 
+    /// Returns whether the request has a name filter.
+    pub(crate) fn has_name_filter(&self) -> bool {
+        self.page.as_ref().is_some_and(|page| page.filter.is_some())
+    }
+
+    /// Returns whether the request is for a page of a list whose own order is by the fields `order`.
+    pub(crate) fn is_page_in_order(&self, order: &[&str]) -> bool {
+        self.page.is_some() && (self.sort.is_empty() || self.sort == order)
+    }
+
+    /// Keeps only the requested page of items that need no sorting.
+    pub(crate) fn page_in_order<T>(
+        &self,
+        mut selection: Selection<T>,
+    ) -> Result<Selection<T>, Error> {
+        if self.reverse {
+            selection.items.reverse();
+        }
+        self.paginate(selection)
+    }
+
+    /// Builds the response for a selected page. `row` returns `None` for an item that has gone.
+    pub(crate) fn render<T>(
+        &self,
+        page: Selection<T>,
+        row: impl FnMut(T) -> Option<Value>,
+    ) -> Value {
+        self.to_json(Selection {
+            items: page.items.into_iter().filter_map(row).collect(),
+            total: page.total,
+            filtered: page.filtered,
+        })
+    }
+
     /// Returns the index range of the requested page in a list of `len` items.
     fn page_range(&self, len: usize) -> Result<Range<usize>, Error> {
         let Some(page) = &self.page else {

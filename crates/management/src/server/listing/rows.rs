@@ -243,13 +243,10 @@ impl Listing {
     pub(crate) async fn select_page<R: RowSource>(
         &self,
         rows: &R,
-        mut selection: Selection<R::Item>,
+        selection: Selection<R::Item>,
     ) -> Result<Selection<R::Item>, Error> {
         if self.sort.is_empty() {
-            if self.reverse {
-                selection.items.reverse();
-            }
-            return self.paginate(selection);
+            return self.page_in_order(selection);
         }
         let mut keys = SortKeys {
             paths: self.sort.clone(),

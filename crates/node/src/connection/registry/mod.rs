@@ -8,11 +8,13 @@
 //! Cost: a request wakes only the connections that its [`ConnectionFilter`] selects.
 
 mod index;
+mod outline;
 mod registration;
 #[cfg(test)]
 mod tests;
 mod totals;
 
+pub use outline::ConnectionOutline;
 pub(crate) use registration::{QueueUse, Registration};
 pub use totals::{ClientGauges, ConnectionCounts};
 
