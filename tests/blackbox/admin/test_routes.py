@@ -83,6 +83,7 @@ CHANGES = [
     ("PUT", "exchanges/%2F/w", {"type": "direct"}), ("DELETE", "exchanges/%2F/w", None), ("PUT", "queues/%2F/w", {}), ("DELETE", "queues/%2F/w", None),
     ("POST", "queues/%2F/w/update", {"remove": ["a"]}), ("POST", "exchanges/%2F/w/update", {"remove": ["a"]}),
     ("POST", "bindings/%2F/e/amq.topic/q/w", {}), ("POST", "definitions", {}), ("POST", "definitions/%2F", {}),
+    ("POST", "definitions/%2F/plan", {"queues": []}), ("POST", "definitions/%2F/apply", {"queues": []}),
     ("POST", "exchanges/%2F/amq.topic/publish", {"properties": {}, "routing_key": "", "payload": "", "payload_encoding": "string"}),
     ("POST", "queues/%2F/w/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"}), ("DELETE", "queues/%2F/w/contents", None),
     ("POST", "streams/%2F/ws/truncate", {"all": True}), ("PUT", "streams/%2F/ws/offsets/a", {"offset": 1}), ("DELETE", "streams/%2F/ws/offsets/a", None),
