@@ -232,6 +232,19 @@ def priorities_with_deadlines(driver: Driver) -> None:
     driver.send(channel, itertools.repeat(block, LOAD // 100 // len(block)))
 
 
+@workload("Effects", "Conditions", "Long queues", may_block=True)
+def reordered_and_searched_backlog(driver: Driver) -> None:
+    driver.declare("q")
+    channel, api, queue = driver.channel(), driver.cluster.api(1), ("queues", driver.vhost, "q")
+    block = [channel.publish_bytes("", "q", (b"good" if n else b"evil") * 64, properties={"priority": n % 10}) for n in range(2000)]
+    driver.send(channel, itertools.repeat(block, LOAD // 256 // len(block)))
+    api.post(*queue, "update", body={"arguments": {"x-max-priority": 9}})
+    for action, text in [("search", "absent"), ("delete", "evil")]:
+        query = ""
+        while (page := api.request("POST", *queue, "messages", action, body={"body_contains": text}, query=query)[1])["more"]:
+            query = f"from={page['from']}"
+
+
 @workload("Dead letters", "Parked messages", "x-dead-letter-*", "x-max-length*", "x-overflow", "x-delivery-limit", may_block=True)
 def dead_letters(driver: Driver) -> None:
     driver.declare("target", durable=False)
@@ -537,13 +550,13 @@ BOUNDED = {
     ),
     "It is one setting of an exchange, queue, consumer or connection.": (
         *("Arguments and policies", "Durable exchanges", "Leader placement", "Update a secret", "URIs", "x-expires", "x-consumer-*", "x-cancel-on-ha-failover"),
-        *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size"),
+        *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size", "x-super-stream", "Deploy applications afterwards"),
     ),
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages", "The management link"),
     "It is a header that stands for a property, and counts with its message.": ("x-message-id", "x-correlation-id", "x-group-id"),
-    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams", "Find blocked groups"),
+    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams", "Find blocked groups", "HTTP", "Losses"),
     "The section describes no state of a node.": (
         *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
-        *("What clients see during a failure", "Addresses", "Addresses and load balancers"),
+        *("What clients see during a failure", "Addresses", "Addresses and load balancers", "What cannot change"),
     ),
 }
