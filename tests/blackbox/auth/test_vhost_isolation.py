@@ -61,6 +61,10 @@ BODIES = {
     "NewConsume": {"close": True},
     "NewMove": {"queue": "moved"},
     "NewReturn": {"dry_run": False},
+    "NewSearch": {"min_age_ms": 0},
+    "NewMessageDeletion": {"min_age_ms": 1},
+    "ArgumentUpdate": {"arguments": {"note": "changed"}},
+    "Definitions": {"queues": [{"name": "applied"}]},
     "NewTruncation": {"all": True},
     "NewOffset": {"offset": 0},
     "NewSuperStream": {"partitions": 1},
@@ -300,14 +304,20 @@ def test_no_route_reaches_another_vhost(broker):
         """Names the virtual host in the path, the query and the body."""
         target = path.replace(quote("{vhost}"), quote(vhost, safe=""))
         query = {"vhost": vhost, "queue": "known", "exchange": "known", "routing_key": "key"} if vhost else {}
-        body = body if body is None else body | {"vhost": vhost}
-        # The node closes a connection whose body it has not read, so none is reused.
-        connection = http.client.HTTPConnection(HOST, broker.node.http, timeout=60)
-        with contextlib.closing(connection):
-            data = None if body is None else json.dumps(body)
-            connection.request(method.upper(), f"{target}?{urlencode(query)}", data, {"Authorization": user.authorization})
-            response = connection.getresponse()
-            return response.status, response.read().decode()
+        if body is not None:
+            # A route that selects messages takes this condition only in its body.
+            query.pop("routing_key", None)
+        # A route that refuses unknown fields gets the plain body too.
+        for data in [None] if body is None else [json.dumps(body | {"vhost": vhost}), json.dumps(body)]:
+            # The node closes a connection whose body it has not read, so none is reused.
+            connection = http.client.HTTPConnection(HOST, broker.node.http, timeout=60)
+            with contextlib.closing(connection):
+                connection.request(method.upper(), f"{target}?{urlencode(query)}", data, {"Authorization": user.authorization})
+                response = connection.getresponse()
+                status, text = response.status, response.read().decode()
+            if vhost != OWN or status != 400 or "unknown field 'vhost'" not in text:
+                break
+        return status, text
 
     for template, method, operation in operations(broker.admin.get("openapi.json")):
         names, body = re.findall(r"\{(.*?)\}", template), body_of(operation)

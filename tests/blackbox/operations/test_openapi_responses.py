@@ -80,6 +80,8 @@ CHANGES = {
     ("post", "/api/queues/{vhost}/{queue}/delayed/purge"): None,
     ("post", "/api/queues/{vhost}/{queue}/consume"): {"count": 1},
     ("post", "/api/streams/{vhost}/{queue}/truncate"): {"before": 1},
+    ("post", "/api/queues/{vhost}/{queue}/update"): {"arguments": {"x-max-length": 1000}},
+    ("post", "/api/exchanges/{vhost}/{exchange}/update"): {"arguments": {"alternate-exchange": "amq.fanout"}},
     ("post", "/api/auth/explain"): {"user": "guest", "password": "guest"},
     ("post", "/api/restores/{id}/check"): None,
     ("post", "/api/restores/{id}/begin"): None,
