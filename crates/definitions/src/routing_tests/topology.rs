@@ -10,6 +10,7 @@ use crate::scratch::{PLACEHOLDER_SESSION, cluster_commands};
 use crate::{Fields, Invalid};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
+use warren_model::command::ReplayStep;
 use warren_model::{Command, CommandOutcome, Definition, FeatureLevel};
 use warren_protocol::NOT_FOUND;
 use warren_routing::{ApplyOutput, Table};
@@ -58,7 +59,20 @@ impl Topology {
                 topology.add(position, definition)
             })?;
         }
+        topology.finish_replays();
         Ok(topology)
+    }
+
+    /// Activates the bindings that wait for their exchange's history, which is empty.
+    fn finish_replays(&mut self) {
+        for history in Vec::from_iter(self.table.pending_replays()) {
+            self.apply(Command::Replay(Box::new(ReplayStep::Begin(history))));
+            self.apply(Command::Replay(Box::new(ReplayStep::Finish {
+                history,
+                round: self.table.index(),
+                failed: Vec::new(),
+            })));
+        }
     }
 
     fn add_vhost(&mut self, name: &str) {
