@@ -12,7 +12,7 @@ use crate::record::{self, BindingKey};
 use crate::table::Table;
 use std::collections::BTreeSet;
 use warren_model::command::{Binding, Destination, ReplayStep};
-use warren_model::{QueueId, QueueRef};
+use warren_model::{Definition, QueueId, QueueRef};
 
 /// The round number of a binding that waits for a round.
 const WAITING: u64 = 0;
@@ -108,6 +108,23 @@ impl Table {
             self.remove_from_matcher(number);
             self.put_pending(number, WAITING, applied);
             applied.events.push(TableEvent::ReplayNeeded);
+        }
+    }
+
+    /// Begins a round for those bindings among `definitions` that wait for one. Publishes are then held
+    /// from this log entry on, instead of passing the bindings by.
+    pub(crate) fn begin_replays(&mut self, definitions: &[Definition], applied: &mut ApplyOutput) {
+        let mut histories = BTreeSet::new();
+        for definition in definitions {
+            if let Definition::Binding(binding) = definition
+                && self.awaits_replay(binding)
+                && let Some(history) = self.history_by_name(&binding.vhost, &binding.source)
+            {
+                histories.insert(history.id);
+            }
+        }
+        for id in histories {
+            self.apply_replay_step(&ReplayStep::Begin(id), applied);
         }
     }
 
