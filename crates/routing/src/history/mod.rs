@@ -47,6 +47,8 @@ pub(crate) struct History {
     retention: Retention,
     /// Bindings that wait for a round to begin.
     waiting: BTreeSet<u32>,
+    /// The bindings that wait for a round, and hold publishes meanwhile.
+    holding: BTreeSet<u32>,
     /// The bindings of the current round.
     replaying: BTreeSet<u32>,
     /// The number of the current round, if `replaying` is not empty.
@@ -54,8 +56,8 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub fn is_replaying(&self) -> bool {
-        !self.replaying.is_empty()
+    pub fn holds_publishes(&self) -> bool {
+        !self.replaying.is_empty() || !self.holding.is_empty()
     }
 
     /// Returns whether the message enters the history.
@@ -187,6 +189,7 @@ impl Table {
             slot,
             retention,
             waiting: BTreeSet::new(),
+            holding: BTreeSet::new(),
             replaying: BTreeSet::new(),
             round: 0,
         }));

@@ -4,6 +4,9 @@
 //! the exchange routes nothing, so its history stands still. Every message is therefore either in
 //! the history that the binding receives, or routed after the binding is live. The rounds are run by
 //! the `node` crate.
+//!
+//! A binding from an apply or an undo may replace another, so no message may pass it by. It is
+//! *holding* instead of waiting: the exchange already routes nothing before its round.
 
 use super::{History, Retention};
 use crate::command::apply::{ApplyOutput, TableEvent};
@@ -12,10 +15,12 @@ use crate::record::{self, BindingKey};
 use crate::table::Table;
 use std::collections::BTreeSet;
 use warren_model::command::{Binding, Destination, ReplayStep};
-use warren_model::{Definition, QueueId, QueueRef};
+use warren_model::{Definition, FeatureLevel, QueueId, QueueRef};
 
 /// The round number of a binding that waits for a round.
 const WAITING: u64 = 0;
+/// The round number of a binding that holds publishes while it waits.
+const HOLDING: u64 = u64::MAX;
 
 /// A round of replay that has begun.
 #[derive(Clone, Debug)]
@@ -49,7 +54,29 @@ impl History {
     /// Returns the bindings that are not live, each with its round number.
     pub(super) fn pending(&self) -> impl Iterator<Item = (u32, u64)> {
         let waiting = self.waiting.iter().map(|number| (*number, WAITING));
-        waiting.chain(self.replaying.iter().map(|number| (*number, self.round)))
+        let holding = self.holding.iter().map(|number| (*number, HOLDING));
+        waiting
+            .chain(holding)
+            .chain(self.replaying.iter().map(|number| (*number, self.round)))
+    }
+
+    /// Returns the round number of a binding, or `None` if it is live.
+    fn round_of(&self, number: u32) -> Option<u64> {
+        if self.waiting.contains(&number) {
+            Some(WAITING)
+        } else if self.holding.contains(&number) {
+            Some(HOLDING)
+        } else {
+            self.replaying.contains(&number).then_some(self.round)
+        }
+    }
+
+    fn bindings_in(&mut self, round: u64) -> &mut BTreeSet<u32> {
+        match round {
+            WAITING => &mut self.waiting,
+            HOLDING => &mut self.holding,
+            _ => &mut self.replaying,
+        }
     }
 }
 
@@ -64,15 +91,21 @@ impl Table {
         self.history_by_name(&binding.vhost, &binding.source)
             .is_some_and(|history| {
                 matches!(self.find_binding(binding), Ok(Some(number))
-                if history.waiting.contains(&number) || history.replaying.contains(&number))
+                if history.round_of(number).is_some())
             })
+    }
+
+    /// Returns whether publishes to an exchange wait for a round to end, given the id of its history
+    /// queue.
+    pub fn holds_publishes(&self, id: QueueId) -> bool {
+        self.history_by_id(id).is_some_and(History::holds_publishes)
     }
 
     /// Returns the current round of an exchange, given the id of its history queue.
     pub fn replay_round(&self, id: QueueId) -> Option<ReplayRound> {
         let history = self
             .history_by_id(id)
-            .filter(|history| history.is_replaying())?;
+            .filter(|history| !history.replaying.is_empty())?;
         let describe = |number: &u32| {
             let view = self.binding_view(*number);
             ReplayBinding {
@@ -111,20 +144,25 @@ impl Table {
         }
     }
 
-    /// Begins a round for those bindings among `definitions` that wait for one. Publishes are then held
-    /// from this log entry on, instead of passing the bindings by.
-    pub(crate) fn begin_replays(&mut self, definitions: &[Definition], applied: &mut ApplyOutput) {
-        let mut histories = BTreeSet::new();
+    /// Makes the waiting bindings among `definitions` hold publishes from this log entry on. A round in
+    /// progress continues, because its bindings would get the history twice if it started over.
+    pub(crate) fn hold_until_replayed(
+        &mut self,
+        definitions: &[Definition],
+        applied: &mut ApplyOutput,
+    ) {
+        if self.pending_replays.is_empty() || self.level() < FeatureLevel::TOPOLOGY_CHANGES {
+            return;
+        }
         for definition in definitions {
             if let Definition::Binding(binding) = definition
-                && self.awaits_replay(binding)
                 && let Some(history) = self.history_by_name(&binding.vhost, &binding.source)
+                && let Ok(Some(number)) = self.find_binding(binding)
+                && history.waiting.contains(&number)
             {
-                histories.insert(history.id);
+                self.erase_pending(number, applied);
+                self.put_pending(number, HOLDING, applied);
             }
-        }
-        for id in histories {
-            self.apply_replay_step(&ReplayStep::Begin(id), applied);
         }
     }
 
@@ -205,10 +243,8 @@ impl Table {
         let Some(history) = &mut self.exchanges[self.bindings.get(number).source].history else {
             unreachable!("only an exchange with a history has pending bindings");
         };
-        if round == WAITING {
-            history.waiting.insert(number);
-        } else {
-            history.replaying.insert(number);
+        history.bindings_in(round).insert(number);
+        if !matches!(round, WAITING | HOLDING) {
             history.round = round;
         }
         self.pending_replays.insert(history.id);
@@ -219,14 +255,10 @@ impl Table {
         let Some(history) = &mut self.exchanges[self.bindings.get(number).source].history else {
             return false;
         };
-        let round = match (
-            history.waiting.remove(&number),
-            history.replaying.remove(&number),
-        ) {
-            (true, _) => WAITING,
-            (false, true) => history.round,
-            (false, false) => return false,
+        let Some(round) = history.round_of(number) else {
+            return false;
         };
+        history.bindings_in(round).remove(&number);
         if history.pending().next().is_none() {
             self.pending_replays.remove(&history.id);
         }

@@ -33,7 +33,7 @@ impl Table {
             let removed = self.remove_definition(definition, applied);
             debug_assert_eq!(removed, Ok(()), "the object is as it was planned");
         }
-        self.begin_replays(&change.put, applied);
+        self.hold_until_replayed(&change.put, applied);
         // Rewriting a pruned queue's record puts it in this change's history, for an undo.
         for id in &change.pruned_queues {
             if let Some(slot) = self.find_queue_id(*id) {

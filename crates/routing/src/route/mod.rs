@@ -100,7 +100,7 @@ impl Route {
             return Ok(());
         }
         let is_publish = matches!(self.scratch.chooser, Chooser::Random(_));
-        let mut must_wait = is_publish && history.is_replaying();
+        let mut must_wait = is_publish && history.holds_publishes();
         if mutant!(PublishDuringReplay) {
             must_wait = false;
         }

@@ -1,5 +1,7 @@
 //! Plans of topologies: pruning, outdated plans, and the undo of an apply.
 
+mod replays;
+
 use crate::empty;
 use crate::recorded::RecordedTable;
 use crate::world::{
@@ -13,8 +15,8 @@ use warren_model::command::{
 use warren_model::topology::TopologyChange;
 use warren_model::{Command, CommandOutcome, Definition};
 use warren_protocol::OwnedValue;
+use warren_routing::Pattern;
 use warren_routing::plan::{KeepReason, PlanError, Prune, STALE_PLAN, TopologyPlan, plan_topology};
-use warren_routing::{Locality, Pattern, Publish, Route, RouteError};
 
 fn plan(world: &RecordedTable, file: &[Definition], prune: Option<&Prune>) -> TopologyPlan {
     plan_topology(|| &world.table, "/", file, prune).unwrap()
@@ -353,23 +355,4 @@ fn refusals_name_their_entries() {
             "{refused:?}"
         );
     }
-}
-
-#[test]
-fn publishes_wait_until_an_applied_binding_has_its_history() {
-    let recent = Definition::Exchange(exchange("recent", "x-recent-history"));
-    let file = |bound| vec![recent.clone(), q("old"), q("new"), b("recent", bound)];
-    let mut world = imported(file("old"));
-    let change = plan(&world, &file("new"), Some(&Prune::default())).change;
-    assert_eq!(apply(&mut world, &change), CommandOutcome::Done);
-    let publish = Publish {
-        vhost: "/",
-        exchange: b"recent",
-        routing_keys: &[b"key"],
-        properties: &[],
-    };
-    let mut route = Route::from_origin(Locality::default(), 1);
-    let routed = world.table.route(&publish, &mut route);
-    assert_eq!(routed, Err(RouteError::Replaying));
-    assert_eq!(world.table.pending_replays().count(), 1);
 }

@@ -108,6 +108,12 @@ fn may_begin(handles: &PublishHandles, history: QueueId) -> bool {
             .any(|id| id == history)
 }
 
+/// Returns whether this node has a round to begin for which no publisher waits.
+fn may_postpone(handles: &PublishHandles, history: QueueId) -> bool {
+    let table = handles.cluster.metadata().table();
+    may_begin(handles, history) && !table.read().holds_publishes(history)
+}
+
 async fn run_rounds(handles: Arc<PublishHandles>, rounds: Arc<Rounds>, history: QueueId) {
     while may_begin(&handles, history) {
         let (started, signals) = (Instant::now(), rounds.signals.load(Ordering::Relaxed));
@@ -120,7 +126,7 @@ async fn run_rounds(handles: Arc<PublishHandles>, rounds: Arc<Rounds>, history: 
         sleep(pause.max(started.elapsed()).min(COMMAND_TIMEOUT / 4)).await;
         // A round stops the exchange's publishers, so start none that would wait for a repair again.
         while has_timed_out
-            && may_begin(&handles, history)
+            && may_postpone(&handles, history)
             && !reader::is_readable(&handles, history).await
         {
             sleep(RETRY_DELAY).await;
@@ -133,7 +139,7 @@ async fn run_rounds(handles: Arc<PublishHandles>, rounds: Arc<Rounds>, history: 
         // A round stops the exchange's publishers, so start none that would only defer again.
         while started.elapsed() < ROOM_WAIT_MAX
             && rounds.signals.load(Ordering::Relaxed) == signals
-            && may_begin(&handles, history)
+            && may_postpone(&handles, history)
             && !Admissions::new(&rounds.ledger).admit(&handles, cost).await
         {
             sleep(ROOM_POLL_INTERVAL).await;

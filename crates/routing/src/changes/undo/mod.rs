@@ -190,6 +190,7 @@ impl Table {
             for record in undo.records.iter().rev() {
                 self.finish_reverting(record, applied);
             }
+            self.hold_until_replayed(restored, applied);
         }
         outcome
     }
