@@ -255,6 +255,12 @@ pub enum QueueRequestKind {
         /// Whether the client awaits a confirm from that batch.
         awaits_confirm: bool,
     },
+    /// Like `Delete`, but only if the queue or stream has no consumer and no message in any state.
+    /// Otherwise the response is [`QueueResponse::Counts`] of those. Requires feature level 10.
+    Prune {
+        user: String,
+        peer: String,
+    },
 }
 
 /// How long a delivered message has been unacked.
@@ -302,6 +308,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Cancel { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Prune { .. }
             | QueueRequestKind::Fence
             | QueueRequestKind::UnackedAges { .. }
             | QueueRequestKind::Stream(_)
@@ -319,7 +326,9 @@ impl QueueRequestKind {
             | QueueRequestKind::UnackedAges { .. } => QueueResponse::Done,
             // Other nodes may still route to the queue, so the session must go through the metadata
             // log.
-            QueueRequestKind::Delete { .. } => QueueResponse::NotLeader,
+            QueueRequestKind::Delete { .. } | QueueRequestKind::Prune { .. } => {
+                QueueResponse::NotLeader
+            }
             QueueRequestKind::Count
             | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Consume { .. }
@@ -343,6 +352,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Get { .. }
             | QueueRequestKind::Purge
+            | QueueRequestKind::Prune { .. }
             | QueueRequestKind::Stream(_)
             | QueueRequestKind::Admin(_) => true,
             QueueRequestKind::Delete {
@@ -372,6 +382,7 @@ impl QueueRequestKind {
                     ..
                 }
                 | QueueRequestKind::Delete { if_empty: true, .. }
+                | QueueRequestKind::Prune { .. }
         )
     }
 
@@ -385,6 +396,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Purge
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Prune { .. }
             | QueueRequestKind::Stream(_)
             | QueueRequestKind::Admin(_) => true,
             QueueRequestKind::Reattach { .. }

@@ -409,7 +409,6 @@ pub(super) async fn request_once(
     if recoveries_of(handles, queue) != recoveries {
         return None;
     }
-    let is_deletion = matches!(kind, QueueRequestKind::Delete { .. });
     let request = QueueRequest {
         session: session.1,
         id: 0,
@@ -423,10 +422,6 @@ pub(super) async fn request_once(
     loop {
         let message = inbox.recv().await?;
         if let InboxMessage::Queue(ToSession::Response { response, .. }) = message {
-            // The counts precede the result of a deletion.
-            if is_deletion && matches!(response, QueueResponse::Counts { .. }) {
-                continue;
-            }
             return Some(response);
         }
         let is_queue_shard = |shard| queue.location == QueueLocation::Shard(shard);

@@ -429,6 +429,13 @@ fn early_counts() -> [(&'static str, Vec<u8>); 2] {
     ]
 }
 
+fn prune_request() -> Vec<u8> {
+    request(QueueRequestKind::Prune {
+        user: "u".into(),
+        peer: "p".into(),
+    })
+}
+
 fn search_messages() -> [(&'static str, Vec<u8>); 2] {
     use crate::protocol::search::{SearchPurpose, SearchRequest, SearchStep, Selector};
     let operation = QueueOperation::Search(Box::new(SearchRequest {
@@ -580,7 +587,8 @@ fn formats_match_golden_bytes() {
         .chain(search_messages())
         .chain(survey_messages())
         .chain(links::reservations())
-        .chain(early_counts());
+        .chain(early_counts())
+        .chain([("prune-10", prune_request())]);
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

@@ -1,5 +1,5 @@
-//! Queue deletions driven by the queue's leader: `queue.delete`, auto-delete after the last
-//! consumer has gone, and `x-expires`.
+//! Queue deletions driven by the queue's leader: `queue.delete`, pruning, auto-delete after the
+//! last consumer has gone, and `x-expires`.
 //!
 //! The leader blocks publishes to the queue, checks the conditions and emits a [`QueueDeletion`],
 //! which the queue worker proposes to the metadata log. If it is applied, the leader learns of it
@@ -132,14 +132,9 @@ impl QueueLeader {
             kind,
         } = request;
         let (
-            QueueRequestKind::Delete {
-                if_unused,
-                if_empty,
-                user,
-                peer,
-            },
+            QueueRequestKind::Delete { user, peer, .. } | QueueRequestKind::Prune { user, peer },
             Some(served),
-        ) = (kind, self.queues.get(&queue))
+        ) = (&kind, self.queues.get(&queue))
         else {
             // The queue is already deleted, but other nodes may still route to it, so the session
             // must go through the metadata log.
@@ -148,32 +143,20 @@ impl QueueLeader {
                 .outbox
                 .respond(session, id, QueueResponse::NotLeader);
         };
-        // Unacked messages do not count, as in RabbitMQ.
-        let messages = served.queue.counts().ready;
-        if if_unused && served.has_consumers() {
-            step.out
-                .outbox
-                .respond(session, id, served.refusal(406, "in use"));
-        } else if if_empty && !served.queue.is_empty() {
-            step.out
-                .outbox
-                .respond(session, id, served.refusal(406, "not empty"));
+        if let Some(refusal) = served.deletion_refusal(&kind) {
+            step.out.outbox.respond(session, id, refusal);
         } else {
-            // Send the counts now: if this node fails before the final response, no other node
-            // knows them.
-            step.out
-                .outbox
-                .respond(session, id, served.counts_response());
-            self.propose_deletion(
-                queue,
-                DeletionReason::Requested {
-                    user,
-                    peer,
-                    messages,
-                },
-                Some((session, id)),
-                step,
-            );
+            if matches!(kind, QueueRequestKind::Delete { .. }) {
+                // Send the counts now: if this node fails before the final response, no other node
+                // knows them.
+                (step.out.outbox).respond(session, id, served.counts_response());
+            }
+            let reason = DeletionReason::Requested {
+                user: user.clone(),
+                peer: peer.clone(),
+                messages: served.queue.counts().ready,
+            };
+            self.propose_deletion(queue, reason, Some((session, id)), step);
         }
         self.reopen(queue, step);
     }
@@ -239,5 +222,30 @@ impl QueueLeader {
                 awaited,
             });
         }
+    }
+}
+
+impl ServedQueue {
+    /// Returns the response to a deletion whose conditions do not hold.
+    fn deletion_refusal(&self, kind: &QueueRequestKind) -> Option<QueueResponse> {
+        if let QueueRequestKind::Delete {
+            if_unused,
+            if_empty,
+            ..
+        } = *kind
+        {
+            if if_unused && self.has_consumers() {
+                return Some(self.refusal(406, "in use"));
+            }
+            // Unacked messages and the contents of a stream do not count, as in RabbitMQ.
+            return (if_empty && !self.queue.is_empty()).then(|| self.refusal(406, "not empty"));
+        }
+        let counts = self.counts();
+        let messages = counts.ready + counts.unacked + self.queue.undeliverable_count();
+        let consumers = counts.consumers;
+        (messages > 0 || consumers > 0).then_some(QueueResponse::Counts {
+            messages,
+            consumers,
+        })
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use warren_model::{Command, QueueId, QueueRef};
 
-/// The number of queues that are examined and deleted together.
+/// The number of queues that are deleted together.
 const BATCH_QUEUES: usize = 512;
 /// How long the leaders get to report their queues.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,16 +26,6 @@ pub struct QueueUsage {
     pub messages: u64,
     /// The consumers, or the readers of a stream.
     pub consumers: u32,
-}
-
-impl QueueUsage {
-    fn check_unused(self) -> Result<(), PruneError> {
-        match (self.messages, self.consumers) {
-            (0, 0) => Ok(()),
-            (0, _) => Err(PruneError::InUse),
-            (_, _) => Err(PruneError::NotEmpty),
-        }
-    }
 }
 
 /// Why a pruned queue was not deleted.
@@ -78,13 +68,8 @@ impl Admin {
         }
         let mut results = Vec::with_capacity(queues.len());
         for batch in queues.chunks(BATCH_QUEUES) {
-            let ids: Vec<_> = batch.iter().map(|(_, queue)| queue.id).collect();
-            let usages = match allows_loss {
-                true => vec![None; ids.len()],
-                false => self.queue_usage(ids).await,
-            };
             let (in_effect, mut deletions) = (&self.check_in_effect(applied).await, Vec::new());
-            for ((name, queue), usage) in batch.iter().zip(usages) {
+            for (name, queue) in batch {
                 deletions.push(async move {
                     in_effect.clone()?;
                     if allows_loss {
@@ -92,8 +77,6 @@ impl Admin {
                             .delete_unbound(&applied.vhost, name, queue.id, actor)
                             .await;
                     }
-                    // The leader's own conditions ignore unacked messages and streams.
-                    usage.ok_or(PruneError::Unavailable)?.check_unused()?;
                     let deleted =
                         timeout(COMMAND_TIMEOUT, self.delete_if_unused(*queue, actor)).await;
                     deleted.unwrap_or(Err(PruneError::Unavailable))
@@ -221,15 +204,15 @@ impl Admin {
     async fn delete_if_unused(&self, queue: QueueRef, actor: &Actor) -> Result<(), PruneError> {
         while self.find_queue(queue.id).is_some() {
             self.check_unbound(queue.id)?;
-            let request = QueueRequestKind::Delete {
-                if_unused: true,
-                if_empty: true,
+            let request = QueueRequestKind::Prune {
                 user: actor.user.clone(),
                 peer: actor.peer.clone(),
             };
             let recoveries = recoveries_of(&self.publish, queue);
             match request_once(&self.publish, queue, request, recoveries).await {
                 Some(QueueResponse::MessageCount(_)) => break,
+                Some(QueueResponse::Counts { messages: 0, .. }) => return Err(PruneError::InUse),
+                Some(QueueResponse::Counts { .. }) => return Err(PruneError::NotEmpty),
                 Some(QueueResponse::Refused { text, .. }) => return Err(PruneError::Failed(text)),
                 Some(_) | None => sleep(RETRY_DELAY).await,
             }

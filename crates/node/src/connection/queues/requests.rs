@@ -330,6 +330,7 @@ impl QueueClient {
             QueueRequestKind::Count | QueueRequestKind::Get { .. } | QueueRequestKind::Purge => {}
             // The leader counts a deletion's messages only after all earlier work is committed.
             QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Prune { .. }
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Reattach { .. }
             | QueueRequestKind::Cancel { .. }
@@ -610,6 +611,7 @@ impl QueueClient {
             | QueueRequestKind::Get { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Prune { .. }
             | QueueRequestKind::ConsumerOptions { .. }
             | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. }

@@ -112,6 +112,7 @@ impl QueueLeader {
             | QueueRequestKind::Cancel { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Delete { .. }
+            | QueueRequestKind::Prune { .. }
             | QueueRequestKind::Fence
             | QueueRequestKind::ConsumerOptions { .. }
             | QueueRequestKind::InitialCredit { .. }
@@ -329,7 +330,7 @@ impl ServedQueue {
             QueueRequestKind::Purge => {
                 Disposition::WhenApplied(QueueResponse::MessageCount(self.queue.purge()))
             }
-            QueueRequestKind::Delete { .. } => {
+            QueueRequestKind::Delete { .. } | QueueRequestKind::Prune { .. } => {
                 self.deletions += 1;
                 Disposition::WhenDeleted
             }

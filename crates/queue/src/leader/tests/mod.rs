@@ -15,6 +15,7 @@ mod mutants;
 mod naive;
 mod preview;
 mod progress;
+mod prune;
 mod reconfigure;
 mod refusals;
 mod resources;

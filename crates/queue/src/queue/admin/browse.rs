@@ -172,6 +172,12 @@ impl Queue {
         self.ready.len() == 0 && self.delayed.is_empty() && !self.has_parked()
     }
 
+    /// Counts the messages that are delayed, parked or being dead-lettered.
+    pub(crate) fn undeliverable_count(&self) -> u64 {
+        let parked = (self.dead_letters.as_ref()).map_or(0, |dead| dead.parked.len());
+        self.delayed.len() as u64 + parked as u64 + self.dead_lettering()
+    }
+
     /// Pauses or resumes deliveries.
     pub(crate) fn set_paused(&mut self, paused: bool) {
         self.paused = paused;

@@ -1,0 +1,83 @@
+//! Tests of the conditions under which a pruned queue is deleted.
+
+use super::harness::Rig;
+use super::streams::{UNLIMITED, entry, stream};
+use crate::DeadLetterOutcome;
+use crate::protocol::{QueueRequestKind, QueueResponse};
+use crate::stream::{ReaderLabel, ReaderProgress, StreamRequest};
+use crate::testing::plain;
+use warren_model::queue_settings::DeadLetterTarget;
+use warren_model::{QueueSettings, Settlement};
+
+/// Returns the messages and consumers that keep the queue, or `None` if its deletion is proposed.
+fn prune(rig: &mut Rig) -> Option<(u64, u32)> {
+    let response = rig.request(QueueRequestKind::Prune {
+        user: String::new(),
+        peer: String::new(),
+    });
+    rig.commit_all();
+    let response = response.or_else(|| rig.responses.pop());
+    assert_eq!(rig.out.deletions.is_empty(), response.is_some());
+    let QueueResponse::Counts {
+        messages,
+        consumers,
+    } = response?
+    else {
+        panic!("expected the counts")
+    };
+    Some((messages, consumers))
+}
+
+#[test]
+fn message_keeps_its_queue_until_it_is_acked() {
+    for mut rig in Rig::both(&QueueSettings::default()) {
+        rig.publish([plain(1).with_header("x-delay", 100)]);
+        assert_eq!(prune(&mut rig), Some((1, 0)), "delayed");
+        rig.advance(200);
+        assert_eq!(prune(&mut rig), Some((1, 0)), "ready");
+        let got = rig.get().unwrap();
+        assert_eq!(prune(&mut rig), Some((1, 0)), "unacked");
+        rig.settle(&got, Settlement::Accept);
+        assert_eq!(prune(&mut rig), None);
+        assert_eq!(rig.publish([plain(2)]), None, "not confirmed");
+    }
+}
+
+#[test]
+fn dead_letter_keeps_its_queue() {
+    for mut rig in Rig::both(&QueueSettings {
+        dead_letters: Some(DeadLetterTarget::default()),
+        ..QueueSettings::default()
+    }) {
+        rig.publish([plain(1).with_ttl(5)]);
+        rig.advance(50);
+        assert_eq!(prune(&mut rig), Some((1, 0)), "in flight");
+        assert_eq!(rig.forward(DeadLetterOutcome::Unroutable).len(), 1);
+        assert_eq!(prune(&mut rig), Some((1, 0)), "parked");
+    }
+}
+
+#[test]
+fn uncommitted_entry_keeps_its_stream() {
+    let mut rig = stream(UNLIMITED);
+    rig.is_stalled = true;
+    assert_eq!(rig.try_append(&[entry(b"m")]), None);
+    assert_eq!(prune(&mut rig), Some((1, 0)));
+}
+
+#[test]
+fn reader_keeps_its_stream() {
+    let mut rig = stream(UNLIMITED);
+    let attach = StreamRequest::Attach {
+        reader: 1,
+        progress: ReaderProgress::default(),
+        label: ReaderLabel::default(),
+    };
+    rig.request(QueueRequestKind::Stream(attach.into()));
+    assert_eq!(prune(&mut rig), Some((0, 1)));
+    rig.request(QueueRequestKind::Stream(
+        StreamRequest::Detach { reader: 1 }.into(),
+    ));
+    assert_eq!(prune(&mut rig), None);
+    assert_eq!(rig.try_append(&[entry(b"m")]), None, "not confirmed");
+}
