@@ -101,7 +101,13 @@ impl QueryParams {
         )
     }
 
-    /// Returns whether the parameter `name` has the value `true`.
+    /// Parses a flag strictly, so that a mistyped one does not change what a request does.
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Error> {
+        (self.get(name).map_or(Ok(false), str::parse))
+            .map_err(|_| Error::bad_request(format!("{name} must be true or false")))
+    }
+
+    /// Returns whether the parameter `name` has the value `true`. Any other value counts as false.
     pub(crate) fn is_true(&self, name: &str) -> bool {
         self.get(name) == Some("true")
     }

@@ -20,10 +20,7 @@ pub(crate) async fn undo(
     require_history(&node)?;
     let id: u64 = (id.parse())
         .map_err(|_| Error::not_found(format!("no change '{id}' in the routing history")))?;
-    // A mistyped request for a dry run must not change anything.
-    let is_dry_run = (parameters.get("dry_run").map_or(Ok(false), str::parse))
-        .map_err(|_| Error::bad_request("dry_run must be true or false"))?;
-    if is_dry_run {
+    if parameters.flag("dry_run")? {
         return Ok(Json(
             describe(&node, node.admin().plan_undo(id).await?).await,
         ));

@@ -60,9 +60,8 @@ async fn update(
     parameters: &QueryParams,
     body: &JsonBody,
 ) -> UpdateResponse {
-    // A mistyped request for a dry run must not change anything.
-    let is_dry_run = (parameters.get("dry_run").map_or(Ok(false), str::parse))
-        .map_err(|_| Error::bad_request("dry_run must be true or false"))?;
+    let is_dry_run = parameters.flag("dry_run")?;
+    let allows_loss = parameters.flag("allow_loss")?;
     let (set, remove) = (body.arguments()?, removed_names(body)?);
     // Even a request that is invalid or changes nothing needs the configure permission.
     let empty = ArgumentUpdate {
@@ -104,7 +103,7 @@ async fn update(
     let mut preview = preview(node, changes).await;
     preview.warnings.append(&mut warnings);
     if !is_dry_run {
-        if !parameters.is_true("allow_loss") {
+        if !allows_loss {
             refuse_losses(&preview)?;
         }
         propose_change(node, command).await?;

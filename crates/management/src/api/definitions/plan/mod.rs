@@ -14,6 +14,7 @@ mod report;
 use super::import::IMPORT_TIMEOUT;
 use crate::auth::access::{self, Access};
 use crate::error::Error;
+use crate::names::parse_pattern;
 use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Upload};
 use crate::server::listing::run_blocking;
@@ -29,7 +30,6 @@ use warren_model::topology::TopologyChange;
 use warren_model::{Definition, FeatureLevel};
 use warren_node::audit::{self, Actor};
 use warren_node::{ApplyError, Node};
-use warren_routing::Pattern;
 use warren_routing::plan::{POLICIES_MAX, PlanError, Prune, STALE_PLAN, plan_topology};
 
 /// The start of an error after which the cluster is as it was.
@@ -68,7 +68,7 @@ pub(crate) async fn apply(
     parameters: QueryParams,
     Upload(body): Upload,
 ) -> Result<Json<AppliedPlan>, Error> {
-    if flag(&parameters, "dry_run")? {
+    if parameters.flag("dry_run")? {
         return Err(Error::bad_request(
             "apply has no dry_run; request a plan instead",
         ));
@@ -78,7 +78,7 @@ pub(crate) async fn apply(
             "applying definitions requires a newer release on all nodes",
         ));
     }
-    let (allows_loss, actor) = (flag(&parameters, "allow_loss")?, access::current_actor());
+    let (allows_loss, actor) = (parameters.flag("allow_loss")?, access::current_actor());
     let mut planned = make_plan(&node, &bounds, &vhost, &parameters, body).await?;
     authorize::authorize(&node, &caller, &mut planned.change, &planned.authors)
         .await
@@ -99,7 +99,7 @@ async fn make_plan(
     parameters: &QueryParams,
     body: JsonBody,
 ) -> Result<Planned, Error> {
-    let is_pruning = flag(parameters, "prune")?;
+    let is_pruning = parameters.flag("prune")?;
     let pattern = parameters.get("match").map(str::to_owned);
     match pattern.as_deref() {
         Some(_) if !is_pruning => return Err(Error::bad_request("match applies only with prune")),
@@ -121,9 +121,9 @@ async fn make_plan(
     let permit = bounds.acquire_plan_permit().await?;
     let (planner, vhost) = (node.clone(), vhost.to_owned());
     let (plan, file, tests, permit) = run_blocking(move || {
-        let pattern = (pattern.as_deref().map(Pattern::new).transpose()).map_err(|error| {
-            Error::bad_request(format!("match is not a valid regular expression: {error}"))
-        })?;
+        let pattern = pattern
+            .map(|text| parse_pattern("match", &text))
+            .transpose()?;
         let tests = routing_tests::check(&body.0, Some(&vhost))?;
         let file = TopologyFile::parse(&planner, &vhost, body)?;
         let prune = is_pruning.then(|| Prune {
@@ -230,12 +230,6 @@ async fn commit(
         }
     }
     Ok(result)
-}
-
-/// Parses a flag strictly, so that a mistyped one does not change what a request does.
-fn flag(parameters: &QueryParams, name: &str) -> Result<bool, Error> {
-    (parameters.get(name).map_or(Ok(false), str::parse))
-        .map_err(|_| Error::bad_request(format!("{name} must be true or false")))
 }
 
 fn conflict(reason: &str) -> Error {
