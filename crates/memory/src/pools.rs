@@ -27,6 +27,10 @@ pub const LOG_SINK_BYTES: usize = 4 << 20;
 pub const REPLAY_READS: usize = 2;
 /// The size of each of those reads.
 pub const REPLAY_READ_BYTES: usize = 4 << 20;
+/// The bytes in flight of a publisher with a [wide window](Ledger::allows_wide_windows).
+pub const WIDE_WINDOW_BYTES: usize = 4 << 20;
+/// The messages in a wide window, counted once for each queue. With more, publishers starve consumers.
+pub const WIDE_WINDOW_ITEMS: usize = 4096;
 
 /// How a pool is kept within its limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -181,6 +185,11 @@ impl Ledger {
             true => self.bounds(Pool::Links).end() / 2,
             false => self.ceiling() / 8,
         }
+    }
+
+    /// Returns whether [`Pool::Publishes`] is small enough for publishers to exceed their usual window.
+    pub fn allows_wide_windows(&self) -> bool {
+        self.used(Pool::Publishes) < (self.watermark() / 16).min(64 * MIB)
     }
 
     /// Returns whether caches and windows must shrink.

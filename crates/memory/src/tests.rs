@@ -139,3 +139,15 @@ fn uncharged_memory_takes_room_under_the_ceiling() {
 fn idle_node_lends_its_room_to_an_import() {
     assert!(container(512).charge(Pool::HttpWork).try_set(256 * MIB));
 }
+
+#[test]
+fn wide_windows_end_at_a_small_share_of_the_watermark() {
+    for (mebibytes, last_allowed) in [(512, 19), (16_384, 63)] {
+        let ledger = container(mebibytes);
+        let mut publishes = ledger.charge(Pool::Publishes);
+        publishes.set(last_allowed * MIB);
+        assert!(ledger.allows_wide_windows());
+        publishes.set((last_allowed + 1) * MIB);
+        assert!(!ledger.allows_wide_windows());
+    }
+}

@@ -9,17 +9,12 @@
 
 use super::Publisher;
 use super::batches::OutgoingBatch;
-use warren_memory::{Pool, round_down};
+use warren_memory::pools::{WIDE_WINDOW_BYTES, WIDE_WINDOW_ITEMS};
+use warren_memory::round_down;
 use warren_routing::RouteTarget;
 
 /// The maximum number of bytes without an outcome.
 const BYTES_MAX: usize = 1 << 20;
-/// The limits of the wide window. With more small messages in flight, publishers starve consumers.
-const WIDE_BYTES_MAX: usize = 4 << 20;
-const WIDE_ITEMS_MAX: usize = 4096;
-/// No window is wide once [`Pool::Publishes`] has this size, or this fraction of the watermark.
-const WIDE_POOL_BYTES: u64 = 64 << 20;
-const WIDE_POOL_DIVISOR: u64 = 16;
 /// The maximum number of items without an outcome. Only messages with several queues reach it.
 const ITEMS_MAX: usize = 128 << 10;
 /// Both limits are divided by this while memory is scarce.
@@ -36,13 +31,11 @@ impl Publisher {
     }
 
     fn has_room_in_wide_window(&self) -> bool {
-        let memory = &self.handles.alarms.memory;
-        self.in_flight_bytes < WIDE_BYTES_MAX
-            && self.unfinished_items < WIDE_ITEMS_MAX
+        self.in_flight_bytes < WIDE_WINDOW_BYTES
+            && self.unfinished_items < WIDE_WINDOW_ITEMS
             && !self.is_memory_scarce
             && !self.to_workers.has_in_flight()
-            && memory.used(Pool::Publishes)
-                < WIDE_POOL_BYTES.min(memory.watermark() / WIDE_POOL_DIVISOR)
+            && self.handles.alarms.memory.allows_wide_windows()
     }
 
     /// Like [`Self::has_room`], for a caller that already holds the bytes of its next message.
