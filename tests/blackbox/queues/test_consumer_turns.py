@@ -22,10 +22,10 @@ def worker(nodes: Any, node: int, prefetch: int, *, shared: bool = True, priorit
     return channel
 
 
-def declare(nodes: Any, queues: str = "q", durable: bool = True) -> Channel:
+def declare(nodes: Any, queues: str = "q", durable: bool = True, arguments: dict[str, int] | None = None) -> Channel:
     channel = nodes.channel(1, confirm=True)
     for queue in queues:
-        channel.queue_declare(queue, durable=durable)
+        channel.queue_declare(queue, durable=durable, arguments=arguments)
         channel.queue_bind(queue, "amq.fanout")
     return channel
 
@@ -51,6 +51,17 @@ def test_all_kinds_of_consumers_take_turns(nodes: Any, burst: int, durable: bool
             publish(publisher, start, start + burst)
         shares = [*(received(channel, 4) for channel in workers), bodies(link.take(4))]
     assert shares == [numbered(place, 24)[::6] for place in range(6)]
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize("durable", [False, True])
+@pytest.mark.parametrize("priorities", [{}, {"x-max-priority": 5}], ids=["fifo", "priorities"])
+@pytest.mark.parametrize(("limit", "value"), [("x-message-ttl", 0), ("x-max-length", 5), ("x-max-length-bytes", 1)])
+def test_limits_drop_nothing_that_workers_have_room_for(nodes: Any, limit: str, value: int, priorities: dict[str, int], durable: bool) -> None:
+    publisher = declare(nodes, durable=durable, arguments={limit: value, **priorities})
+    workers = [worker(nodes, node, 32) for node in (1, 2, 3)]
+    publish(publisher, 0, 24)
+    assert [received(channel, 8) for channel in workers] == [numbered(place, 24)[::3] for place in range(3)]
 
 
 def test_workers_of_several_queues_take_turns_in_each(nodes: Any) -> None:

@@ -257,13 +257,15 @@ impl Queue {
         if self.is_grouped() {
             self.scan_arrival((&info, record), context);
         }
-        // Messages that wait for one consumer's permits must not overflow while another has capacity.
-        if self.consumers.any_needs_permits()
-            && self
+        if self.consumers.any_needs_permits() {
+            self.await_permit_on_arrival(&info);
+            // The limit must not drop or refuse a message before the consumers have been tried.
+            if self
                 .settings
                 .exceeds_limits(self.ready.len(), self.ready.bytes)
-        {
-            self.dispatch(context);
+            {
+                self.dispatch(context);
+            }
         }
         if self.has_priorities {
             // Drop the current head now, rather than the highest-priority message of the whole
@@ -316,6 +318,7 @@ impl Queue {
             && !self.awaits_horizon()
             && self.grace_since_ms(context.now_ms()).is_none()
             && let Some(head) = self.ready.first()
+            && !self.awaits_permit(head)
             && self.spend_budget()
         {
             let info = match self.lookup_in_order(head, context) {

@@ -119,6 +119,7 @@ impl Queue {
             rerank: _,
             is_behind: _,
             min_len_while_behind: _,
+            permit_wait: _,
         } = self;
         let is_replicated = replicated.is_some();
         let replicated = replicated.unwrap_or_default();

@@ -18,6 +18,7 @@ mod reconfigure;
 mod reservations;
 
 pub(super) use links::Supply;
+pub(super) use permits::PermitWait;
 
 use super::ConsumeError;
 use super::delivery::unacked::UnackedSet;
@@ -149,8 +150,6 @@ pub(super) struct Consumers {
     permit_seekers: BTreeSet<u32>,
     /// Consumers that may have unused permits.
     permit_holders: BTreeSet<u32>,
-    /// When the next consumer loses its turn, if the last dispatch stopped to wait for its permits.
-    pub(super) turn_ends_ms: Option<u64>,
     /// Consumers whose sessions have yet to answer a request for a reservation.
     unanswered: BTreeSet<u32>,
     /// The time of the latest request for a reservation.

@@ -174,17 +174,14 @@ impl Queue {
         {
             self.log(QueueChange::Active(active));
         }
-        self.consumers.turn_ends_ms = None;
         if !self.can_deliver() || self.is_recounting() || self.is_reranking() {
-            return self.consumers.release_permits(context);
+            return self.suspend_turns(context);
         }
         self.deliver_ready(context);
-        while self.consumers.any_needs_permits() && self.exchange_permits(context) {
-            self.deliver_ready(context);
-        }
+        self.dispatch_with_permits(context);
     }
 
-    fn deliver_ready(&mut self, context: &mut impl QueueEnv) {
+    pub(super) fn deliver_ready(&mut self, context: &mut impl QueueEnv) {
         self.waive_reservations_on_overflow();
         if self.is_grouped() {
             return self.dispatch_grouped(context);
@@ -258,7 +255,7 @@ impl Queue {
     pub(super) fn peek_next(&mut self, context: &mut impl QueueEnv) -> Option<MessageInfo> {
         loop {
             let info = self.lookup_in_order(self.ready.first()?, context).ok()?;
-            let is_expired = self.deadline_ms(&info) <= context.now_ms();
+            let is_expired = self.deadline_ms(&info) <= self.ttl_clock_ms(context.now_ms());
             if is_expired && !(context.settings_are_current() && self.spend_budget()) {
                 return None;
             }

@@ -23,8 +23,8 @@ const NEVER: u64 = u64::MAX;
 const STALE_MIN: u64 = 1024;
 /// The minimum interval between scans for consumer timeouts. Each scan visits all unacked messages.
 const TIMEOUT_SCAN_INTERVAL_MS: u64 = 100;
-/// The minimum TTL while any consumer needs prefetch permits. Such a consumer cannot take a message
-/// immediately, so a TTL of 0 would expire every message.
+/// The minimum TTL while any consumer needs prefetch permits. It is the time allowed for a request for
+/// permits, which unlike an offer gets no answer from a full channel.
 pub(super) const PERMIT_TTL_MIN_MS: u64 = 50;
 
 #[derive(Debug, Default)]
@@ -199,13 +199,15 @@ impl Queue {
                 }
             }
         }
-        (next_ms != NEVER).then_some(next_ms)
+        // A stopped clock reaches no deadline. The queue ticks when its wait ends.
+        let is_running = self.ttl_clock_ms(context.now_ms()) == context.now_ms();
+        (next_ms != NEVER && is_running).then_some(next_ms)
     }
 
     /// Expires messages at the head of one rank. Returns the deadline of the remaining head, or
     /// `None` if the rank is empty.
     fn expire_heads(&mut self, rank_index: usize, context: &mut impl QueueEnv) -> Option<u64> {
-        let now_ms = context.now_ms();
+        let now_ms = self.ttl_clock_ms(context.now_ms());
         loop {
             let head = self.ready.ranks[rank_index].first()?;
             if self.queue_ttl_ms(head, self.settings.message_ttl_ms) == NEVER
@@ -239,7 +241,7 @@ impl Queue {
 
     /// Expires overdue messages anywhere in the queue and returns the next deadline.
     fn expire_anywhere(&mut self, context: &mut impl QueueEnv) -> u64 {
-        let now_ms = context.now_ms();
+        let now_ms = self.ttl_clock_ms(context.now_ms());
         let has_more = self.read_deadlines(context);
         while let Some(&Reverse((deadline_ms, position))) = self.expiry.deadlines.peek()
             && deadline_ms <= now_ms

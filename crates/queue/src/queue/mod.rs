@@ -55,7 +55,7 @@ use crate::types::annotations::AnnotationMap;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeliveryState, DeliveryStateMap};
 use crate::types::ttl_history::TtlHistory;
-use consumers::Consumers;
+use consumers::{Consumers, PermitWait};
 use dead_letter::DeadLetterState;
 use delivery::claims::Claims;
 use expiry::Expiry;
@@ -122,6 +122,7 @@ pub(crate) struct Queue {
     cache_limit: CacheLimit,
     ready: ReadyMessages,
     consumers: Consumers,
+    permit_wait: PermitWait,
     unacked: u64,
     unacked_bytes: u64,
     claims: Option<Box<Claims>>,
@@ -218,7 +219,7 @@ impl Queue {
         self.debug_assert_totals();
         self.records.compact_if_due();
         if self.mode == ServiceMode::Suspended {
-            self.consumers.release_permits(context);
+            self.suspend_turns(context);
             return None;
         }
         let now_ms = context.now_ms();
@@ -242,7 +243,7 @@ impl Queue {
             self.is_busy().then_some(now_ms),
             due_ms.filter(|due_ms| !self.is_behind || *due_ms > now_ms),
             self.expiry.timeout_ms,
-            self.consumers.turn_ends_ms,
+            self.permit_wait.until_ms,
             self.consumers.reservations_due_ms(),
             self.unreadable_retry_ms(now_ms),
             self.evict_idle_records(now_ms),

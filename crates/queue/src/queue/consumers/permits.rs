@@ -7,17 +7,33 @@
 //! A consumer whose channel is full leaves the rotation, and the queue *requests* permits, which arrive
 //! after an ack. No round waits for those, so a slow consumer does not delay the others during a backlog.
 //!
+//! Any other consumer would already have the messages that wait for an answer. They are therefore not dropped
+//! at a length limit, and the clock for TTLs stops. Both resume as soon as no consumer has room.
+//!
 //! Invariant: a queue keeps permits only while it waits for the answer to an offer, and for one round.
 //! No answer waits for permits, so queues that share channels cannot deadlock.
 //!
 //! Cost: one round trip for each round, with at most one offer for each ready message.
 
 use super::{ANSWER_TIMEOUT_MS, Consumer, Consumers};
-use crate::queue::{EventSink, Queue, QueueEnv};
+use crate::queue::expiry::PERMIT_TTL_MIN_MS;
+use crate::queue::{EventSink, MessageInfo, Queue, QueueEnv};
+use std::ops::Range;
 use warren_model::{ConsumerId, FeatureLevel, mutant};
 
-/// A message that expires within this time goes to any consumer that can take it.
-const EXPIRY_MARGIN_MS: u64 = 100;
+/// The longest that the clock for TTLs stops. A message that arrives during a round also needs the next one.
+const CLOCK_LAG_MAX_MS: u64 = 2 * ANSWER_TIMEOUT_MS;
+
+/// A queue's wait for permits, which may span consecutive rounds.
+#[derive(Debug, Default)]
+pub(in crate::queue) struct PermitWait {
+    /// When the clock for TTLs stopped.
+    since_ms: Option<u64>,
+    /// When the awaited answer is overdue, if the last dispatch stopped for one.
+    pub(in crate::queue) until_ms: Option<u64>,
+    /// When the queue waits for the consumers that it asked after an overdue answer.
+    fallback_ms: Range<u64>,
+}
 
 /// The queue's view of the prefetch limit of a consumer's channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,27 +102,80 @@ impl Queue {
         self.dispatch(context);
     }
 
+    /// Continues a dispatch until it needs an answer from a session, or has nothing left to do.
+    pub(in crate::queue) fn dispatch_with_permits(&mut self, context: &mut impl QueueEnv) {
+        self.permit_wait.until_ms = None;
+        while self.consumers.any_needs_permits() && self.exchange_permits(context) {
+            self.deliver_ready(context);
+        }
+        let (now_ms, wait) = (context.now_ms(), &mut self.permit_wait);
+        if wait.fallback_ms.contains(&now_ms) && self.ready.len() > 0 {
+            wait.until_ms.get_or_insert(wait.fallback_ms.end);
+        }
+        if wait.until_ms.is_some() {
+            wait.since_ms.get_or_insert(now_ms);
+        } else if !self.awaits_horizon() {
+            self.permit_wait.since_ms = None;
+        }
+    }
+
+    /// Returns all permits and awaits no more, because the queue may not deliver.
+    pub(in crate::queue) fn suspend_turns(&mut self, context: &mut impl QueueEnv) {
+        self.permit_wait = PermitWait::default();
+        self.consumers.release_permits(context);
+    }
+
+    /// Stops the clock just before a message's arrival, if it lacks only a permit. As with a delivery on
+    /// arrival, the duration of its commit then does not count.
+    pub(in crate::queue) fn await_permit_on_arrival(&mut self, info: &MessageInfo) {
+        if self.ready.len() == 1
+            && !self.is_restored(info.position)
+            && !self.consumers.next_permits().allow_delivery()
+        {
+            let before_ms = self.waiting_since_ms(info).saturating_sub(1);
+            self.permit_wait.since_ms.get_or_insert(before_ms);
+        }
+    }
+
+    /// Returns the time with which the deadlines of messages are compared.
+    #[inline]
+    pub(in crate::queue) fn ttl_clock_ms(&self, now_ms: u64) -> u64 {
+        self.permit_wait.since_ms.map_or(now_ms, |since_ms| {
+            since_ms.clamp(now_ms.saturating_sub(CLOCK_LAG_MAX_MS), now_ms)
+        })
+    }
+
+    /// Whether the first ready message waits only for a session's answer.
+    pub(in crate::queue) fn awaits_permit(&self, head: u64) -> bool {
+        self.permit_wait.until_ms.is_some() && self.group_allows_delivery(head)
+    }
+
     /// Asks for permits and returns unused ones, after all possible deliveries. Returns true if the
     /// rotation has changed, in which case the caller must repeat both steps.
-    pub(in crate::queue) fn exchange_permits(&mut self, context: &mut impl QueueEnv) -> bool {
+    fn exchange_permits(&mut self, context: &mut impl QueueEnv) -> bool {
         let next = self.consumers.next_permits();
         let has_holders = !self.consumers.permit_holders.is_empty();
         if next == Permits::Unneeded && !has_holders && self.consumers.permit_seekers.is_empty() {
             return false;
         }
-        let Some(limit_ms) = self.wait_limit_ms(context) else {
+        if !self.can_use_permits(context) {
             self.consumers.release_permits(context);
             return false;
-        };
+        }
         self.consumers.request_permits(context);
         let now_ms = context.now_ms();
         match next {
-            Permits::Offered { until_ms, .. } if now_ms < until_ms.min(limit_ms) => {
-                self.consumers.turn_ends_ms = Some(until_ms.min(limit_ms));
+            Permits::Idle | Permits::Offered { .. } if !self.keeps_turns(context.level()) => {
+                self.consumers.skip_turns(context);
+            }
+            Permits::Offered { until_ms, .. } if now_ms < until_ms => {
+                self.permit_wait.until_ms = Some(until_ms);
                 return false;
             }
-            Permits::Offered { .. } => self.consumers.skip_turns(context),
-            Permits::Idle if now_ms >= limit_ms => self.consumers.skip_turns(context),
+            Permits::Offered { .. } => {
+                self.consumers.skip_turns(context);
+                self.permit_wait.fallback_ms = now_ms..now_ms + PERMIT_TTL_MIN_MS;
+            }
             // A round that included only some consumers would leave each to wait for its own.
             _ if has_holders => self.consumers.return_permits(context),
             Permits::Idle => {
@@ -120,33 +189,28 @@ impl Queue {
         true
     }
 
-    /// Returns until when the next message can wait for a consumer. Returns `None` if there is none, or
-    /// if it waits for the disk, the log or a reservation, so that permits would only be returned.
-    fn wait_limit_ms(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
+    /// Whether there is a next message that does not wait for the disk, the log or a reservation.
+    fn can_use_permits(&mut self, context: &mut impl QueueEnv) -> bool {
         if self.awaits_horizon() || self.awaits_reservations() {
-            return None;
+            return false;
         }
-        let info = if self.is_grouped() {
-            Some(self.find_deliverable(context)?)
-        } else {
-            let head = self
-                .ready
-                .first()
-                .filter(|head| !self.awaited().contains(head))?;
-            self.lookup_in_memory(head)
-        };
+        if self.is_grouped() {
+            return self.find_deliverable(context).is_some();
+        }
+        (self.ready.first()).is_some_and(|head| !self.awaited().contains(&head))
+    }
+
+    /// Whether messages may wait for the consumer whose turn it is.
+    fn keeps_turns(&self, level: FeatureLevel) -> bool {
         if mutant!(TurnsSkipped) {
-            return Some(0);
+            return false;
         }
-        if context.level() < FeatureLevel::CONSUMER_TURNS
-            || self
+        // Such a queue admitted its excess for the consumers that need no permits.
+        let is_overfull = self.settings.rejects_publishes()
+            && self
                 .settings
-                .exceeds_limits(self.ready.len(), self.ready.bytes)
-        {
-            return Some(0);
-        }
-        let deadline_ms = info.map_or(u64::MAX, |info| self.deadline_ms(&info));
-        Some(deadline_ms.saturating_sub(EXPIRY_MARGIN_MS))
+                .exceeds_limits(self.ready.len(), self.ready.bytes);
+        level >= FeatureLevel::CONSUMER_TURNS && !is_overfull
     }
 }
 
@@ -184,7 +248,7 @@ impl Consumers {
     }
 
     /// Returns all permits to their channels, because the queue has nothing to deliver.
-    pub(in crate::queue) fn release_permits(&mut self, sink: &mut impl EventSink) {
+    fn release_permits(&mut self, sink: &mut impl EventSink) {
         self.return_permits(sink);
         while let Some(index) = self.permit_seekers.pop_first() {
             if let Some(consumer) = self.get_mut(index).filter(|c| c.seeks_permits()) {

@@ -76,6 +76,11 @@ impl Queue {
         self.search(context).ok()
     }
 
+    /// Whether the queue has no groups, or a search has found this ready message to be deliverable.
+    pub(in crate::queue) fn group_allows_delivery(&self, position: u64) -> bool {
+        (self.groups.as_ref()).is_none_or(|groups| groups.index.is_deliverable(position))
+    }
+
     /// Whether a get must wait, because a message may soon be deliverable.
     pub(in crate::queue) fn awaits_deliverable(&mut self, context: &mut impl QueueEnv) -> bool {
         match self.search(context) {
@@ -242,7 +247,8 @@ impl Queue {
     }
 
     fn has_expired(&self, info: &MessageInfo, now_ms: u64) -> bool {
-        self.deadline_ms(info) <= self.grace_since_ms(now_ms).unwrap_or(now_ms)
+        let grace_ms = self.grace_since_ms(now_ms).unwrap_or(now_ms);
+        self.deadline_ms(info) <= grace_ms.min(self.ttl_clock_ms(now_ms))
     }
 
     fn read_unread_keys(&mut self, context: &mut impl QueueEnv) -> Result<(), Obstacle> {

@@ -142,13 +142,13 @@ fn turn_passes_full_and_departed_consumers() {
 
 #[test]
 fn unresponsive_consumers_delay_the_queue_once() {
-    for (message_ttl_ms, wait_ms) in [(None, 500), (Some(300), 200)] {
+    for message_ttl_ms in [None, Some(0), Some(300)] {
         for mut rig in rigs(&QueueSettings {
             message_ttl_ms,
             ..QueueSettings::default()
         }) {
             rig.publish([plain(1)]);
-            rig.advance(wait_ms - 10);
+            rig.advance(490);
             assert_eq!(rig.delivered(), []);
             rig.advance(20);
             rig.publish([plain(2)]);
@@ -177,22 +177,116 @@ fn permits_are_returned_when_their_messages_are_gone() {
     }
 }
 
-#[test]
-fn no_message_is_lost_by_waiting_for_a_turn() {
-    for (message_ttl_ms, length_max, overflow) in [
-        (Some(0), None, Overflow::DropHead),
-        (None, Some(2), Overflow::DropHead),
-        (None, Some(2), Overflow::RejectPublish),
-    ] {
-        for mut rig in rigs(&QueueSettings {
-            message_ttl_ms,
-            length_max,
-            overflow,
-            ..QueueSettings::default()
-        }) {
-            assert_eq!(rig.publish((0..9).map(plain)), Some(vec![]));
-            assert_eq!(receivers(&mut rig), [3; 9]);
+/// Returns settings under which at most two messages can wait for long.
+fn dropping_settings() -> [QueueSettings; 6] {
+    let adjustments: [fn(&mut QueueSettings); 6] = [
+        |s| s.message_ttl_ms = Some(0),
+        |s| s.message_ttl_ms = Some(120),
+        |s| (s.message_ttl_ms, s.exact_expiry) = (Some(0), true),
+        |s| s.length_max = Some(0),
+        |s| s.length_max = Some(2),
+        |s| s.bytes_max = Some(0),
+    ];
+    adjustments.map(|adjust| {
+        let mut settings = QueueSettings::default();
+        adjust(&mut settings);
+        settings
+    })
+}
+
+/// Consumers 1 to 3 need permits.
+fn shared_rigs(settings: &QueueSettings) -> [Rig; 2] {
+    Rig::both(settings).map(|mut rig| {
+        for consumer in 1..=3 {
+            consume_shared(&mut rig, consumer);
         }
+        rig
+    })
+}
+
+#[test]
+fn ttls_and_length_limits_wait_for_turns() {
+    for settings in dropping_settings() {
+        for mut rig in rigs(&settings).into_iter().chain(shared_rigs(&settings)) {
+            for burst in [0..10, 10..24] {
+                rig.publish(burst.map(plain));
+                rig.advance(200);
+            }
+            answer_all(&mut rig);
+            assert_eq!(receivers(&mut rig), [1, 2, 3].repeat(8), "{settings:?}");
+        }
+    }
+}
+
+#[test]
+fn ttls_and_length_limits_apply_once_the_channel_is_full() {
+    for settings in dropping_settings() {
+        for mut rig in Rig::both(&settings) {
+            consume_shared(&mut rig, 1);
+            rig.publish((0..9).map(plain));
+            rig.advance(200);
+            rig.control(1, GrantPermits(1));
+            rig.control(1, GrantPermits(0));
+            assert_eq!(rig.delivered(), [(1, 0)]);
+            assert_eq!(rig.stats().0.ready, settings.length_max.unwrap_or(0));
+        }
+    }
+}
+
+#[test]
+fn ttls_and_length_limits_apply_if_no_session_answers() {
+    for settings in dropping_settings() {
+        for mut rig in shared_rigs(&settings) {
+            rig.publish((0..9).map(plain));
+            rig.advance(510);
+            rig.advance(60);
+            assert_eq!(rig.stats().0.ready, settings.length_max.unwrap_or(0));
+        }
+    }
+}
+
+#[test]
+fn message_outlives_the_turn_of_an_unresponsive_consumer() {
+    for mut rig in dropping_settings().iter().flat_map(shared_rigs) {
+        rig.publish([plain(1)]);
+        rig.advance(510);
+        rig.control(3, GrantPermits(1));
+        assert_eq!(receivers(&mut rig), [3]);
+    }
+}
+
+#[test]
+fn slow_commit_expires_no_message_that_a_consumer_has_room_for() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    consume_shared(&mut rig, 1);
+    rig.is_stalled = true;
+    rig.publish([plain(1).with_ttl(0)]);
+    rig.advance(200);
+    rig.commit_all();
+    answer_all(&mut rig);
+    assert_eq!(rig.delivered(), [(1, 1)]);
+}
+
+#[test]
+fn offer_does_not_revive_a_message_that_expired_in_a_backlog() {
+    for mut rig in Rig::both(&QueueSettings::default()) {
+        rig.publish([plain(1), plain(2).with_ttl(100), plain(3)]);
+        rig.advance(110);
+        consume_shared(&mut rig, 1);
+        answer_all(&mut rig);
+        assert_eq!(rig.delivered(), [(1, 1), (1, 3)]);
+    }
+}
+
+#[test]
+fn no_publish_is_refused_by_waiting_for_a_turn() {
+    for mut rig in rigs(&QueueSettings {
+        length_max: Some(2),
+        overflow: Overflow::RejectPublish,
+        ..QueueSettings::default()
+    }) {
+        assert_eq!(rig.publish((0..9).map(plain)), Some(vec![]));
+        assert_eq!(receivers(&mut rig), [3; 9]);
     }
 }
 
