@@ -75,12 +75,12 @@ pub struct Failure {
 /// # Errors
 /// If a test fails, or [`run`] fails.
 pub fn check(file: &Map<String, Value>, vhost: Option<&str>) -> Result<usize, Invalid> {
-    let count = entries(file, LIST)?.len();
-    if count == 0 {
+    let tests = entries(file, LIST)?;
+    if tests.is_empty() {
         return Ok(0);
     }
     let topology = Topology::new(file, vhost)?;
-    for_each_entry(file, LIST, |position, fields| {
+    for_each_entry(tests, LIST, |position, fields| {
         let test = Test::parse(&topology.default_vhost, fields)?;
         match test.run(&topology.table, position, false)? {
             Some(failure) => Err(Invalid::new(format!(
@@ -90,21 +90,25 @@ pub fn check(file: &Map<String, Value>, vhost: Option<&str>) -> Result<usize, In
             None => Ok(()),
         }
     })?;
-    Ok(count)
+    Ok(tests.len())
 }
 
-/// Runs the tests in `file`. Entries that name no virtual host belong to `vhost`.
+/// Runs `tests` on the objects in `file`. Entries that name no virtual host belong to `vhost`.
 ///
 /// # Errors
-/// If the file has tests, and a test, exchange, queue, binding or policy is invalid.
-pub fn run(file: &Map<String, Value>, vhost: Option<&str>) -> Result<Report, Invalid> {
+/// If there are tests, and a test, exchange, queue, binding or policy is invalid.
+pub fn run(
+    file: &Map<String, Value>,
+    tests: &[Value],
+    vhost: Option<&str>,
+) -> Result<Report, Invalid> {
     let mut report = Report::default();
-    if entries(file, LIST)?.is_empty() {
+    if tests.is_empty() {
         return Ok(report);
     }
     let mut explained_bindings = 0;
     let topology = Topology::new(file, vhost)?;
-    for_each_entry(file, LIST, |position, fields| {
+    for_each_entry(tests, LIST, |position, fields| {
         let test = Test::parse(&topology.default_vhost, fields)?;
         let explains = report.failures.len() < EXPLAINED_FAILURES_MAX
             && explained_bindings < EXPLAINED_BINDINGS_MAX;
@@ -133,11 +137,11 @@ fn entries<'a>(file: &'a Map<String, Value>, list: &str) -> Result<&'a [Value], 
 
 /// Visits the entries of `list` with their positions. An error names its entry.
 fn for_each_entry(
-    file: &Map<String, Value>,
+    entries: &[Value],
     list: &str,
     mut visit: impl FnMut(usize, Fields<'_>) -> Result<(), Invalid>,
 ) -> Result<(), Invalid> {
-    for (position, entry) in entries(file, list)?.iter().enumerate() {
+    for (position, entry) in entries.iter().enumerate() {
         let visited = match entry.as_object() {
             Some(fields) => visit(position, Fields(fields)),
             None => Err(Invalid::new(format!("must be an object, not {entry}"))),

@@ -5,6 +5,10 @@ fn bind(source: &str, key: &str, queue: &str) -> Value {
     json!({"source": source, "routing_key": key, "destination": queue, "destination_type": "queue"})
 }
 
+fn run_own(file: &Map<String, Value>) -> Result<Report, Invalid> {
+    run(file, entries(file, LIST)?, None)
+}
+
 fn shop(tests: Value) -> Map<String, Value> {
     let mut by_header = bind("amq.headers", "", "billing");
     by_header["arguments"] = json!({"x-match": "all", "tier": 1});
@@ -55,7 +59,7 @@ fn failure_names_the_queues_and_has_the_route() {
         {"exchange": "orders", "routing_key": "eu.new", "queues": ["billing"]},
         {"name": "typo", "exchange": "order", "queues": []},
     ]));
-    let report = run(&file, None).unwrap();
+    let report = run_own(&file).unwrap();
     assert_eq!(
         Vec::from_iter(report.failures.iter().map(Failure::to_string)),
         [
@@ -86,7 +90,7 @@ fn large_exchange_limits_the_number_of_explanations() {
     file["bindings"] = keys
         .map(|key| bind("amq.direct", &key.to_string(), "rest"))
         .collect();
-    let failures = run(&file, None).unwrap().failures;
+    let failures = run_own(&file).unwrap().failures;
     assert_eq!(
         failures.iter().position(|failure| failure.steps.is_empty()),
         Some(50)
@@ -103,7 +107,7 @@ fn malformed_test_is_refused() {
         json!({"queues": []}),
         json!("orders"),
     ] {
-        let error = run(&shop(json!([test])), None).unwrap_err().to_string();
+        let error = run_own(&shop(json!([test]))).unwrap_err().to_string();
         assert!(error.starts_with("routing_tests[0]: "), "{error}");
     }
 }

@@ -49,7 +49,7 @@ impl Topology {
         topology.add_vhost(default_vhost);
         // Policies come first, so that each object is matched against them only once.
         for list in ["policies", "exchanges", "queues", "bindings"] {
-            for_each_entry(file, list, |position, fields| {
+            for_each_entry(entries(file, list)?, list, |position, fields| {
                 // In an export of one virtual host, only the policies name the source.
                 let vhost = fields.optional_str("vhost")?.filter(|_| !named.is_empty());
                 let vhost = vhost.unwrap_or(default_vhost);

@@ -26,6 +26,9 @@ pub struct DefinitionsFile {
     pub name: String,
     /// The contents, which are an object.
     pub json: Value,
+    /// The routing tests. [`Self::read`] moves them out of `json`, because a node would build the whole
+    /// topology again to repeat them.
+    pub tests: Vec<Value>,
     text: String,
     syntax: Syntax,
 }
@@ -34,7 +37,11 @@ impl DefinitionsFile {
     /// Reads a file that describes a whole topology. An object that is missing by accident could be
     /// pruned, so signs of an incomplete file are errors.
     pub fn read(path: Option<&PathBuf>) -> Result<Self, Failure> {
-        Self::read_for_import(path)?.require_complete()
+        let mut file = Self::read_for_import(path)?.require_complete()?;
+        if let Some(Value::Array(tests)) = file.json.get_mut(routing_tests::LIST) {
+            file.tests = std::mem::take(tests);
+        }
+        Ok(file)
     }
 
     /// Reads a file, or standard input if `path` is absent or `-`.
@@ -64,6 +71,7 @@ impl DefinitionsFile {
         Ok(Self {
             name,
             json,
+            tests: Vec::new(),
             text,
             syntax,
         })

@@ -58,12 +58,11 @@ pub struct ApplyOptions {
     plan: Option<String>,
 }
 
-/// A file whose routing tests have passed, and its virtual host.
+/// A file and its virtual host.
 struct Deployment<'a> {
     context: &'a Context,
     scope: &'a Scope,
     file: DefinitionsFile,
-    passed_tests: u64,
     vhost: String,
 }
 
@@ -123,7 +122,7 @@ pub fn apply(context: &Context, options: &ApplyOptions) -> Result<(), Failure> {
     let query = [("plan", id.as_str()), ("allow_loss", allow_loss.as_str())];
     let mut done: Typed<AppliedPlan> = deployment.post("apply", activity, &query)?;
     if prints_result {
-        done.json["plan"]["routing_tests"] = deployment.passed_tests.into();
+        done.json["plan"]["routing_tests"] = plan.routing_tests.into();
         context.print_object(&done.json)?;
     }
     report(context, &done);
@@ -132,31 +131,32 @@ pub fn apply(context: &Context, options: &ApplyOptions) -> Result<(), Failure> {
 
 impl<'a> Deployment<'a> {
     fn read(context: &'a Context, scope: &'a Scope) -> Result<Self, Failure> {
-        let mut file = DefinitionsFile::read(Some(&scope.file))?;
+        let file = DefinitionsFile::read(Some(&scope.file))?;
         let vhost = (scope.vhost.clone().or_else(|| only_vhost(&file))).ok_or_else(|| {
             Failure::Usage(format!(
                 "{} does not name exactly one virtual host; select the target with --vhost",
                 file.name
             ))
         })?;
-        let passed_tests = require_passing(&file, Some(&vhost))? as u64;
-        // The node would build the whole topology again to repeat the tests.
-        if let Some(lists) = file.json.as_object_mut() {
-            lists.remove(warren_definitions::routing_tests::LIST);
-        }
         Ok(Self {
             context,
             scope,
             file,
-            passed_tests,
             vhost,
         })
     }
 
+    /// Runs the routing tests while the node plans. Their failure takes precedence.
     fn plan(&self) -> Result<Typed<DefinitionsPlan>, Failure> {
-        let mut plan: Typed<DefinitionsPlan> = self.post("plan", "planning", &[])?;
-        plan.body.routing_tests = self.passed_tests;
-        plan.json["routing_tests"] = self.passed_tests.into();
+        let (file, vhost) = (&self.file, self.vhost.as_str());
+        let (plan, tested) = std::thread::scope(|threads| {
+            let testing = threads.spawn(|| require_passing(file, Some(vhost)));
+            (self.post("plan", "planning", &[]), testing.join())
+        });
+        let passed = tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))? as u64;
+        let mut plan: Typed<DefinitionsPlan> = plan?;
+        plan.body.routing_tests = passed;
+        plan.json["routing_tests"] = passed.into();
         Ok(plan)
     }
 

@@ -57,7 +57,7 @@ fn run_tests(file: &DefinitionsFile, vhost: Option<&str>) -> Result<Report, Fail
     let Some(lists) = file.json.as_object() else {
         return Ok(Report::default());
     };
-    routing_tests::run(lists, vhost)
+    routing_tests::run(lists, &file.tests, vhost)
         .map_err(|error| file.locate(Failure::Data(format!("{}: {error}", file.name))))
 }
 
