@@ -33,6 +33,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, QueueRef, Refusal, SessionId};
+use warren_queue::protocol::search::ScanOrder;
 
 /// Delay between attempts to reach a queue's leader.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -54,6 +55,11 @@ pub enum QueueOperationError {
         "the queue was recovered from a single replica during the operation; moved messages may be in both queues"
     )]
     Recovered,
+    /// An update has changed the order to which a search's bookmark refers.
+    #[error(
+        "the queue's priorities or grouping changed during the operation; repeat it from the start for the remaining messages"
+    )]
+    Reordered,
     /// A target queue did not accept a message.
     #[error(
         "a target queue is full or unreachable; the messages that it did not accept remain in the source queue"
@@ -134,6 +140,8 @@ pub struct Bookmark {
     after: Option<BrowseCursor>,
     /// Messages at or after this position arrived after browsing began.
     end: Option<u64>,
+    /// The order that the leader reported for the first step of a search.
+    order: Option<ScanOrder>,
 }
 
 impl Bookmark {
@@ -141,11 +149,12 @@ impl Bookmark {
     pub const START: Self = Self {
         after: None,
         end: None,
+        order: None,
     };
 
     /// Parses the format produced by [`Bookmark::encode`].
     pub fn parse(text: &str) -> Option<Self> {
-        let mut numbers = text.splitn(4, '_');
+        let mut numbers = text.splitn(5, '_');
         let after = BrowseCursor {
             rank: numbers.next()?.parse().ok()?,
             due_ms: numbers.next()?.parse().ok()?,
@@ -154,13 +163,18 @@ impl Bookmark {
         Some(Self {
             after: Some(after),
             end: Some(numbers.next()?.parse().ok()?),
+            order: (numbers.next().map(str::parse).transpose().ok()?).map(ScanOrder),
         })
     }
 
     /// Encodes the bookmark for use in a URL. Returns `None` for the start position.
     pub fn encode(&self) -> Option<String> {
         let (at, end) = self.after.zip(self.end)?;
-        Some(format!("{}_{}_{}_{end}", at.rank, at.due_ms, at.position))
+        let order = (self.order).map_or_else(String::new, |order| format!("_{}", order.0));
+        Some(format!(
+            "{}_{}_{}_{end}{order}",
+            at.rank, at.due_ms, at.position
+        ))
     }
 }
 
@@ -197,7 +211,7 @@ impl QueueBrowser {
     /// # Errors
     /// See [`QueueOperationError`].
     pub async fn next(&mut self, count: u32) -> Result<Vec<BrowsedMessage>, QueueOperationError> {
-        let Bookmark { after, end } = self.at;
+        let Bookmark { after, end, .. } = self.at;
         let operation = QueueOperation::Browse {
             set: self.set,
             after,

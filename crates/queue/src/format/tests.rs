@@ -437,7 +437,7 @@ fn prune_request() -> Vec<u8> {
 }
 
 fn search_messages() -> [(&'static str, Vec<u8>); 2] {
-    use crate::protocol::search::{SearchPurpose, SearchRequest, SearchStep, Selector};
+    use crate::protocol::search::{ScanOrder, SearchPurpose, SearchRequest, SearchStep, Selector};
     let operation = QueueOperation::Search(Box::new(SearchRequest {
         set: MessageSet::Parked,
         after: None,
@@ -461,6 +461,7 @@ fn search_messages() -> [(&'static str, Vec<u8>); 2] {
         is_complete: true,
         total: 3,
         next: 4,
+        order: ScanOrder(6),
     }));
     [
         (

@@ -3,6 +3,7 @@
 
 use super::{BrowseCursor, BrowsedMessage, MessageSet};
 use rkyv::{Archive, Deserialize, Serialize};
+use warren_model::queue_settings::PriorityScale;
 
 /// The conditions that a message must all meet. The default selects every message.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
@@ -53,4 +54,21 @@ pub struct SearchStep {
     pub total: u64,
     /// The position that the queue's next message will get.
     pub next: u64,
+    /// The order in which the leader has interpreted the cursors.
+    pub order: ScanOrder,
+}
+
+/// Identifies an order of messages. A cursor from another order would skip or repeat some.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ScanOrder(pub u16);
+
+impl ScanOrder {
+    pub(crate) const GROUPED: Self = Self(257);
+
+    pub(crate) fn by_priority(scale: PriorityScale) -> Self {
+        match scale {
+            PriorityScale::Classic(max) => Self(max.into()),
+            PriorityScale::Quorum => Self(256),
+        }
+    }
 }

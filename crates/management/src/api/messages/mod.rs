@@ -13,7 +13,6 @@ pub(crate) mod browse;
 mod consume;
 mod delayed;
 pub(crate) mod groups;
-mod order;
 mod page;
 pub(super) mod routes;
 mod scan;

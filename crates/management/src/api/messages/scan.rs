@@ -4,7 +4,6 @@
 //! bookmark in `from`, from which the client can resume. Nothing runs between the requests, so a
 //! client cancels a scan by not resuming it. A scan holds one batch of messages at a time.
 
-use super::order::{SEPARATOR, ScanOrder};
 use super::page::MessagePage;
 use super::selection;
 use crate::auth::access::HttpLogin;
@@ -12,6 +11,7 @@ use crate::error::Error;
 use crate::server::bounds::reserve;
 use crate::server::extract::QueryParams;
 use axum::Json;
+use axum::http::StatusCode;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +34,9 @@ impl From<QueueOperationError> for Error {
     fn from(error: QueueOperationError) -> Self {
         match error {
             QueueOperationError::Deleted => Self::not_found(error.to_string()),
+            QueueOperationError::Reordered => {
+                Self::new(StatusCode::CONFLICT, "conflict", error.to_string())
+            }
             // Not 503, because a retry through a node of an earlier release would lose the messages.
             QueueOperationError::TargetDeduplicates => Self::bad_request(error.to_string()),
             QueueOperationError::Unsupported
@@ -67,7 +70,6 @@ pub(super) struct QueueScan {
     pub(super) vhost: String,
     name: String,
     set: MessageSet,
-    order: Option<ScanOrder>,
     pub(super) browser: QueueBrowser,
     pub(super) selection: Selection,
     /// The number of messages that the handler has processed, and the most that it may.
@@ -106,10 +108,8 @@ impl QueueScan {
         set: MessageSet,
         parameters: &QueryParams,
     ) -> Result<Self, Error> {
-        let (bookmark, order) = (parameters.get("from"))
-            .and_then(|from| from.split_once(SEPARATOR))
-            .unzip();
-        let from = (bookmark.or(parameters.get("from")))
+        let from = parameters
+            .get("from")
             .map_or(Some(Bookmark::START), Bookmark::parse)
             .ok_or_else(|| {
                 Error::bad_request("from must be a bookmark returned by an earlier response")
@@ -123,7 +123,6 @@ impl QueueScan {
         let queue = find_queue(&node, &login, &vhost, &name, false).await?;
         Ok(Self {
             browser: QueueBrowser::new(node.admin(), queue, set, from),
-            order: ScanOrder::new(&node, queue.id, order).filter(|_| set == MessageSet::Ready),
             batch_memory: node.alarms().memory.charge(Pool::HttpBodies),
             node,
             login,
@@ -154,13 +153,7 @@ impl QueueScan {
             && (self.examined == 0 || Instant::now() < self.deadline)
         {
             let count = u32::try_from(self.remaining()).unwrap_or(u32::MAX);
-            let is_first = self.browser.bookmark() == Bookmark::START;
             let step = self.browser.search(&self.selection, purpose, count).await?;
-            if let Some(order) = &self.order
-                && !is_first
-            {
-                order.check(&self.node, step.is_complete).await?;
-            }
             if self.examined == 0 {
                 self.total = step.total;
             }
@@ -269,11 +262,7 @@ impl QueueScan {
 
     /// Returns the bookmark of the messages that have not been examined, if there are any.
     pub(super) fn rest(&self) -> Option<String> {
-        let bookmark = (self.browser.bookmark().encode()).filter(|_| !self.is_complete)?;
-        Some(match &self.order {
-            Some(order) => format!("{bookmark}{SEPARATOR}{}", order.name),
-            None => bookmark,
-        })
+        (self.browser.bookmark().encode()).filter(|_| !self.is_complete)
     }
 
     pub(super) fn finish(self) -> Json<BulkResult> {

@@ -46,7 +46,10 @@ impl DelayedId {
             due_ms: self.due_ms,
             position: self.position,
         });
-        Bookmark { after, end: None }
+        Bookmark {
+            after,
+            ..Bookmark::START
+        }
     }
 }
 

@@ -84,6 +84,9 @@ impl QueueBrowser {
         else {
             return Err(QueueOperationError::TimedOut);
         };
+        if *self.at.order.get_or_insert(step.order) != step.order {
+            return Err(QueueOperationError::Reordered);
+        }
         self.at.end.get_or_insert(step.next);
         self.at.after = step.last.or(self.at.after);
         (step.messages).retain(|found| selection.id.is_none_or(|id| id == self.id_of(found)));

@@ -99,3 +99,28 @@ fn crash_after_deletion_flags_only_the_front() {
     let flagged = listed(&mut rig).iter().filter(|(_, flag)| *flag).count();
     assert!(flagged <= 100, "{flagged}");
 }
+
+#[test]
+fn step_reports_the_order_that_the_leader_uses() {
+    type Change = fn(&mut QueueSettings);
+    let changes: [(Change, bool); 5] = [
+        (|settings| settings.length_max = Some(9), false),
+        (|settings| settings.priority_max = Some(255), true),
+        (|settings| settings.quorum = true, true),
+        (
+            |settings| settings.group_by = Some(GroupBy::RoutingKey),
+            true,
+        ),
+        (|settings| settings.quorum = false, false),
+    ];
+    let mut settings = QueueSettings::default();
+    let mut rig = Rig::replicated(settings.clone());
+    rig.publish((1..4).map(plain));
+    for (change, reorders) in changes {
+        let before = delete_containing(&mut rig, "7")[0].order;
+        change(&mut settings);
+        rig.set_settings(settings.clone());
+        let after = delete_containing(&mut rig, "7")[0].order;
+        assert_eq!(before != after, reorders, "{settings:?}");
+    }
+}

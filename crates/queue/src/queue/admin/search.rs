@@ -4,7 +4,7 @@
 //! disk, so a long search never holds up the shard. Records come from the queue's own cache.
 
 use crate::protocol::matcher::Matcher;
-use crate::protocol::search::{SearchPurpose, SearchRequest, SearchStep, Selector};
+use crate::protocol::search::{ScanOrder, SearchPurpose, SearchRequest, SearchStep, Selector};
 use crate::protocol::{BrowseCursor, BrowsedMessage, MessageSet};
 use crate::queue::records::lookup::{LOOKAHEAD_MS, LookupMiss, SizeAccuracy};
 use crate::queue::{MessageInfo, Queue, QueueEnv};
@@ -64,6 +64,7 @@ impl Queue {
         let mut step = SearchStep {
             total: self.len_of(request.set),
             next: self.next,
+            order: self.order_of(request.set),
             ..SearchStep::default()
         };
         let matcher = Matcher::new(&request.selector);
@@ -127,6 +128,14 @@ impl Queue {
             MessageSet::Parked => {
                 (self.dead_letters.as_ref()).map_or(0, |dead| dead.parked.len() as u64)
             }
+        }
+    }
+
+    fn order_of(&self, set: MessageSet) -> ScanOrder {
+        match set {
+            MessageSet::Ready if self.is_grouped() => ScanOrder::GROUPED,
+            MessageSet::Ready => ScanOrder::by_priority(self.settings.priority_scale()),
+            MessageSet::Delayed | MessageSet::Parked => ScanOrder::default(),
         }
     }
 
