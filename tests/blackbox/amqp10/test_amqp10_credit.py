@@ -100,6 +100,24 @@ def test_waiting_single_active_consumer_drains_and_takes_over(broker):
     assert next(flow.properties for flow in waiting.flows if flow.properties) == {"rabbitmq:active": False}
 
 
+def test_single_active_consumers_are_notified_across_changes_of_queue_type(broker):
+    def set_type(kind):
+        broker.api.request("POST", "queues", broker.vhost, "q", "update", body={"arguments": {"x-queue-type": kind}}, query="allow_loss=true")
+
+    def notices(link):
+        return [flow.properties["rabbitmq:active"] for flow in link.flows if flow.properties]
+
+    queue, session = broker.queue(kind="classic", arguments={"x-single-active-consumer": True}), broker.session()
+    active, waiting = session.receiver(queue), session.receiver(queue)
+    assert waiting.drain(1) == []
+    assert notices(waiting) == []
+    set_type("quorum")
+    waiting.wait(lambda: (notices(active), notices(waiting)) == ([True], [False]))
+    set_type("classic")
+    active.detach()
+    waiting.wait(lambda: notices(waiting) == [False, True])
+
+
 def test_sender_gets_credit_across_the_wrap_of_its_counts(broker):
     queue, session = broker.queue(), broker.session(next_outgoing_id=UINT_MAX - 300)
     sender = session.sender(queue, initial_delivery_count=UINT_MAX - 100)

@@ -175,7 +175,8 @@ impl QueueClient {
                 is_active,
                 is_quorum,
             } => {
-                if attachment.single_active.replace(is_active) != Some(is_active) && is_quorum {
+                attachment.single_active = Some(is_active);
+                if link.handle_activity(is_active, is_quorum) {
                     session.handle_link_activity(consumer, is_active, self);
                 }
             }

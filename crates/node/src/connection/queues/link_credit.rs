@@ -20,9 +20,18 @@ pub(super) struct LinkCredit {
     is_report_requested: bool,
     /// Whether the leader has begun this generation.
     pub(super) is_attached: bool,
+    /// Whether the client was last told that it is the single active consumer.
+    announced_active: Option<bool>,
 }
 
 impl LinkCredit {
+    /// Returns whether to tell the client of this state. Only quorum queues announce it, but a client
+    /// that knows an earlier state must not be left with it when the queue becomes classic.
+    pub(super) fn handle_activity(&mut self, is_active: bool, is_quorum: bool) -> bool {
+        (is_quorum || self.announced_active.is_some())
+            && self.announced_active.replace(is_active) != Some(is_active)
+    }
+
     /// Carries the remaining credit and any unanswered drain or echo over to a new generation.
     pub(super) fn begin_generation(&mut self) {
         self.grant.generation += 1;

@@ -26,6 +26,13 @@ impl Consumers {
             if !consumer.standby && consumer.reported_active.take() == Some(false) {
                 consumer.report_activity(true, before.quorum, sink);
             }
+            // The links of a classic queue have not passed their state on to their clients.
+            if after.quorum
+                && !before.quorum
+                && let Some(is_active) = consumer.reported_active
+            {
+                consumer.report_activity(is_active, true, sink);
+            }
             self.contenders.insert(index);
             self.join_rotation(index);
         }
