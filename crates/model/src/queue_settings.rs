@@ -131,7 +131,7 @@ const QUORUM_DEFAULT_PRIORITY: u8 = 4;
 const QUORUM_PRIORITY_MAX: u8 = 31;
 
 /// The priorities that a queue distinguishes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PriorityScale {
     /// From 0 to this maximum.
     Classic(u8),
@@ -140,6 +140,16 @@ pub enum PriorityScale {
 }
 
 impl PriorityScale {
+    /// Whether some messages of equal priority under `before` have different ones under this scale.
+    pub fn separates_more_than(self, before: Self) -> bool {
+        match (before, self) {
+            (Self::Classic(old), Self::Classic(new)) => new > old,
+            (Self::Quorum, Self::Quorum | Self::Classic(0)) => false,
+            // The types differ in the priority of a message that has none.
+            (Self::Quorum, Self::Classic(_)) | (Self::Classic(_), Self::Quorum) => true,
+        }
+    }
+
     /// See [`QueueSettings::priority`].
     #[inline]
     pub fn priority(self, property: Option<u8>) -> i16 {

@@ -78,6 +78,7 @@ pub use admin::nodes::log_level::SetLogLevelError;
 pub use admin::nodes::membership::{Forgotten, MembershipError, ReplicaCounts, takeover_nodes};
 pub use admin::nodes::process::{LinkStatus, LinkTraffic, NodeInfo};
 pub use admin::queues::counts::QueueCounts;
+pub use admin::queues::reorder::ReorderError;
 pub use admin::queues::stored::StoredMessages;
 pub use admin::restore;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};

@@ -213,6 +213,7 @@ impl Forecast {
             bytes_max,
             after,
             count,
+            scale: None,
         })
     }
 
@@ -245,7 +246,7 @@ impl Forecast {
                 overflowed,
             }) => (expired, overflowed),
             None if restriction.is_stream => (0, 0),
-            Some(Survey::Queue(_)) | None => {
+            Some(Survey::Queue(_) | Survey::Runs(_)) | None => {
                 let overflowed = self.excess_by_length().max(self.excess_by_bytes());
                 (self.expired_after(overflowed), overflowed)
             }
@@ -296,7 +297,7 @@ impl Forecast {
         let may_expire = begins_exact_expiry || self.excess_by_length() > 0;
         match &self.survey {
             None => self.counts.ready > 0 && (may_expire || lowers_ttl || bytes_max.is_some()),
-            Some(Survey::Stream { .. }) => false,
+            Some(Survey::Stream { .. } | Survey::Runs(_)) => false,
             Some(Survey::Queue(survey)) => {
                 let may_overflow = bytes_max.is_some_and(|max| survey.bytes_bound > max);
                 let may_expire = (may_expire && survey.has_deadlines)
@@ -387,7 +388,7 @@ impl Forecast {
     fn queue_survey(&self) -> Option<&QueueSurvey> {
         match self.survey.as_ref()? {
             Survey::Queue(survey) => Some(survey),
-            Survey::Stream { .. } => None,
+            Survey::Stream { .. } | Survey::Runs(_) => None,
         }
     }
 }

@@ -7,7 +7,8 @@ import pika
 import pytest
 from pika.exceptions import ChannelClosedByBroker
 
-from launcher import Cluster, Node
+from amqp import Connection
+from launcher import HOST, Cluster, Node
 from programs import warrenctl
 from targets import ApiError, eventually
 
@@ -96,6 +97,55 @@ def test_scan_fails_if_the_order_changes(node, channel):
         update(node, "scanned", arguments, remove)
         with pytest.raises(ApiError, match="409"):
             search(rest)
+
+
+def fill(node, queue, count, priorities):
+    """Declares a queue without priorities, whose messages have `priorities` in turn."""
+    node.api().put("queues", "/", queue, body={"durable": True})
+    connection = Connection((HOST, node.amqp))
+    channel = connection.channel()
+    block = b"".join(channel.publish_bytes("", queue, b"", properties={"priority": priority}) for priority in priorities)
+    connection.send_raw(block * (count // len(priorities)))
+    eventually(lambda: node.api().get("queues", "/", queue).get("messages_ready") == count, 60)
+    connection.drop()
+
+
+def apply_priorities(node, *queues):
+    wanted = [{"name": queue, "durable": True, "auto_delete": False, "arguments": {"x-max-priority": 9}} for queue in queues]
+    node.api().post("definitions", "/", "apply", body={"queues": wanted})
+
+
+def test_priorities_are_refused_without_memory_for_the_backlog(tmp_path):
+    with Node(tmp_path, {"cluster.shards": 1}) as node:
+        fill(node, "mixed", 12_000, [1, 2])
+        fill(node, "uniform", 12_000, [1])
+        fill(node, "short", 10, [1, 2])
+        update(node, "mixed", {"x-max-priority": 9})
+        node.api().put("nodes", node.api().get("nodes")[0]["name"], "watermarks", body={"memory": {"bytes": 0}})
+        update(node, "mixed", {}, ["x-max-priority"])
+        [removal] = json.loads(warrenctl(node, "routing", "history", "--limit", "1", "-o", "json").stdout)
+        eventually(lambda: node.api().post("queues", "/", "mixed", "messages", "search", body={})["messages"][0]["properties"]["priority"] == 1, 30)
+        for change in [
+            lambda: update(node, "mixed", {"x-max-priority": 9}),
+            lambda: update(node, "mixed", {"x-queue-type": "quorum"}),
+            lambda: apply_priorities(node, "mixed"),
+            lambda: node.api().post("routing", "history", str(removal["id"]), "undo", body={}),
+        ]:
+            with pytest.raises(ApiError, match=r"409.*mixed.*needs 1 MiB.*has 0 MiB"):
+                change()
+        assert "x-max-priority" not in node.api().get("queues", "/", "mixed")["arguments"]
+        apply_priorities(node, "uniform")
+        apply_priorities(node, "short")
+
+
+@pytest.mark.suite("scenarios")
+def test_backlogs_of_one_apply_must_fit_in_memory_together(tmp_path):
+    with Node(tmp_path, {"cluster.shards": 1, "limits.memory_watermark": "16MiB"}) as node:
+        for queue in "ab":
+            fill(node, queue, 300_000, [1, 2])
+        with pytest.raises(ApiError, match=r"409.*and 1 more.*needs 19 MiB"):
+            apply_priorities(node, "a", "b")
+        apply_priorities(node, "a")
 
 
 def test_losses_need_consent_and_reach_the_new_dead_letter_exchange(node, channel):

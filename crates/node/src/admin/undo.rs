@@ -1,6 +1,7 @@
 //! Reverses a change of the routing history on behalf of an operator.
 
 use crate::admin::Admin;
+use crate::admin::queues::reorder::ReorderError;
 use crate::auth::audit::{self, Actor};
 use std::time::Duration;
 use warren_consensus::ProposeError;
@@ -27,6 +28,9 @@ pub enum UndoError {
     /// The nodes that were chosen for queues kept going down.
     #[error("nothing was undone: cluster membership kept changing; retry")]
     Unplaced,
+    /// A queue cannot return to its earlier priorities now.
+    #[error(transparent)]
+    Reorder(#[from] ReorderError),
     /// The history could not be read.
     #[error(transparent)]
     Read(#[from] ChangeError),
@@ -111,6 +115,7 @@ impl Admin {
         {
             return Err(UndoError::Conflict(plan.refuse_repetition(by).text));
         }
+        self.check_reordering(&plan.restored()).await?;
         Ok(plan)
     }
 

@@ -475,8 +475,8 @@ fn search_messages() -> [(&'static str, Vec<u8>); 2] {
     ]
 }
 
-fn survey_messages() -> [(&'static str, Vec<u8>); 3] {
-    use crate::protocol::survey::{QueueSurvey, Survey, SurveyRequest, SurveyedMessage};
+fn survey_messages() -> [(&'static str, Vec<u8>); 4] {
+    use crate::protocol::survey::{QueueSurvey, RunSurvey, Survey, SurveyRequest, SurveyedMessage};
     let response = |response| to_session(ToSession::Response { id: 5, response });
     let cursor = Some(BrowseCursor {
         rank: 1,
@@ -488,6 +488,7 @@ fn survey_messages() -> [(&'static str, Vec<u8>); 3] {
         bytes_max: Some(5),
         after: cursor,
         count: 6,
+        scale: Some(warren_model::queue_settings::PriorityScale::Classic(7)),
     };
     let queue = Survey::Queue(QueueSurvey {
         bytes_bound: 7,
@@ -499,6 +500,12 @@ fn survey_messages() -> [(&'static str, Vec<u8>); 3] {
             is_overdue: true,
         }],
         last: cursor,
+    });
+    let runs = Survey::Runs(RunSurvey {
+        added_bytes: 7,
+        examined: 8,
+        ready: 9,
+        resume_after: cursor,
     });
     let stream = Survey::Stream {
         expired: 9,
@@ -518,6 +525,10 @@ fn survey_messages() -> [(&'static str, Vec<u8>); 3] {
         (
             "stream-survey-10",
             response(QueueResponse::Survey(stream.into())),
+        ),
+        (
+            "run-survey-10",
+            response(QueueResponse::Survey(runs.into())),
         ),
     ]
 }

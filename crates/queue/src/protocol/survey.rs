@@ -3,6 +3,7 @@
 
 use super::BrowseCursor;
 use rkyv::{Archive, Deserialize, Serialize};
+use warren_model::queue_settings::PriorityScale;
 
 /// Asks how a queue's messages would fare under other settings. It changes nothing.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,6 +15,8 @@ pub struct SurveyRequest {
     /// The response describes up to `count` ready messages that follow this cursor.
     pub after: Option<BrowseCursor>,
     pub count: u32,
+    /// Asks for a [`RunSurvey`] under these priorities instead. `count` then limits the runs.
+    pub scale: Option<PriorityScale>,
 }
 
 /// The response to a [`SurveyRequest`].
@@ -25,6 +28,20 @@ pub enum Survey {
         expired: u64,
         overflowed: u64,
     },
+    Runs(RunSurvey),
+}
+
+/// How other priorities would divide some of a queue's ready messages. The leader needs memory for each
+/// run of consecutive messages with equal priority.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RunSurvey {
+    /// The memory of the additional runs. Runs that would merge are not subtracted.
+    pub added_bytes: u64,
+    pub examined: u64,
+    /// The number of all ready messages.
+    pub ready: u64,
+    /// The cursor from which to continue, or `None` at the end of the queue.
+    pub resume_after: Option<BrowseCursor>,
 }
 
 /// Some of a queue's ready messages.

@@ -9,6 +9,7 @@ use crate::protocol::BrowseCursor;
 use std::ops::Range;
 use warren_model::QueueSettings;
 use warren_model::metadata::RecordMetadata;
+use warren_model::queue_settings::PriorityScale;
 
 /// The progress of moving the ready messages to their new ranks.
 #[derive(Debug)]
@@ -47,12 +48,13 @@ impl Queue {
         let Some(mut rerank) = self.rerank.take() else {
             return;
         };
+        let scale = self.settings.priority_scale();
         while let Some((found, run_end)) = self.ready.run_after(rerank.cursor, rerank.end) {
             if !self.spend_budget() {
                 (self.rerank, self.is_behind) = (Some(rerank), true);
                 return;
             }
-            let (rank, end) = self.priority_run(found.position..run_end, context);
+            let (rank, end) = self.priority_run(scale, found.position..run_end, context);
             if rank != found.rank {
                 self.ready.rerank_run(rank, found, end);
             }
@@ -68,7 +70,12 @@ impl Queue {
     }
 
     /// Returns the priority of a prefix of `positions`, and the end of that prefix.
-    fn priority_run(&mut self, positions: Range<u64>, context: &impl QueueEnv) -> (i16, u64) {
+    pub(super) fn priority_run(
+        &mut self,
+        scale: PriorityScale,
+        positions: Range<u64>,
+        context: &impl QueueEnv,
+    ) -> (i16, u64) {
         let (property, end) = if self.replicated.is_some() {
             context.priority_run(positions)
         } else {
@@ -76,6 +83,6 @@ impl Queue {
             let property = record.and_then(|record| RecordMetadata::of(record.bytes()).priority);
             (property, positions.start + 1)
         };
-        (self.settings.priority(property), end)
+        (scale.priority(property), end)
     }
 }

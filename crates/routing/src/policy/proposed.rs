@@ -7,6 +7,7 @@ use super::{CompiledPolicy, Policies, PolicyTarget};
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::Policy;
+use warren_model::queue_settings::PriorityScale;
 use warren_model::{FeatureLevel, QueueRef, QueueSettings, Refusal};
 
 /// The policies and operator policies of a virtual host, before and after a change.
@@ -40,6 +41,16 @@ impl Table {
             before,
             level: self.level(),
         }
+    }
+
+    /// Returns the priorities of a queue with these arguments. No policy can change them.
+    pub fn priority_scale(&self, arguments: &[u8]) -> PriorityScale {
+        let (kind, level) = (type_name(arguments), self.level());
+        let none = Policies::default();
+        let definition = none
+            .effective(PolicyTarget::Queue("", kind, level))
+            .definition;
+        settings_of(kind, arguments, &definition, level).priority_scale()
     }
 
     /// Copies a queue for [`ProposedPolicies::settings`].

@@ -260,6 +260,9 @@ async fn update(node: Arc<Node>, queue: String, arguments: Vec<u8>) -> Option<()
         }
         table.plan_update(&wanted).ok()??
     };
+    // The update proceeds even after a refusal, because a leader can also fail just after the check.
+    let put = [Definition::Arguments(update.clone().into())];
+    let _ = tokio::time::timeout(PROPOSAL_TIMEOUT / 4, node.admin().check_reordering(&put)).await;
     let proposed = node.propose_for(
         &Actor::default,
         Command::UpdateArguments(update.into()),

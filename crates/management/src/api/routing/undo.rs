@@ -77,6 +77,7 @@ impl From<UndoError> for Error {
         match error {
             UndoError::Unknown(_) | UndoError::Trimmed(_) => Self::not_found(error.to_string()),
             UndoError::Conflict(reason) => Self::new(StatusCode::CONFLICT, "conflict", reason),
+            UndoError::Reorder(error) => error.into(),
             UndoError::Read(error) => error.into(),
             UndoError::Propose(error) if !error.changed_nothing() => Self::unavailable(format!(
                 "{error}; the routing history shows whether the change was undone"

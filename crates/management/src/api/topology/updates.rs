@@ -18,7 +18,7 @@ use warren_api_types::preview::Preview;
 use warren_model::command::Destination;
 use warren_model::update::ArgumentUpdate;
 use warren_model::{Command, Definition};
-use warren_node::Node;
+use warren_node::{Node, ReorderError};
 use warren_routing::Table;
 
 type UpdateResponse = Result<(HeaderMap, Json<Preview>), Error>;
@@ -100,6 +100,7 @@ async fn update(
         put: &[Definition::Arguments(update)],
         remove: &[],
     };
+    node.admin().check_reordering(changes.put).await?;
     let mut preview = preview(node, changes).await;
     preview.warnings.append(&mut warnings);
     if !is_dry_run {
@@ -183,5 +184,15 @@ fn refuse_losses(preview: &Preview) -> Result<(), Error> {
                 "nothing was updated, because {loss}; to accept that, use --allow-loss or ?allow_loss=true"
             ),
         )),
+    }
+}
+
+impl From<ReorderError> for Error {
+    fn from(error: ReorderError) -> Self {
+        let reason = format!("nothing was changed: {error}");
+        match error {
+            ReorderError::TooLarge { .. } => Self::new(StatusCode::CONFLICT, "conflict", reason),
+            ReorderError::Unresponsive(_) => Self::unavailable(reason),
+        }
     }
 }

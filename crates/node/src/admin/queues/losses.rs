@@ -10,7 +10,7 @@ use warren_model::QueueRef;
 use warren_queue::preview::{Forecast, Loss, Restriction};
 
 /// Maximum queues that one preview examines at a time.
-const CONCURRENT_SURVEYS_MAX: usize = 8;
+pub(super) const CONCURRENT_SURVEYS_MAX: usize = 8;
 
 impl Admin {
     /// Returns what each queue would lose, or `None` if that is unknown. The leaders get `timeout` for

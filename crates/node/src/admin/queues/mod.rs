@@ -4,4 +4,5 @@ pub(crate) mod counts;
 pub(super) mod import;
 pub(super) mod losses;
 pub(super) mod queue_totals;
+pub(crate) mod reorder;
 pub(crate) mod stored;

@@ -492,9 +492,12 @@ impl ServedQueue {
                 return Disposition::Now(QueueResponse::Groups(Box::new(groups)));
             }
             QueueOperation::Survey(request) => {
-                let survey = match queue.settings().stream {
-                    Some(settings) => Some(survey_stream(request, settings, context)),
-                    None => queue
+                let survey = match (queue.settings().stream, request.scale) {
+                    (Some(settings), _) => Some(survey_stream(request, settings, context)),
+                    (None, Some(scale)) => {
+                        queue.survey_runs(request, scale, context).map(Survey::Runs)
+                    }
+                    (None, None) => queue
                         .survey(request, context.index(), context)
                         .map(Survey::Queue),
                 };

@@ -1,7 +1,8 @@
 //! Changes of a queue's priorities, type and single active consumer while it is in use.
 
 use super::harness::{QUEUE, Rig};
-use crate::protocol::MessageSet;
+use crate::protocol::survey::{Survey, SurveyRequest};
+use crate::protocol::{MessageSet, QueueOperation, QueueResponse};
 use crate::testing::{TestMessage, plain};
 use std::collections::BTreeSet;
 use warren_model::{QueueSettings, Settlement};
@@ -162,4 +163,47 @@ fn present_consumer_follows_the_default_prefetch_of_the_type() {
     assert_eq!(rig.delivered(), [(1, 1), (1, 2)]);
     rig.set_settings(classic(None));
     assert_eq!(rig.delivered(), [(1, 3)]);
+}
+
+#[test]
+fn survey_counts_the_runs_that_new_priorities_add() {
+    for (before, after, added_runs) in [
+        (classic(None), classic(9), 5),
+        (classic(None), classic(1), 2),
+        (classic(None), quorum(), 4),
+        (classic(1), classic(9), 3),
+        (classic(9), classic(1), 0),
+    ] {
+        let scale = after.priority_scale();
+        assert_eq!(
+            scale.separates_more_than(before.priority_scale()),
+            added_runs > 0
+        );
+        for mut rig in Rig::both(&before) {
+            rig.publish([10, 20, 34, 41, 51, 62, 79, 80, 90].map(prioritized));
+            for count in [1, 2, u32::MAX] {
+                let mut request = SurveyRequest {
+                    ttl_ms: None,
+                    bytes_max: None,
+                    after: None,
+                    count,
+                    scale: Some(scale),
+                };
+                let (mut bytes, mut examined) = (0, 0);
+                while examined == 0 || request.after.is_some() {
+                    let response = rig.operate(QueueOperation::Survey(request.into()));
+                    let Some(QueueResponse::Survey(survey)) = response else {
+                        panic!("expected a survey, not {response:?}")
+                    };
+                    let Survey::Runs(page) = *survey else {
+                        panic!("expected runs, not {survey:?}")
+                    };
+                    bytes += page.added_bytes;
+                    examined += page.examined;
+                    request.after = page.resume_after;
+                }
+                assert_eq!((bytes, examined), (32 * added_runs, 9), "{scale:?}");
+            }
+        }
+    }
 }

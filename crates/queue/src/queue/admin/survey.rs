@@ -1,9 +1,15 @@
 //! Describes a queue's ready messages for a [preview](crate::preview), without copying them.
 
-use crate::protocol::survey::{QueueSurvey, SurveyRequest, SurveyedMessage};
+use crate::protocol::BrowseCursor;
+use crate::protocol::survey::{QueueSurvey, RunSurvey, SurveyRequest, SurveyedMessage};
 use crate::queue::records::lookup::LookupMiss;
+use crate::queue::records::memory::ENTRY_BYTES;
 use crate::queue::{Queue, QueueEnv, TICK_BUDGET};
 use crate::replica::index::QueueIndex;
+use warren_model::queue_settings::PriorityScale;
+
+/// Maximum runs that one request examines. They need no record from disk.
+const EXAMINED_RUNS_MAX: u32 = 8192;
 
 impl Queue {
     /// Returns `None` if the first record must be read from disk or repaired.
@@ -43,6 +49,40 @@ impl Queue {
                 rank: cursor.rank,
                 body_bytes: info.metadata.body_bytes,
                 is_overdue: self.deadline_under(request.ttl_ms, &info) <= context.now_ms(),
+            });
+        }
+        Some(survey)
+    }
+
+    /// Counts the runs that `scale` would add. Returns `None` until an earlier change of priorities is
+    /// complete.
+    pub(crate) fn survey_runs(
+        &mut self,
+        request: &SurveyRequest,
+        scale: PriorityScale,
+        context: &impl QueueEnv,
+    ) -> Option<RunSurvey> {
+        if self.is_reranking() {
+            return None;
+        }
+        let mut survey = RunSurvey {
+            ready: self.ready.len(),
+            resume_after: request.after,
+            ..RunSurvey::default()
+        };
+        for _ in 0..request.count.min(EXAMINED_RUNS_MAX) {
+            let after = survey.resume_after.take();
+            let Some((first, run_end)) = self.ready.run_after(after, u64::MAX) else {
+                break;
+            };
+            let (rank, end) = self.priority_run(scale, first.position..run_end, context);
+            if end < run_end && self.priority_run(scale, end..run_end, context).0 != rank {
+                survey.added_bytes += ENTRY_BYTES;
+            }
+            survey.examined += end - first.position;
+            survey.resume_after = Some(BrowseCursor {
+                position: end - 1,
+                ..first
             });
         }
         Some(survey)

@@ -6,7 +6,7 @@ use std::ops::{Add, Sub};
 /// The approximate cost of an unacked message, in the queue and in its consumer's session.
 const UNACKED_BYTES: u64 = 96;
 /// The approximate cost of an entry in one of the queue's ordered sets, including node slack.
-const ENTRY_BYTES: u64 = 32;
+pub(in crate::queue) const ENTRY_BYTES: u64 = 32;
 
 /// Memory in use, divided by whether the broker can release it without losing messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -138,6 +138,7 @@ async fn make_plan(
         }
     })
     .await?;
+    node.admin().check_reordering(&plan.change.put).await?;
     let mut report = report::describe(node, &plan, file.left_out).await;
     report.routing_tests = tests as u64;
     Ok(Planned {
