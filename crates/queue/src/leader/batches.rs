@@ -25,7 +25,7 @@ const ALREADY_SETTLED: QueueId = QueueId(0);
 /// Replaces the position of a settlement that was ignored ahead of its batch. No message has this
 /// position. The settlement could otherwise still remove a message that was reported as released.
 const ALREADY_IGNORED: u64 = 0;
-/// See [`QueueLeader::expect_burst`].
+/// See [`QueueLeader::expect_burst`]. Without it, such a client causes at least twice as many syncs.
 const BURST_DELAY: Duration = Duration::from_millis(5);
 
 /// A shard leader's bookkeeping for the batches of its sessions.
