@@ -101,7 +101,8 @@ pub use config::{
     Config, FirstUser, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, Stamping,
 };
 pub use connection::registry::{
-    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOrigin, ConnectionOutline, TlsPeer,
+    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOrigin, ConnectionOutline,
+    ConsumerOutline, TlsPeer,
 };
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use connection::stream::StreamListener;

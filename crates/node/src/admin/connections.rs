@@ -33,11 +33,11 @@ pub(super) struct ConnectionPage {
     outlines: Vec<ConnectionOutline>,
 }
 
-/// What a node is asked to return about the selected connections.
+/// The form in which a node reports the selected connections.
 #[derive(Clone, Copy)]
-enum Wanted {
+enum ReportKind {
     List(ConnectionDetail),
-    Outlines,
+    Outlines(ConnectionDetail),
     Count,
 }
 
@@ -52,7 +52,7 @@ impl Admin {
         let until = Instant::now() + timeout;
         let list = |node| async move {
             let all = self
-                .read_pages(node, filter, Wanted::List(detail), until)
+                .read_pages(node, filter, ReportKind::List(detail), until)
                 .await?;
             Some(all.items)
         };
@@ -63,12 +63,13 @@ impl Admin {
     pub async fn connection_outlines(
         &self,
         filter: &ConnectionFilter,
+        detail: ConnectionDetail,
         timeout: Duration,
     ) -> NodeResponses<Vec<ConnectionOutline>> {
         let until = Instant::now() + timeout;
         let list = |node| async move {
             let mut all = self
-                .read_pages(node, filter, Wanted::Outlines, until)
+                .read_pages(node, filter, ReportKind::Outlines(detail), until)
                 .await?;
             all.outlines
                 .extend(all.items.iter().map(ConnectionInfo::outline));
@@ -84,7 +85,7 @@ impl Admin {
         timeout: Duration,
     ) -> ConnectionCounts {
         let until = Instant::now() + timeout;
-        let count = |node| self.read_pages(node, filter, Wanted::Count, until);
+        let count = |node| self.read_pages(node, filter, ReportKind::Count, until);
         let mut sum = ConnectionCounts::default();
         for (_, all) in self.cluster.request_all(count).await.responses {
             let listed = (all.items.iter())
@@ -101,21 +102,21 @@ impl Admin {
         &self,
         node: NodeId,
         filter: &ConnectionFilter,
-        wanted: Wanted,
+        kind: ReportKind,
         until: Instant,
     ) -> Option<ConnectionPage> {
         let (mut items, mut outlines, mut after) = (Vec::new(), Vec::new(), 0);
         loop {
             let request = AdminRequest::Connections {
                 after,
-                detail: match wanted {
-                    Wanted::List(detail) => detail,
-                    Wanted::Outlines | Wanted::Count => ConnectionDetail::default(),
+                detail: match kind {
+                    ReportKind::List(detail) | ReportKind::Outlines(detail) => detail,
+                    ReportKind::Count => ConnectionDetail::default(),
                 },
                 only: None,
                 filter: Box::new(filter.clone()),
-                count: matches!(wanted, Wanted::Count),
-                outline: matches!(wanted, Wanted::Outlines),
+                count: matches!(kind, ReportKind::Count),
+                outline: matches!(kind, ReportKind::Outlines(_)),
             };
             let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
             items.extend(page.items.into_iter().filter(|info| filter.matches(info)));
@@ -211,13 +212,21 @@ impl Admin {
     }
 
     /// Answers a request for outlines.
-    pub(super) fn outline_page(&self, after: u64, filter: &ConnectionFilter) -> ConnectionPage {
+    pub(super) fn outline_page(
+        &self,
+        after: u64,
+        detail: ConnectionDetail,
+        filter: &ConnectionFilter,
+    ) -> ConnectionPage {
         let entries = self.registry.select(filter, after, CONNECTIONS_PER_PAGE);
         ConnectionPage {
             more: entries
                 .get(CONNECTIONS_PER_PAGE - 1)
                 .map(|last| last.info.number),
-            outlines: entries.iter().map(|entry| entry.outline()).collect(),
+            outlines: entries
+                .iter()
+                .map(|entry| self.registry.outline(entry, detail))
+                .collect(),
             ..ConnectionPage::default()
         }
     }

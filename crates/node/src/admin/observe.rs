@@ -170,7 +170,7 @@ pub(crate) async fn execute_request(
         } => {
             let page = match count {
                 true => admin.count_page(&filter),
-                false if outline => admin.outline_page(after, &filter),
+                false if outline => admin.outline_page(after, detail, &filter),
                 false => admin.list_page(after, detail, only, &filter).await,
             };
             serde_json::to_vec(&page).ok()

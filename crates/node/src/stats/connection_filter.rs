@@ -24,6 +24,8 @@ pub struct ConnectionFilter {
     pub protocol: Option<ClientProtocol>,
     /// The queues that it uses. This only saves work: a listing may still have other connections.
     pub queues: Option<UsedQueues>,
+    /// Whether it must have unacknowledged deliveries. Like `queues`, this only saves work.
+    pub holds_deliveries: bool,
 }
 
 /// The queues from which a connection consumes, or to which it publishes with the stream protocol.

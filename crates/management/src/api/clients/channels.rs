@@ -2,10 +2,10 @@
 
 use super::connections::{
     ListResponse, NodeConnection, channel_name, decode_path_name, find_connection, host_and_port,
-    in_scope, visible_connections,
+    in_scope,
 };
 use super::consumers::consumer_rows;
-use super::pages::ConnectionRows;
+use super::pages::{ConnectionRows, Field, RowNames};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::stats::channel_stats_json;
@@ -15,6 +15,33 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use warren_node::{ChannelInfo, ClientProtocol, ConnectionDetail, ConnectionFilter};
+
+const CHANNELS: ConnectionRows<u16> = ConnectionRows {
+    detail: ConnectionDetail::Channels,
+    fields: &[
+        ("name", Field::Channel),
+        ("connection_details.name", Field::Connection),
+        ("node", Field::Node),
+        ("user", Field::User),
+        ("vhost", Field::Vhost),
+    ],
+    outline: |_, conn| {
+        let names = |number| RowNames {
+            channel: channel_name(&conn.name, number),
+            ..RowNames::default()
+        };
+        conn.channel_numbers
+            .iter()
+            .map(|&n| (n, names(n)))
+            .collect()
+    },
+    build: |_, conn| {
+        let channels = conn.info.live.iter().flat_map(|live| &live.channels);
+        channels
+            .map(|c| (c.number, channel_json(conn, c)))
+            .collect()
+    },
+};
 
 pub(crate) async fn list(
     State(node): NodeState,
@@ -26,19 +53,7 @@ pub(crate) async fn list(
         protocol: Some(ClientProtocol::Amqp091),
         ..in_scope(&scope)
     };
-    // Only a connection knows the numbers in its channels' names.
-    if listing.is_page_in_order(&[]) && !listing.has_name_filter() {
-        let rows = ConnectionRows {
-            detail: ConnectionDetail::Channels,
-            count: |outline| outline.channels,
-            build: channel_rows,
-        };
-        return rows.page(&node, &access, filter, &listing).await;
-    }
-    let (all, headers) =
-        visible_connections(&node, &access, ConnectionDetail::Channels, filter).await;
-    let rows = listing.apply(all.iter().flat_map(channel_rows).collect())?;
-    Ok((headers, Json(rows)))
+    CHANNELS.list(&node, &access, filter, &listing).await
 }
 
 pub(crate) async fn list_by_connection(
@@ -48,7 +63,7 @@ pub(crate) async fn list_by_connection(
     listing: Listing,
 ) -> Result<Json<Value>, Error> {
     let conn = find_connection(&node, &access, ConnectionDetail::Channels, &name).await?;
-    Ok(Json(listing.apply(channel_rows(&conn))?))
+    Ok(Json(listing.apply(CHANNELS.rows_of(&node, &conn))?))
 }
 
 /// Returns one channel. Its name is the connection's name followed by the channel number in
@@ -63,7 +78,7 @@ pub(crate) async fn get(
     let (connection, _) = name.rsplit_once(" (").ok_or_else(not_found)?;
     let of_connection = ConnectionFilter::named(connection);
     // Run both concurrently, so that an unresponsive node costs only one timeout.
-    let (conn, (mut consumers, _)) = tokio::join!(
+    let (conn, mut consumers) = tokio::join!(
         find_connection(&node, &access, ConnectionDetail::Channels, connection),
         consumer_rows(&node, &access, of_connection),
     );
@@ -74,7 +89,8 @@ pub(crate) async fn get(
             error
         }
     })?;
-    let row = channel_rows(&conn)
+    let row = CHANNELS
+        .rows_of(&node, &conn)
         .into_iter()
         .find(|row| row["name"] == name.as_str());
     let mut row = row.ok_or_else(not_found)?;
@@ -86,15 +102,10 @@ pub(crate) async fn get(
     Ok(Json(row))
 }
 
-fn channel_rows(conn: &NodeConnection) -> Vec<Value> {
-    let channels = conn.info.live.iter().flat_map(|live| &live.channels);
-    channels.map(|c| channel_json(conn, c)).collect()
-}
-
 fn channel_json(conn: &NodeConnection, channel: &ChannelInfo) -> Value {
     let (peer_host, peer_port) = host_and_port(conn.info.peer);
     json!({
-        "name": channel_name(conn, channel.number),
+        "name": channel_name(&conn.info.name, channel.number),
         "number": channel.number,
         "node": conn.node_name,
         "user": conn.info.user,

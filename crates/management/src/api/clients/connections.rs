@@ -5,7 +5,7 @@
 //! `monitoring` or `administrator` tag sees only their own connections. Users may always close
 //! their own connections.
 
-use super::pages::ConnectionRows;
+use super::pages::{ConnectionRows, Field, RowNames};
 use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::json::arguments;
@@ -31,6 +31,19 @@ pub(crate) const UNRESPONSIVE_NODES_HEADER: HeaderName =
     HeaderName::from_static("warren-silent-nodes");
 /// Request header that gives the reason for closing a connection.
 const REASON_HEADER: &str = "x-reason";
+
+pub(crate) const CONNECTIONS: ConnectionRows<()> = ConnectionRows {
+    detail: ConnectionDetail::Connections,
+    fields: &[
+        ("name", Field::Connection),
+        ("user_provided_name", Field::ClientName),
+        ("node", Field::Node),
+        ("user", Field::User),
+        ("vhost", Field::Vhost),
+    ],
+    outline: |_, _| vec![((), RowNames::default())],
+    build: |_, conn| vec![((), connection_json(conn))],
+};
 
 /// A connection and the node that serves it.
 pub(crate) struct NodeConnection {
@@ -102,19 +115,9 @@ pub(crate) async fn list(
     PathParams(scope): PathParams<Scope>,
     listing: Listing,
 ) -> ListResponse {
-    let filter = in_scope(&scope);
-    if listing.is_page_in_order(&["name"]) {
-        let rows = ConnectionRows {
-            detail: ConnectionDetail::Connections,
-            count: |_| 1,
-            build: |conn| vec![connection_json(conn)],
-        };
-        return rows.page(&node, &access, filter, &listing).await;
-    }
-    let (all, headers) =
-        visible_connections(&node, &access, ConnectionDetail::Connections, filter).await;
-    let rows = listing.apply(all.iter().map(connection_json).collect())?;
-    Ok((headers, Json(rows)))
+    CONNECTIONS
+        .list(&node, &access, in_scope(&scope), &listing)
+        .await
 }
 
 /// Finds a connection by name and checks that the user may see it.
@@ -303,8 +306,8 @@ fn add_live(fields: &mut Map<String, Value>, live: &ConnectionStatus) {
     fields.insert("send_pend".into(), json!(live.pending));
 }
 
-pub(super) fn channel_name(conn: &NodeConnection, number: u16) -> String {
-    format!("{} ({number})", conn.info.name)
+pub(super) fn channel_name(connection: &str, number: u16) -> String {
+    format!("{connection} ({number})")
 }
 
 pub(crate) fn host_and_port(address: Option<SocketAddr>) -> (Value, Value) {

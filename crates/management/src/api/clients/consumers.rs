@@ -3,17 +3,42 @@
 use super::connections::{
     ListResponse, NodeConnection, channel_name, host_and_port, visible_connections,
 };
+use super::pages::{ConnectionRows, Field, RowNames};
 use crate::auth::access::Access;
 use crate::server::extract::{NodeState, PathParams, Scope};
 use crate::server::listing::Listing;
+use axum::Extension;
 use axum::extract::State;
-use axum::http::HeaderMap;
-use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use warren_model::QueueId;
 use warren_node::{
-    ConnectionDetail, ConnectionFilter, ConnectionInfo, ConsumerInfo, Node, NodeResponses,
+    ConnectionDetail, ConnectionFilter, ConnectionInfo, ConnectionOutline, ConsumerInfo, Node,
+    NodeResponses,
+};
+
+/// A consumer's number, channel and tag. The stream protocol and older releases report no number.
+pub(crate) type ConsumerKey = (Option<u32>, u16, String);
+
+const CONSUMERS: ConnectionRows<ConsumerKey> = ConnectionRows {
+    detail: ConnectionDetail::Consumers,
+    fields: &[
+        ("consumer_tag", Field::Tag),
+        ("queue.name", Field::Queue),
+        ("queue.vhost", Field::Vhost),
+        ("channel_details.name", Field::Channel),
+        ("channel_details.connection_name", Field::Connection),
+        ("channel_details.node", Field::Node),
+        ("channel_details.user", Field::User),
+    ],
+    outline: consumer_names,
+    build: |node, conn| {
+        let table = node.metadata().table().read();
+        let consumers = conn.info.live.iter().flat_map(|live| &live.consumers);
+        consumers
+            .filter_map(|c| Some((consumer_key(c), consumer_json(node, conn, c, &table)?)))
+            .collect()
+    },
 };
 
 pub(crate) async fn list(
@@ -23,8 +48,7 @@ pub(crate) async fn list(
     listing: Listing,
 ) -> ListResponse {
     let filter = ConnectionFilter::consuming_in(scope.vhost.as_deref());
-    let (rows, headers) = consumer_rows(&node, &access, filter).await;
-    Ok((headers, Json(listing.apply(rows)?)))
+    CONSUMERS.list(&node, &access, filter, &listing).await
 }
 
 /// Returns a queue's consumers, which are visible to any user who can see the queue.
@@ -55,16 +79,35 @@ pub(super) async fn consumer_rows(
     node: &Arc<Node>,
     access: &Access,
     filter: ConnectionFilter,
-) -> (Vec<Value>, HeaderMap) {
-    let (all, headers) =
-        visible_connections(node, access, ConnectionDetail::Consumers, filter).await;
+) -> Vec<Value> {
+    let (all, _) = visible_connections(node, access, ConnectionDetail::Consumers, filter).await;
+    all.iter()
+        .flat_map(|conn| CONSUMERS.rows_of(node, conn))
+        .collect()
+}
+
+pub(crate) fn consumer_key(consumer: &ConsumerInfo) -> ConsumerKey {
+    (consumer.number, consumer.channel, consumer.tag.clone())
+}
+
+/// Returns the names of a connection's consumers, except those of deleted queues.
+pub(crate) fn consumer_names(
+    node: &Node,
+    conn: &ConnectionOutline,
+) -> Vec<(ConsumerKey, RowNames)> {
     let table = node.metadata().table().read();
-    let mut rows = Vec::new();
-    for conn in &all {
-        let consumers = conn.info.live.iter().flat_map(|live| &live.consumers);
-        rows.extend(consumers.filter_map(|c| consumer_json(node, conn, c, &table)));
-    }
-    (rows, headers)
+    let rows = conn.consumers.iter().filter_map(|consumer| {
+        let names = RowNames {
+            channel: channel_name(&conn.name, conn.protocol.channel_number(consumer.channel)),
+            tag: consumer.tag.clone(),
+            queue: table.queue_by_id(QueueId(consumer.queue))?.name.to_owned(),
+        };
+        Some((
+            (consumer.number, consumer.channel, consumer.tag.clone()),
+            names,
+        ))
+    });
+    rows.collect()
 }
 
 /// Returns `None` if the queue has been deleted, since its consumers are about to be cancelled.
@@ -95,7 +138,7 @@ fn consumer_json(
         },
         "channel_details": {
             "connection_name": conn.info.name,
-            "name": channel_name(conn, channel),
+            "name": channel_name(&conn.info.name, channel),
             "node": conn.node_name,
             "number": channel,
             "protocol": conn.info.protocol.name(),

@@ -3,7 +3,7 @@
 pub(crate) mod channels;
 pub(crate) mod connections;
 pub(crate) mod consumers;
-mod pages;
+pub(crate) mod pages;
 pub(super) mod routes;
 pub(super) mod schemas;
 mod sessions;

@@ -8,7 +8,7 @@ use crate::limits::CHUNK_SIZE;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::command::Destination;
 use warren_model::{QueueId, QueueSettings};
-use warren_node::{ConnectionInfo, Node, NodeResponses};
+use warren_node::{ConnectionOutline, Node, NodeResponses};
 use warren_routing::{DELAYED, ExchangeView, QueueView, STREAM, Table};
 
 /// Maximum number of distinct arguments that one request examines. Clients choose their names.
@@ -66,7 +66,7 @@ impl IgnoredArguments {
     pub(super) async fn add_consumers(
         &mut self,
         node: &Node,
-        connections: &NodeResponses<Vec<ConnectionInfo>>,
+        connections: &NodeResponses<Vec<ConnectionOutline>>,
         vhosts: &BTreeSet<String>,
     ) {
         for (_, connections) in &connections.responses {
@@ -79,8 +79,8 @@ impl IgnoredArguments {
         }
     }
 
-    fn add_consumers_of(&mut self, node: &Node, connection: &ConnectionInfo) {
-        let consumers = connection.live.iter().flat_map(|live| &live.consumers);
+    fn add_consumers_of(&mut self, node: &Node, connection: &ConnectionOutline) {
+        let consumers = connection.consumers.iter();
         for consumer in consumers.filter(|consumer| !consumer.arguments.is_empty()) {
             let table = node.metadata().table().read();
             if let Some(queue) = table.queue_by_id(QueueId(consumer.queue)) {

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::QueueId;
-use warren_node::{ConnectionInfo, Node, NodeResponses, Principal, QueueCounts, browse};
+use warren_node::{ConnectionOutline, Node, NodeResponses, Principal, QueueCounts, browse};
 use warren_queue::protocol::BlockedGroup;
 use warren_queue::stats::GroupStats;
 
@@ -109,14 +109,14 @@ fn key_missing(GroupedQueue { vhost, name, stats }: &GroupedQueue) -> Finding {
 /// Reports the grouped queues that have no-ack consumers.
 pub(super) async fn check_consumers(
     node: &Node,
-    connections: &NodeResponses<Vec<ConnectionInfo>>,
+    connections: &NodeResponses<Vec<ConnectionOutline>>,
     vhosts: &BTreeSet<String>,
     findings: &mut Findings,
 ) {
     let all = connections.responses.iter().flat_map(|(_, all)| all);
     let mut by_queue: BTreeMap<QueueId, (&str, u64)> = BTreeMap::new();
     for connection in all.filter(|connection| vhosts.contains(&connection.vhost)) {
-        let consumers = connection.live.iter().flat_map(|live| &live.consumers);
+        let consumers = connection.consumers.iter();
         for consumer in consumers.filter(|consumer| !consumer.acks) {
             let entry = by_queue.entry(QueueId(consumer.queue));
             entry.or_insert((&consumer.tag, 0)).1 += 1;

@@ -11,7 +11,7 @@
 //!
 //! Cost: one request to each node for its process, its replicas, its queues, its consumers and its
 //! links, and one pass over the queues and exchanges of the user's virtual hosts and over all
-//! bindings.
+//! bindings. Only connections with unacknowledged deliveries are woken.
 
 mod arguments;
 mod clocks;
@@ -87,11 +87,16 @@ pub(crate) async fn get(
     // The semaphore is never closed.
     let _permit = doctor.permits.acquire().await;
     let consuming = ConnectionFilter::consuming_in(parameters.get("vhost"));
+    let holding = ConnectionFilter {
+        holds_deliveries: true,
+        ..consuming.clone()
+    };
     // Run the queries concurrently, because each may wait for an unresponsive node.
-    let (cluster, counts, connections, failed_links) = tokio::join!(
+    let (cluster, counts, outlines, connections, failed_links) = tokio::join!(
         Availability::observe_after_elections(&node),
         (node.admin()).selected_queue_counts(QueueSelection::Notable, PEER_TIMEOUT),
-        (node.admin()).connections(&consuming, ConnectionDetail::Consumers, PEER_TIMEOUT),
+        (node.admin()).connection_outlines(&consuming, ConnectionDetail::Consumers, PEER_TIMEOUT),
+        (node.admin()).connections(&holding, ConnectionDetail::Consumers, PEER_TIMEOUT),
         failures::find_for(&node, &access),
     );
 
@@ -110,7 +115,7 @@ pub(crate) async fn get(
         credentials::check(&node, &doctor.default_password, &mut findings).await;
     }
     queues::check_consumers(&node, &connections, &vhosts, &access, &mut findings).await;
-    groups::check_consumers(&node, &connections, &vhosts, &mut findings).await;
+    groups::check_consumers(&node, &outlines, &vhosts, &mut findings).await;
     groups::check_queues(&node, &counts, &vhosts, &access.principal, &mut findings).await;
     routing::check_unroutable(&node, &cluster, &vhosts, &mut findings);
     let mut ignored = arguments::IgnoredArguments::default();
@@ -120,7 +125,7 @@ pub(crate) async fn get(
         fallbacks.insert(vhost.clone(), found);
     }
     ignored.add_bindings(&node, &vhosts).await;
-    ignored.add_consumers(&node, &connections, &vhosts).await;
+    ignored.add_consumers(&node, &outlines, &vhosts).await;
     ignored.report(&node, &mut findings).await;
     restores::check(&node, &counts, &vhosts, &mut findings).await;
     queues::check_traffic(&node, &counts, &fallbacks, &mut findings).await;
@@ -128,6 +133,7 @@ pub(crate) async fn get(
     let partial = cluster.down().next().is_some()
         || cluster.shards.iter().any(|shard| shard.leader.is_none())
         || !counts.unresponsive.is_empty()
+        || !outlines.unresponsive.is_empty()
         || !connections.unresponsive.is_empty()
         || !node.metadata().may_route();
     let sorted = findings.into_sorted().into_iter();

@@ -2,9 +2,11 @@
 //! RabbitMQ's format. Users see the same connections as in `/api/connections`.
 
 use crate::api::clients::connections::{
-    ListResponse, NodeConnection, connection_json, find_connection, host_and_port, in_scope,
-    visible_connections,
+    CONNECTIONS, ListResponse, NodeConnection, connection_json, find_connection, host_and_port,
+    in_scope, visible_connections,
 };
+use crate::api::clients::consumers::{ConsumerKey, consumer_key, consumer_names};
+use crate::api::clients::pages::{ConnectionRows, Field, RowNames};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::server::extract::{NodeState, PathParams, Scope};
@@ -14,7 +16,52 @@ use axum::http::HeaderMap;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
-use warren_node::{ClientProtocol, ConnectionDetail, ConnectionFilter, Node, StreamConsumerInfo};
+use warren_node::{
+    ClientProtocol, ConnectionDetail, ConnectionFilter, Node, StreamConsumerInfo,
+    StreamPublisherInfo,
+};
+
+/// The fields of publishers and consumers that are known without waking a connection.
+const FIELDS: &[(&str, Field)] = &[
+    ("queue.name", Field::Queue),
+    ("queue.vhost", Field::Vhost),
+    ("connection_details.name", Field::Connection),
+    ("connection_details.node", Field::Node),
+    ("connection_details.user", Field::User),
+];
+
+const PUBLISHERS: ConnectionRows<u32> = ConnectionRows {
+    detail: ConnectionDetail::Consumers,
+    fields: FIELDS,
+    outline: |_, conn| {
+        let names = |queue| RowNames {
+            queue,
+            ..RowNames::default()
+        };
+        (conn.publishers.iter())
+            .map(|(id, stream)| (*id, names(stream.clone())))
+            .collect()
+    },
+    build: |_, conn| {
+        let publishers = conn.info.live.iter().flat_map(|l| &l.stream_publishers);
+        publishers
+            .map(|p| (p.id.into(), publisher_json(conn, p)))
+            .collect()
+    },
+};
+
+const CONSUMERS: ConnectionRows<ConsumerKey> = ConnectionRows {
+    detail: ConnectionDetail::Consumers,
+    fields: FIELDS,
+    outline: consumer_names,
+    build: |_, conn| {
+        // Both lists have the connection's subscriptions, in the same order.
+        (conn.info.live.iter())
+            .flat_map(|live| live.consumers.iter().zip(&live.stream_consumers))
+            .map(|(common, consumer)| (consumer_key(common), consumer_json(conn, consumer)))
+            .collect()
+    },
+};
 
 pub(crate) async fn connections(
     State(node): NodeState,
@@ -22,9 +69,7 @@ pub(crate) async fn connections(
     PathParams(scope): PathParams<Scope>,
     listing: Listing,
 ) -> ListResponse {
-    let (all, headers) = select(&node, &access, &scope, ConnectionDetail::Connections).await?;
-    let rows = listing.apply(all.iter().map(connection_json).collect())?;
-    Ok((headers, Json(rows)))
+    list(CONNECTIONS, &node, &access, &scope, &listing).await
 }
 
 pub(crate) async fn connection(
@@ -32,8 +77,8 @@ pub(crate) async fn connection(
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
 ) -> Result<Json<Value>, Error> {
-    let (all, _) = select(&node, &access, &scope, ConnectionDetail::Connections).await?;
-    Ok(Json(all.first().map(connection_json).unwrap_or_default()))
+    let conn = find(&node, &access, &scope, ConnectionDetail::Connections).await?;
+    Ok(Json(connection_json(&conn)))
 }
 
 pub(crate) async fn publishers(
@@ -42,23 +87,18 @@ pub(crate) async fn publishers(
     PathParams(scope): PathParams<Scope>,
     listing: Listing,
 ) -> ListResponse {
-    let (all, headers) = select(&node, &access, &scope, ConnectionDetail::Consumers).await?;
-    let mut rows = Vec::new();
-    for conn in &all {
-        let publishers = conn.info.live.iter().flat_map(|l| &l.stream_publishers);
-        let selected = publishers.filter(|p| scope.queue.as_ref().is_none_or(|q| *q == p.stream));
-        rows.extend(selected.map(|publisher| {
-            json!({
-                "publisher_id": publisher.id,
-                "reference": publisher.reference,
-                "published": publisher.published,
-                "confirmed": publisher.confirmed,
-                "errored": publisher.errored,
-                "queue": {"name": publisher.stream, "vhost": conn.info.vhost},
-                "connection_details": details_json(conn),
-            })
-        }));
-    }
+    let (Some(vhost), Some(stream)) = (&scope.vhost, &scope.queue) else {
+        return list(PUBLISHERS, &node, &access, &scope, &listing).await;
+    };
+    let id = (node.metadata().table().read().queue(vhost, stream)).map(|stream| stream.id);
+    let filter = ConnectionFilter {
+        vhost: Some(vhost.clone()),
+        protocol: Some(ClientProtocol::Stream),
+        ..ConnectionFilter::using(id.as_slice())
+    };
+    let (all, headers) = visible_connections(&node, &access, PUBLISHERS.detail, filter).await;
+    let rows = all.iter().flat_map(|conn| PUBLISHERS.rows_of(&node, conn));
+    let rows = rows.filter(|row| row["queue"]["name"] == *stream).collect();
     Ok((headers, Json(listing.apply(rows)?)))
 }
 
@@ -68,38 +108,55 @@ pub(crate) async fn consumers(
     PathParams(scope): PathParams<Scope>,
     listing: Listing,
 ) -> ListResponse {
-    let (all, headers) = select(&node, &access, &scope, ConnectionDetail::Consumers).await?;
-    let mut rows = Vec::new();
-    for conn in &all {
-        let consumers = conn.info.live.iter().flat_map(|l| &l.stream_consumers);
-        rows.extend(consumers.map(|consumer| consumer_json(conn, consumer)));
-    }
-    Ok((headers, Json(listing.apply(rows)?)))
+    list(CONSUMERS, &node, &access, &scope, &listing).await
 }
 
-/// Returns the stream connections in the scope. A named connection must exist.
-async fn select(
+/// Lists the rows of the stream connections in the scope. A named connection must exist.
+async fn list<K: Ord + Send>(
+    rows: ConnectionRows<K>,
+    node: &Arc<Node>,
+    access: &Access,
+    scope: &Scope,
+    listing: &Listing,
+) -> ListResponse {
+    if scope.name.is_some() {
+        let conn = find(node, access, scope, rows.detail).await?;
+        let body = listing.apply(rows.rows_of(node, &conn))?;
+        return Ok((HeaderMap::new(), Json(body)));
+    }
+    let filter = ConnectionFilter {
+        protocol: Some(ClientProtocol::Stream),
+        ..in_scope(scope)
+    };
+    rows.list(node, access, filter, listing).await
+}
+
+/// Finds the stream connection that the scope names.
+async fn find(
     node: &Arc<Node>,
     access: &Access,
     scope: &Scope,
     detail: ConnectionDetail,
-) -> Result<(Vec<NodeConnection>, HeaderMap), Error> {
-    let Some(name) = &scope.name else {
-        let mut filter = in_scope(scope);
-        filter.protocol = Some(ClientProtocol::Stream);
-        if let (Some(vhost), Some(stream)) = (&scope.vhost, &scope.queue) {
-            let table = node.metadata().table().read();
-            let id = table.queue(vhost, stream).map(|stream| stream.id);
-            filter.queues = ConnectionFilter::using(id.as_slice()).queues;
-        }
-        return Ok(visible_connections(node, access, detail, filter).await);
-    };
+) -> Result<NodeConnection, Error> {
+    let name = scope.name.as_deref().unwrap_or_default();
     let conn = find_connection(node, access, detail, name).await?;
     let info = &conn.info;
     if info.protocol != ClientProtocol::Stream || !scope.includes(&info.vhost, &info.user) {
         return Err(Error::not_found(format!("no stream connection '{name}'")));
     }
-    Ok((vec![conn], HeaderMap::new()))
+    Ok(conn)
+}
+
+fn publisher_json(conn: &NodeConnection, publisher: &StreamPublisherInfo) -> Value {
+    json!({
+        "publisher_id": publisher.id,
+        "reference": publisher.reference,
+        "published": publisher.published,
+        "confirmed": publisher.confirmed,
+        "errored": publisher.errored,
+        "queue": {"name": publisher.stream, "vhost": conn.info.vhost},
+        "connection_details": details_json(conn),
+    })
 }
 
 fn consumer_json(conn: &NodeConnection, consumer: &StreamConsumerInfo) -> Value {

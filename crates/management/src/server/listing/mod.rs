@@ -35,7 +35,7 @@ const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Further fields that the name filter matches. Users recognize a connection by its client-provided
 /// name, and a consumer by its tag or queue.
-const NAME_ALIASES: [&str; 3] = ["/user_provided_name", "/consumer_tag", "/queue/name"];
+const NAME_ALIASES: [&str; 3] = ["user_provided_name", "consumer_tag", "queue.name"];
 
 /// The pagination, sorting and column options of a list request.
 #[derive(Debug)]
@@ -134,9 +134,16 @@ impl Listing {
         self.page.as_ref().is_some_and(|page| page.filter.is_some())
     }
 
-    /// Returns whether the request is for a page of a list whose own order is by the fields `order`.
-    pub(crate) fn is_page_in_order(&self, order: &[&str]) -> bool {
-        self.page.is_some() && (self.sort.is_empty() || self.sort == order)
+    /// Returns whether a row passes the name filter. `text_at` returns the row's field at a path.
+    pub(crate) fn matches_row<'a>(&self, text_at: impl Fn(&str) -> Option<&'a str>) -> bool {
+        let mut aliases = NAME_ALIASES.into_iter().filter_map(&text_at);
+        self.matches_name(text_at("name").unwrap_or_default())
+            || aliases.any(|alias| self.matches_name(alias))
+    }
+
+    /// Returns whether the request is for one page.
+    pub(crate) fn is_paginated(&self) -> bool {
+        self.page.is_some()
     }
 
     /// Keeps only the requested page of items that need no sorting.
@@ -148,19 +155,6 @@ impl Listing {
             selection.items.reverse();
         }
         self.paginate(selection)
-    }
-
-    /// Builds the response for a selected page. `row` returns `None` for an item that has gone.
-    pub(crate) fn render<T>(
-        &self,
-        page: Selection<T>,
-        row: impl FnMut(T) -> Option<Value>,
-    ) -> Value {
-        self.to_json(Selection {
-            items: page.items.into_iter().filter_map(row).collect(),
-            total: page.total,
-            filtered: page.filtered,
-        })
     }
 
     /// Returns the index range of the requested page in a list of `len` items.
@@ -191,7 +185,8 @@ impl Listing {
         Ok(selection)
     }
 
-    fn to_json(&self, rows: Selection<Value>) -> Value {
+    /// Builds the response from rows that are already sorted and paginated.
+    pub(crate) fn to_json(&self, rows: Selection<Value>) -> Value {
         let counts = self
             .page
             .as_ref()
@@ -211,13 +206,17 @@ impl Listing {
     pub(crate) fn apply(&self, rows: Vec<Value>) -> Result<Value, Error> {
         let mut selection = Selection::default();
         for row in rows {
-            let mut aliases = NAME_ALIASES
-                .iter()
-                .filter_map(|at| row.pointer(at)?.as_str());
-            let is_match = self.matches_name(row["name"].as_str().unwrap_or_default())
-                || aliases.any(|alias| self.matches_name(alias));
+            let is_match = self.matches_row(|path| field_at_path(&row, path).as_str());
             selection.add(row, is_match);
         }
+        self.sort_and_paginate(selection)
+    }
+
+    /// Builds the response from the rows that have passed the name filter.
+    pub(crate) fn sort_and_paginate(
+        &self,
+        mut selection: Selection<Value>,
+    ) -> Result<Value, Error> {
         self.sort(&mut selection.items);
         Ok(self.to_json(self.paginate(selection)?))
     }
@@ -275,6 +274,15 @@ impl<T> Selection<T> {
             filtered: items.len(),
             items,
             total,
+        }
+    }
+
+    /// Converts the items and keeps the counts. `convert` returns `None` for an item that has gone.
+    pub(crate) fn filter_map<U>(self, convert: impl FnMut(T) -> Option<U>) -> Selection<U> {
+        Selection {
+            items: self.items.into_iter().filter_map(convert).collect(),
+            total: self.total,
+            filtered: self.filtered,
         }
     }
 

@@ -286,6 +286,10 @@ impl Protocol for Amqp091 {
         gauges
     }
 
+    fn holds_deliveries(&self) -> bool {
+        (self.session.channels()).any(|channel| channel.unacked + channel.acks_uncommitted > 0)
+    }
+
     fn counts(&self) -> MessageCounts {
         self.session.counts()
     }

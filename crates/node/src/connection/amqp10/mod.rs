@@ -28,7 +28,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_amqp10_session::{Config, Connection, Pressure};
-use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
+use warren_host::{
+    ConsumerSession as _, LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage,
+};
 use warren_memory::{Charge, Pool};
 use warren_protocol::CONNECTION_FORCED;
 
@@ -287,6 +289,10 @@ impl Protocol for Amqp10 {
             consumers,
             ..ClientGauges::default()
         }
+    }
+
+    fn holds_deliveries(&self) -> bool {
+        (self.connection.consumers()).any(|consumer| consumer.unacked > 0)
     }
 
     fn counts(&self) -> MessageCounts {

@@ -256,6 +256,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         if let Some(registration) = &mut self.lifecycle.registration {
             let channels = self.protocol.session().view().channels as u64;
             registration.report_iteration(channels, || self.protocol.gauges());
+            registration.report_deliveries(|| self.protocol.holds_deliveries());
         }
     }
 

@@ -125,6 +125,8 @@ pub(crate) trait Protocol: Sized {
     );
     /// Sums the gauges of all channels or links.
     fn gauges(&self) -> ClientGauges;
+    /// Returns whether any delivery is unacknowledged. It may visit all channels or links.
+    fn holds_deliveries(&self) -> bool;
     /// Returns the message counts since the connection was accepted.
     fn counts(&self) -> MessageCounts;
     /// Adds the new counts of routed messages to the node's, after [`Self::counts`] has changed.

@@ -200,10 +200,14 @@ impl Consuming for QueueClient {
     }
 
     fn consumer_started(&mut self, consumer: &ConsumerStatus<'_>) {
+        if let Some(info) = self.consumer_info(consumer) {
+            self.listed.add_consumer(consumer.number, (&info).into());
+        }
         self.report_consumer(consumer, true);
     }
 
     fn consumer_cancelled(&mut self, consumer: u32) {
+        self.listed.remove_consumer(consumer);
         self.events.report_closed(ClientObject::Consumer(consumer));
     }
 
@@ -215,6 +219,7 @@ impl Consuming for QueueClient {
 
 impl QueueClient {
     fn remove_consumer(&mut self, consumer: u32, action: ControlAction) {
+        self.listed.remove_consumer(consumer);
         self.events.report_closed(ClientObject::Consumer(consumer));
         self.flush();
         self.consumer_call(consumer, action);
@@ -295,39 +300,41 @@ impl QueueClient {
 
     /// Lists the session's consumers for the admin API.
     pub(crate) fn consumers(&self, session: &impl QueueSession) -> Vec<ConsumerInfo> {
-        let now_ms = self.handles.cluster.local.started.elapsed().as_millis() as u64;
-        let consumers = session.consumers();
-        consumers
-            .filter_map(|consumer| {
-                let of_queue =
-                    self.attachments
-                        .get(&consumer.number)
-                        .map(|attachment| ConsumerInfo {
-                            queue: attachment.queue.id.0,
-                            exclusive: attachment.subscription.exclusive,
-                            prefetch: attachment.subscription.prefetch,
-                            active: attachment.address.is_some(),
-                            // An update of the queue may have ended its elections.
-                            single_active: attachment.single_active.filter(|_| {
-                                let table = self.handles.cluster.metadata().table().read();
-                                table.has_single_active_consumer(attachment.queue.id)
-                            }),
-                            timeout_ms: attachment.terms.timeout_ms,
-                            ..ConsumerInfo::default()
-                        });
-                Some(ConsumerInfo {
-                    number: Some(consumer.number),
-                    channel: consumer.channel,
-                    tag: String::from_utf8_lossy(consumer.tag).into_owned(),
-                    acks: !consumer.no_ack,
-                    arguments: consumer.arguments.to_vec(),
-                    unacked: consumer.unacked,
-                    stalled_ms: (consumer.stalled_since_ms)
-                        .map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
-                    ..of_queue.or_else(|| self.streams.describe(consumer.number))?
-                })
-            })
+        (session.consumers())
+            .filter_map(|consumer| self.consumer_info(&consumer))
             .collect()
+    }
+
+    /// Returns `None` for a consumer of direct replies, which has no queue.
+    fn consumer_info(&self, consumer: &ConsumerStatus<'_>) -> Option<ConsumerInfo> {
+        let now_ms = self.handles.cluster.local.started.elapsed().as_millis() as u64;
+        let of_queue = self
+            .attachments
+            .get(&consumer.number)
+            .map(|attachment| ConsumerInfo {
+                queue: attachment.queue.id.0,
+                exclusive: attachment.subscription.exclusive,
+                prefetch: attachment.subscription.prefetch,
+                active: attachment.address.is_some(),
+                // An update of the queue may have ended its elections.
+                single_active: attachment.single_active.filter(|_| {
+                    let table = self.handles.cluster.metadata().table().read();
+                    table.has_single_active_consumer(attachment.queue.id)
+                }),
+                timeout_ms: attachment.terms.timeout_ms,
+                ..ConsumerInfo::default()
+            });
+        Some(ConsumerInfo {
+            number: Some(consumer.number),
+            channel: consumer.channel,
+            tag: String::from_utf8_lossy(consumer.tag).into_owned(),
+            acks: !consumer.no_ack,
+            arguments: consumer.arguments.to_vec(),
+            unacked: consumer.unacked,
+            stalled_ms: (consumer.stalled_since_ms)
+                .map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
+            ..of_queue.or_else(|| self.streams.describe(consumer.number))?
+        })
     }
 
     pub(super) fn set_single_active(&mut self, consumer: u32, active: bool) {

@@ -36,10 +36,12 @@ impl Host for QueueClient {
     }
 
     fn channel_opened(&mut self, channel: u16) {
+        self.listed.add_channel(channel);
         self.report_channel(channel, true);
     }
 
     fn channel_closed(&mut self, channel: u16) {
+        self.listed.remove_channel(channel);
         self.events.report_closed(ClientObject::Channel(channel));
     }
 

@@ -33,6 +33,7 @@ use super::ConnectionHandles;
 use super::events::ConnectionEvents;
 use super::identity::ClientIdentity;
 use super::lease::LeaseWatch;
+use super::registry::ListedObjects;
 use super::topology::exclusives::InFlightCounter;
 use super::unread::UnreadAccount;
 use crate::cluster::directory::assignment::WorkerAddress;
@@ -170,6 +171,7 @@ pub(super) struct QueueClient {
     withheld: Option<BTreeMap<u32, u32>>,
     log: ClientLog,
     events: ConnectionEvents,
+    listed: ListedObjects,
 }
 
 impl QueueClient {
@@ -179,6 +181,7 @@ impl QueueClient {
             publisher: Publisher::new(handles.publish.clone(), id),
             lease: LeaseWatch::new(handles.cluster.clone()),
             events: ConnectionEvents::new(handles.clone(), id),
+            listed: ListedObjects::new(&handles.registry, id.number),
             unread: UnreadAccount::new(handles.clone(), id.number, identity.inbox.clone()),
             handles,
             id,

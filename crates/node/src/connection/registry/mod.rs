@@ -1,20 +1,22 @@
 //! The registry of a node's client connections, for the admin API.
 //!
-//! The registry has each connection's immutable facts, an [`index`] of them, and [`totals`]. Any other
-//! state is requested from the connection's task on demand. A connection whose client does not
-//! read may fail to respond in time, and is then listed without statistics. It can still be closed
-//! with [`Registry::abort_after_grace`].
+//! The registry has each connection's immutable facts, an [`index`] of them, its [`objects`], and
+//! [`totals`]. Any other state is requested from the connection's task on demand. A connection whose
+//! client does not read may fail to respond in time, and is then listed without statistics. It can
+//! still be closed with [`Registry::abort_after_grace`].
 //!
 //! Cost: a request wakes only the connections that its [`ConnectionFilter`] selects.
 
 mod index;
+mod objects;
 mod outline;
 mod registration;
 #[cfg(test)]
 mod tests;
 mod totals;
 
-pub use outline::ConnectionOutline;
+pub(crate) use objects::ListedObjects;
+pub use outline::{ConnectionOutline, ConsumerOutline};
 pub(crate) use registration::{QueueUse, Registration};
 pub use totals::{ClientGauges, ConnectionCounts};
 
@@ -27,13 +29,14 @@ use crate::stats::meter::CountAndRate;
 use crate::stats::protocol::ClientProtocol;
 use crate::tasks;
 use index::{ConnectionIndex, Key};
+use objects::ObjectTable;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
@@ -122,7 +125,7 @@ pub struct ConnectionInfo {
 }
 
 impl ConnectionFilter {
-    /// Checks all conditions but `queues`.
+    /// Checks all conditions but `queues` and `holds_deliveries`.
     pub(crate) fn matches(&self, info: &ConnectionInfo) -> bool {
         (self.name.as_ref()).is_none_or(|name| *name == info.name)
             && (self.vhost.as_ref()).is_none_or(|vhost| *vhost == info.vhost)
@@ -140,12 +143,15 @@ pub(crate) struct RegistryEntry {
     kill: Arc<Notify>,
     /// Open AMQP 0-9-1 channels.
     channels: AtomicU64,
+    /// False only if no consumer has an unacknowledged delivery.
+    may_hold_deliveries: AtomicBool,
 }
 
 /// All open connections.
 #[derive(Default)]
 pub(crate) struct Registry {
     state: RwLock<RegistryState>,
+    objects: RwLock<ObjectTable>,
     channels: AtomicU64,
     gauges: Mutex<ByProtocol<ClientGauges>>,
     status_requests: AtomicU64,
@@ -186,6 +192,7 @@ impl Registry {
             inbox,
             kill,
             channels: AtomicU64::new(0),
+            may_hold_deliveries: AtomicBool::new(false),
         };
         Registration::new(self.clone(), Arc::new(entry))
     }
@@ -202,7 +209,10 @@ impl Registry {
         limit: usize,
     ) -> Vec<Arc<RegistryEntry>> {
         let state = self.state.read();
-        let is_match = |entry: &&Arc<RegistryEntry>| filter.matches(&entry.info);
+        let is_match = |entry: &&Arc<RegistryEntry>| {
+            filter.matches(&entry.info)
+                && (!filter.holds_deliveries || entry.may_hold_deliveries.load(Ordering::Relaxed))
+        };
         if let Some(numbers) = state.index.find(filter, after) {
             let found = numbers
                 .iter()

@@ -1,11 +1,16 @@
-//! [`ConnectionOutline`], which lets a list choose its page without waking a connection.
+//! [`ConnectionOutline`], which is what the registry knows without waking a connection.
 
-use super::{ConnectionInfo, RegistryEntry};
+use super::{ConnectionInfo, Registry, RegistryEntry};
+use crate::cluster::rpc::ConnectionDetail;
+use crate::stats::connection::ConsumerInfo;
+use crate::stats::protocol::ClientProtocol;
 use serde::{Deserialize, Serialize};
-use std::sync::atomic::Ordering;
 use warren_protocol::{Table, Value};
 
-/// The names of a connection, and its number of channels.
+/// Larger arguments are omitted, because a stream subscription's filter values can take 64 KiB.
+const ARGUMENT_BYTES_MAX: usize = 1024;
+
+/// The names of a connection and of its objects, without statistics.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConnectionOutline {
@@ -15,8 +20,52 @@ pub struct ConnectionOutline {
     pub name: String,
     /// The client property `connection_name`.
     pub client_name: Option<String>,
-    /// The open channels, if this is an AMQP 0-9-1 connection.
-    pub channels: u64,
+    /// User.
+    pub user: String,
+    /// Virtual host.
+    pub vhost: String,
+    /// The protocol.
+    pub protocol: ClientProtocol,
+    /// The open channels, if requested.
+    pub channel_numbers: Vec<u16>,
+    /// The consumers, if requested.
+    pub consumers: Vec<ConsumerOutline>,
+    /// The id and stream of each stream protocol publisher, if consumers were requested.
+    pub publishers: Vec<(u32, String)>,
+}
+
+/// The fields of a [`ConsumerInfo`] that identify a consumer, and its fixed options.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ConsumerOutline {
+    /// See [`ConsumerInfo::number`].
+    pub number: Option<u32>,
+    /// See [`ConsumerInfo::channel`].
+    pub channel: u16,
+    /// Consumer tag.
+    pub tag: String,
+    /// Queue id.
+    pub queue: u64,
+    /// Whether the consumer acknowledges messages.
+    pub acks: bool,
+    /// See [`ConsumerInfo::arguments`].
+    pub arguments: Vec<u8>,
+}
+
+impl From<&ConsumerInfo> for ConsumerOutline {
+    fn from(info: &ConsumerInfo) -> Self {
+        Self {
+            number: info.number,
+            channel: info.channel,
+            tag: info.tag.clone(),
+            queue: info.queue,
+            acks: info.acks,
+            arguments: match info.arguments.len() <= ARGUMENT_BYTES_MAX {
+                true => info.arguments.clone(),
+                false => Vec::new(),
+            },
+        }
+    }
 }
 
 impl ConnectionInfo {
@@ -26,20 +75,33 @@ impl ConnectionInfo {
             Some(Value::LongStr(name)) => Some(String::from_utf8_lossy(name).into_owned()),
             Some(_) | None => None,
         };
+        let channels = self.live.iter().flat_map(|live| &live.channels);
+        let consumers = self.live.iter().flat_map(|live| &live.consumers);
+        let publishers = self.live.iter().flat_map(|live| &live.stream_publishers);
         ConnectionOutline {
             number: self.number,
             name: self.name.clone(),
             client_name,
-            channels: self.live.as_ref().map_or(0, |live| live.channel_count),
+            user: self.user.clone(),
+            vhost: self.vhost.clone(),
+            protocol: self.protocol,
+            channel_numbers: channels.map(|channel| channel.number).collect(),
+            consumers: consumers.map(ConsumerOutline::from).collect(),
+            publishers: publishers
+                .map(|p| (p.id.into(), p.stream.clone()))
+                .collect(),
         }
     }
 }
 
-impl RegistryEntry {
-    pub(crate) fn outline(&self) -> ConnectionOutline {
-        ConnectionOutline {
-            channels: self.channels.load(Ordering::Relaxed),
-            ..self.info.outline()
-        }
+impl Registry {
+    pub(crate) fn outline(
+        &self,
+        entry: &RegistryEntry,
+        detail: ConnectionDetail,
+    ) -> ConnectionOutline {
+        let mut outline = entry.info.outline();
+        self.objects.read().fill(&mut outline, detail);
+        outline
     }
 }

@@ -77,6 +77,13 @@ impl Registration {
         self.set_stale(!is_due);
     }
 
+    /// Reports, after [`Self::report_iteration`], whether deliveries are unacknowledged. A connection
+    /// with stale gauges is assumed to have some.
+    pub(crate) fn report_deliveries(&self, holds_any: impl FnOnce() -> bool) {
+        let may_hold = self.are_gauges_stale || holds_any();
+        self.entry.may_hold_deliveries.store(may_hold, Relaxed);
+    }
+
     /// Reports the gauges before a request for the status is answered.
     pub(crate) fn report_on_request(&mut self, gauges: ClientGauges) {
         self.set_gauges(gauges);

@@ -92,6 +92,53 @@ async fn connection_with_many_channels_is_asked_for_gauges_only_after_activity()
 }
 
 #[test]
+fn outline_has_only_the_open_objects_of_its_connection() {
+    let registry = Arc::<Registry>::default();
+    let [first, second] = [1, 2].map(|number| {
+        let objects = ListedObjects::new(&registry, number);
+        for id in [0, u8::MAX] {
+            objects.add_channel(id.into());
+            objects.add_consumer(id.into(), ConsumerOutline::default());
+            objects.add_publisher(id, "events".into());
+        }
+        objects
+    });
+    let _open = [1, 2].map(|number| register(&registry, number, "a", "x"));
+    let counts = |number| {
+        let outline = |detail| registry.outline(&registry.get(number).unwrap(), detail);
+        let channels = outline(ConnectionDetail::Channels).channel_numbers;
+        let clients = outline(ConnectionDetail::Consumers);
+        [
+            channels.len(),
+            clients.consumers.len(),
+            clients.publishers.len(),
+        ]
+    };
+    second.remove_channel(0);
+    second.remove_consumer(0);
+    second.remove_publisher(0);
+    assert_eq!([1, 2].map(counts), [[2; 3], [1; 3]]);
+    drop(first);
+    assert_eq!([1, 2].map(counts), [[0; 3], [1; 3]]);
+}
+
+#[test]
+fn connection_with_stale_gauges_may_hold_deliveries() {
+    let registry = Arc::<Registry>::default();
+    let _open = [(1, 1, false), (2, 1, true), (3, 1000, false)].map(|(number, channels, holds)| {
+        let mut connection = register(&registry, number, "a", "x");
+        connection.report_iteration(channels, ClientGauges::default);
+        connection.report_deliveries(|| holds);
+        connection
+    });
+    let filter = ConnectionFilter {
+        holds_deliveries: true,
+        ..ConnectionFilter::default()
+    };
+    assert_eq!(numbers(&registry.select(&filter, 0, usize::MAX)), [2, 3]);
+}
+
+#[test]
 fn connection_names_match_rabbitmq() {
     let origin = |peer: &str, local: Option<&str>| ConnectionOrigin {
         peer: peer.parse().unwrap(),

@@ -14,6 +14,7 @@ mod appends;
 mod definitions;
 mod groups;
 mod host;
+mod listed;
 mod readers;
 mod status;
 
@@ -23,7 +24,7 @@ use super::driver::socket::{ClientSocket, READ_MAX};
 use super::driver::{self, BLOCKED_RETRY_DELAY, Profile, Protocol, Wakeup};
 use super::events::ConnectionEvents;
 use super::identity::ClientIdentity;
-use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
+use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin, ListedObjects};
 use super::unread::UnreadAccount;
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::inbox::InboxMessage;
@@ -33,6 +34,7 @@ use crate::stats::meter::Meter;
 use crate::stats::protocol::ClientProtocol;
 use futures::FutureExt as _;
 use host::{Completion, StreamHost};
+use listed::ListedClients;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
@@ -81,6 +83,10 @@ pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             identity.id.number,
             identity.inbox.clone(),
         ),
+        listed: ListedClients::new(ListedObjects::new(
+            &identity.handles.registry,
+            identity.id.number,
+        )),
         is_congested: false,
         host: StreamHost::new(identity),
         completions: Vec::new(),
@@ -134,6 +140,7 @@ struct StreamProtocol {
     completions: Vec<Completion>,
     counts: Meter<MessageCounts>,
     events: ConnectionEvents,
+    listed: ListedClients,
 }
 
 impl Protocol for StreamProtocol {
@@ -251,6 +258,7 @@ impl Protocol for StreamProtocol {
                 .counters
                 .add_stream_errors(errors);
         }
+        self.listed.update(&self.session);
     }
 
     fn complete_login(&mut self, result: Result<(), LoginError>) {
@@ -301,6 +309,10 @@ impl Protocol for StreamProtocol {
             consumers: self.session.subscriptions().count() as u64,
             ..ClientGauges::default()
         }
+    }
+
+    fn holds_deliveries(&self) -> bool {
+        false
     }
 
     fn counts(&self) -> MessageCounts {

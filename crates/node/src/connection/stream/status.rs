@@ -58,7 +58,7 @@ impl StreamProtocol {
     }
 }
 
-fn consumer_info(subscription: &Subscription) -> ConsumerInfo {
+pub(super) fn consumer_info(subscription: &Subscription) -> ConsumerInfo {
     ConsumerInfo {
         tag: format!("stream.subid-{}", subscription.key.id),
         queue: subscription.stream.id.0,
