@@ -210,7 +210,7 @@ impl FeatureLevel {
     pub const FIXED_DEADLINES: FeatureLevel = FeatureLevel(10);
     /// An undo accepts objects that were declared again, and skips temporary ones that have gone.
     pub const TOLERANT_UNDO: FeatureLevel = FeatureLevel(10);
-    /// Enables [`Command::Apply`], requests to prune a queue, and bindings that hold publishes until
+    /// Enables [`Command::Apply`], pruned and sealed queues, and bindings that hold publishes until
     /// their replay.
     pub const TOPOLOGY_CHANGES: FeatureLevel = FeatureLevel(10);
     /// A restore keeps every message of a bounded queue, and the offsets of shovels.

@@ -1,17 +1,22 @@
 //! Proposes the queue deletions that leaders request, and responds to the sessions that wait for
 //! them.
 
-use super::{QueueGroup, Worker, WorkerMessage};
+use super::{QueueGroup, Worker, WorkerHandles, WorkerMessage};
 use crate::auth::audit::Actor;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::auth::proposals::into_refusal_result;
 use crate::cluster::wire::{QueueResponse, ToSession};
 use crate::tasks;
 use futures::FutureExt;
-use warren_consensus::ProposeError;
+use std::sync::Arc;
+use std::time::Duration;
+use warren_consensus::{ProposeError, Proposed};
 use warren_model::change::Cause;
 use warren_model::{Command, Refusal, SessionId};
 use warren_queue::leader::{DeletionReason, QueueDeletion, REQUEST_TIMEOUT};
+
+/// The pause between two proposals to delete a sealed queue.
+const SEALED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Worker {
     pub(super) fn propose_deletion(
@@ -39,10 +44,15 @@ impl Worker {
                 .propose_as(&cause.into(), command(None), COMMAND_TIMEOUT)
                 .boxed()
         };
+        let may_reopen = !matches!(purpose, DeletionReason::Sealed(_));
         let (proposed, message_count, fenced) = match purpose {
             DeletionReason::Expired => (propose_automatic(Cause::Expired), None, None),
             DeletionReason::Unused(with) => {
                 (propose_automatic(Cause::LastConsumerGone), None, with)
+            }
+            DeletionReason::Sealed(pruned_by) => {
+                let proposed = delete_sealed(handles.clone(), command(None), pruned_by);
+                (proposed.boxed(), Some(0), None)
             }
             DeletionReason::Requested {
                 user,
@@ -69,12 +79,9 @@ impl Worker {
         self.send_events();
         let task = tasks::spawn(async move {
             let result = proposed.await;
-            let may_still_commit = matches!(
-                result,
-                Err(ProposeError::NoQuorum { .. } | ProposeError::TimedOut { .. })
-            );
+            let may_still_commit = result.as_ref().is_err_and(is_transient);
             let deleted = into_refusal_result(result);
-            if deleted.is_err() {
+            if deleted.is_err() && may_reopen {
                 let try_again = may_still_commit && message_count.is_none();
                 // Workers live as long as the node.
                 let _ = handles.workers.send(
@@ -129,6 +136,35 @@ impl Worker {
             })),
         }
     }
+}
+
+/// Proposes the deletion of a sealed queue until it is applied or the node stops.
+async fn delete_sealed(
+    handles: Arc<WorkerHandles>,
+    command: Command,
+    pruned_by: Option<(String, String)>,
+) -> Result<Proposed, ProposeError> {
+    let actor = pruned_by.map_or_else(Actor::default, |(user, peer)| Actor {
+        user,
+        peer,
+        via: "http",
+    });
+    loop {
+        let proposed =
+            (handles.proposer).propose_for(&|| actor.clone(), command.clone(), COMMAND_TIMEOUT);
+        let result = proposed.await;
+        if !result.as_ref().is_err_and(is_transient) {
+            return result;
+        }
+        tokio::time::sleep(SEALED_RETRY_DELAY).await;
+    }
+}
+
+fn is_transient(error: &ProposeError) -> bool {
+    matches!(
+        error,
+        ProposeError::NoQuorum { .. } | ProposeError::TimedOut { .. }
+    )
 }
 
 /// Builds the response to a deletion. `message_count` is the queue's length if a client requested

@@ -144,6 +144,7 @@ impl QueueLeader {
             DeferredAction::StreamQuery(query) => self.answer_stream_query(query, step),
             DeferredAction::PurgeDeleted(queue) => self.purge_deleted(queue, step),
             DeferredAction::HandOver => step.out.may_hand_over = true,
+            DeferredAction::DeleteSealed(deletion) => step.out.deletions.push(*deletion),
             DeferredAction::Delete(request) => self.delete_requested(request, step),
         }
     }

@@ -6,6 +6,10 @@
 //! from the routing table, as every node does ([`QueueLeader::queue_deleted`]). If it fails, the
 //! queue is reopened ([`QueueLeader::deletion_failed`]).
 //!
+//! A proposal can commit after its timeout, or after a change of leader. A pruned queue must lose no
+//! message to that, so it is first *sealed* in the shard's log. No leader reopens a sealed queue, and
+//! each proposes its deletion until it is applied.
+//!
 //! Invariant: a blocked queue always has a deletion in flight that will reopen or remove it, even if
 //! the requesting session has ended.
 
@@ -14,6 +18,7 @@ pub(super) mod deleted;
 pub(super) mod idle;
 pub(super) mod refusals;
 
+use super::proposals::DeferredAction;
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
 use warren_model::{QueueId, SessionId};
@@ -39,6 +44,9 @@ pub enum DeletionReason {
     /// The queue lost its last consumer. If a session is given, its next fence waits for
     /// the deletion.
     Unused(Option<SessionId>),
+    /// The queue was pruned by the user with this name and address, whom a later leader does not
+    /// know. The proposal must be repeated until it is applied.
+    Sealed(Option<(String, String)>),
     /// A client requested the deletion.
     Requested {
         /// The client's user name.
@@ -92,6 +100,7 @@ impl QueueLeader {
         }
         let has_pending_index = |served: &ServedQueue| {
             served.was_consumed_from
+                || served.has_logged_seal
                 || served.stream.is_some()
                 || served.idle.is_in_log()
                 || served.queue.load_state().is_some()
@@ -145,12 +154,18 @@ impl QueueLeader {
         };
         if let Some(refusal) = served.deletion_refusal(&kind) {
             step.out.outbox.respond(session, id, refusal);
+        } else if matches!(kind, QueueRequestKind::Prune { .. }) {
+            let deletion = QueueDeletion {
+                queue,
+                definition: served.definition.clone(),
+                reason: DeletionReason::Sealed(Some((user.clone(), peer.clone()))),
+                awaited: Some((session, id)),
+            };
+            return self.seal(deletion, step);
         } else {
-            if matches!(kind, QueueRequestKind::Delete { .. }) {
-                // Send the counts now: if this node fails before the final response, no other node
-                // knows them.
-                (step.out.outbox).respond(session, id, served.counts_response());
-            }
+            // Send the counts now: if this node fails before the final response, no other node
+            // knows them.
+            (step.out.outbox).respond(session, id, served.counts_response());
             let reason = DeletionReason::Requested {
                 user: user.clone(),
                 peer: peer.clone(),
@@ -159,6 +174,17 @@ impl QueueLeader {
             self.propose_deletion(queue, reason, Some((session, id)), step);
         }
         self.reopen(queue, step);
+    }
+
+    /// Logs that a blocked queue stays blocked, and then proposes its deletion.
+    fn seal(&mut self, deletion: QueueDeletion, step: &mut StepContext<'_>) {
+        if let Some(term) = &mut self.term
+            && let Some(served) = self.queues.get_mut(&deletion.queue)
+        {
+            served.has_logged_seal = true;
+            term.proposals.urgently().sealed(deletion.queue);
+        }
+        self.defer_until_applied(DeferredAction::DeleteSealed(deletion.into()), step);
     }
 
     /// Deletes an auto-delete queue that has had consumers, if it has none now.

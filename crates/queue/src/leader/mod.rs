@@ -196,6 +196,9 @@ impl QueueLeader {
         served.queue.set_cache_limit(self.cache_limit);
         served.settings_version = self.settings_version;
         self.queues.insert(id, Box::new(served));
+        if step.state.queue(id).is_some_and(QueueIndex::is_sealed) {
+            self.propose_deletion(id, DeletionReason::Sealed(None), None, step);
+        }
         self.log_stream_layout(id, step);
         self.update_service_mode(id, step);
     }
@@ -409,6 +412,7 @@ fn has_state(index: Option<&QueueIndex>) -> bool {
     index.is_some_and(|index| {
         index.live() > 0
             || index.is_paused()
+            || index.is_sealed()
             || index.keys().is_some()
             || index.load_progress().is_some()
     })

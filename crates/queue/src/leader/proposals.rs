@@ -4,6 +4,7 @@
 //! change, and otherwise after a short delay. Actions can be deferred until all earlier changes
 //! have been applied.
 
+use super::QueueDeletion;
 use super::streams::PendingQuery;
 use crate::format::entry::{EntryBuilder, MessageSpan};
 use crate::protocol::{QueueRequest, QueueResponse};
@@ -34,6 +35,8 @@ pub(super) enum DeferredAction {
     HandOver,
     /// Deletes a closed queue if the request's conditions hold.
     Delete(QueueRequest),
+    /// Proposes a deletion, now that every later leader finds its queue sealed.
+    DeleteSealed(Box<QueueDeletion>),
     /// Removes all but the dead letters from a deleted queue.
     PurgeDeleted(QueueId),
     /// Lets a queue respond again, now that the reset of its idle time is in the log.

@@ -36,6 +36,9 @@ pub(super) fn queue_checksum(id: QueueId, index: &QueueIndex) -> u64 {
         checksum.add([id.0]);
         checksum.add_queue(index);
     }
+    if index.is_sealed() {
+        checksum.add([id.0]);
+    }
     if let Some(progress) = index.load_progress() {
         checksum.add([id.0, progress.phase as u64, progress.next_position]);
     }

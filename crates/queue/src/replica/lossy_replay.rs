@@ -187,6 +187,7 @@ impl ExactEnds {
             | EntryOp::DeliveredTo(..)
             | EntryOp::Time(_)
             | EntryOp::Paused(..)
+            | EntryOp::Sealed(_)
             | EntryOp::Active(..)
             | EntryOp::Load(..)
             | EntryOp::Cause(_)

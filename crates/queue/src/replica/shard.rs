@@ -344,6 +344,7 @@ impl ShardState {
                         self.refusals.insert(session, refused);
                     }
                 }
+                EntryOp::Sealed(queue) => self.queues.get_or_create(queue).seal(),
                 EntryOp::Paused(queue, paused) => {
                     self.queues.get_or_create(queue).set_paused(paused)
                 }

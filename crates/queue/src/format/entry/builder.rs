@@ -2,8 +2,8 @@
 
 use super::{
     ACTIVE, ANNOTATED, BATCH, CAUSE, DEAD_LETTER_SOURCE, DELIVERED_TO, DROPPED, ENDED, GONE,
-    HORIZON, KEYS, LOAD, MessageSpan, PAUSED, REFUSED, REMOVED, RETURNED, STATE_SET, STREAM, TIME,
-    TTLS, UNUSED, VERSION,
+    HORIZON, KEYS, LOAD, MessageSpan, PAUSED, REFUSED, REMOVED, RETURNED, SEALED, STATE_SET,
+    STREAM, TIME, TTLS, UNUSED, VERSION,
 };
 use crate::codec::{put_consumer, put_session, put_u32, put_u64};
 use crate::stream::StreamChange;
@@ -196,6 +196,11 @@ impl EntryBuilder {
     /// Records that an operator paused or resumed a queue.
     pub fn paused(&mut self, queue: QueueId, paused: bool) {
         self.queue_op(PAUSED, queue).push(u8::from(paused));
+    }
+
+    /// Records that a queue accepts no more messages, and must be deleted.
+    pub fn sealed(&mut self, queue: QueueId) {
+        self.queue_op(SEALED, queue);
     }
 
     /// Records a queue's new single active consumer.

@@ -45,6 +45,7 @@
 //!
 //! from feature level 10:
 //! ttls      20 queue (8) history                     see `TtlHistory`
+//! sealed    21 queue (8)                             the queue only awaits its deletion
 //! ```
 //!
 //! The runs of a queue are in arrival order. A record is written once, however many queues of the shard receive
@@ -97,6 +98,7 @@ const DEAD_LETTER_SOURCE: u8 = 17;
 const LOAD: u8 = 18;
 const ANNOTATED: u8 = 19;
 const TTLS: u8 = 20;
+const SEALED: u8 = 21;
 const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
@@ -160,6 +162,8 @@ pub enum EntryOp<'a> {
     Refused(SessionId, RefusedItems),
     /// An operator paused or resumed the queue.
     Paused(QueueId, bool),
+    /// The queue accepts no more messages, and its leader must delete it.
+    Sealed(QueueId),
     /// The queue has a new single active consumer.
     Active(QueueId, ConsumerId),
     /// Sets the cause of the following removals and state changes.

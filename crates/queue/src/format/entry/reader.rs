@@ -3,8 +3,8 @@
 use super::{
     ACTIVE, ANNOTATED, BATCH, BATCH_HEADER_BYTES, CAUSE, DEAD_LETTER_SOURCE, DELIVERED_TO, DROPPED,
     ENDED, EntryOp, GONE, HORIZON, ITEM_BYTES, KEYS, LOAD, MessageRun, MessageSpan, PAUSED,
-    REFUSED, REMOVED, RETURNED, RUN_BYTES, SPAN_BYTES, STATE_SET, STREAM, TIME, TTLS, UNUSED,
-    VERSION,
+    REFUSED, REMOVED, RETURNED, RUN_BYTES, SEALED, SPAN_BYTES, STATE_SET, STREAM, TIME, TTLS,
+    UNUSED, VERSION,
 };
 use crate::codec::ByteReader;
 use crate::stream::StreamChange;
@@ -116,6 +116,7 @@ impl<'a> EntryReader<'a> {
                 self.read(RefusedItems::decode)?,
             ),
             [PAUSED] => EntryOp::Paused(self.queue()?, self.read(ByteReader::flag)?),
+            [SEALED] => EntryOp::Sealed(self.queue()?),
             [ACTIVE] => EntryOp::Active(self.queue()?, self.read(ByteReader::consumer)?),
             [CAUSE] => EntryOp::Cause(
                 *ChangeCause::ALL

@@ -29,6 +29,8 @@ pub(in crate::leader) struct ServedQueue {
     pub(in crate::leader) stream: Option<Box<ServedStream>>,
     /// Deletions in flight. The queue is closed to publishes while there are any.
     pub(in crate::leader) deletions: u32,
+    /// Whether this leader has logged that the queue is sealed. The entry may still be in flight.
+    pub(in crate::leader) has_logged_seal: bool,
     /// Requests that wait until the queue can respond.
     pub(in crate::leader) waiting: WaitingRequests,
     /// Options of consumers that are about to be attached.
@@ -116,6 +118,7 @@ impl ServedQueue {
             dead_letter_source: None,
             stream: None,
             deletions: 0,
+            has_logged_seal: false,
             waiting: WaitingRequests::default(),
             consumer_options: BTreeMap::new(),
             initial_credit: BTreeMap::new(),

@@ -1,6 +1,6 @@
 //! Tests of the conditions under which a pruned queue is deleted.
 
-use super::harness::Rig;
+use super::harness::{QUEUE, Rig};
 use super::streams::{UNLIMITED, entry, stream};
 use crate::DeadLetterOutcome;
 use crate::protocol::{QueueRequestKind, QueueResponse};
@@ -9,12 +9,16 @@ use crate::testing::plain;
 use warren_model::queue_settings::DeadLetterTarget;
 use warren_model::{QueueSettings, Settlement};
 
-/// Returns the messages and consumers that keep the queue, or `None` if its deletion is proposed.
-fn prune(rig: &mut Rig) -> Option<(u64, u32)> {
-    let response = rig.request(QueueRequestKind::Prune {
+fn request_prune(rig: &mut Rig) -> Option<QueueResponse> {
+    rig.request(QueueRequestKind::Prune {
         user: String::new(),
         peer: String::new(),
-    });
+    })
+}
+
+/// Returns the messages and consumers that keep the queue, or `None` if its deletion is proposed.
+fn prune(rig: &mut Rig) -> Option<(u64, u32)> {
+    let response = request_prune(rig);
     rig.commit_all();
     let response = response.or_else(|| rig.responses.pop());
     assert_eq!(rig.out.deletions.is_empty(), response.is_some());
@@ -41,6 +45,38 @@ fn message_keeps_its_queue_until_it_is_acked() {
         assert_eq!(prune(&mut rig), None);
         assert_eq!(rig.publish([plain(2)]), None, "not confirmed");
     }
+}
+
+#[test]
+fn next_leader_confirms_nothing_and_completes_the_deletion() {
+    for mut rig in [Rig::replicated(QueueSettings::default()), stream(UNLIMITED)] {
+        assert_eq!(prune(&mut rig), None);
+        rig.fail_over();
+        assert_eq!(rig.out.deletions.len(), 1);
+        assert_eq!(rig.publish([plain(1)]), None);
+    }
+}
+
+#[test]
+fn queue_stays_if_its_seal_does_not_commit() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.is_stalled = true;
+    request_prune(&mut rig);
+    assert!(rig.out.deletions.is_empty());
+    rig.fail_over();
+    assert_eq!(rig.publish([plain(1)]), Some(Vec::new()));
+    assert!(rig.out.deletions.is_empty());
+}
+
+#[test]
+fn deletion_that_overtakes_the_seal_leaves_no_index() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.is_stalled = true;
+    request_prune(&mut rig);
+    rig.env.is_deleted = true;
+    rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
+    rig.commit_all();
+    assert!(rig.state.queue(QUEUE).is_none());
 }
 
 #[test]

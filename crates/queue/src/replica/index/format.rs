@@ -23,6 +23,8 @@
 //!               used only if a message has annotations, which requires feature level 9
 //! version 11  11 TTL history, then an index of version 1 to 5 or 10; it follows the prefixes 6 to 9,
 //!               and is used from feature level 10
+//! version 12  12, then an index of version 1 to 5 or 10; it follows the prefixes 6 to 9 and 11, and is
+//!               used only if the queue is sealed, which requires feature level 10
 //! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
@@ -64,6 +66,8 @@ const WITH_LOAD: u8 = 9;
 const WITH_ANNOTATIONS: u8 = 10;
 /// The version that prefixes an index with its TTL history.
 const WITH_TTLS: u8 = 11;
+/// The version that prefixes the index of a sealed queue.
+const SEALED: u8 = 12;
 
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
@@ -108,6 +112,9 @@ impl QueueIndex {
         if let Some(ttls) = &self.ttls {
             out.push(WITH_TTLS);
             ttls.encode(&mut out);
+        }
+        if self.sealed {
+            out.push(SEALED);
         }
         if !self.horizon.is_unbounded() {
             out.push(WITH_HORIZON);
@@ -200,6 +207,10 @@ impl QueueIndex {
             [WITH_TTLS] => (Some(TtlHistory::decode(&mut read)?), read.take()?),
             version => (None, version),
         };
+        let (sealed, version) = match version {
+            [SEALED] => (true, read.take()?),
+            version => (false, version),
+        };
         let (horizon, version) = match version {
             [WITH_HORIZON] => (DeliveryHorizon::decode(&mut read)?, read.take()?),
             version => (DeliveryHorizon::default(), version),
@@ -219,6 +230,7 @@ impl QueueIndex {
             delivered_to: read.u64()?,
             horizon,
             ttls,
+            sealed,
             annotations,
             stream,
             keys,

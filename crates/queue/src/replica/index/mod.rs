@@ -68,6 +68,7 @@ pub struct QueueIndex {
     expiring_to: u64,
     ttls: Option<TtlHistory>,
     paused: bool,
+    sealed: bool,
     active: Option<ConsumerId>,
     unused_ms: u64,
     stream: Option<Box<StreamIndex>>,
@@ -101,6 +102,7 @@ impl Default for QueueIndex {
             expiring_to: 0,
             ttls: None,
             paused: false,
+            sealed: false,
             active: None,
             unused_ms: 0,
             stream: None,
@@ -184,6 +186,15 @@ impl QueueIndex {
     /// Whether an operator has paused the queue.
     pub fn is_paused(&self) -> bool {
         self.paused
+    }
+
+    /// Whether the queue accepts no more messages, and only awaits its deletion.
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.sealed
+    }
+
+    pub(crate) fn seal(&mut self) {
+        (self.dirty, self.sealed) = (true, true);
     }
 
     /// Returns the most recently elected single active consumer.
