@@ -14,6 +14,11 @@ use warren_protocol::{
 
 use crate::{Closed, Delivery, Event, Input, Message, Reply, Termination, Violation};
 
+/// The rest of a body is allocated once this much has arrived. Until then, the caller may stop reading.
+const PREALLOCATE_AFTER_BYTES: usize = 256 << 10;
+/// The announced size is untrusted.
+const PREALLOCATE_BYTES_MAX: u64 = 128 << 20;
+
 /// Turns a connection's frames into [`Event`]s, buffering a message until its body is complete.
 #[derive(Debug)]
 pub struct Decoder {
@@ -193,6 +198,10 @@ impl Decoder {
         if !partial.is_skipped {
             if missing == 0 && partial.body.is_empty() {
                 return Ok(self.finish(payload));
+            }
+            // Doubling would leave the body's size again in freed buffers, which stay resident for a while.
+            if partial.body.len() >= PREALLOCATE_AFTER_BYTES && missing <= PREALLOCATE_BYTES_MAX {
+                partial.body.reserve_exact(payload.len() + missing as usize);
             }
             partial.body.extend_from_slice(&payload);
         }
@@ -396,6 +405,14 @@ mod tests {
         );
         let closed = decode(&mut Decoder::bounded(10), &frames("rhc"));
         assert!(matches!(closed, Err(Termination::Closed(_))), "{closed:?}");
+    }
+
+    #[test]
+    fn large_body_is_allocated_at_its_announced_size() {
+        let input = delivery(&vec![0; 3 << 20]);
+        let mut decoder = Decoder::strict();
+        assert_eq!(decode(&mut decoder, &input[..300_000]), Ok(vec![]));
+        assert_eq!(decoder.partial.unwrap().body.capacity(), 3 << 20);
     }
 
     #[test]

@@ -52,7 +52,7 @@ const READ_MAX: usize = 128 * 1024;
 const OUTPUT_KEPT_MAX: usize = 1 << 20;
 /// A body is copied to the output in parts of this size, so that a slow destination costs no second
 /// copy of it.
-const BODY_PART_BYTES: usize = 500 * 1024;
+const BODY_PART_BYTES: usize = 125 * 1024;
 /// The heartbeat timer ticks twice per interval, and a broker may be silent for two intervals.
 const SILENT_TICKS_MAX: u32 = 4;
 
