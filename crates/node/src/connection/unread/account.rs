@@ -113,7 +113,7 @@ impl UnreadAccount {
         }
     }
 
-    /// Marks the connection as that of a trusted link.
+    /// Marks the connection as that of a link within this process.
     pub(crate) fn assign_to_link(&mut self) {
         // The next update charges these bytes to the share of links.
         self.set_charge(0);
@@ -152,7 +152,7 @@ impl UnreadAccount {
     }
 
     pub(crate) fn is_congested(&self) -> bool {
-        let Usage { used, limit } = self.usage();
+        let Usage { used, limit, .. } = self.usage();
         used >= limit / 2
     }
 
@@ -230,14 +230,14 @@ impl UnreadAccount {
         let is_prefetch =
             is_prefetch && (is_link || !self.progress.check_awake(since, self.heard_at, now));
         // No close frees the memory of links, so they get only a part of the pool.
-        let exceeds_share = is_link
-            && !self.unblocks_links
-            && self.handles.unread.link_bytes.load(SeqCst) > self.usage().share();
+        let usage = self.usage();
+        let exceeds_share = is_link && !self.unblocks_links && usage.of_links > usage.share();
         let is_prefetch = is_prefetch || exceeds_share;
         // Stalled links must leave a bypass to those who empty their destinations.
         let heard_at = (self.unblocks_links.then_some(now)).or((!is_link).then_some(self.heard_at));
         let waiter = Waiter {
             bytes,
+            is_link,
             is_prefetch,
             is_reader: may_borrow && (is_prefetch || self.progress.check_reader(since, now)),
             heard_at: heard_at.filter(|_| may_borrow && !is_prefetch),
@@ -272,7 +272,7 @@ impl UnreadAccount {
     /// Returns the allowance for streams, which is `bytes` unless the node is
     /// congested. `is_behind` is whether earlier deliveries wait for the client.
     pub(crate) fn stream_allowance(&self, is_behind: bool, bytes: usize) -> Allowance {
-        let Usage { used, limit } = self.usage();
+        let Usage { used, limit, .. } = self.usage();
         let free = (limit / 2).saturating_sub(used) as usize;
         let reserved = self.reservation(Recipient::Streams).unwrap_or(0) as usize;
         Allowance {
@@ -363,6 +363,7 @@ impl UnreadAccount {
         let (ledger, settings) = (self.charge.ledger(), self.handles.cluster.settings());
         Usage {
             used: ledger.used(Pool::Deliveries),
+            of_links: self.handles.unread.link_bytes.load(SeqCst),
             limit: ledger
                 .limit(Pool::Deliveries)
                 .min(settings.unread_bytes_max),

@@ -30,6 +30,8 @@ pub(super) enum Bypass {
 #[derive(Clone, Copy)]
 pub(super) struct Usage {
     pub(super) used: u64,
+    /// The part of `used` that belongs to this node's links.
+    pub(super) of_links: u64,
     pub(super) limit: u64,
 }
 
@@ -45,6 +47,7 @@ pub(super) type Ticket = (Instant, u64);
 
 pub(super) struct Waiter {
     pub(super) bytes: u64,
+    pub(super) is_link: bool,
     pub(super) is_prefetch: bool,
     /// Whether it may use [`Bypass::Readers`].
     pub(super) is_reader: bool,
@@ -90,8 +93,11 @@ impl Line {
         let used = usage.used.saturating_sub(self.lent.iter().sum());
         // The headroom keeps a frozen client in a bypass from raising the memory alarm.
         let fits = |bytes: u64| used + bytes + bytes.max(usage.share()) <= usage.limit;
+        // No close frees the memory of links, so a client never waits for that alone.
+        let has_only_links = usage.used <= usage.of_links + usage.share();
         if let Some(&oldest) = self.idle.first()
-            && (used <= usage.share() || fits(self.waiters[&oldest].bytes))
+            && let Some(waiter) = self.waiters.get(&oldest)
+            && (used <= usage.share() || fits(waiter.bytes) || (has_only_links && !waiter.is_link))
         {
             return Some((oldest, None));
         }

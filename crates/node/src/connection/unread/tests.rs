@@ -177,3 +177,13 @@ async fn stalled_links_leave_room_for_the_link_that_unblocks_them() {
     links[5].request(CONSUMER, 200 << 10);
     assert!(links[5].reserve_next(true, |_| true, |_| false).is_some());
 }
+
+#[tokio::test]
+async fn stalled_link_in_a_small_pool_leaves_one_message_to_clients() {
+    let node = start().await;
+    node.alarms.memory.set_watermark(Amount::Bytes(28 * MIB));
+    let [mut link, mut first, mut second] = [0, 1, 2].map(|session| account(&node, session, 0));
+    link.assign_to_link();
+    assert!(receive(&mut link) && receive(&mut first));
+    assert!(!receive(&mut second));
+}
