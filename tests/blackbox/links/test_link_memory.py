@@ -4,7 +4,7 @@ import time
 
 import pytest
 from launcher import TIMEOUT_S, Node
-from links import EVERYTHING, Site, shovel, until
+from links import EVERYTHING, Site, amqp10_end, shovel, until
 from targets import eventually
 
 #: 17 messages leave room in the pool for the unread deliveries of links, which count up to 1 MiB each.
@@ -149,15 +149,52 @@ def test_backlog_of_an_exchange_shovel_does_not_block_it(tmp_path, source, desti
 
 
 @pytest.mark.suite("scenarios")
-def test_only_an_administrators_link_relieves_an_alarm_over_the_network(tmp_path):
+@pytest.mark.parametrize("keys", [{}, amqp10_end("dest", "/queues/q")], ids=["amqp091", "amqp10"])
+def test_only_an_administrators_link_relieves_an_alarm_over_the_network(tmp_path, keys):
     with Node(tmp_path, {}) as node:
         site = Site(node.api(), node.amqp)
         site.api.put("users", "app", body={"password": "p", "tags": ""})
         site.api.put("permissions", site.vhost, "app", body=EVERYTHING)
+        site.channel.queue_declare("q")
         site.channel.queue_declare("memory", durable=False)
         site.fill("memory", [bytes(100 << 10)] * 300)
         site.api.put("nodes", site.api.get("nodes")[0]["name"], "watermarks", body={"memory": {"bytes": 20 << 20}})
-        site.put("shovel", "s", shovel(site.uri, site.uri.replace("guest:guest", "app:p"), src_queue="memory", src_prefetch_count=1))
+        site.put("shovel", "s", shovel(site.uri, site.uri.replace("guest:guest", "app:p"), src_queue="memory", src_prefetch_count=1, **keys))
         site.await_shovel(blocked_status="blocked", forwarded=0)
-        site.put("shovel", "s", shovel(site.uri, site.uri, src_queue="memory"))
+        site.put("shovel", "s", shovel(site.uri, site.uri, src_queue="memory", **keys))
         until(lambda: site.counts("q")[0] >= 300)
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.timeout(180)
+def test_stalled_exchange_shovels_outlast_frozen_consumers(tmp_path):
+    # Each shovel holds the first message, and has no room for the second once the pool of links is full.
+    bodies = [bytes([index]) * size for index, size in enumerate([200 << 10, SIZE, 1, 0, 2 << 20, 1])]
+    exchange = {"src_queue": None, "src_exchange": "amq.fanout"}
+    with Node(tmp_path, {"limits.memory_watermark": "192MiB"}) as node:
+        site, others = Site(node.api(), node.amqp), Site(node.api(), node.amqp)
+        stall_links(others, 18, 1)
+        until(lambda: [link.get("pending") for link in others.shovels()] == [1] * 18)
+        site.api.put("users", "app", body={"password": "p", "tags": ""})
+        site.api.put("permissions", site.vhost, "app", body=EVERYTHING)
+        uri = site.uri.replace("guest:guest", "app:p")
+        sources = {"amqp091": (uri, exchange), "amqp10": (uri, amqp10_end("src", "/exchange/amq.fanout/k")), "local": (site.local_uri, exchange)}
+        site.api.put("policies", site.vhost, "full", body={"pattern": "^to-", "definition": {"max-length": 0, "overflow": "reject-publish"}})
+        for name, (source, keys) in sources.items():
+            site.put("shovel", name, shovel(source, site.local_uri, dest_queue=f"to-{name}", **keys))
+        until(lambda: [link["state"] for link in site.shovels()] == ["running"] * len(sources))
+        for body in bodies:
+            assert site.channel.routed("amq.fanout", "", body)
+        site.channel.queue_declare("frozen")
+        frozen = [site.open_channel() for _ in range(16)]
+        for channel in frozen:
+            channel.qos(1)
+            channel.consume("frozen")
+        for _ in frozen:
+            site.fill("frozen", [bytes(SIZE)])
+        eventually(lambda: "has read nothing" in node.log, 30 + TIMEOUT_S)
+        for channel in frozen:
+            channel.connection.drop()
+        site.api.delete("policies", site.vhost, "full")
+        for name in sources:
+            assert [(body[:1], len(body)) for body in site.take_bodies(f"to-{name}", len(bodies))] == [(body[:1], len(body)) for body in bodies]

@@ -189,9 +189,9 @@ impl Client {
         partial.map(|delivery| delivery.payload.len()).sum()
     }
 
-    /// Buffers no further message.
-    pub fn skip_messages(&mut self) {
-        self.message_max = 0;
+    /// Changes [`Options::message_max`]. It must not grow while a message is being skipped.
+    pub fn set_message_max(&mut self, message_max: u64) {
+        self.message_max = message_max;
     }
 
     /// Returns a link's remaining credit.

@@ -20,7 +20,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A broker cannot make a link send heartbeats more often than this.
 const HEARTBEAT_PERIOD_MIN_MS: u32 = 100;
 /// The room for the native part in a delivery from this node. A stream entry's can fill a frame.
-const NATIVE_BYTES_MAX: u64 = 2 << 20;
+pub(super) const NATIVE_BYTES_MAX: u64 = 2 << 20;
 const CAPABILITIES: [&str; 5] = [
     "authentication_failure_close",
     "basic.nack",
@@ -133,8 +133,7 @@ impl Connection {
         properties.extend(drained_node.map(|id| (crate::DRAINED_NODE, id)));
         if uri.address.is_none() {
             self.is_local = true;
-            self.decoder
-                .set_message_max(self.message_max.saturating_add(NATIVE_BYTES_MAX));
+            self.keep_bodies();
         } else if uri.protocol != Protocol::Amqp091 {
             return self.handshake_amqp10(uri, name, &properties).await;
         }

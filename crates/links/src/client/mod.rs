@@ -55,6 +55,12 @@ const OUTPUT_KEPT_MAX: usize = 1 << 20;
 const BODY_PART_BYTES: usize = 125 * 1024;
 /// The heartbeat timer ticks twice per interval, and a broker may be silent for two intervals.
 const SILENT_TICKS_MAX: u32 = 4;
+/// Unlike a close, this is no failed delivery in Warren or RabbitMQ 4.3.
+pub(crate) const REQUEUE_ALL: BasicNack = BasicNack {
+    delivery_tag: 0,
+    multiple: true,
+    requeue: true,
+};
 
 /// What a broker has said about itself.
 #[derive(Clone, Debug, Default)]
@@ -261,12 +267,21 @@ impl Connection {
         self.decoder.skip_current_body();
     }
 
-    /// Keeps no more bodies in memory, because the connection is about to be closed.
+    /// Keeps no more bodies in memory.
     pub(crate) fn skip_bodies(&mut self) {
         if let Some(adapter) = &mut self.amqp10 {
             adapter.skip_bodies();
         }
         self.decoder.skip_bodies();
+    }
+
+    /// Accepts bodies up to the link's limit. No skipped delivery may be in flight.
+    pub(crate) fn keep_bodies(&mut self) {
+        if let Some(adapter) = &mut self.amqp10 {
+            adapter.keep_bodies();
+        }
+        let native = u64::from(self.is_local) * handshake::NATIVE_BYTES_MAX;
+        (self.decoder).set_message_max(self.message_max.saturating_add(native));
     }
 
     /// Sends a request and returns the payload of its reply. The channel must have no consumer.
@@ -285,14 +300,13 @@ impl Connection {
 
     /// Cancels a consumer, and discards the deliveries that still arrive without buffering them.
     pub(crate) async fn cancel_and_discard(&mut self, tag: &str) -> Result<(), Failure> {
-        let message_max = self.decoder.message_max();
         self.decoder.skip_bodies();
         let cancel = BasicCancel {
             consumer_tag: short(tag),
             no_wait: false,
         };
         let cancelled = self.call(CHANNEL, cancel).await;
-        self.decoder.set_message_max(message_max);
+        self.keep_bodies();
         cancelled.map(drop)
     }
 
@@ -509,17 +523,11 @@ impl Connection {
     }
 }
 
-/// Returns the methods that cancel a consumer and requeue its deliveries. Unlike a close, that is no
-/// failed delivery in Warren or RabbitMQ 4.3.
+/// Returns the methods that cancel a consumer and requeue its deliveries.
 fn return_deliveries(consumer_tag: &[u8]) -> [Method<'_>; 2] {
     let cancel = BasicCancel {
         consumer_tag: ShortStr::new(consumer_tag).unwrap_or_default(),
         no_wait: false,
     };
-    let all = BasicNack {
-        delivery_tag: 0,
-        multiple: true,
-        requeue: true,
-    };
-    [cancel.into(), all.into()]
+    [cancel.into(), REQUEUE_ALL.into()]
 }

@@ -164,6 +164,10 @@ impl Shovel {
                 ));
             }
             (AckMode::NoAck, Limit::QueueLength) => shovel.transfer.ack_mode = AckMode::OnPublish,
+            // A stalled shovel must be able to return deliveries to its temporary queue.
+            (AckMode::NoAck, _) if matches!(shovel.source, Source::Exchange { .. }) => {
+                shovel.transfer.ack_mode = AckMode::OnPublish;
+            }
             (AckMode::NoAck, Limit::Unlimited) | (AckMode::OnConfirm | AckMode::OnPublish, _) => {}
         }
         Ok(shovel)

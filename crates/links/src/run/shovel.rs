@@ -53,6 +53,10 @@ pub(super) async fn run(task: &Task, shovel: &Shovel) {
         exchange,
         key,
         queue: String::new(),
+        tag: match shovel.consumer_tag.as_str() {
+            "" => format!("shovel-{}", task.id.name),
+            tag => tag.to_owned(),
+        },
         is_blocked_by_own_alarms: false,
         forward_entry: OwnedTable::new(),
         deadline: shovel.lifetime.map(|lifetime| Instant::now() + lifetime),
@@ -104,6 +108,7 @@ struct ShovelTransfer<'a> {
     key: Option<Bytes>,
     /// The queue that is being consumed.
     queue: String,
+    tag: String,
     /// Whether a memory alarm of this cluster stops the shovel, even one that it would relieve.
     is_blocked_by_own_alarms: bool,
     forward_entry: OwnedTable,
@@ -301,13 +306,9 @@ impl Transfer for ShovelTransfer<'_> {
             (Some(Ok(quota)), prefetch) => quota.min(prefetch),
             (Some(Err(_)) | None, prefetch) => prefetch,
         };
-        let tag = match shovel.consumer_tag.as_str() {
-            "" => format!("shovel-{}", self.task.id.name),
-            tag => tag.to_owned(),
-        };
         let consumer = Consumer {
             queue: &self.queue,
-            tag: &tag,
+            tag: &self.tag,
             arguments: &shovel.consumer_arguments,
             prefetch,
             ack_mode: shovel.transfer.ack_mode,
@@ -369,6 +370,9 @@ impl Transfer for ShovelTransfer<'_> {
         }
         if self.shovel.limit == Limit::QueueLength {
             self.watch_for_empty_source(pump);
+        }
+        if let Source::Exchange { .. } = self.shovel.source {
+            pump.skip_while_stalled(&self.queue, &self.tag, &self.shovel.consumer_arguments);
         }
         TICK
     }

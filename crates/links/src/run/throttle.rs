@@ -79,9 +79,15 @@ impl Throttle {
     pub(super) fn record_reading(&mut self, is_reading: bool) {
         if !is_reading {
             self.unread_since.get_or_insert_with(Instant::now);
-        } else if let Some(since) = self.unread_since.take() {
-            self.has_stalled |= since.elapsed() >= ALLOWANCE_TIMEOUT;
+        } else {
+            self.has_stalled |= self.is_stalled();
+            self.unread_since = None;
         }
+    }
+
+    /// Returns whether the source has been unread for so long that it may soon be closed.
+    pub(super) fn is_stalled(&self) -> bool {
+        (self.unread_since).is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
     }
 
     pub(super) fn is_reading(&self) -> bool {

@@ -167,7 +167,11 @@ impl Adapter {
     }
 
     pub(super) fn skip_bodies(&mut self) {
-        self.client.skip_messages();
+        self.client.set_message_max(0);
+    }
+
+    pub(super) fn keep_bodies(&mut self) {
+        (self.client).set_message_max(self.message_max.saturating_add(METADATA_BYTES_MAX as u64));
     }
 
     /// Moves the frames that are due to `out`.

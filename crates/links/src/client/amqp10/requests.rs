@@ -105,9 +105,11 @@ impl Adapter {
                 self.requests.front(),
                 Some(Request::GrantCredit | Request::AwaitLastDelivery)
             );
-            if let Some(finished) = self
-                .receiver
-                .take_if(|receiver| receiver.is_finished() && !is_changing)
+            if self.receiver.as_ref().is_some_and(Receiver::is_finished)
+                && !is_changing
+                // A detach would delete the temporary queue.
+                && !matches!(self.terminus(), Some(Terminus::Exchange { .. }))
+                && let Some(finished) = self.receiver.take()
             {
                 return self.client.detach(finished.link, true);
             }

@@ -46,7 +46,8 @@ impl Pump {
         Backlog {
             lost_on_stop,
             lost_on_delete: if has_own_queue { all } else { lost_on_stop },
-            is_lower_bound: !is_counted && (has_own_queue || self.retention() == Retention::Lost),
+            is_lower_bound: self.skipped_size.is_some()
+                || (!is_counted && (has_own_queue || self.retention() == Retention::Lost)),
         }
     }
 }

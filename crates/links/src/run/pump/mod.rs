@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //!
-//! - The source is not read while the held messages exceed the limits of [`HeldBytes`].
+//! - No delivery is buffered while the held messages exceed the limits of [`HeldBytes`].
 //! - A source is attached only while no message is held, so all delivery tags are of one channel.
 
 mod backlog;
@@ -115,6 +115,8 @@ pub(super) struct Pump {
     /// The delivery tags of the messages in the three collections above.
     held_tags: BTreeMap<u64, Origin>,
     held_bytes: HeldBytes,
+    /// While deliveries are [skipped](Self::skip_while_stalled), the memory that the first one needs.
+    skipped_size: Option<usize>,
     pub(super) throttle: Throttle,
     /// The delivery tags that are ready to be acknowledged.
     settled: Vec<u64>,
@@ -160,6 +162,7 @@ impl Pump {
             refused: BTreeMap::new(),
             held_tags: BTreeMap::new(),
             held_bytes,
+            skipped_size: None,
             throttle: Throttle::default(),
             settled: Vec::new(),
             last_tag: 0,
@@ -239,14 +242,12 @@ impl Pump {
                 is_ready |= destination.poll_io(cx, true)?.is_ready();
             }
             if let Some(source) = &mut self.source {
-                // A claim on the allowance cannot grow, and a small message needs none.
-                let is_large = source.incomplete_size() >= LINK_BYTES_MIN;
-                let incomplete = usize::from(is_large) * source.incomplete_size_max();
+                let incomplete = self.skipped_size.unwrap_or_else(|| size_to_claim(source));
                 let room = self.held_bytes.poll_room(cx, incomplete);
                 let has_room = room == Room::Available && source.output_len() < LINK_BYTES_MAX;
                 is_ready |= room == Room::TimedOut;
                 self.throttle.record_reading(has_room);
-                let polled = source.poll_io(cx, has_room);
+                let polled = source.poll_io(cx, has_room || self.skipped_size.is_some());
                 is_ready |= (polled.map_err(|failure| self.attribute_to_wait(failure))?).is_ready();
             }
             if let Some(turn) = &mut self.next_turn {
@@ -300,4 +301,9 @@ impl Pump {
         };
         timeout(DRAIN_TIMEOUT, drained).await.unwrap_or(Ok(()))
     }
+}
+
+/// Returns the memory for the incomplete message. A claim cannot grow, and a small message needs none.
+fn size_to_claim(source: &Connection) -> usize {
+    usize::from(source.incomplete_size() >= LINK_BYTES_MIN) * source.incomplete_size_max()
 }

@@ -1,13 +1,13 @@
 //! The pump's source: its consumer, deliveries and acknowledgements.
 
 use super::backlog::QueueGauge;
-use super::{Held, Origin, Pump};
-use crate::client::{Connection, short};
+use super::{Held, Origin, Pump, size_to_claim};
+use crate::client::{Connection, REQUEUE_ALL, short};
 use crate::definition::AckMode;
 use crate::run::subscription::{Consumer, Retention, Subscription, stream_offset};
 use crate::status::{End, Failure};
 use warren_client::{CHANNEL, Delivery, Event, Message, QueueCounts};
-use warren_protocol::{BasicAck, BasicCancel, BasicNack, CONTENT_TOO_LARGE, FRAME_ERROR, Method};
+use warren_protocol::{BasicAck, BasicCancel, CONTENT_TOO_LARGE, FRAME_ERROR, Method};
 
 impl Pump {
     pub(in crate::run) fn attach_source(&mut self, source: Connection, subscription: Subscription) {
@@ -28,17 +28,12 @@ impl Pump {
             self.acknowledge();
         }
         self.settled.clear();
+        self.skipped_size = None;
         self.held_bytes.end_arrival();
         (self.subscription.consumer, self.source_counts) = (None, None);
         let mut source = self.source.take()?;
         if is_channel_open && self.subscription.retention == Retention::Requeued {
-            // Unlike a close, a nack is no failed delivery in Warren or RabbitMQ 4.3.
-            let all = BasicNack {
-                delivery_tag: 0,
-                multiple: true,
-                requeue: true,
-            };
-            source.send(CHANNEL, all);
+            source.send(CHANNEL, REQUEUE_ALL);
         }
         Some(source)
     }
@@ -72,6 +67,35 @@ impl Pump {
         }
     }
 
+    /// Keeps a broker from closing an unread source, which would delete the link's exclusive queue.
+    /// A stalled link skips its deliveries instead, and has them requeued once it has room. Each call
+    /// takes one step.
+    pub(in crate::run) fn skip_while_stalled(&mut self, queue: &str, tag: &str, arguments: &[u8]) {
+        let is_consuming = self.is_consuming();
+        let is_idle = self.pending() == 0 && self.settled.is_empty() && self.cancellations == 0;
+        // Other AMQP 1.0 brokers may deliver after a cancellation.
+        let source = self.source.as_mut();
+        let Some(source) = source.filter(|end| end.is_warren() || !end.is_amqp10()) else {
+            return;
+        };
+        match self.skipped_size {
+            None if is_consuming && self.throttle.is_stalled() => {
+                self.skipped_size = Some(size_to_claim(source));
+                source.skip_bodies();
+            }
+            Some(_) if !is_idle || !self.throttle.is_reading() => {}
+            // Not earlier, because a queue without consumers can expire.
+            Some(_) if is_consuming => self.cancel(),
+            Some(_) => {
+                self.skipped_size = None;
+                source.keep_bodies();
+                source.send(CHANNEL, REQUEUE_ALL);
+                self.request_consume(queue, tag, arguments);
+            }
+            None => {}
+        }
+    }
+
     /// Returns the offset of the first message that has not been forwarded, once a stream has begun
     /// to deliver any.
     pub(in crate::run) fn next_offset(&self) -> Option<u64> {
@@ -91,6 +115,7 @@ impl Pump {
     ) -> Result<(), Failure> {
         while let Some(event) = self.next_source_event()? {
             match event {
+                Event::Delivered(_) | Event::Oversized { .. } if self.skipped_size.is_some() => {}
                 Event::Delivered(delivery) => {
                     let held = self.receive(delivery, &mut convert);
                     self.held_bytes.end_arrival();
@@ -269,7 +294,7 @@ impl Pump {
         let source = (self.source.as_ref()).filter(|_| self.held_bytes.is_overdue())?;
         Some(source.failure(format_args!(
             "no memory for a message of {} bytes; other links hold the {} MiB that this link shares with them for large messages",
-            source.incomplete_size(),
+            self.skipped_size.unwrap_or(source.incomplete_size()),
             self.held_bytes.allowance_bytes() >> 20
         )))
     }

@@ -482,3 +482,32 @@ async fn consumer_that_is_not_yet_confirmed_returns_its_deliveries() {
     subscription::abandon(source).await;
     assert_eq!(broker.received(), ["cancel", "nack"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn stalled_link_skips_deliveries_and_requeues_them_once_it_has_room() {
+    async fn tick(rig: &mut Rig) -> Vec<String> {
+        rig.pump.skip_while_stalled("q", "tag", &[]);
+        rig.settle().await.unwrap();
+        rig.source.received()
+    }
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Drop);
+    let other = rig.exhaust_memory().await;
+    rig.wait_for_large_message().await;
+    assert!(tick(&mut rig).await.is_empty());
+    rig.confirm(1, false).await;
+    assert_eq!(tick(&mut rig).await, ["ack ..=1"]);
+    assert!(tick(&mut rig).await.is_empty() && rig.pump.lack_of_memory().is_some());
+
+    drop(other);
+    rig.settle().await.unwrap();
+    assert_eq!(tick(&mut rig).await, ["cancel"]);
+    rig.deliver(4..=4, 0).await;
+    let cancelled = warren_protocol::BasicCancelOk::default();
+    rig.source.send(cancelled, &[]).await;
+    assert!(tick(&mut rig).await.is_empty());
+    assert_eq!(tick(&mut rig).await, ["nack"]);
+    rig.deliver(5..=5, 0).await;
+    rig.settle().await.unwrap();
+    assert_eq!(rig.destination.received(), ["m5"]);
+    assert!(rig.pump.is_consuming() && rig.pump.counts.dropped == 0);
+}

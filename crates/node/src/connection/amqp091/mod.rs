@@ -30,8 +30,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
 use warren_links::LocalRouting;
-use warren_model::NodeId;
-use warren_protocol::{CONNECTION_FORCED, Table, Value};
+use warren_protocol::CONNECTION_FORCED;
 use warren_session::Session;
 
 /// The settings of a shovel's or federation link's session.
@@ -214,19 +213,7 @@ impl Protocol for Amqp091 {
     }
 
     fn opened(&mut self) {
-        let properties = Table::parse(self.session.client_properties()).unwrap_or_default();
-        let text = |key: &str| match properties.get(key) {
-            Some(Value::LongStr(text)) => str::from_utf8(text).ok(),
-            _ => None,
-        };
-        self.queues.credit_awaits_acks = text("product") == Some(warren_links::PRODUCT);
-        if let Some((cluster, node)) =
-            text(warren_links::DRAINED_NODE).and_then(|id| id.rsplit_once('/'))
-            && cluster == self.queues.identity.handles.cluster.identity().cluster_id
-            && self.queues.is_trusted()
-        {
-            self.queues.drained_node = node.parse().ok().map(NodeId);
-        }
+        self.queues.recognize_link(self.session.client_properties());
         self.queues.opened(&self.session);
     }
 

@@ -234,6 +234,7 @@ impl Protocol for Amqp10 {
 
     fn opened(&mut self) {
         self.queues.publisher.firehose.protocol = Self::PROFILE.protocol;
+        (self.queues).recognize_link(self.connection.client_properties());
         self.queues.opened(&self.connection);
     }
 

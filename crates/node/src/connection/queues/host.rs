@@ -151,13 +151,6 @@ impl Host for QueueClient {
 }
 
 impl QueueClient {
-    /// Returns whether the client may claim the privileges of links. An administrator gains nothing by
-    /// that, because they can create links and change the watermark.
-    pub(crate) fn is_trusted(&self) -> bool {
-        let table = self.handles.cluster.metadata().table();
-        self.link_routing.is_some() || self.identity.principal().is_administrator(&table.read())
-    }
-
     fn propose(&mut self, channel: u16, id: u64, mut command: Command) {
         if command == Command::Barrier {
             let level = self.handles.cluster.metadata().table().level();
@@ -168,10 +161,6 @@ impl QueueClient {
         }) = &command
         {
             self.exclusive = true;
-            if self.credit_awaits_acks && self.is_trusted() {
-                // The queue holds the backlog of a shovel from an exchange.
-                self.unread.assign_to_link();
-            }
         }
         self.flush();
         let actor = || self.identity.actor();

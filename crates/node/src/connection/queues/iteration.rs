@@ -8,9 +8,31 @@ use crate::connection::driver::socket::ClientSocket;
 use crate::publish::{Publisher, replies};
 use tokio::time::Instant;
 use warren_host::{Consuming as _, QueueSession};
+use warren_model::NodeId;
 use warren_model::message::Message;
+use warren_protocol::{Table, Value};
 
 impl QueueClient {
+    /// Applies the client properties of a link. Only a local link or an administrator, who could also
+    /// change the watermark, may claim to relieve an alarm.
+    pub(crate) fn recognize_link(&mut self, properties: &[u8]) {
+        let properties = Table::parse(properties).unwrap_or_default();
+        let text = |key: &str| match properties.get(key) {
+            Some(Value::LongStr(text)) => str::from_utf8(text).ok(),
+            _ => None,
+        };
+        self.credit_awaits_acks = text("product") == Some(warren_links::PRODUCT);
+        let (cluster, user) = (&self.handles.cluster, self.identity.principal());
+        if let Some((id, node)) =
+            text(warren_links::DRAINED_NODE).and_then(|id| id.rsplit_once('/'))
+            && id == cluster.identity().cluster_id
+            && (self.link_routing.is_some()
+                || user.is_administrator(&cluster.metadata().table().read()))
+        {
+            self.drained_node = node.parse().ok().map(NodeId);
+        }
+    }
+
     /// Starts the logs and events of a connection that has completed its handshake.
     pub(crate) fn opened(&mut self, session: &impl QueueSession) {
         self.start_logging(session);
