@@ -257,6 +257,7 @@ def own_cluster(folder: Path, size: int = 3, **options: Any) -> Iterator[OwnClus
         cluster.up()
         # A new cluster is healthy a moment before it has placed its shards.
         eventually(cluster.nodes[0].has_shards, 60, "the shards are placed")
+        cluster.wait_for_leaders()
         yield cluster
     finally:
         cluster.down()

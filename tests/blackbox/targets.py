@@ -49,6 +49,15 @@ def eventually(check: Callable[[], Any], timeout: float = 2.0, what: str = "") -
         time.sleep(0.05)
 
 
+def has_preferred_leaders(ring: dict[str, Any]) -> bool:
+    """Whether each shard has its preferred leader, so that no transfer of leadership is pending.
+
+    A node is healthy before it takes over its shards. A transfer resets the counters of a queue, and may repeat a delivery.
+    """
+    shards = ring["placements"]
+    return bool(shards) and all(shard["leader"] and shard["leader"] == shard["preferred_leader"] for shard in shards)
+
+
 class ApiError(Exception):
     """An HTTP answer outside 2xx."""
 
@@ -255,7 +264,11 @@ class Target:
             self.start(*down)
         for node in self.all():
             self.wait_ready(node)
+        self.wait_for_leaders()
         self.dirty = False
+
+    def wait_for_leaders(self) -> None:
+        """Waits until no transfer of leadership is pending."""
 
     def wait_ready(self, node: int, timeout: float = 60.0) -> None:
         raise NotImplementedError
@@ -293,6 +306,10 @@ class Warren(Target):
             self._cluster("--detach", "--fresh", "--no-build")
         for node in self.all():
             self.wait_ready(node)
+        self.wait_for_leaders()
+
+    def wait_for_leaders(self) -> None:
+        eventually(lambda: has_preferred_leaders(self.api(1).get("ring")), 60, "all shards have their preferred leaders")
 
     def down(self, failed: bool = False) -> None:
         if self.own:

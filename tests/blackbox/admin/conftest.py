@@ -22,7 +22,7 @@ import pika
 import pytest
 from log_files import read_log
 from ports import free_ports
-from targets import send_signal
+from targets import has_preferred_leaders, send_signal
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 HOST = "127.0.0.1"
@@ -230,12 +230,7 @@ login_from = "common_name"
 
     def wait_for_leaders(self) -> None:
         """Nodes serve before the last shard has its leader."""
-
-        def led() -> bool:
-            placements = self[1].get("ring").json["placements"]
-            return bool(placements) and all(placement["leader"] for placement in placements)
-
-        eventually(led, "all shards are led")
+        eventually(lambda: has_preferred_leaders(self[1].get("ring").json), "all shards have their preferred leaders")
 
     def heal(self) -> None:
         """Brings back what a test has stopped."""

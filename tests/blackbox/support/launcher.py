@@ -138,6 +138,8 @@ class Cluster(OwnCluster):
             # A new cluster is healthy before it has placed its shards. With few shards, the first node may get none.
             candidates = self.nodes[:1] if self.shards >= self.size else self.nodes
             eventually(lambda: any(node.has_shards() for node in candidates), TIMEOUT_S, "the shards are placed")
+            if self.size > 1:
+                self.wait_for_leaders()
         except BaseException:
             self.down()
             raise
