@@ -4,8 +4,10 @@ import itertools
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
+from pika.exceptions import NackError, UnroutableError
 
 from launcher import Cluster, Node
 from programs import warrenctl
@@ -64,6 +66,14 @@ def topology(*queues, bound=(), exchange="x", key="#"):
 
 def policy(name, length_max=5):
     return {"policies": [{"name": name, "pattern": "", "definition": {"max-length": length_max}}]}
+
+
+def is_routed(channel, exchange, key):
+    """Publish a message, and return whether a queue has confirmed it."""
+    with suppress(NackError, UnroutableError):
+        channel.basic_publish(exchange, key, b"m", mandatory=True)
+        return True
+    return False
 
 
 def test_apply_removes_the_drift_and_one_undo_restores_it(site):
@@ -161,6 +171,16 @@ def test_undo_keeps_an_added_exchange_that_has_a_subscriber(site):
     assert site.export()["bindings"] == []
 
 
+def test_mistyped_flag_is_refused_unless_a_released_route_accepts_it(site):
+    change = site.post("apply", topology("q", bound=["q"]))["change"]
+    before, update = site.export(), ("queues", site.vhost, "q", "update")
+    for path, flag in ((update, "dry_run"), (update, "allow_loss"), (("routing", "history", str(change), "undo"), "dry_run")):
+        with pytest.raises(ApiError, match=f"{flag} must be true or false"):
+            site.api.request("POST", *path, body={"arguments": {"x-max-length": 1}}, query=f"{flag}=yes")
+    site.api.request("POST", "definitions", site.vhost, body=before, query="report=yes")
+    assert site.export() == before
+
+
 def test_bad_input_changes_nothing(site):
     file = topology("q")
     site.post("apply", file)
@@ -168,6 +188,7 @@ def test_bad_input_changes_nothing(site):
     failing = [{"exchange": "x", "routing_key": "k", "queues": ["q"]}]
     for bad in ({}, {"queues": None}, {"queus": file["queues"], "bindings": []}, {"queues": [{"name": "q", "vhost": "other"}]}, topology("q", "r") | {"routing_tests": failing}):
         assert site.refusal(bad) == 400, bad
+    assert "FAILED routing_tests[0] at line" in site.run("apply", topology("q", "r") | {"routing_tests": failing}, status=65).stderr
     for typo in ({"vhost": "typo"}, {"args": {}}, {"auto-delete": True}, {"x-max-length": 1}):
         assert site.refusal(topology({"name": "new", "vhost": site.vhost}, {"name": "q"} | typo)) == 400, typo
     assert site.refusal({"policies": policy("p")["policies"] * 2000}) == 400
@@ -260,3 +281,66 @@ def test_each_message_is_routed_by_one_topology_on_every_node(tmp_path):
             finally:
                 stop.set()
             assert sum(publisher.result() for publisher in publishers) == sum(map(depth, queues))
+
+
+@pytest.mark.suite("scenarios")
+def test_stream_that_confirms_a_message_while_it_is_pruned_stays(site):
+    names, confirmed = [f"s{number}" for number in range(300)], set()
+    site.post("apply", topology(*({"name": name, "arguments": {"x-queue-type": "stream"}} for name in names)))
+    site.post("apply", topology("marker"), "")
+
+    def publish(streams):
+        with site.connect() as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            connected.wait(30)
+            # A message before the change would make the apply refuse its plan.
+            while not is_routed(channel, "x", "k") and not applied.is_set():
+                pass
+            confirmed.update([name for name in streams if is_routed(channel, "", name)])
+
+    connected, applied = threading.Barrier(5), threading.Event()
+    with ThreadPoolExecutor(4) as pool:
+        publishers = [pool.submit(publish, names[first::4]) for first in range(4)]
+        try:
+            connected.wait(30)
+            site.post("apply", topology("marker", bound=["marker"]))
+        finally:
+            applied.set()
+        for publisher in publishers:
+            publisher.result()
+    assert confirmed <= set(site.queues())
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize("kind", ["x-recent-history", "x-lvc"])
+def test_history_exchange_routes_every_message_across_apply_and_undo(site, kind):
+    def bind(queue):
+        return site.post("apply", topology("old", "new", bound=[queue], key="k") | {"exchanges": [{"name": "x", "type": kind}]})["change"]
+
+    def publish():
+        with site.connect() as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            while not stop.is_set():
+                outcomes.append(is_routed(channel, "x", "k"))
+
+    def await_publishes():
+        count = len(outcomes)
+        eventually(lambda: len(outcomes) > count + 4, 30)
+
+    outcomes, stop = [], threading.Event()
+    bind("old")
+    with ThreadPoolExecutor(4) as pool:
+        publishers = [pool.submit(publish) for _ in range(4)]
+        try:
+            for _ in range(10):
+                await_publishes()
+                change = bind("new")
+                await_publishes()
+                site.api.post("routing", "history", str(change), "undo")
+        finally:
+            stop.set()
+        for publisher in publishers:
+            publisher.result()
+    assert outcomes.count(False) == 0
