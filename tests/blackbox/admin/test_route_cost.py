@@ -9,13 +9,16 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
+from amqp10_client import Client
 from launcher import TIMEOUT_S, Cluster
+from stream_client import DELETE_PUBLISHER, OK, UNSUBSCRIBE
+from stream_nodes import stream_cluster
 from targets import HOST, eventually
 
 #: More connections than any request wakes because they concern it.
 BYSTANDERS = 8
 #: The routes that report on every connection or consumer.
-COMPLETE = {"/api/connections", "/api/channels", "/api/consumers", "/api/doctor", "/metrics/per-object"}
+COMPLETE = {"/api/connections", "/api/channels", "/api/consumers", "/metrics/per-object"}
 
 
 @pytest.fixture(scope="module")
@@ -50,6 +53,13 @@ def wake_ups(cluster, path, *login):
     return metric(cluster, "warren_connection_status_requests_total") - before
 
 
+def get(cluster, path):
+    api = cluster.nodes[0].api()
+    request = Request(f"http://{HOST}:{api.port}/api/{path}", headers={"Authorization": api.authorization})
+    with build_opener(ProxyHandler({})).open(request, timeout=TIMEOUT_S) as response:
+        return json.load(response)
+
+
 def consume(connection):
     channel = connection.channel()
     channel.queue_declare("orders", durable=True, arguments={"x-single-active-consumer": True})
@@ -57,7 +67,7 @@ def consume(connection):
     return channel
 
 
-@pytest.mark.parametrize("path", ["/api/overview", "/api/vhosts", "/api/queues", "/api/consumers/shop", "/api/connections/gone", "/metrics"])
+@pytest.mark.parametrize("path", ["/api/overview", "/api/vhosts", "/api/queues", "/api/consumers/shop", "/api/connections/gone", "/api/doctor", "/metrics"])
 def test_polled_route_wakes_no_unrelated_connection(cluster, path):
     assert wake_ups(cluster, path) < BYSTANDERS
 
@@ -65,23 +75,75 @@ def test_polled_route_wakes_no_unrelated_connection(cluster, path):
 @pytest.mark.parametrize(
     "path",
     [
-        "connections?page=2&page_size=3",
-        "connections?page=1&page_size=3&name=127&sort_reverse=true",
-        "connections?page=1&name=nobody",
-        "channels?page=2&page_size=3",
+        "connections?columns=name,node,state",
+        "connections?columns=name&name=127&sort_reverse=true",
+        "connections?columns=name&sort=node",
+        "channels?columns=name,node,state",
+        "channels?columns=name&name=(1)&sort=name&sort_reverse=true",
+        "consumers?columns=consumer_tag,channel_details",
+        "consumers?columns=consumer_tag&name=crowd&sort=queue.name,consumer_tag",
     ],
 )
 def test_page_wakes_only_its_connections(cluster, path):
-    api = cluster.nodes[0].api()
+    paged = f"{path}&page=2&page_size=3"
+    assert wake_ups(cluster, f"/api/{paged}") < BYSTANDERS
 
-    def page(order):
-        url = f"http://{HOST}:{api.port}/api/{path}&columns=name,node,state{order}"
-        with build_opener(ProxyHandler({})).open(Request(url, headers={"Authorization": api.authorization}), timeout=TIMEOUT_S) as response:
-            return json.load(response)
+    def is_slice_of_whole_list():
+        page, whole = get(cluster, paged), get(cluster, path)
+        return page["items"] == whole[3:6] and page["total_count"] == page["filtered_count"] == len(whole) == 2 * BYSTANDERS
 
-    assert wake_ups(cluster, f"/api/{path}") < BYSTANDERS
-    # Sorting by a field that all rows share asks every connection, and keeps the order.
-    eventually(lambda: page("") == page("&sort=vhost"), TIMEOUT_S)
+    eventually(is_slice_of_whole_list, TIMEOUT_S)
+
+
+def await_matches(cluster, path, matches, total):
+    def counts():
+        page = get(cluster, f"{path}&page=1")
+        return len(page["items"]), page["filtered_count"], page["total_count"]
+
+    eventually(lambda: counts() == (matches, matches, total), TIMEOUT_S)
+    eventually(lambda: wake_ups(cluster, f"/api/{path}&page=1") <= matches, TIMEOUT_S)
+
+
+@pytest.mark.parametrize("path", ["channels?name=(7)", "consumers?name=needle", "consumers?name=needle&sort=prefetch_count"])
+def test_name_filter_wakes_only_its_matches(cluster, path):
+    await_matches(cluster, "connections?name=nobody", 0, 2 * BYSTANDERS)
+    with cluster.nodes[1].connect() as connection:
+        channel = connection.channel(7)
+        channel.basic_consume("crowded", print, consumer_tag="needle")
+        channel.basic_cancel(channel.basic_consume("crowded", print))
+        await_matches(cluster, path, 1, 2 * BYSTANDERS + 1)
+        channel.close()
+        await_matches(cluster, path, 0, 2 * BYSTANDERS)
+
+
+@pytest.mark.suite("scenarios")
+def test_doctor_wakes_a_receiver_while_it_holds_a_delivery(cluster):
+    with Client(cluster.amqp(2)) as client:
+        session = client.session()
+        receiver = session.receiver("held", credit=1)
+        session.sender("held").send(b"job")
+        delivery = receiver.receive()
+        eventually(lambda: wake_ups(cluster, "/api/doctor") == 1, TIMEOUT_S)
+        delivery.accept()
+        eventually(lambda: wake_ups(cluster, "/api/doctor") == 0, TIMEOUT_S)
+        await_matches(cluster, "consumers?name=held", 1, 2 * BYSTANDERS + 1)
+        receiver.detach()
+        await_matches(cluster, "consumers?name=held", 0, 2 * BYSTANDERS)
+    cluster.api(1).delete("queues", "/", "held")
+
+
+@pytest.mark.suite("scenarios")
+def test_page_of_stream_clients_wakes_only_its_connections(tmp_path):
+    with stream_cluster(tmp_path, 1) as (cluster, connect):
+        for name in ["first", "second", "third"]:
+            client = connect(1, properties={"connection_name": name})
+            assert client.create(name) == client.declare_publisher(name) == client.subscribe(name) == OK
+        lists = ["consumers", "stream/consumers", "stream/publishers"]
+        for path in [*lists, "stream/connections"]:
+            await_matches(cluster, f"{path}?name=third", 1, 3)
+        assert client.request(UNSUBSCRIBE, b"\0")[0] == client.request(DELETE_PUBLISHER, b"\0")[0] == OK
+        for path in lists:
+            await_matches(cluster, f"{path}?name=third", 0, 2)
 
 
 @pytest.mark.suite("scenarios")
