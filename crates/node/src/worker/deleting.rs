@@ -156,7 +156,14 @@ async fn delete_sealed(
         if !result.as_ref().is_err_and(is_transient) {
             return result;
         }
-        tokio::time::sleep(SEALED_RETRY_DELAY).await;
+        // Each proposal is audited, so make no more of them while the log is unreachable.
+        loop {
+            tokio::time::sleep(SEALED_RETRY_DELAY).await;
+            let barrier = handles.cluster.metadata().barrier(COMMAND_TIMEOUT).await;
+            if !barrier.as_ref().is_err_and(is_transient) {
+                break;
+            }
+        }
     }
 }
 

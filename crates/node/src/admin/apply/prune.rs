@@ -41,7 +41,7 @@ pub enum PruneError {
     #[error("it has been bound again, or the change has been undone")]
     Restored,
     /// Its leader did not respond.
-    #[error("its leader did not respond")]
+    #[error("its leader did not respond, and may still delete it if it is empty")]
     Unavailable,
     /// The deletion was refused or was not acknowledged.
     #[error("{0}")]
