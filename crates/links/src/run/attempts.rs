@@ -433,7 +433,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             Retention::Requeued | Retention::Stream => return,
         };
         let (id, count) = (&self.task.id, self.pump.pending());
-        if count > 0 {
+        if count > 0 || self.pump.backlog().is_lower_bound {
             tracing::warn!(
                 kind = id.kind.name(),
                 vhost = id.vhost,

@@ -92,6 +92,10 @@ impl Pump {
                 source.send(CHANNEL, REQUEUE_ALL);
                 self.request_consume(queue, tag, arguments);
             }
+            // The requeued message for which memory was claimed may have expired.
+            None if source.usage.is_quiet() && source.incomplete_size() == 0 => {
+                self.held_bytes.end_arrival();
+            }
             None => {}
         }
     }

@@ -506,6 +506,10 @@ async fn stalled_link_skips_deliveries_and_requeues_them_once_it_has_room() {
     rig.source.send(cancelled, &[]).await;
     assert!(tick(&mut rig).await.is_empty());
     assert_eq!(tick(&mut rig).await, ["nack"]);
+    assert!(rig.memory.used(Pool::Links) > NODE_BYTES_MAX as u64);
+    tokio::time::advance(ALLOWANCE_TIMEOUT).await;
+    tick(&mut rig).await;
+    assert_eq!(rig.memory.used(Pool::Links), NODE_BYTES_MAX as u64);
     rig.deliver(5..=5, 0).await;
     rig.settle().await.unwrap();
     assert_eq!(rig.destination.received(), ["m5"]);
