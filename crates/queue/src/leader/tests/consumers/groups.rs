@@ -517,8 +517,11 @@ fn constant_drops_do_not_starve_a_consumer_that_needs_permits() {
                 ToSession::RequestPermits { .. } | ToSession::Offer { .. }
             )
         };
-        if round < 200 && std::mem::take(&mut rig.other_events).iter().any(is_request) {
+        let events = std::mem::take(&mut rig.other_events);
+        if round < 200 && events.iter().any(is_request) {
             rig.grant_permit();
+        } else if events.iter().any(|e| matches!(e, ToSession::Offer { .. })) {
+            rig.control(1, ControlAction::GrantPermits(0));
         }
         if !rig.received.is_empty() {
             delivered += u64::from(round > 100);
