@@ -124,7 +124,9 @@ def test_link_is_throttled_after_its_unread_source_closes(tmp_path):
         def prefetch_counts():
             return [consumer["prefetch_count"] for consumer in source.api.get("consumers", source.vhost)]
 
-        site.take("q", 3)
+        # A consumer could receive a fourth message before its cancellation.
+        for _ in range(3):
+            until(lambda: site.channel.get("q", no_ack=True))
         until(lambda: prefetch_counts() == [1])
         source.fill("q", [b"small"] * 2)
         site.take("q", 5)
