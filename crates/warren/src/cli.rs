@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// A clustered AMQP message broker, compatible with RabbitMQ clients.
 #[derive(Parser)]
 #[command(
-    version,
+    version = warren_version::description(),
     after_help = "Example: warren --config cluster-config/node1.toml\nWithout --config, runs a single node on 127.0.0.1:5672 with its data in ./warren-data\nEnvironment variables override the keys: WARREN_AMQP_LISTEN sets amqp.listen"
 )]
 pub(crate) struct Arguments {

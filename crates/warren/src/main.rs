@@ -155,6 +155,7 @@ fn main() -> ExitCode {
         node = file.node.name,
         config = arguments.config.as_deref().and_then(Path::to_str),
         pid = std::process::id(),
+        commit = warren_version::COMMIT,
         "starting Warren"
     );
     for warning in &file.sources.warnings {

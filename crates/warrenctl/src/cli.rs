@@ -28,7 +28,8 @@ use crate::{help, vhost_option};
 
 /// Inspect and manage a Warren cluster through the HTTP API of any node.
 #[derive(Debug, Parser)]
-#[command(name = "warrenctl", version, after_help = EXIT_CODES, arg_required_else_help = true)]
+#[command(version = warren_version::description())]
+#[command(name = "warrenctl", after_help = EXIT_CODES, arg_required_else_help = true)]
 pub struct Arguments {
     /// Node address and credentials.
     #[command(flatten)]

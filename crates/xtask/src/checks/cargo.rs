@@ -91,7 +91,7 @@ pub fn plain_commands(repository: &Repository) -> Result<()> {
     let output = version.output().context("failed to run cargo")?;
     let printed = String::from_utf8_lossy(&output.stdout);
     ensure!(
-        printed.trim() == concat!("warren ", env!("CARGO_PKG_VERSION")),
+        printed.starts_with(concat!("warren ", env!("CARGO_PKG_VERSION"), " (commit ")),
         "`cargo run --release -- --version` printed {printed:?}"
     );
     run::execute(&mut repository.compiler(&["test"])?)

@@ -42,6 +42,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("warren-placement", &["warren-model"]),
+    ("warren-version", &["warren-model"]),
     ("warren-passwords", &["warren-model"]),
     ("warren-rabbitmq-conf", &["warren-model"]),
     ("warren-storage", &["warren-model", "warren-test-support"]),
@@ -88,6 +89,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-storage-rocksdb",
             "warren-auth-backends",
             "warren-rabbitmq-conf",
+            "warren-version",
             "warren-certificates",
         ],
     ),
@@ -100,6 +102,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-management",
             "warren-certificates",
             "warren-rabbitmq-conf",
+            "warren-version",
         ],
     ),
     (
