@@ -61,10 +61,18 @@ pub fn pure_tests_with_random_seed(repository: &Repository) -> Result<()> {
     run::execute(pure_tests(repository)?.env("PROPTEST_RNG_SEED", seed.to_string()))
 }
 
-/// Checks the dependencies against `.cargo/deny.toml`.
+/// Checks the dependencies against `.cargo/deny.toml`, and against the security advisories if their
+/// database can be downloaded.
 pub fn deny(repository: &Repository) -> Result<()> {
-    let mut deny = repository.command(install_cargo_deny(repository)?);
-    run::execute(deny.args(["--workspace", "check", "licenses", "bans", "sources"]))
+    let program = install_cargo_deny(repository)?;
+    let mut deny = repository.command(&program);
+    deny.args(["--workspace", "check", "licenses", "bans", "sources"]);
+    if let Err(error) = run::execute(repository.command(&program).args(["fetch", "db"])) {
+        println!("advisories are not checked, because their database is unavailable: {error}");
+    } else {
+        deny.arg("advisories");
+    }
+    run::execute(&mut deny)
 }
 
 /// Installs cargo-deny into the target directory and returns its path. It prefers conda-forge's
