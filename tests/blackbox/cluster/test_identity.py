@@ -269,6 +269,8 @@ def test_witness_keeps_its_data_after_restored_node_was_replaced(tmp_path: Path)
         for node in (restored, lagging):
             logged(node, "different copies of a rolled-back member")
         assert not witness.healthy()
+        eventually(lambda: "serves every queue without node3" in await_finding(lagging, "link-refused")["remedy"], TIMEOUT_S, "an export is advised")
+        assert "force-new-cluster" in await_finding(witness, "link-refused")["remedy"]
         cluster.kill(1, 2, 3, 4, 5)
         witness.run("force-new-cluster", "--yes")
         cluster.start(3)

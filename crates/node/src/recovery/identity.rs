@@ -94,7 +94,7 @@ pub(crate) enum IdentityConflict {
     )]
     FormerMember(String, String),
     #[error(
-        "{0} and {1} have replicated with different copies of a rolled-back member, and each may have confirmed messages that the other lacks; stop all nodes, save the messages of each with `warren export`, then run `warren force-new-cluster` on one, with --survivor for the data of every other"
+        "{0} and {1} have replicated with different copies of a rolled-back member, and each may have confirmed messages that the other lacks; keep their data directories, and run `warrenctl doctor` on both for the remedy"
     )]
     Fork(String, String),
     #[error(

@@ -12,8 +12,10 @@ pub(super) const COMBINE_ALL_DATA: &str = "Delete no data directory. If the curr
      and run `warren force-new-cluster` on one, with `--survivor` for \
      the data of every other: it takes the copy of each shard that has the most messages.";
 
-/// The recovery after a fork. Attaching the current volume would not undo it.
-pub(super) const COMBINE_FORKED_DATA: &str = "Delete no data directory. Stop all nodes, and save the messages of each with `warren export`. \
+/// The recovery from a fork whose local side is unavailable. Attaching the current volume would not
+/// undo the fork.
+pub(super) const COMBINE_FORKED_DATA: &str = "Run `warrenctl doctor` on the other nodes, and follow its advice there if they still serve every \
+     queue. Otherwise delete no data directory, stop all nodes, and save the messages of each with `warren export`. \
      Then run `warren force-new-cluster` on one, with `--survivor` for the data of every other: it \
      keeps only the copy of each shard that has the most messages.";
 
@@ -55,18 +57,41 @@ fn is_fork(link: &RefusedLink) -> bool {
         .contains("different copies of a rolled-back member")
 }
 
+/// Advises a forced cluster only if the responding nodes cannot serve without those across the fork.
+fn fork_remedy(cluster: &Availability) -> String {
+    let forks = refusals(cluster).filter(|(_, link)| is_fork(link));
+    let refused: BTreeSet<&str> = forks.map(|(_, link)| link.peer.as_str()).collect();
+    // A rolled-back node reaches both sides, so the quorums that it sees may include refused nodes.
+    let sees_both_sides =
+        (cluster.running()).any(|(member, _)| refused.contains(member.name.as_str()));
+    let is_serving = cluster.leader.is_some()
+        && !is_majority_rolled_back(cluster)
+        && (cluster.shards.iter())
+            .all(|shard| matches!(shard.state, ShardState::Running | ShardState::Degraded));
+    if sees_both_sides || !is_serving {
+        return COMBINE_FORKED_DATA.to_owned();
+    }
+    let refused = list(&Vec::from_iter(refused));
+    format!(
+        "The cluster serves every queue without {refused}, so keep the other nodes running. On \
+         {refused}, stop the node, save its messages with `warren export`, empty its data directory \
+         and start it. Then import the messages that the cluster lacks; see \
+         \"Export a stopped node\" in the manual."
+    )
+}
+
 fn check_refusals(me: &str, cluster: &Availability, findings: &mut Findings) {
     let mut all: Vec<_> = refusals(cluster).collect();
     all.sort_by_key(|(member, link)| (!link.is_wanted, *member != me));
     let mut reported = BTreeSet::new();
     for (member, link) in all {
         if reported.insert(&link.peer) {
-            findings.add(link_refused(member, link).on_node(&link.peer));
+            findings.add(link_refused(cluster, member, link).on_node(&link.peer));
         }
     }
 }
 
-fn link_refused(member: &str, link: &RefusedLink) -> Finding {
+fn link_refused(cluster: &Availability, member: &str, link: &RefusedLink) -> Finding {
     let (peer, address, reason) = (&link.peer, &link.address, &link.reason);
     if !link.is_wanted {
         let summary = format!(
@@ -79,9 +104,10 @@ fn link_refused(member: &str, link: &RefusedLink) -> Finding {
     let summary =
         format!("{peer} is running, but the link from {member} to it is refused: {reason}.");
     // The reason may come from the peer, so only its text is known.
-    let remedy = if is_fork(link) {
-        COMBINE_FORKED_DATA
-    } else if reason.contains("certificate") {
+    if is_fork(link) {
+        return Finding::error(Check::LinkRefused, summary, fork_remedy(cluster));
+    }
+    let remedy = if reason.contains("certificate") {
         "Run `warrenctl doctor` on both nodes. If a certificate has expired or comes from another \
          CA, renew it with `warrenctl cert generate NODE --folder CA_DIRECTORY`, and copy it to \
          the node, which reloads it."
@@ -121,7 +147,7 @@ fn check_rollbacks(cluster: &Availability, findings: &mut Findings) {
     let is_needed = is_majority_rolled_back(cluster)
         || cluster.shards_in(ShardState::NoQuorum).next().is_some();
     let remedy = if has_fork(cluster) {
-        COMBINE_FORKED_DATA.to_owned()
+        fork_remedy(cluster)
     } else if cluster.down().next().is_some() {
         "Start the nodes that are down with their data, and delete no data directory.".to_owned()
     } else if is_needed {
@@ -134,4 +160,33 @@ fn check_rollbacks(cluster: &Availability, findings: &mut Findings) {
         list(&names)
     );
     findings.add(Finding::error(Check::DataRolledBack, summary, remedy));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::cluster::tests::running;
+    use super::*;
+    use warren_model::NodeId;
+    use warren_node::NodeInfo;
+
+    #[test]
+    fn fork_needs_forced_cluster_unless_one_side_serves_alone() {
+        for (peer, leader, is_forced) in [
+            ("node3", Some(NodeId(1)), false),
+            ("node3", None, true),
+            ("node2", Some(NodeId(1)), true),
+        ] {
+            let mut first = NodeInfo::default();
+            first.identity.refused_links.push(RefusedLink {
+                peer: peer.into(),
+                reason: "different copies of a rolled-back member".into(),
+                ..RefusedLink::default()
+            });
+            let mut cluster = running(vec![first, NodeInfo::default()]);
+            cluster.leader = leader;
+            let remedy = fork_remedy(&cluster);
+            assert_eq!(remedy.contains("force-new-cluster"), is_forced, "{remedy}");
+            assert!(remedy.contains("`warren export`"), "{remedy}");
+        }
+    }
 }
