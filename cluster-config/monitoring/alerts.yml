@@ -82,7 +82,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has quarantined unusable data"
-          description: "Read damaged/reason.txt in its data directory, and check the disk. Remove the damaged directory only once every queue is available and has all its replicas. Until then the node cannot recover by itself again."
+          description: "Read damaged/reason.txt in its data directory, and run warrenctl doctor: the disk may be faulty, or the data may hold the only copy of some messages. Remove the damaged directory only once every queue is available and has all its replicas. Until then the node cannot recover by itself again."
 
       - alert: WarrenMessagesDamaged
         expr: warren_message_sources_damaged > 0

@@ -129,9 +129,20 @@ def test_recovery_survives_a_crash_and_the_return_of_newer_replicas(tmp_path: Pa
         cluster.start(leader, follower)
         for node in (leader, follower):
             publish(cluster, node, b"returned")
-            segments = (cluster.nodes[node - 1].folder / "data/damaged/raft-log").glob("*.segment")
-            assert any(b"missed" in segment.read_bytes() for segment in segments)
-        survives_loss_of(cluster, survivor, other, [b"shared", b"recovered", b"returned", b"returned"])
+        finding = eventually(lambda: findings(cluster, other).get("data-quarantined"), TIMEOUT_S, "the doctor reports the quarantine")
+        assert "`warren export " in finding["remedy"]
+        for node in (leader, follower):
+            quarantine, export = cluster.nodes[node - 1].folder / "data/damaged", tmp_path / f"export{node}"
+            assert "may have newer messages" in (quarantine / "reason.txt").read_text()
+            cluster.nodes[node - 1].run("export", export, "--data-dir", quarantine)
+            assert len((export / "messages.jsonl").read_text().splitlines()) == 2
+            shutil.rmtree(quarantine)
+        eventually(lambda: "data-quarantined" not in findings(cluster, other), TIMEOUT_S, "the finding is gone")
+        # A leader that moves to a returned node could interrupt the import.
+        warrenctl(cluster.nodes[other - 1], "cluster", "await-ready", "--nodes", "5", "--timeout", "45")
+        cluster.settle()
+        warrenctl(cluster.nodes[other - 1], "message", "import", export / "messages.jsonl", "--skip", "1")
+        survives_loss_of(cluster, survivor, other, [b"shared", b"recovered", b"returned", b"returned", b"missed"])
 
 
 @pytest.mark.timed

@@ -1,5 +1,5 @@
-//! Quarantines corrupt or rolled-back data by moving it into a subdirectory. The node then restarts
-//! empty, rejoins its cluster under a new identity and resyncs from its peers.
+//! Quarantines corrupt, rolled-back or superseded data by moving it into a subdirectory. The node
+//! then restarts empty, rejoins its cluster under a new identity and resyncs from its peers.
 //!
 //! Nothing is deleted: the data stays in [`QUARANTINE_DIR`] until an operator removes it. While
 //! that directory exists, the node does not quarantine again, because a disk that fails twice needs
@@ -39,7 +39,7 @@ pub(crate) fn finish_interrupted(data_dir: &Path) -> anyhow::Result<()> {
 pub(crate) fn quarantine(data_dir: &Path, reason: &dyn Display) -> anyhow::Result<()> {
     check_unused(data_dir, reason)?;
     let quarantine_dir = data_dir.join(QUARANTINE_DIR);
-    tracing::error!(%reason, quarantine_dir = %quarantine_dir.display(), "quarantining unusable data; this node will resync if its peers have a quorum; keep the quarantine directory until then, and check the disk");
+    tracing::error!(%reason, quarantine_dir = %quarantine_dir.display(), "quarantining unusable data; this node will resync if its peers have a quorum; keep the quarantine directory, and run `warrenctl doctor` for the next steps");
     fs::create_dir(data_dir.join(PARTIAL_DIR))
         .and_then(|()| move_all(data_dir))
         .with_context(|| error_context(data_dir))?;

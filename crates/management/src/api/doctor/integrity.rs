@@ -39,11 +39,14 @@ pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
         }
         if report.has_quarantined_data {
             let summary = format!(
-                "{name} has quarantined unusable data, and cannot recover by itself a second time."
+                "{name} has quarantined its earlier data, and cannot recover by itself a second time."
             );
             let remedy = format!(
-                "Read `damaged/reason.txt` in the data directory of {name}, and check its disk. \
-                 Remove `damaged` only once every queue is available and has all its replicas."
+                "Read `damaged/reason.txt` in the data directory of {name}, and check the disk if \
+                 the data was corrupt. If a shard was recovered without this node or another node \
+                 was rolled back, the data may hold the only copy of some messages: save them with \
+                 `warren export DIR --data-dir DATA_DIR/damaged`. Remove `damaged` only after that, \
+                 and once every queue is available and has all its replicas."
             );
             findings.add(Finding::warning(Check::DataQuarantined, summary, remedy).on_node(name));
         }
