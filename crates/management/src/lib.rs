@@ -59,3 +59,4 @@ pub use api::messages::transfer::export_message;
 pub use local::LocalApi;
 pub use router::{Routes, router};
 pub use serve::{serve, serve_with};
+pub use server::slot::{ConnectionSlot, ConnectionSlots};

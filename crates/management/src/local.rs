@@ -3,8 +3,10 @@
 use crate::api::doctor::credentials::{DefaultPasswordCache, has_default_password};
 use crate::auth::access::LocalOperator;
 use crate::router::router;
+use crate::server::slot::ConnectionSlot;
 use axum::Router;
-use axum::extract::ConnectInfo;
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
@@ -36,18 +38,26 @@ impl LocalApi {
 
     /// Serves one connection. A request without credentials has every right, so the caller must
     /// have verified that the system user `uid` controls the node's data.
-    pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin, uid: u32) {
+    pub async fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        uid: u32,
+        slot: &ConnectionSlot,
+    ) {
         let api = self.router.get_or_init(|| router(self.node.clone()));
         let api = TowerToHyperService::new(api.clone());
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
             request.extensions_mut().insert(ConnectInfo(peer));
             request.extensions_mut().insert(LocalOperator { uid });
-            api.call(request)
+            let api = api.clone();
+            let handler = move |request: Request| api.call(request);
+            slot.clone().handle(request.map(Body::new), handler)
         });
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new());
-        if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
+        let connection = server.serve_connection(TokioIo::new(stream), service);
+        if let Some(Err(error)) = slot.unless_evicted(connection).await {
             tracing::debug!(uid, %error, "local API connection closed with an error");
         }
     }

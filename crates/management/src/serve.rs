@@ -3,38 +3,38 @@
 //! A client that sends its request headers slowly or not at all is disconnected after
 //! `HEADER_TIMEOUT`. One that reads its response slowly is disconnected after `CONNECTION_LIFETIME`
 //! and a grace period, unless it is reading a backup.
-//! Connections waiting for a password check are counted separately, so that a
-//! flood of wrong passwords cannot lock out other clients. Input that is not HTTP gets a 400 and
-//! the connection is closed.
+//! A full listener evicts such clients much sooner; see [`ConnectionSlots`]. Input that is not HTTP
+//! gets a 400 and the connection is closed.
 //!
 //! Empty path segments are ignored, as in RabbitMQ, because some of its tools rely on that.
 
 use crate::router::Routes;
 use crate::server::path_prefix::{self, Prefixed};
-use crate::server::slot::ConnectionSlot;
+use crate::server::shortage::SOCKETS;
+use crate::server::slot::{ConnectionSlot, ConnectionSlots};
 use axum::Router;
-use axum::extract::ConnectInfo;
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request};
 use axum::http::Uri;
 use axum::http::uri::PathAndQuery;
-use axum::response::{IntoResponse as _, Redirect};
-use futures::future::Either;
+use axum::response::{IntoResponse as _, Redirect, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use warren_node::{Node, SocketKind};
+use warren_node::{Node, SocketBudget, SocketKind};
 
-/// Maximum number of concurrent connections. Further connections wait to be accepted.
+/// Maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 512;
 /// Maximum number of additional connections that wait for a password check. Beyond this, waiting
 /// connections count towards `CONNECTIONS_MAX`.
@@ -45,6 +45,9 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(600);
 /// Grace period for a connection's final request.
 const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a new connection waits for another one to release its file descriptor.
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(5);
+const SOCKET_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves a node's API on `listener`. Dropping the future closes all connections.
@@ -74,16 +77,13 @@ pub async fn serve_with<S, F>(
     let sockets = node.sockets().clone();
     let prefix: Arc<str> = node.settings().http_path_prefix.as_str().into();
     let api = routes.router(node).layer(axum::Extension(routes));
-    let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let login_slots = Arc::new(Semaphore::new(LOGINS_MAX));
+    let slots = ConnectionSlots::new(CONNECTIONS_MAX, LOGINS_MAX);
     let mut connections = JoinSet::new();
     loop {
-        let Ok(permit) = connection_slots.clone().acquire_owned().await else {
-            return;
-        };
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((stream, peer)) => {
+                wait_for_socket(&sockets).await;
                 let Some(socket_permit) = sockets.admit(SocketKind::Http, peer) else {
                     continue;
                 };
@@ -92,14 +92,16 @@ pub async fn serve_with<S, F>(
                     tracing::debug!(%peer, %error, "failed to set TCP_NODELAY");
                 }
                 let (api, prefix) = (api.clone(), prefix.clone());
+                let slot = slots.acquire().await;
                 let handshaking = handshake(stream, peer);
-                let slot =
-                    ConnectionSlot::new(connection_slots.clone(), login_slots.clone(), permit);
                 connections.spawn(async move {
                     let _socket_permit = socket_permit;
-                    if let Some((stream, peer)) = handshaking.await {
-                        serve_connection(api, prefix, stream, peer, slot).await;
-                    }
+                    let served = pin!(async {
+                        if let Some((stream, peer)) = handshaking.await {
+                            serve_connection(api, prefix, stream, peer, slot.clone()).await;
+                        }
+                    });
+                    slot.unless_evicted(served).await;
                 });
             }
             Err(error) => {
@@ -112,6 +114,20 @@ pub async fn serve_with<S, F>(
     }
 }
 
+/// Evicts a connection of any HTTP listener if the node has no file descriptor for another one.
+async fn wait_for_socket(sockets: &SocketBudget) {
+    if sockets.has_room(SocketKind::Http) {
+        return;
+    }
+    let room = SOCKETS.make_room(async {
+        while !sockets.has_room(SocketKind::Http) {
+            tokio::time::sleep(SOCKET_POLL_INTERVAL).await;
+        }
+    });
+    // After a timeout, the budget refuses the connection and logs that.
+    let _ = tokio::time::timeout(SOCKET_TIMEOUT, room).await;
+}
+
 async fn serve_connection(
     api: Router,
     prefix: Arc<str>,
@@ -122,19 +138,9 @@ async fn serve_connection(
     let slot = &slot;
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
-        request.extensions_mut().insert(slot.clone());
-        match path_prefix::strip(&prefix, request.uri()) {
-            Prefixed::No => {}
-            Prefixed::Stripped(uri) => *request.uri_mut() = uri,
-            Prefixed::Bare => {
-                let redirect = Redirect::temporary(&format!("{prefix}/"));
-                return Either::Left(std::future::ready(Ok(redirect.into_response())));
-            }
-        }
-        if let Some(uri) = without_empty_segments(request.uri()) {
-            *request.uri_mut() = uri;
-        }
-        Either::Right(TowerToHyperService::new(api.clone()).call(request))
+        let (api, prefix) = (api.clone(), prefix.clone());
+        let handler = move |request| route(api, prefix, request);
+        slot.clone().handle(request.map(Body::new), handler)
     });
     let mut server = http1::Builder::new();
     server
@@ -157,6 +163,23 @@ async fn serve_connection(
     if let Err(error) = result {
         tracing::debug!(%peer, %error, "HTTP API connection closed with an error");
     }
+}
+
+/// Normalizes a request's path, and passes the request to the router.
+async fn route(
+    api: Router,
+    prefix: Arc<str>,
+    mut request: Request,
+) -> Result<Response, Infallible> {
+    match path_prefix::strip(&prefix, request.uri()) {
+        Prefixed::No => {}
+        Prefixed::Stripped(uri) => *request.uri_mut() = uri,
+        Prefixed::Bare => return Ok(Redirect::temporary(&format!("{prefix}/")).into_response()),
+    }
+    if let Some(uri) = without_empty_segments(request.uri()) {
+        *request.uri_mut() = uri;
+    }
+    TowerToHyperService::new(api).call(request).await
 }
 
 /// The prefix of paths that continue with a virtual host and an exchange name.
@@ -196,26 +219,6 @@ fn without_empty_segments(uri: &Uri) -> Option<Uri> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn connection_releases_slot_while_waiting_for_login() {
-        let [connection_slots, login_slots] = [1, 1].map(|n| Arc::new(Semaphore::new(n)));
-        let permit = connection_slots.clone().try_acquire_owned().unwrap();
-        let slot = ConnectionSlot::new(connection_slots.clone(), login_slots.clone(), permit);
-        let free = || async { connection_slots.available_permits() };
-        assert_eq!(slot.release_during(free()).await, 1);
-        assert_eq!(
-            connection_slots.available_permits(),
-            0,
-            "the slot is reacquired"
-        );
-        let _others = login_slots.try_acquire().unwrap();
-        assert_eq!(
-            slot.release_during(free()).await,
-            0,
-            "the slot is kept if too many logins are waiting"
-        );
-    }
 
     #[test]
     fn empty_path_segments_are_ignored() {

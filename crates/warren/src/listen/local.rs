@@ -22,11 +22,11 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 pub(crate) use warren_api_types::local::LocalRequest;
 use warren_api_types::local::{Description, LocalResponse, SOCKET_NAME};
-use warren_management::LocalApi;
+use warren_management::{ConnectionSlot, ConnectionSlots, LocalApi};
 use warren_node::Node;
 use warren_node::audit::Actor;
 
-/// Further connections wait to be accepted, so that they cannot use up the file descriptors.
+/// Keeps the socket's connections from using up the file descriptors.
 const CONNECTIONS_MAX: usize = 16;
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 /// How long the client waits for a response, which requires hashing a password and a Raft commit.
@@ -84,15 +84,14 @@ impl LocalSocket {
         let api = LocalApi::new(node.clone());
         let service = Arc::new(Service { node, api, http });
         let mut connections = JoinSet::new();
+        let slots = ConnectionSlots::new(CONNECTIONS_MAX, 0);
         loop {
-            if connections.len() >= CONNECTIONS_MAX {
-                connections.join_next().await;
-            }
+            while connections.try_join_next().is_some() {}
             match self.listener.accept().await {
                 Ok((stream, _)) => {
-                    let service = service.clone();
+                    let (service, slot) = (service.clone(), slots.acquire().await);
                     connections.spawn(async move {
-                        if let Err(error) = serve_connection(&service, stream).await {
+                        if let Err(error) = serve_connection(&service, stream, &slot).await {
                             tracing::warn!(%error, "failed to serve a request on the local socket");
                         }
                     });
@@ -106,22 +105,29 @@ impl LocalSocket {
     }
 }
 
-async fn serve_connection(service: &Service, stream: UnixStream) -> anyhow::Result<()> {
+async fn serve_connection(
+    service: &Service,
+    stream: UnixStream,
+    slot: &ConnectionSlot,
+) -> anyhow::Result<()> {
     let uid = stream.peer_cred()?.uid();
     if !is_authorized(uid, geteuid().as_raw()) {
         bail!("uid {uid} is not allowed to use the local socket");
     }
     // There is no read timeout, because the operator may still be typing the password.
     let mut stream = BufReader::new(stream);
+    let Some(start) = slot.unless_evicted(stream.fill_buf()).await else {
+        return Ok(());
+    };
     // An HTTP method starts with a capital letter, and JSON never does.
-    if (stream.fill_buf().await?.first()).is_some_and(u8::is_ascii_uppercase) {
-        service.api.serve(stream, uid).await;
+    if start?.first().is_some_and(u8::is_ascii_uppercase) {
+        service.api.serve(stream, uid, slot).await;
         return Ok(());
     }
     let mut text = Vec::new();
     let mut request = (&mut stream).take(REQUEST_BYTES_MAX);
-    request.read_to_end(&mut text).await?;
-    if text.is_empty() {
+    let length = slot.unless_evicted(request.read_to_end(&mut text)).await;
+    if matches!(length.transpose()?, None | Some(0)) {
         return Ok(());
     }
     let response = match serde_json::from_slice(&text)? {
