@@ -44,35 +44,42 @@ impl Worker {
                 .propose_as(&cause.into(), command(None), COMMAND_TIMEOUT)
                 .boxed()
         };
-        let may_reopen = !matches!(purpose, DeletionReason::Sealed(_));
+        let may_reopen = !purpose.is_sealed();
         let (proposed, message_count, fenced) = match purpose {
             DeletionReason::Expired => (propose_automatic(Cause::Expired), None, None),
             DeletionReason::Unused(with) => {
                 (propose_automatic(Cause::LastConsumerGone), None, with)
             }
             DeletionReason::Sealed(pruned_by) => {
-                let proposed = delete_sealed(handles.clone(), command(None), pruned_by);
+                let actor = pruned_by.map_or_else(Actor::default, |(user, peer)| Actor {
+                    user,
+                    peer,
+                    via: "http",
+                });
+                let proposed = delete_sealed(handles.clone(), command(None), actor);
                 (proposed.boxed(), Some(0), None)
             }
             DeletionReason::Requested {
                 user,
                 peer,
                 messages,
+                is_sealed,
             } => {
                 let actor = Actor {
                     user,
                     peer,
                     via: "amqp",
                 };
-                let command = command(awaited.map(|(session, _)| session));
-                (
+                let proposed = if is_sealed {
+                    delete_sealed(handles.clone(), command(None), actor).boxed()
+                } else {
+                    let command = command(awaited.map(|(session, _)| session));
                     handles
                         .proposer
                         .propose_for(&|| actor.clone(), command, REQUEST_TIMEOUT)
-                        .boxed(),
-                    Some(messages),
-                    None,
-                )
+                        .boxed()
+                };
+                (proposed, Some(messages), None)
             }
         };
         // Flush first, so that the task's response cannot overtake the leader's earlier events.
@@ -142,13 +149,8 @@ impl Worker {
 async fn delete_sealed(
     handles: Arc<WorkerHandles>,
     command: Command,
-    pruned_by: Option<(String, String)>,
+    actor: Actor,
 ) -> Result<Proposed, ProposeError> {
-    let actor = pruned_by.map_or_else(Actor::default, |(user, peer)| Actor {
-        user,
-        peer,
-        via: "http",
-    });
     loop {
         let proposed =
             (handles.proposer).propose_for(&|| actor.clone(), command.clone(), COMMAND_TIMEOUT);

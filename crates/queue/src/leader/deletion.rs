@@ -6,9 +6,9 @@
 //! from the routing table, as every node does ([`QueueLeader::queue_deleted`]). If it fails, the
 //! queue is reopened ([`QueueLeader::deletion_failed`]).
 //!
-//! A proposal can commit after its timeout, or after a change of leader. A pruned queue must lose no
-//! message to that, so it is first *sealed* in the shard's log. No leader reopens a sealed queue, and
-//! each proposes its deletion until it is applied.
+//! A proposal can commit after its timeout, or after a change of leader. A queue that is pruned or
+//! deleted with `if-empty` must lose no message to that, so it is first *sealed* in the shard's log. No
+//! leader reopens a sealed queue, and each proposes its deletion until it is applied.
 //!
 //! Invariant: a blocked queue always has a deletion in flight that will reopen or remove it, even if
 //! the requesting session has ended.
@@ -21,7 +21,8 @@ pub(super) mod refusals;
 use super::proposals::DeferredAction;
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
-use warren_model::{QueueId, SessionId};
+use crate::replica::index::QueueIndex;
+use warren_model::{FeatureLevel, QueueId, SessionId};
 
 /// A queue deletion to propose to the metadata log.
 #[derive(Debug)]
@@ -44,8 +45,8 @@ pub enum DeletionReason {
     /// The queue lost its last consumer. If a session is given, its next fence waits for
     /// the deletion.
     Unused(Option<SessionId>),
-    /// The queue was pruned by the user with this name and address, whom a later leader does not
-    /// know. The proposal must be repeated until it is applied.
+    /// The queue was pruned by the user with this name and address, or an earlier leader has sealed
+    /// it. The proposal must be repeated until it is applied.
     Sealed(Option<(String, String)>),
     /// A client requested the deletion.
     Requested {
@@ -55,7 +56,20 @@ pub enum DeletionReason {
         peer: String,
         /// The number of ready messages deleted with the queue.
         messages: u64,
+        /// Whether the queue is sealed, so that the proposal must be repeated until it is applied.
+        is_sealed: bool,
     },
+}
+
+impl DeletionReason {
+    /// Returns whether the queue stays blocked if the proposal fails.
+    pub fn is_sealed(&self) -> bool {
+        match self {
+            Self::Expired | Self::Unused(_) => false,
+            Self::Sealed(_) => true,
+            Self::Requested { is_sealed, .. } => *is_sealed,
+        }
+    }
 }
 
 impl QueueLeader {
@@ -152,27 +166,35 @@ impl QueueLeader {
                 .outbox
                 .respond(session, id, QueueResponse::NotLeader);
         };
-        if let Some(refusal) = served.deletion_refusal(&kind) {
+        // A sealed queue is deleted even if a change of leader has requeued its unacked messages.
+        let was_sealed = step.state.queue(queue).is_some_and(QueueIndex::is_sealed);
+        if !was_sealed && let Some(refusal) = served.deletion_refusal(&kind) {
             step.out.outbox.respond(session, id, refusal);
-        } else if matches!(kind, QueueRequestKind::Prune { .. }) {
-            let deletion = QueueDeletion {
-                queue,
-                definition: served.definition.clone(),
-                reason: DeletionReason::Sealed(Some((user.clone(), peer.clone()))),
-                awaited: Some((session, id)),
-            };
-            return self.seal(deletion, step);
-        } else {
+            return self.reopen(queue, step);
+        }
+        let reason = if let QueueRequestKind::Delete { if_empty, .. } = kind {
             // Send the counts now: if this node fails before the final response, no other node
             // knows them.
             (step.out.outbox).respond(session, id, served.counts_response());
-            let reason = DeletionReason::Requested {
+            DeletionReason::Requested {
                 user: user.clone(),
                 peer: peer.clone(),
                 messages: served.queue.counts().ready,
+                is_sealed: if_empty && step.now.level >= FeatureLevel::TOPOLOGY_CHANGES,
+            }
+        } else {
+            DeletionReason::Sealed(Some((user.clone(), peer.clone())))
+        };
+        if reason.is_sealed() {
+            let deletion = QueueDeletion {
+                queue,
+                definition: served.definition.clone(),
+                reason,
+                awaited: Some((session, id)),
             };
-            self.propose_deletion(queue, reason, Some((session, id)), step);
+            return self.seal(deletion, step);
         }
+        self.propose_deletion(queue, reason, Some((session, id)), step);
         self.reopen(queue, step);
     }
 

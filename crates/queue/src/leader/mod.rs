@@ -196,7 +196,10 @@ impl QueueLeader {
         served.queue.set_cache_limit(self.cache_limit);
         served.settings_version = self.settings_version;
         self.queues.insert(id, Box::new(served));
-        if step.state.queue(id).is_some_and(QueueIndex::is_sealed) {
+        // A deleted queue is opened for its dead letters.
+        if step.state.queue(id).is_some_and(QueueIndex::is_sealed)
+            && step.env.definition(id).is_some()
+        {
             self.propose_deletion(id, DeletionReason::Sealed(None), None, step);
         }
         self.log_stream_layout(id, step);

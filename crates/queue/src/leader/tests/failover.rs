@@ -311,6 +311,28 @@ fn deletion_counts_in_flight_publishes_and_blocks_new_ones() {
 }
 
 #[test]
+fn next_leader_confirms_nothing_after_delete_if_empty() {
+    let mut rig = with_messages(1);
+    rig.get().unwrap();
+    rig.request(delete(true));
+    rig.commit_all();
+    assert!(rig.out.deletions[0].reason.is_sealed());
+    rig.fail_over();
+    assert_eq!(rig.out.deletions.len(), 1);
+    assert_eq!(rig.publish([plain(2)]), None);
+    let repeated = rig.request(delete(true));
+    assert!(matches!(repeated, Some(QueueResponse::Counts { .. })));
+}
+
+#[test]
+fn delete_if_empty_logs_no_seal_that_older_nodes_cannot_read() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.now.level = FeatureLevel(FeatureLevel::TOPOLOGY_CHANGES.0 - 1);
+    rig.request(delete(true));
+    assert!(!rig.out.deletions[0].reason.is_sealed());
+}
+
+#[test]
 fn deleted_queues_are_pruned_from_session_list() {
     let mut rig = with_messages(1);
     rig.consume(1, 0, 0);
