@@ -55,6 +55,8 @@ const OUTPUT_KEPT_MAX: usize = 1 << 20;
 const BODY_PART_BYTES: usize = 125 * 1024;
 /// The heartbeat timer ticks twice per interval, and a broker may be silent for two intervals.
 const SILENT_TICKS_MAX: u32 = 4;
+/// The argument of a queue or a consumer that limits how long a delivery may stay unacknowledged.
+pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 /// Unlike a close, this is no failed delivery in Warren or RabbitMQ 4.3.
 pub(crate) const REQUEUE_ALL: BasicNack = BasicNack {
     delivery_tag: 0,

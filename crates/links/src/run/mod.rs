@@ -18,6 +18,7 @@ mod queue_room;
 mod shovel;
 mod stream_position;
 mod subscription;
+mod temporary_queue;
 mod throttle;
 mod upstream_queues;
 

@@ -7,8 +7,8 @@ use super::destination::Target;
 use super::pump::Pump;
 use super::stream_position::PositionTracker;
 use super::subscription::{Consumer, Retention, Subscription};
-use super::{Endpoint, Flow, Task, Transfer, destination, headers};
-use crate::client::{Connection, amqp10, passive_queue, short, table};
+use super::{Endpoint, Flow, Task, Transfer, destination, headers, temporary_queue};
+use crate::client::{Connection, amqp10, passive_queue, short};
 use crate::definition::TransferOptions;
 use crate::definition::amqp10::Protocol;
 use crate::definition::shovel::{Destination, Limit, Shovel, Source};
@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use warren_client::{CHANNEL, Delivery, Message};
 use warren_model::Refusal;
 use warren_model::link::LinkAction;
-use warren_protocol::{OwnedTable, OwnedValue, QueueBind, QueueDeclare, Table};
+use warren_protocol::{OwnedTable, OwnedValue, QueueBind, Table};
 
 const TICK: Duration = Duration::from_secs(1);
 const FORWARD_HEADER: &str = "x-shovelled";
@@ -57,6 +57,7 @@ pub(super) async fn run(task: &Task, shovel: &Shovel) {
             "" => format!("shovel-{}", task.id.name),
             tag => tag.to_owned(),
         },
+        consumer_arguments: Vec::new(),
         is_blocked_by_own_alarms: false,
         forward_entry: OwnedTable::new(),
         deadline: shovel.lifetime.map(|lifetime| Instant::now() + lifetime),
@@ -109,6 +110,7 @@ struct ShovelTransfer<'a> {
     /// The queue that is being consumed.
     queue: String,
     tag: String,
+    consumer_arguments: Vec<u8>,
     /// Whether a memory alarm of this cluster stops the shovel, even one that it would relieve.
     is_blocked_by_own_alarms: bool,
     forward_entry: OwnedTable,
@@ -146,18 +148,9 @@ impl ShovelTransfer<'_> {
             // The broker creates the temporary queue.
             Source::Exchange { .. } if source.is_amqp10() => Ok(0),
             Source::Exchange { name, key } => {
-                let mut arguments = OwnedTable::new();
                 // A backlog in memory could raise an alarm that only this shovel can end.
-                if self.is_blocked_by_own_alarms && self.task.is_own_cluster(source) {
-                    arguments.put("x-queue-mode", "lazy");
-                }
-                let arguments = arguments.to_bytes();
-                let exclusive = QueueDeclare {
-                    arguments: table(&arguments),
-                    exclusive: true,
-                    ..QueueDeclare::default()
-                };
-                self.queue = source.declare_queue(exclusive).await?.0;
+                let is_lazy = self.is_blocked_by_own_alarms && self.task.is_own_cluster(source);
+                self.queue = temporary_queue::declare(source, is_lazy).await?;
                 let bind = QueueBind {
                     queue: short(&self.queue),
                     exchange: short(name),
@@ -306,10 +299,16 @@ impl Transfer for ShovelTransfer<'_> {
             (Some(Ok(quota)), prefetch) => quota.min(prefetch),
             (Some(Err(_)) | None, prefetch) => prefetch,
         };
+        self.consumer_arguments = match shovel.source {
+            Source::Exchange { .. } if source.is_warren() => {
+                temporary_queue::with_long_timeout(&shovel.consumer_arguments)
+            }
+            Source::Exchange { .. } | Source::Queue { .. } => shovel.consumer_arguments.clone(),
+        };
         let consumer = Consumer {
             queue: &self.queue,
             tag: &self.tag,
-            arguments: &shovel.consumer_arguments,
+            arguments: &self.consumer_arguments,
             prefetch,
             ack_mode: shovel.transfer.ack_mode,
         };
@@ -372,7 +371,7 @@ impl Transfer for ShovelTransfer<'_> {
             self.watch_for_empty_source(pump);
         }
         if let Source::Exchange { .. } = self.shovel.source {
-            pump.skip_while_stalled(&self.queue, &self.tag, &self.shovel.consumer_arguments);
+            pump.skip_while_stalled(&self.queue, &self.tag, &self.consumer_arguments);
         }
         TICK
     }

@@ -4,7 +4,7 @@
 //! and is detached once everything is settled.
 
 use super::DURABLE_TERMINUS;
-use crate::client::table;
+use crate::client::{CONSUMER_TIMEOUT, table};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use warren_amqp10::{
@@ -112,7 +112,7 @@ fn translate_arguments(arguments: &[u8]) -> (OwnedMap, OwnedMap) {
     let filter = OwnedMap::new(|map| {
         for (key, value) in arguments.pairs() {
             let name = match key.as_str() {
-                Some(PRIORITY) | None => continue,
+                Some(PRIORITY | CONSUMER_TIMEOUT) | None => continue,
                 Some(OFFSET) => "rabbitmq:stream-offset-spec",
                 Some("x-stream-filter") => "rabbitmq:stream-filter",
                 Some("x-stream-match-unfiltered") => "rabbitmq:stream-match-unfiltered",
@@ -127,6 +127,9 @@ fn translate_arguments(arguments: &[u8]) -> (OwnedMap, OwnedMap) {
         .get(PRIORITY.as_bytes())
         .and_then(|value| value.as_integer()?.try_into().ok());
     let properties = OwnedMap::new(|map| {
+        if let Some(timeout) = arguments.get(CONSUMER_TIMEOUT.as_bytes()) {
+            map.symbol("rabbitmq:consumer-timeout").value(timeout);
+        }
         if let Some(priority) = priority {
             map.symbol("rabbitmq:priority").value(Value::Int(priority));
         }
