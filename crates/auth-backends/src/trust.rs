@@ -7,7 +7,7 @@ use crate::config::InvalidKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
@@ -40,8 +40,9 @@ pub(crate) fn client_config(
 }
 
 fn load(path: &Path) -> Result<Vec<CertificateDer<'static>>, InvalidKey> {
-    let roots =
-        CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let roots: Result<Vec<_>, _> = warren_text::read_pem(path)
+        .map_err(pem::Error::Io)
+        .and_then(|text| CertificateDer::pem_slice_iter(text.as_bytes()).collect());
     let problem = match roots {
         Ok(roots) if !roots.is_empty() => return Ok(roots),
         Ok(_) => "it contains no certificate".to_owned(),

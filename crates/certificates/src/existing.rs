@@ -1,6 +1,5 @@
 //! Parses an existing certificate, to decide whether it can be kept.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -24,8 +23,8 @@ impl ExistingCertificate {
     /// Reads a PEM certificate. Returns `None` if it is missing or invalid; the code that later
     /// uses the file reports that error.
     pub fn read(path: &Path) -> Option<Self> {
-        let text = fs::read(path).ok()?;
-        let (_, pem) = parse_x509_pem(&text).ok()?;
+        let text = warren_text::read_pem(path).ok()?;
+        let (_, pem) = parse_x509_pem(text.as_bytes()).ok()?;
         let certificate = pem.parse_x509().ok()?;
         let uses = certificate.extended_key_usage().ok().flatten();
         let is_client_only = uses.is_some_and(|uses| {

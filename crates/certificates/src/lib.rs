@@ -268,7 +268,7 @@ fn generate_ca(dir: &Path) -> Result<()> {
 fn load_ca(dir: &Path) -> Result<Issuer<'static, KeyPair>> {
     let read = |name: &str| {
         let path = dir.join(name);
-        fs::read_to_string(&path).map_err(file_error("read", &path))
+        warren_text::read_pem(&path).map_err(file_error("read", &path))
     };
     let unusable = |source| Error::Authority {
         dir: dir.to_owned(),

@@ -1,8 +1,7 @@
 //! Finds and reads files.
 
 use crate::Error;
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -30,16 +29,7 @@ pub(crate) fn matching(dir: &Path, pattern: &str) -> Result<Vec<PathBuf>, Error>
     Ok(paths)
 }
 
-/// Reads a file in UTF-8, or in UTF-16 with a byte order mark. Invalid bytes become replacement
-/// characters, because they do no harm in comments.
+/// Reads a file. Invalid bytes become replacement characters, because they do no harm in comments.
 pub(crate) fn read(path: &Path) -> Result<String, Error> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| Error::read(path, error))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        let problem = format!("the file is larger than {FILE_BYTES_MAX} bytes");
-        return Err(Error::read(path, io::Error::other(problem)));
-    }
-    Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned())
+    warren_text::read_file_lossy(path, FILE_BYTES_MAX).map_err(|error| Error::read(path, error))
 }

@@ -1,7 +1,6 @@
 //! Reads the files that `definitions.file` names, and has them imported before the node is ready.
 
 use crate::config::{ConfigError, ConfigFile, Sources};
-use crate::text_file;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use warren_management::DefinitionsFile;
@@ -28,7 +27,7 @@ impl StartupDefinitions {
             path => path.into_iter().collect(),
         };
         let files = paths.iter().map(|path| {
-            let text = text_file::read(path, DefinitionsFile::BYTES_MAX);
+            let text = warren_text::read_file_up_to(path, DefinitionsFile::BYTES_MAX);
             let text = text.map_err(|error| unreadable(path, error))?;
             DefinitionsFile::parse(path.display().to_string(), &text)
                 .map_err(|error| sources.key_error(KEY, error.to_string()))

@@ -29,7 +29,6 @@ mod restart;
 mod run;
 mod setup;
 mod telemetry;
-mod text_file;
 mod threads;
 mod watchdog;
 

@@ -3,8 +3,7 @@
 
 use crate::listen::local::{self, LocalRequest};
 use anyhow::Context as _;
-use encoding_rs::{Encoding, UTF_8};
-use std::io::{BufRead as _, IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
 use std::path::Path;
 
 /// Makes a user an administrator through the node that is running on `data_dir`, and returns the
@@ -24,16 +23,5 @@ fn read_password(user: &str) -> std::io::Result<String> {
         let text = format!("New password for '{user}': ");
         return rpassword::prompt_password_with_config(text, prompt.build());
     }
-    let (mut input, mut bytes) = (std::io::stdin().lock(), Vec::new());
-    input.read_until(b'\n', &mut bytes)?;
-    // PowerShell writes UTF-16, in which the newline byte is only half of a character.
-    if Encoding::for_bom(&bytes).is_some_and(|(encoding, _)| encoding != UTF_8) {
-        input.read_to_end(&mut bytes)?;
-    }
-    let (text, _, is_malformed) = UTF_8.decode(&bytes);
-    if is_malformed {
-        return Err(std::io::Error::other("input is not valid UTF-8 or UTF-16"));
-    }
-    let line = text.lines().next().unwrap_or_default();
-    Ok(line.trim_end_matches('\r').to_owned())
+    Ok(warren_text::first_line(std::io::stdin().lock())?.unwrap_or_default())
 }

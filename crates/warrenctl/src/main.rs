@@ -12,8 +12,8 @@
 //! under their rabbitmqctl names.
 //!
 //! It reaches the broker through the public HTTP API, over TCP or the socket of the [`local_node`].
-//! It uses other workspace crates only for backups, certificates, password hashes and RabbitMQ's
-//! files.
+//! It uses other workspace crates only for backups, certificates, password hashes, units and
+//! file formats.
 
 mod cli;
 mod client;
@@ -24,7 +24,6 @@ mod help;
 mod local_node;
 mod output;
 mod profile;
-mod text;
 mod tool_name;
 mod vhost_option;
 

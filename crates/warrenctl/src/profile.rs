@@ -14,7 +14,6 @@ use serde::Deserialize;
 
 use crate::cli::ConnectionOptions;
 use crate::failure::Failure;
-use crate::text;
 
 const DEFAULT_PROFILE: &str = "default";
 /// The address of a node with the default configuration.
@@ -112,7 +111,7 @@ fn load_profile(connection: &ConnectionOptions) -> Result<Profile, Failure> {
         return missing_profile(requested, &format!("{} does not exist", path.display()));
     }
     let shown = path.display();
-    let text = text::read_file(&path).map_err(|error| {
+    let text = warren_text::read_file(&path).map_err(|error| {
         Failure::Config(format!("failed to read profiles from {shown}: {error}"))
     })?;
     let mut all: BTreeMap<String, Profile> = toml::from_str(&text).map_err(|error| {
@@ -156,7 +155,7 @@ fn default_profiles_path() -> Option<PathBuf> {
 }
 
 fn read_password_file(file: &Path) -> Result<String, Failure> {
-    let text = text::read_file(file).map_err(|error| {
+    let text = warren_text::read_file(file).map_err(|error| {
         Failure::Config(format!(
             "failed to read the password from {}: {error}",
             file.display()

@@ -46,9 +46,9 @@ impl KeySet {
         for (id, path) in &section.signing_keys {
             let path = common.dir.join(path);
             let shown = path.display();
-            let bytes = std::fs::read(&path)
+            let text = warren_text::read_pem(&path)
                 .map_err(|error| invalid(format!("failed to read {shown}: {error}")))?;
-            let key = Key::from_file(&bytes).ok_or_else(|| {
+            let key = Key::from_file(text.as_bytes()).ok_or_else(|| {
                 invalid(format!(
                     "{shown} is not an RSA, P-256, P-384 or Ed25519 public key in PEM, a certificate or a JSON Web Key"
                 ))

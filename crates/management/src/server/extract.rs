@@ -8,7 +8,6 @@ use axum::extract::multipart::MultipartError;
 use axum::extract::{FromRequest, FromRequestParts, Multipart, Path, Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri, header};
-use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -202,10 +201,8 @@ impl JsonBody {
     /// Parses a JSON object. Accepts a byte order mark, and UTF-16, which PowerShell writes when it
     /// redirects output. Returns `None` for an empty body or `null`.
     pub(crate) fn parse(bytes: &[u8], budget: &ParsedJsonBudget) -> Result<Option<Self>, Error> {
-        let (text, _, is_malformed) = UTF_8.decode(bytes);
-        if is_malformed {
-            return Err(Error::bad_request("not_json: the body is not valid UTF-8"));
-        }
+        let text = warren_text::decode(bytes)
+            .map_err(|_| Error::bad_request("not_json: the body is not valid UTF-8"))?;
         if text.trim_ascii().is_empty() {
             return Ok(None);
         }

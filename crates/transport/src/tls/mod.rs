@@ -23,7 +23,7 @@ use rustls::{
     sign::CertifiedKey,
     version::TLS13,
 };
-use std::{fmt, fs, io, path::Path, sync::Arc};
+use std::{fmt, io, path::Path, sync::Arc};
 
 /// The DNS name that every node certificate must contain.
 pub const SERVER_NAME: &str = "warren-node";
@@ -102,8 +102,11 @@ impl Tls {
     ) -> Result<Tls, TlsError> {
         let read = |path: &Path| -> Result<Pem, TlsError> {
             let file = path.display().to_string();
-            match fs::read(path) {
-                Ok(bytes) => Ok(Pem { file, bytes }),
+            match warren_text::read_pem(path) {
+                Ok(text) => Ok(Pem {
+                    file,
+                    bytes: text.into_bytes(),
+                }),
                 Err(source) => Err(TlsError::Read { file, source }),
             }
         };

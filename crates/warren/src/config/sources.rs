@@ -9,7 +9,6 @@ use super::ConfigError;
 use super::environment::{Environment, VariableValue};
 use super::rabbitmq::{RabbitmqFiles, RabbitmqSection};
 use super::schema::{self, Key, VARIABLE_PREFIX, ValueKind};
-use crate::text_file;
 use serde::Deserialize as _;
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use std::borrow::Cow;
@@ -55,9 +54,11 @@ impl Sources {
         environment: &Environment,
     ) -> Result<(T, Self), ConfigError> {
         let read = |path: &Path| {
-            text_file::read(path, CONFIG_BYTES_MAX).map_err(|source| ConfigError::Read {
-                path: path.to_owned(),
-                source,
+            warren_text::read_file_up_to(path, CONFIG_BYTES_MAX).map_err(|source| {
+                ConfigError::Read {
+                    path: path.to_owned(),
+                    source,
+                }
             })
         };
         let text = path.map(read).transpose()?.unwrap_or_default();
@@ -282,7 +283,7 @@ impl Sources {
 
 /// Reads a file that contains one value. Editors and `echo` add a line ending, which is dropped.
 fn read_value(path: &Path) -> std::io::Result<String> {
-    let text = text_file::read(path, VALUE_BYTES_MAX)?;
+    let text = warren_text::read_file_up_to(path, VALUE_BYTES_MAX)?;
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(std::io::Error::other("the file is empty")),
         value => Ok(value.to_owned()),

@@ -97,7 +97,9 @@ fn trusted_roots(ca: Option<&Path>) -> io::Result<RootCertStore> {
 }
 
 fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let certificates = warren_text::read_pem(path)
+        .map_err(pem::Error::Io)
+        .and_then(|text| CertificateDer::pem_slice_iter(text.as_bytes()).collect());
     certificates.map_err(|error| unreadable(path, error))
 }
 

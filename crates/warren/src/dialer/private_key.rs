@@ -20,15 +20,16 @@ pub(crate) fn read(
 ) -> io::Result<PrivateKeyDer<'static>> {
     let failure =
         |cause: &str| io::Error::other(format!("failed to read {}: {cause}", path.display()));
-    let file = std::fs::read(path).map_err(|error| failure(&error.to_string()))?;
-    if String::from_utf8_lossy(&file).contains(LEGACY_HEADER) {
+    let file = warren_text::read_pem(path).map_err(|error| failure(&error.to_string()))?;
+    if file.contains(LEGACY_HEADER) {
         return Err(failure(
             "the key has OpenSSL's legacy encryption; convert it with `openssl pkcs8 -topk8`",
         ));
     }
-    let mut sections = Pem::iter_from_buffer(&file).map_while(Result::ok);
+    let mut sections = Pem::iter_from_buffer(file.as_bytes()).map_while(Result::ok);
     let Some(encrypted) = sections.find(|section| section.label == "ENCRYPTED PRIVATE KEY") else {
-        return PrivateKeyDer::from_pem_slice(&file).map_err(|error| unreadable(path, error));
+        return PrivateKeyDer::from_pem_slice(file.as_bytes())
+            .map_err(|error| unreadable(path, error));
     };
     let password =
         password.ok_or_else(|| failure(&format!("the key is encrypted; set {setting}")))?;

@@ -188,7 +188,10 @@ fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, Clie
     let chain = certificates("certificate", &path)?;
     let key = config_dir.join(&section.key);
     let private = match &section.key_password {
-        None => PrivateKeyDer::from_pem_file(&key).map_err(PemFileError::Key),
+        None => warren_text::read_pem(&key)
+            .map_err(pem::Error::Io)
+            .and_then(|text| PrivateKeyDer::from_pem_slice(text.as_bytes()))
+            .map_err(PemFileError::Key),
         Some(password) => private_key::read(&key, Some(password), "key_password")
             .map_err(PemFileError::EncryptedKey),
     };
@@ -230,8 +233,9 @@ fn certificates(
 
 /// Reads all certificates in a PEM file.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemFileError> {
-    let all = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+    let all: Vec<_> = warren_text::read_pem(path)
+        .map_err(pem::Error::Io)
+        .and_then(|text| CertificateDer::pem_slice_iter(text.as_bytes()).collect())
         .map_err(PemFileError::Certificates)?;
     if all.is_empty() {
         return Err(PemFileError::NoCertificate);

@@ -31,9 +31,9 @@ pub(super) fn tls_config(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Fail
             path.display()
         ))
     };
-    let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
+    let pem = warren_text::read_pem(path).map_err(|error| unusable(error.to_string()))?;
     let mut roots = Vec::new();
-    for item in ureq::tls::parse_pem(&pem) {
+    for item in ureq::tls::parse_pem(pem.as_bytes()) {
         let item = item.map_err(|error| unusable(error.to_string()))?;
         let PemItem::Certificate(certificate) = item else {
             return Err(unusable(

@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 
-use crate::text;
-
 /// The configuration of the packages and the image.
 const INSTALLED_CONFIG: &str = "/etc/warren/warren.toml";
 /// The server's default data directory, in the working directory of the packages and the image.
@@ -29,7 +27,7 @@ pub fn enabled_plugins() -> Option<PathBuf> {
 fn setting(section: &str, key: &str) -> Option<PathBuf> {
     variable(&format!("WARREN_{section}_{key}").to_ascii_uppercase()).or_else(|| {
         let path = variable("WARREN_CONFIG").unwrap_or_else(|| INSTALLED_CONFIG.into());
-        let config: toml::Table = toml::from_str(&text::read_file(&path).ok()?).ok()?;
+        let config: toml::Table = toml::from_str(&warren_text::read_file(&path).ok()?).ok()?;
         Some(config.get(section)?.get(key)?.as_str()?.into())
     })
 }

@@ -18,10 +18,11 @@ use crate::repository::Repository;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-test-support", &[]),
     ("warren-memory", &[]),
+    ("warren-text", &[]),
     ("warren-protocol", &[]),
     ("warren-client", &["warren-protocol"]),
     ("warren-auth", &[]),
-    ("warren-auth-backends", &["warren-auth"]),
+    ("warren-auth-backends", &["warren-auth", "warren-text"]),
     ("warren-model", &["warren-protocol"]),
     ("warren-host", &["warren-model"]),
     ("warren-session", &["warren-host"]),
@@ -44,11 +45,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-placement", &["warren-model"]),
     ("warren-version", &["warren-model"]),
     ("warren-passwords", &["warren-model"]),
-    ("warren-rabbitmq-conf", &["warren-model"]),
+    ("warren-rabbitmq-conf", &["warren-model", "warren-text"]),
     ("warren-storage", &["warren-model", "warren-test-support"]),
     ("warren-storage-log", &["warren-storage", "warren-memory"]),
     ("warren-storage-rocksdb", &["warren-storage-log"]),
-    ("warren-transport", &["warren-model", "warren-memory"]),
+    (
+        "warren-transport",
+        &["warren-model", "warren-memory", "warren-text"],
+    ),
     (
         "warren-consensus",
         &[
@@ -93,8 +97,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-certificates",
         ],
     ),
-    // Generates certificate files and needs no other Warren crate.
-    ("warren-certificates", &[]),
+    ("warren-certificates", &["warren-text"]),
     (
         "warrenctl",
         &[

@@ -9,7 +9,6 @@ use warren_definitions::routing_tests;
 
 use super::syntax::Syntax;
 use crate::failure::Failure;
-use crate::text;
 
 /// The lists that describe and test a topology.
 const LISTS: [&str; 5] = [
@@ -47,8 +46,8 @@ impl DefinitionsFile {
     /// Reads a file, or standard input if `path` is absent or `-`.
     pub fn read_for_import(path: Option<&PathBuf>) -> Result<Self, Failure> {
         let (name, read) = match super::file_path(path) {
-            Some(path) => (path.display().to_string(), text::read_file(path)),
-            None => ("standard input".to_owned(), text::read_stdin()),
+            Some(path) => (path.display().to_string(), warren_text::read_file(path)),
+            None => ("standard input".to_owned(), warren_text::read_stdin()),
         };
         let text =
             read.map_err(|error| Failure::Input(format!("failed to read {name}: {error}")))?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use crate::failure::Failure;
-use crate::{output, text};
+use crate::output;
 use warren_rabbitmq_conf::{Conversion, Error, Plugins, Settings, conf_files};
 
 /// Options of `warrenctl config from-rabbitmq`.
@@ -39,7 +39,7 @@ fn convert(paths: &[PathBuf]) -> Result<Conversion, Error> {
             source,
         };
         if is_stdin(path) {
-            settings.add_text(path, &text::read_stdin().map_err(unreadable)?)?;
+            settings.add_text(path, &warren_text::read_stdin().map_err(unreadable)?)?;
         } else if path.is_dir() {
             let files = conf_files(path)?;
             if files.is_empty() {

@@ -301,7 +301,7 @@ fn read_file() -> Result<BTreeSet<String>, Failure> {
         return Ok(BTreeSet::new());
     };
     let shown = path.display().to_string();
-    match std::fs::read_to_string(&path) {
+    match warren_text::read_file(&path) {
         Ok(text) => PluginSet::parse(&shown, &text)
             .map(|plugins| plugins.0)
             .map_err(|error| Failure::Data(error.to_string())),

@@ -9,7 +9,6 @@ use super::password;
 use crate::client::{Method, Request};
 use crate::commands::Context;
 use crate::failure::Failure;
-use crate::text;
 
 /// Subcommands of `warrenctl auth`.
 #[derive(Debug, Subcommand)]
@@ -42,7 +41,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Some(user) => json!({"user": user}),
         None => {
-            let token = text::read_stdin().map_err(|error| {
+            let token = warren_text::read_stdin().map_err(|error| {
                 Failure::Input(format!(
                     "failed to read the token from standard input: {error}"
                 ))

@@ -10,7 +10,7 @@ use warren_model::command::PasswordHashing;
 use warren_passwords::SALT_LEN;
 
 use crate::failure::Failure;
-use crate::{output, text};
+use crate::output;
 
 /// Subcommands of `warrenctl password`.
 #[derive(Debug, Subcommand)]
@@ -92,7 +92,7 @@ fn read_from_stdin() -> Result<String, Failure> {
         return rpassword::prompt_password_with_config("Password: ", prompt.build())
             .map_err(to_failure);
     }
-    let line = text::first_line(std::io::stdin().lock()).map_err(to_failure)?;
+    let line = warren_text::first_line(std::io::stdin().lock()).map_err(to_failure)?;
     line.ok_or_else(|| Failure::Input("no password on standard input".to_owned()))
 }
 
