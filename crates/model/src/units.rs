@@ -1,5 +1,8 @@
 //! Parses sizes, durations and percentages, for the configuration file and for `warrenctl`.
 
+const MINUTE_MS: u128 = 60_000;
+const DAY_MS: u128 = 24 * 60 * MINUTE_MS;
+
 /// A decimal number and its unit in lower case, which may be empty.
 #[derive(Debug)]
 pub struct Quantity {
@@ -25,7 +28,7 @@ impl Quantity {
     pub fn bytes(&self) -> Option<u64> {
         let Some((prefix, rest)) = self.unit.split_at_checked(1).filter(|_| self.unit != "b")
         else {
-            return self.whole_multiple(1, 1);
+            return self.whole_multiple(1);
         };
         let base: u128 = match rest {
             "b" => 1000,
@@ -38,18 +41,21 @@ impl Quantity {
     }
 
     /// Returns the duration as a multiple of `base_ms`, which is also the unit of a plain number.
+    /// The text may have several parts, as in `1h30m`, or follow ISO 8601, as in `PT1H30M`.
     #[must_use]
     pub fn duration(&self, base_ms: u128) -> Option<u64> {
-        let unit_ms = match self.unit.as_str() {
-            "" => base_ms,
-            "ms" => 1,
-            "s" => 1_000,
-            "m" | "min" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return None,
+        if self.unit.is_empty() || self.number.is_empty() {
+            return self.whole_multiple(1);
+        }
+        let text = format!("{}{}", self.number, self.unit);
+        let (date, time) = match text.strip_prefix('p') {
+            Some(period) => period.split_once('t').unwrap_or((period, "")),
+            None => ("", text.as_str()),
         };
-        self.whole_multiple(unit_ms, base_ms)
+        let ms = sum_ms(date, 30 * DAY_MS)? + sum_ms(time, MINUTE_MS)?;
+        u64::try_from(ms / base_ms)
+            .ok()
+            .filter(|_| ms.is_multiple_of(base_ms))
     }
 
     /// Returns a percentage as a fraction.
@@ -65,11 +71,10 @@ impl Quantity {
         self.number.parse().ok().filter(|_| self.unit.is_empty())
     }
 
-    /// Returns the number times `factor` divided by `divisor`, if that is a whole number.
-    fn whole_multiple(&self, factor: u128, divisor: u128) -> Option<u64> {
+    /// Returns the number times `factor`, if that is a whole number.
+    fn whole_multiple(&self, factor: u128) -> Option<u64> {
         let (numerator, denominator) = self.ratio()?;
         let numerator = numerator.checked_mul(factor)?;
-        let denominator = denominator.checked_mul(divisor)?;
         let whole = (numerator % denominator == 0).then(|| numerator / denominator)?;
         u64::try_from(whole).ok()
     }
@@ -82,9 +87,48 @@ impl Quantity {
     }
 }
 
+/// Adds up the parts of a duration in lower case. The unit `m` lasts `m_ms`. As in RabbitMQ, a year
+/// has 365 days.
+fn sum_ms(mut text: &str, m_ms: u128) -> Option<u128> {
+    let mut total = 0;
+    while !text.is_empty() {
+        let is_letter = |c: char| c.is_ascii_alphabetic();
+        let rest = text[text.find(is_letter)?..].trim_start_matches(is_letter);
+        let part = Quantity::new(text.strip_suffix(rest)?);
+        let unit_ms = match part.unit.as_str() {
+            "ms" => 1,
+            "s" | "sec" | "second" | "seconds" => 1_000,
+            "m" => m_ms,
+            "min" | "minute" | "minutes" => MINUTE_MS,
+            "h" | "hour" | "hours" => 60 * MINUTE_MS,
+            "d" | "day" | "days" => DAY_MS,
+            "w" | "week" | "weeks" => 7 * DAY_MS,
+            "y" | "year" | "years" => 365 * DAY_MS,
+            _ => return None,
+        };
+        total += u128::from(part.whole_multiple(unit_ms)?);
+        text = rest;
+    }
+    Some(total)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_add_up_their_parts() {
+        let read = |text| Quantity::new(text).duration(1_000);
+        for text in ["5400", "90m", "1.5H", "1h30m", "1 hour 30 min", "PT1H30M"] {
+            assert_eq!(read(text), Some(5400), "{text}");
+        }
+        assert_eq!(read("P1MT1M"), Some(30 * 86_400 + 60));
+        for text in [
+            "", "h", "PT", "1h30", "1h-1m", "1,5h", "1 2s", "1500ms", "5%", "1üs",
+        ] {
+            assert_eq!(read(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn sizes_use_rabbitmq_units() {

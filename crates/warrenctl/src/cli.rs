@@ -24,7 +24,7 @@ use crate::commands::users::{auth, password, permission, topic_permission, user}
 use crate::commands::{
     backup, cluster, definitions, doctor, message, migrate, rabbitmqctl, routing, trace,
 };
-use crate::{help, vhost_option};
+use crate::{help, units, vhost_option};
 
 /// Inspect and manage a Warren cluster through the HTTP API of any node.
 #[derive(Debug, Parser)]
@@ -50,11 +50,11 @@ pub struct Arguments {
     /// Delete, purge, close, drain and overwrite without a confirmation prompt.
     #[arg(long, short, global = true)]
     pub yes: bool,
-    /// Repeat every SECONDS until interrupted (read-only commands).
-    #[arg(long, global = true, value_name = "SECONDS", value_parser = seconds)]
+    /// Repeat at this interval until interrupted (read-only commands).
+    #[arg(long, global = true, value_name = "DURATION", value_parser = units::interval)]
     pub watch: Option<Duration>,
-    /// Timeout for connecting and for the first response byte [default: 2; 15 for changes].
-    #[arg(long, global = true, value_name = "SECONDS", value_parser = seconds)]
+    /// Timeout for connecting and for the first response byte [default: 2s; 15s for changes].
+    #[arg(long, global = true, value_name = "DURATION", value_parser = units::interval)]
     pub deadline: Option<Duration>,
     /// Additional options of the rabbitmqctl-compatible commands.
     #[arg(skip)]
@@ -74,17 +74,6 @@ or check failed, 70 server error or violated invariant, 74 cannot write output, 
 77 login or permission refused, 78 invalid address or profile.
 
 Example: warrenctl --url http://127.0.0.1:15673 cluster status";
-
-/// Parses a duration in seconds, at least 0.1.
-pub fn seconds(text: &str) -> Result<Duration, String> {
-    let invalid = || "expected a number of seconds, at least 0.1".to_owned();
-    let seconds: f64 = text.parse().map_err(|_| invalid())?;
-    let duration = Duration::try_from_secs_f64(seconds).map_err(|_| invalid())?;
-    if duration < Duration::from_millis(100) {
-        return Err(invalid());
-    }
-    Ok(duration)
-}
 
 /// Maximum number of subcommands suggested after a typo.
 const SUGGESTIONS_MAX: usize = 3;
@@ -135,8 +124,8 @@ fn add_timeout_alias(command: clap::Command) -> clap::Command {
     }
     let alias = clap::Arg::new(TIMEOUT_ALIAS)
         .long("timeout")
-        .value_name("SECONDS")
-        .value_parser(seconds);
+        .value_name("DURATION")
+        .value_parser(units::interval);
     command.arg(alias.help("Alias of --deadline"))
 }
 

@@ -25,6 +25,7 @@ mod local_node;
 mod output;
 mod profile;
 mod tool_name;
+mod units;
 mod vhost_option;
 
 use std::process::ExitCode;

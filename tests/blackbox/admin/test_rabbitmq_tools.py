@@ -145,7 +145,7 @@ def test_socket_refuses_other_system_user_even_if_modes_allow_it(node: Node) -> 
         (["set_user_tags", "nobody"], 67, "nobody"),
         (["set_permissions", "nobody", "", "", ""], 67, "nobody"),
         (["await_online_nodes", "2", "-t", "0.1"], 70, "timed out"),
-        (["add_super_stream", "s", "--max-age", "7D"], 64, "P7D"),
+        (["add_super_stream", "s", "--max-age", "7M"], 64, "minutes or months"),
         (["eval", "ok."], 64, "eval"),
     ],
     ids=str,

@@ -10,14 +10,13 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use crate::cli;
 use crate::client::{Method, segment};
 use crate::commands::Context;
 use crate::commands::follow::{LinePrinter, POLL_INTERVAL, Stop};
 use crate::commands::message::amqp10::SECTIONS;
 use crate::commands::topology::vhost;
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 const TRACE_EXCHANGE: &str = "amq.rabbitmq.trace";
 /// The queue name prefix of a command that leaves the tracing flag alone.
@@ -66,11 +65,11 @@ pub struct Options {
     /// Stop after this many messages.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Stop after SECONDS.
-    #[arg(long, value_name = "SECONDS", value_parser = cli::seconds)]
+    /// Stop after DURATION.
+    #[arg(long, value_name = "DURATION", value_parser = units::interval)]
     duration: Option<Duration>,
-    /// Show at most BYTES of each body.
-    #[arg(long, value_name = "BYTES", default_value_t = 200)]
+    /// Show at most SIZE of each body.
+    #[arg(long, value_name = "SIZE", value_parser = units::size::<u32>, default_value_t = 200)]
     truncate: u32,
 }
 

@@ -29,7 +29,7 @@ use super::cluster::join::Join;
 use crate::cli::Format;
 use crate::client::{Client, Method, Request, Typed, segment};
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 /// Subcommands of `warrenctl cluster`.
 #[derive(Debug, Subcommand)]
@@ -90,8 +90,8 @@ pub struct NodeMoveArgs {
     #[arg(long)]
     wait: bool,
     /// Maximum time to wait.
-    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
-    timeout: u64,
+    #[arg(long, default_value = "10m", value_name = "DURATION", value_parser = units::duration)]
+    timeout: Duration,
 }
 
 /// Arguments of `cluster drain`.
@@ -121,8 +121,8 @@ pub struct AwaitReady {
     #[arg(long, default_value_t = 1)]
     nodes: usize,
     /// Maximum time to wait.
-    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
-    timeout: u64,
+    #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = units::duration)]
+    timeout: Duration,
 }
 
 /// Interval between progress checks.
@@ -170,8 +170,7 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
         return print_result(context, &response.json);
     }
     let goal = format!("node '{}' is drained", options.node);
-    let timeout = Duration::from_secs(options.timeout);
-    poll_until(context, timeout, &goal, || {
+    poll_until(context, options.timeout, &goal, || {
         drain_progress(context, &options.node)
     })?;
     print_refreshed_result(context, response.json, &options.node)
@@ -224,8 +223,7 @@ pub fn revive(context: &Context, options: &NodeMoveArgs) -> Result<(), Failure> 
         return print_result(context, &response.json);
     }
     let goal = format!("node '{}' is revived", options.node);
-    let timeout = Duration::from_secs(options.timeout);
-    poll_until(context, timeout, &goal, || {
+    poll_until(context, options.timeout, &goal, || {
         let entry = fetch_member(context, &options.node)?;
         if !entry.up {
             let node = &options.node;
@@ -285,8 +283,7 @@ pub fn await_online(context: &Context, count: usize, timeout: Duration) -> Resul
 }
 
 fn await_ready(context: &Context, options: &AwaitReady) -> Result<(), Failure> {
-    let timeout = Duration::from_secs(options.timeout);
-    poll_until(context, timeout, "the cluster is ready", || {
+    poll_until(context, options.timeout, "the cluster is ready", || {
         // An unreachable node may still be starting, so keep waiting.
         match why_not_ready(context, options.nodes) {
             Err(Failure::Unavailable(reason)) => Ok(Some(reason)),

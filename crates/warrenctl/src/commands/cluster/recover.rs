@@ -7,7 +7,7 @@ use warren_api_types::ring::{ShardRecovery, ShardState};
 use crate::client::{Method, Request};
 use crate::commands::{Context, cluster};
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 /// The node may wait for an election, or until a failed peer is marked down.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,8 +21,8 @@ pub struct Recover {
     #[arg(long)]
     dry_run: bool,
     /// Maximum time to wait for the shard's leader and replicas.
-    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
-    timeout: u64,
+    #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = units::duration)]
+    timeout: Duration,
 }
 
 /// Runs `ring recover`.
@@ -44,7 +44,7 @@ pub fn run(context: &Context, options: &Recover) -> Result<(), Failure> {
     let survivor = output::cell_of(&done.survivor);
     context.print_status(&format!("recovering shard {shard} from {survivor}"));
     let goal = format!("shard {shard} has a leader and all its replicas");
-    cluster::poll_until(context, Duration::from_secs(options.timeout), &goal, || {
+    cluster::poll_until(context, options.timeout, &goal, || {
         let ring = cluster::fetch_ring(context)?;
         let mut shards = ring.placements.iter();
         let state = shards

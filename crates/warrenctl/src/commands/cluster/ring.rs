@@ -13,7 +13,7 @@ use crate::client::Method;
 use crate::commands::cluster::recover;
 use crate::commands::{Context, cluster, listing};
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 const MEMBER_COLUMNS: [&str; 9] = [
     "name",
@@ -119,8 +119,8 @@ pub struct Rebalance {
     #[arg(long)]
     wait: bool,
     /// Maximum time to wait.
-    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
-    timeout: u64,
+    #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = units::duration)]
+    timeout: Duration,
 }
 
 /// Runs a `ring` subcommand.
@@ -262,7 +262,7 @@ fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
     }
     context.client.send(Method::Post, path, None)?;
     let goal = "every shard has its preferred leader";
-    cluster::poll_until(context, Duration::from_secs(options.timeout), goal, || {
+    cluster::poll_until(context, options.timeout, goal, || {
         let response = cluster::fetch_ring(context)?;
         if let stuck @ 1.. = count_without_quorum(&response) {
             return Ok(Some(format!("{stuck} shards have no quorum")));

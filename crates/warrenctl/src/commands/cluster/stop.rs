@@ -8,6 +8,7 @@ use super::{check, poll_with_advice};
 use crate::client::{Method, Request};
 use crate::commands::Context;
 use crate::failure::Failure;
+use crate::units;
 
 const TURN_PATH: &str = "/api/cluster/stop-turn";
 const CHECK_PATH: &str = "/api/health/checks/node-is-quorum-critical";
@@ -19,15 +20,14 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Args)]
 pub struct Options {
     /// Maximum time to wait.
-    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
-    timeout: u32,
+    #[arg(long, default_value = "10m", value_name = "DURATION", value_parser = units::duration)]
+    timeout: Duration,
 }
 
 /// Waits for the node's turn to stop.
 pub fn prepare(context: &Context, options: &Options) -> Result<(), Failure> {
-    let timeout = Duration::from_secs(options.timeout.into());
     let mut is_waiting = false;
-    let result = wait(context, timeout, "the node can be stopped", || {
+    let result = wait(context, options.timeout, "the node can be stopped", || {
         let request = Request::new(Method::Post, TURN_PATH);
         let response = context.client.send_typed::<StopTurn>(&request);
         is_waiting = response.as_ref().is_ok_and(|turn| !turn.granted);

@@ -11,6 +11,7 @@ use crate::client::{Method, Request};
 use crate::commands::Context;
 use crate::commands::listing::VhostResource;
 use crate::failure::Failure;
+use crate::units;
 
 const SEARCH: &str = "messages/search";
 /// Columns of a message list. The last one applies only to parked messages.
@@ -42,8 +43,8 @@ pub struct Peek {
     /// Maximum number of messages to show, up to 1000.
     #[arg(long, default_value_t = 10)]
     pub(super) count: u32,
-    /// Show at most BYTES of each body.
-    #[arg(long, value_name = "BYTES", default_value_t = 1000)]
+    /// Show at most SIZE of each body.
+    #[arg(long, value_name = "SIZE", value_parser = units::size::<u32>, default_value_t = 1000)]
     pub(super) truncate: u32,
 }
 

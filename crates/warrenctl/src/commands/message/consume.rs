@@ -5,12 +5,11 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::session::{Session, Writer};
-use crate::cli;
 use crate::commands::Context;
 use crate::commands::follow::{LinePrinter, POLL_INTERVAL, Stop};
 use crate::commands::listing::VhostResource;
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 /// The columns of the default format and of CSV. Only JSON has all that an import needs.
 const COLUMNS: [&str; 6] = [
@@ -43,8 +42,8 @@ pub struct Consume {
     /// Stop after this many messages.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Stop after SECONDS.
-    #[arg(long, value_name = "SECONDS", value_parser = cli::seconds)]
+    /// Stop after DURATION.
+    #[arg(long, value_name = "DURATION", value_parser = units::interval)]
     duration: Option<Duration>,
     /// Stop when the queue has no message to deliver.
     #[arg(long)]

@@ -12,7 +12,7 @@ use crate::commands::Context;
 use crate::commands::follow::Stop;
 use crate::commands::listing::{self, VhostResource};
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 const COLUMNS: [&str; 7] = [
     "routing_key",
@@ -42,8 +42,8 @@ pub struct Get {
     /// Remove the messages from the queue once they are written.
     #[arg(long)]
     take: bool,
-    /// Show at most BYTES of each body.
-    #[arg(long, value_name = "BYTES")]
+    /// Show at most SIZE of each body.
+    #[arg(long, value_name = "SIZE", value_parser = units::size::<u32>)]
     truncate: Option<u32>,
 }
 

@@ -44,11 +44,11 @@ pub struct Publish {
     /// Message body; read from standard input if omitted.
     #[arg(long)]
     payload: Option<String>,
-    /// Message property, such as delivery_mode=2 or expiration=60000; may be repeated.
+    /// Message property, such as delivery_mode=2 or expiration=1m; may be repeated.
     #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property)]
     properties: Vec<(String, Value)>,
     /// Message header; may be repeated.
-    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = arguments::pair)]
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = arguments::header)]
     headers: Vec<(String, Value)>,
     /// Publish this many copies, each after the previous one is confirmed.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
@@ -67,6 +67,11 @@ fn property(text: &str) -> Result<(String, Value), String> {
             "unknown property; use --header for a header, or one of {all}"
         ));
     };
+    if *name == "expiration"
+        && let Some(ms) = arguments::milliseconds(&text[given.len() + 1..])
+    {
+        return Ok(((*name).to_owned(), ms.to_string().into()));
+    }
     let value = match TEXT_PROPERTIES.contains(name) && !value.is_string() && !value.is_null() {
         true => text[given.len() + 1..].into(),
         false => value,

@@ -1,10 +1,13 @@
 //! The options with which `message peek`, `move`, `return` and `delete` select ready messages.
 
+use std::time::Duration;
+
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Map, Value, json};
 
 use crate::commands::arguments;
 use crate::failure::Failure;
+use crate::units;
 
 const HEADING: &str = "Selection (a message must match all)";
 
@@ -23,12 +26,12 @@ pub struct MessageSelection {
     /// Select messages whose body contains TEXT; case-sensitive.
     #[arg(long, help_heading = HEADING, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     body_contains: Option<String>,
-    /// Select messages that entered this queue at least SECONDS ago.
-    #[arg(long, help_heading = HEADING, value_name = "SECONDS")]
-    older_than: Option<u32>,
-    /// Select messages that entered this queue at most SECONDS ago.
-    #[arg(long, help_heading = HEADING, value_name = "SECONDS")]
-    newer_than: Option<u32>,
+    /// Select messages that entered this queue at least DURATION ago.
+    #[arg(long, help_heading = HEADING, value_name = "DURATION", value_parser = units::duration)]
+    older_than: Option<Duration>,
+    /// Select messages that entered this queue at most DURATION ago.
+    #[arg(long, help_heading = HEADING, value_name = "DURATION", value_parser = units::duration)]
+    newer_than: Option<Duration>,
     /// Select the one message that `message peek` shows with this id.
     #[arg(long, help_heading = HEADING, value_parser = NonEmptyStringValueParser::new())]
     id: Option<String>,
@@ -55,7 +58,7 @@ impl MessageSelection {
                 )));
             }
         }
-        let ms = |seconds: Option<u32>| json!(seconds.map(|seconds| u64::from(seconds) * 1000));
+        let ms = |age: Option<Duration>| json!(age.as_ref().map(Duration::as_millis));
         for (name, value) in [
             ("id", json!(self.id)),
             ("message_id", json!(self.message_id)),

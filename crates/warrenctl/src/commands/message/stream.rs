@@ -7,13 +7,12 @@ use serde_json::Value;
 
 use super::amqp10;
 use super::browse;
-use crate::cli;
 use crate::client::{Client, Method, Request};
 use crate::commands::Context;
 use crate::commands::follow::{LinePrinter, POLL_INTERVAL, Stop};
 use crate::commands::listing::VhostResource;
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 const COLUMNS: [&str; 7] = [
     "offset",
@@ -66,11 +65,11 @@ pub struct Tail {
     /// Keep printing new messages until interrupted.
     #[arg(long, short)]
     follow: bool,
-    /// Stop following after SECONDS.
-    #[arg(long, value_name = "SECONDS", value_parser = cli::seconds, requires = "follow")]
+    /// Stop following after DURATION.
+    #[arg(long, value_name = "DURATION", value_parser = units::interval, requires = "follow")]
     duration: Option<Duration>,
-    /// Show at most BYTES of each body.
-    #[arg(long, value_name = "BYTES", default_value_t = 1000)]
+    /// Show at most SIZE of each body.
+    #[arg(long, value_name = "SIZE", value_parser = units::size::<u32>, default_value_t = 1000)]
     truncate: u32,
 }
 
@@ -80,9 +79,9 @@ struct Start {
     /// Start at this offset, at `first` or `next`, or at -N for the last N messages.
     #[arg(long, allow_negative_numbers = true)]
     offset: Option<String>,
-    /// Start at the first message that was appended at most SECONDS ago.
-    #[arg(long, value_name = "SECONDS")]
-    newer_than: Option<u32>,
+    /// Start at the first message that was appended at most DURATION ago.
+    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
+    newer_than: Option<Duration>,
 }
 
 /// The query parameter that says where a page starts.
@@ -90,11 +89,11 @@ type Place = (&'static str, String);
 
 impl Start {
     fn place(&self, default_offset: String) -> Place {
-        let Some(seconds) = self.newer_than else {
+        let Some(age) = self.newer_than else {
             return ("offset", self.offset.clone().unwrap_or(default_offset));
         };
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let since = now.saturating_sub(Duration::from_secs(seconds.into()));
+        let since = now.saturating_sub(age);
         ("timestamp_ms", since.as_millis().to_string())
     }
 }

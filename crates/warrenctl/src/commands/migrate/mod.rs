@@ -30,10 +30,9 @@ use warren_model::FeatureLevel;
 
 use super::Context;
 use super::definitions::{change_summary, import_summary, warn_about_losses};
-use crate::cli::seconds;
 use crate::client::{Client, Method, Request, segment};
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 use copies::{Copies, QueueName};
 use definitions::DefinitionsCopy;
 use links::{LinkKind, Links};
@@ -136,11 +135,11 @@ pub struct Finish {
     source: SourceOptions,
     #[command(flatten)]
     skip: SkipOption,
-    /// Wait up to SECONDS for RabbitMQ to become empty and unused [default: do not wait].
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// Wait up to DURATION for RabbitMQ to become empty and unused [default: do not wait].
+    #[arg(long, value_name = "DURATION", value_parser = units::interval)]
     timeout: Option<Duration>,
     /// How long RabbitMQ must stay so. Its statistics lag by up to two collection intervals.
-    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "12")]
+    #[arg(long, value_name = "DURATION", value_parser = units::interval, default_value = "12s")]
     settle: Duration,
 }
 

@@ -13,6 +13,7 @@ use super::Command;
 use crate::cli::Format;
 use crate::commands::{Context, cluster};
 use crate::failure::Failure;
+use crate::units;
 
 /// Additional options of the rabbitmqctl-compatible commands.
 #[derive(Debug, Default, Args)]
@@ -30,7 +31,7 @@ pub struct Options {
     #[arg(long, short, value_name = "NODE")]
     pub(super) node: Option<String>,
     /// Request timeout, like --deadline; for commands that wait, the total time.
-    #[arg(long, short, value_name = "SECONDS", value_parser = crate::cli::seconds)]
+    #[arg(long, short, value_name = "DURATION", value_parser = units::interval)]
     pub timeout: Option<Duration>,
     /// Needed only to reach an Erlang node.
     #[arg(long, short, hide = true)]

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use warren_model::units::Quantity;
 
 use super::columns::ColumnSource::{Field, SameName};
 use super::columns::Listing;
@@ -12,6 +11,7 @@ use super::command::{AllColumns, Columns, QueueInVhost};
 use super::{Context, Options, VhostResource, listing, print_listing, queue};
 use crate::client::{Method, segment};
 use crate::failure::Failure;
+use crate::units;
 
 const SUPER_STREAMS: &str = "stream/super-streams";
 
@@ -146,13 +146,13 @@ pub struct NewSuperStream {
     #[arg(long, alias = "routing-keys", conflicts_with = "partitions")]
     binding_keys: Option<String>,
     /// Maximum size of a partition, such as 20gb.
-    #[arg(long, value_parser = bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = units::size::<u64>)]
     max_length_bytes: Option<u64>,
-    /// Maximum age of messages as an ISO 8601 duration, such as PT10M30S or P7D.
-    #[arg(long, value_parser = iso_seconds)]
-    max_age: Option<u64>,
+    /// Maximum age of messages, such as 7d or P7D.
+    #[arg(long, value_name = "DURATION", value_parser = units::max_age)]
+    max_age: Option<String>,
     /// Size of a segment, such as 500mb.
-    #[arg(long, value_parser = bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = units::size::<u64>)]
     stream_max_segment_size_bytes: Option<u64>,
     /// Placement of the leaders: client-local or balanced.
     #[arg(long)]
@@ -228,7 +228,7 @@ pub fn run(context: &Context, command: &Streams, options: &Options) -> Result<()
 fn add_super_stream(context: &Context, new: &NewSuperStream) -> Result<(), Failure> {
     let settings = [
         ("max-length-bytes", json!(new.max_length_bytes)),
-        ("max-age", json!(new.max_age.map(|age| format!("{age}s")))),
+        ("max-age", json!(new.max_age)),
         (
             "stream-max-segment-size-bytes",
             json!(new.stream_max_segment_size_bytes),
@@ -291,29 +291,4 @@ fn tracking(context: &Context, wanted: &Tracking) -> Result<Vec<Value>, Failure>
         }
     }
     Ok(rows)
-}
-
-fn bytes(text: &str) -> Result<u64, &'static str> {
-    (Quantity::new(text).bytes()).ok_or("expected a size such as 500mb")
-}
-
-/// Parses an ISO 8601 duration. As in RabbitMQ, a month has 30 days and a year 365.
-fn iso_seconds(text: &str) -> Result<u64, &'static str> {
-    const DAY: u64 = 86_400;
-    let sum = |mut rest: &str, units: [(char, u64); 3]| {
-        let mut seconds = 0;
-        for (unit, length) in units {
-            if let Some((count, after)) = rest.split_once(unit) {
-                seconds += u64::from(count.parse::<u32>().ok()?) * length;
-                rest = after;
-            }
-        }
-        rest.is_empty().then_some(seconds)
-    };
-    let seconds = text.strip_prefix('P').and_then(|period| {
-        let (date, time) = period.split_once('T').unwrap_or((period, ""));
-        let date = sum(date, [('Y', 365 * DAY), ('M', 30 * DAY), ('D', DAY)])?;
-        Some(date + sum(time, [('H', 3600), ('M', 60), ('S', 1)])?)
-    });
-    (seconds.filter(|seconds| *seconds > 0)).ok_or("expected a duration such as PT10M30S or P7D")
 }

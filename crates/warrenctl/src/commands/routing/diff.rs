@@ -3,7 +3,7 @@
 //!
 //! The selected node fetches and compares all tables. Only tables at the same applied index must be
 //! equal. While the indexes differ, a difference may be a change that is still being applied, so
-//! the request is retried for up to `--wait` seconds.
+//! the request is retried until `--wait` has passed.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use super::digest::{self, DigestVerdict, compare_digests, verdict_to_result};
 use super::{Context, RETRY_DELAY};
 use crate::client::{Method, Request, Typed};
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 const PATH: &str = "/api/routing/diff";
 /// Response timeout. Comparing large tables that differ takes seconds.
@@ -26,15 +26,15 @@ pub struct Options {
     /// Nodes to compare; defaults to all.
     nodes: Vec<String>,
     /// Maximum time to wait for all nodes to reach the same applied index.
-    #[arg(long, default_value_t = 5, value_name = "SECONDS")]
-    wait: u64,
+    #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = units::duration)]
+    wait: Duration,
 }
 
 /// Runs `routing diff`.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     // Send a cheap request first, so that a hung node fails within the short default timeout.
     context.client.get(digest::PATH, &[])?;
-    let deadline = Instant::now() + Duration::from_secs(options.wait);
+    let deadline = Instant::now() + options.wait;
     let (shown, verdict) = loop {
         let mut response = fetch_diff(context)?;
         if !options.nodes.is_empty() {

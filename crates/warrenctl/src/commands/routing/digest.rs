@@ -13,7 +13,7 @@ use warren_api_types::routing::NodeDigest;
 
 use super::{Context, RETRY_DELAY, diff};
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 /// API path of a node's own digest.
 pub const PATH: &str = "/api/routing/digest";
@@ -22,8 +22,8 @@ pub const PATH: &str = "/api/routing/digest";
 #[derive(Debug, clap::Args)]
 pub struct Options {
     /// Maximum time to wait for all nodes to reach the same applied index.
-    #[arg(long, default_value_t = 5, value_name = "SECONDS")]
-    wait: u64,
+    #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = units::duration)]
+    wait: Duration,
 }
 
 /// Result of one comparison of the nodes' digests.
@@ -43,7 +43,7 @@ pub enum DigestVerdict {
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     // Send a cheap request first, so that a hung node fails within the short default timeout.
     context.client.get(PATH, &[])?;
-    let deadline = Instant::now() + Duration::from_secs(options.wait);
+    let deadline = Instant::now() + options.wait;
     let (rows, verdict) = loop {
         let mut rows = diff::fetch_diff(context)?.body.nodes;
         rows.sort_by(|a, b| a.node.cmp(&b.node));
@@ -105,8 +105,8 @@ pub fn compare_digests(rows: &[NodeDigest]) -> DigestVerdict {
     }
 }
 
-/// Converts a verdict to the command's result. `waited_seconds` is used in the timeout message.
-pub fn verdict_to_result(verdict: DigestVerdict, waited_seconds: u64) -> Result<(), Failure> {
+/// Converts a verdict to the command's result. `waited` is used in the timeout message.
+pub fn verdict_to_result(verdict: DigestVerdict, waited: Duration) -> Result<(), Failure> {
     match verdict {
         DigestVerdict::Equal => Ok(()),
         DigestVerdict::Differ(message) => Err(Failure::Software(format!(
@@ -116,7 +116,8 @@ pub fn verdict_to_result(verdict: DigestVerdict, waited_seconds: u64) -> Result<
             "failed to query {nodes}; no mismatch was found among the nodes that responded"
         ))),
         DigestVerdict::IndexesDiffer => Err(Failure::Unavailable(format!(
-            "the nodes did not reach the same applied index within {waited_seconds} s; a node is lagging or the topology is changing too fast; retry, or increase --wait"
+            "the nodes did not reach the same applied index within {} s; a node is lagging or the topology is changing too fast; retry, or increase --wait",
+            waited.as_secs_f64()
         ))),
     }
 }
@@ -166,7 +167,7 @@ mod tests {
             "a and b have different routing tables at applied index 5"
         );
         assert_eq!(
-            verdict_to_result(DigestVerdict::Differ(message), 5)
+            verdict_to_result(DigestVerdict::Differ(message), Duration::ZERO)
                 .map_err(|failure| failure.exit_code()),
             Err(70)
         );
@@ -183,7 +184,7 @@ mod tests {
             DigestVerdict::Unreachable(_)
         ));
         assert_eq!(
-            verdict_to_result(DigestVerdict::IndexesDiffer, 5)
+            verdict_to_result(DigestVerdict::IndexesDiffer, Duration::from_secs(5))
                 .map_err(|failure| failure.exit_code()),
             Err(69)
         );

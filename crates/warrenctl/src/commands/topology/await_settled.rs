@@ -8,6 +8,7 @@ use warren_api_types::queues::SettledStatus;
 use crate::client::{Client, segment};
 use crate::commands::{Context, cluster};
 use crate::failure::Failure;
+use crate::units;
 
 /// Arguments of `queue await-settled`.
 #[derive(Debug, clap::Args)]
@@ -19,8 +20,8 @@ pub struct AwaitSettled {
     #[arg(long, default_value = "/")]
     vhost: String,
     /// Maximum time to wait for the consumers, after the wait for publishes in flight.
-    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
-    timeout: u32,
+    #[arg(long, default_value = "10m", value_name = "DURATION", value_parser = units::duration)]
+    timeout: Duration,
 }
 
 struct AwaitedQueue<'a> {
@@ -51,7 +52,7 @@ pub fn run(context: &Context, options: &AwaitSettled) -> Result<(), Failure> {
     let mut client = context.client.clone();
     cluster::poll_with_advice(
         context,
-        Duration::from_secs(options.timeout.into()),
+        options.timeout,
         "all earlier messages are finished",
         "`warrenctl queue show` tells whether a queue is paused, lacks consumers or has delayed messages",
         || poll_all(&mut client, &mut queues),

@@ -67,7 +67,7 @@ pub struct Declare {
     #[arg(long)]
     internal: bool,
     /// Optional exchange argument; may be repeated.
-    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::pair)]
+    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::argument)]
     arguments: Vec<(String, Value)>,
 }
 

@@ -80,7 +80,7 @@ pub struct Declare {
     #[arg(long, default_value_t = 0, allow_hyphen_values = true)]
     priority: i64,
     /// Policy key and value; may be repeated.
-    #[arg(long = "set", value_name = "NAME=VALUE", value_parser = arguments::pair, required = true)]
+    #[arg(long = "set", value_name = "NAME=VALUE", value_parser = arguments::setting, required = true)]
     definition: Vec<(String, Value)>,
     /// Only show the changes, and the messages that queues would lose.
     #[arg(long)]

@@ -18,7 +18,7 @@ use crate::commands::listing::{ListOptions, VhostResource};
 use crate::commands::message::{browse, delayed};
 use crate::commands::{Context, arguments, cluster};
 use crate::failure::Failure;
-use crate::output;
+use crate::{output, units};
 
 const COLUMNS: [&str; 11] = [
     "vhost",
@@ -117,7 +117,7 @@ pub struct Declare {
     #[arg(long)]
     auto_delete: bool,
     /// Optional queue argument; may be repeated.
-    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::pair)]
+    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::argument)]
     arguments: Vec<(String, Value)>,
 }
 
@@ -185,8 +185,8 @@ pub struct TransferLeader {
     #[arg(long)]
     wait: bool,
     /// Maximum time to wait.
-    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
-    timeout: u64,
+    #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = units::duration)]
+    timeout: Duration,
 }
 
 const REPLICA_COLUMNS: [&str; 4] = ["node", "state", "last_index", "draining"];
@@ -245,7 +245,7 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
         }
         Err(failure) => return Err(failure),
     }
-    cluster::poll_until(context, Duration::from_secs(options.timeout), &goal, || {
+    cluster::poll_until(context, options.timeout, &goal, || {
         let leader = status()?.body.replicas.leader;
         Ok((leader.as_ref() != Some(node))
             .then(|| format!("{} is still the leader", output::cell_of(&leader))))

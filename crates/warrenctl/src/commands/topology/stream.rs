@@ -149,7 +149,7 @@ pub struct DeclareSuper {
     #[arg(long, value_name = "KEYS", conflicts_with = "partitions")]
     binding_keys: Option<String>,
     /// Setting of the partitions, such as max-age; may be repeated.
-    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = arguments::pair)]
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = arguments::setting)]
     settings: Vec<(String, Value)>,
 }
 

@@ -16,7 +16,7 @@ pub struct Update {
     #[command(flatten)]
     pub(super) object: VhostResource,
     /// Argument to add or change; may be repeated.
-    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::pair)]
+    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = arguments::argument)]
     arguments: Vec<(String, Value)>,
     /// Argument to remove; may be repeated.
     #[arg(long, value_name = "NAME")]
