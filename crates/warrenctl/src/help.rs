@@ -1,5 +1,5 @@
 //! The layout of `--help`: the top-level commands grouped by task, and the global options under
-//! their own heading.
+//! their own heading. A subcommand's short help, `-h`, omits the global options.
 //!
 //! A new top-level command needs an entry in [`GROUPS`]; a test fails without it. The
 //! rabbitmqctl-compatible commands are too many for one screen, so only `warrenctl help all` lists
@@ -7,6 +7,8 @@
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
+
+use clap::error::ErrorKind;
 
 /// The headings of the top-level help, each with its commands.
 const GROUPS: &[(&str, &[&str])] = &[
@@ -67,6 +69,8 @@ const MORE_COMMANDS: &str =
     "rabbitmqctl's commands work too, such as list_queues, add_user and set_policy.
 Run `warrenctl help all` to list them, and `warrenctl COMMAND --help` for details and an example.";
 
+const MORE_OPTIONS: &str = "Use --help to see the global options too, such as --url and --output.";
+
 /// Returns whether the command line is `warrenctl help all`.
 pub fn wants_all_commands(words: &[OsString]) -> bool {
     matches!(words, [_, help, all] if help == "help" && all == "all")
@@ -93,6 +97,30 @@ pub fn complete(command: clap::Command) -> clap::Command {
             Some(_) | None => group,
         }
     })
+}
+
+/// If `error` is the short help of a subcommand, returns it without the global options.
+///
+/// Clap's `hide_short_help` would also hide them at the top level, and would switch every `--help`
+/// to a layout with three lines for each option.
+pub fn shorten(error: clap::Error, root: fn() -> clap::Command, words: &[OsString]) -> clap::Error {
+    fn add_hint(command: clap::Command) -> clap::Command {
+        let example = command.get_after_help().cloned().unwrap_or_default();
+        command
+            .after_help(format!("{MORE_OPTIONS}\n\n{example}"))
+            .mut_subcommands(add_hint)
+    }
+    let is_short = error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+        || error.kind() == ErrorKind::DisplayHelp && words.iter().any(|word| word == "-h");
+    if !is_short {
+        return error;
+    }
+    let root = root();
+    let global = root.get_arguments().filter(|arg| arg.is_global_set());
+    // A subcommand's own definition of a global option replaces the inherited one.
+    let hidden: Vec<_> = global.map(|arg| arg.clone().hide(true)).collect();
+    let root = root.mut_subcommands(|noun| add_hint(noun.args(&hidden)));
+    root.try_get_matches_from(words).err().unwrap_or(error)
 }
 
 /// Replaces the flat list of top-level commands with [`GROUPS`].
@@ -156,6 +184,25 @@ mod tests {
             help.lines().all(|line| line.chars().count() <= 120),
             "{help}"
         );
+    }
+
+    #[test]
+    fn only_short_help_of_subcommand_omits_global_options() {
+        for (line, is_short) in [
+            ("warrenctl -h", false),
+            ("warrenctl queue list --help", false),
+            ("warrenctl help queue", false),
+            ("warrenctl queue", true),
+            ("warrenctl queue list -o json -h", true),
+            ("warrenctl list_queues -h", true),
+        ] {
+            let words: Vec<_> = line.split(' ').map(OsString::from).collect();
+            let error = cli::command().try_get_matches_from(&words).err();
+            let help = error.map(|error| shorten(error, cli::command, &words).to_string());
+            let help = help.unwrap_or_default();
+            assert_eq!(help.contains("--profile <"), !is_short, "{help}");
+            assert_eq!(help.contains(MORE_OPTIONS), is_short, "{help}");
+        }
     }
 
     #[test]

@@ -44,7 +44,8 @@ fn main() -> ExitCode {
     let words = commands::rabbitmqctl::normalize_command_line(&command, words, is_set);
     let words = cli::normalize(&command, words);
     let matches = command
-        .try_get_matches_from(words)
+        .try_get_matches_from(&words)
+        .map_err(|error| help::shorten(error, cli::command, &words))
         .map_err(cli::rank_suggestions);
     let parsed = matches.and_then(|matches| {
         let verb = verb(&matches).to_owned();
