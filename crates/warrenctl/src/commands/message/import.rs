@@ -1,12 +1,12 @@
-//! `warrenctl message import`: appends the messages of an offline export to their queues.
+//! `warrenctl message import`: appends the messages in a file to their queues.
 //!
 //! The file is streamed, in batches of consecutive lines for one queue. A batch is sent only after
 //! the previous one was accepted, so the order is kept and a failed import can resume at its batch.
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
-use std::path::PathBuf;
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -21,9 +21,15 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Arguments of `message import`.
 #[derive(Debug, clap::Args)]
 pub struct Import {
-    /// The file that `warren export` or `message consume -o json` wrote.
+    /// The file that `warren export` or `message consume -o json` wrote, or - for standard input.
     file: PathBuf,
-    /// Skip the first LINES messages, to resume an import that failed.
+    /// Append all messages to this queue instead of the ones that the file names.
+    #[arg(long)]
+    queue: Option<String>,
+    /// Use this virtual host instead of the ones that the file names.
+    #[arg(long)]
+    vhost: Option<String>,
+    /// Skip this many lines, to resume an import that failed.
     #[arg(long, value_name = "LINES", default_value_t = 0)]
     skip: usize,
 }
@@ -35,12 +41,14 @@ struct Batch {
     queue: String,
     rows: Vec<Value>,
     bytes: usize,
+    last_line: usize,
 }
 
 /// The progress of an import.
 #[derive(Default)]
 struct Imported {
     messages: usize,
+    last_line: usize,
     queues: BTreeSet<String>,
 }
 
@@ -54,7 +62,7 @@ pub fn run(context: &Context, options: &Import) -> Result<(), Failure> {
         output::write_status(&format!(
             "imported {}; resume with --skip {}",
             output::count(imported.messages, "message"),
-            options.skip + imported.messages
+            imported.last_line
         ));
     }
     result?;
@@ -76,11 +84,13 @@ fn import_lines(
 ) -> Result<(), Failure> {
     let name = options.file.display();
     let unreadable = |error| Failure::Input(format!("failed to read {name}: {error}"));
-    let lines = BufReader::new(File::open(&options.file).map_err(unreadable)?).lines();
+    let lines = open(&options.file)
+        .and_then(warren_text::lines)
+        .map_err(unreadable)?;
+    let mut lines = lines.zip(1usize..).skip(options.skip);
     let mut batch = Batch::default();
-    for (line, number) in lines.zip(1usize..).skip(options.skip) {
-        let line = line.map_err(unreadable)?;
-        let (queue, row) = parse_line(&line).map_err(|reason| {
+    while let Some((line, number)) = next_message(&mut lines).map_err(unreadable)? {
+        let (queue, row) = parse_line(&line, options).map_err(|reason| {
             Failure::Data(format!(
                 "line {number} of {name} is not an exported message: {reason}"
             ))
@@ -90,9 +100,40 @@ fn import_lines(
         }
         batch.queue = queue;
         batch.bytes += line.len();
+        batch.last_line = number + line.matches('\n').count();
         batch.rows.push(row);
     }
     send(context, batch, imported)
+}
+
+fn open(file: &Path) -> io::Result<Box<dyn BufRead>> {
+    if file == Path::new("-") {
+        return Ok(Box::new(io::stdin().lock()));
+    }
+    Ok(Box::new(BufReader::new(File::open(file)?)))
+}
+
+/// Returns the text of the next message and the number of its first line. A message has one line,
+/// unless a program such as `jq` has indented it.
+fn next_message(
+    mut lines: impl Iterator<Item = (io::Result<String>, usize)>,
+) -> io::Result<Option<(String, usize)>> {
+    let first = lines.find(|(line, _)| !line.as_ref().is_ok_and(|text| text.trim().is_empty()));
+    let Some((text, number)) = first else {
+        return Ok(None);
+    };
+    let mut text = text?;
+    if text.trim() == "{" {
+        let end = text.trim_end().replace('{', "}");
+        for (line, _) in lines {
+            let line = line?;
+            text.extend(["\n", line.as_str()]);
+            if line.starts_with(&end) {
+                break;
+            }
+        }
+    }
+    Ok(Some((text, number)))
 }
 
 /// Why a line is not an exported message.
@@ -100,27 +141,40 @@ fn import_lines(
 enum LineError {
     #[error(transparent)]
     NotJson(#[from] serde_json::Error),
-    #[error("it has no {0}")]
+    #[error("expected one JSON object for each message")]
+    NotObject,
+    #[error("it has no {0}; add one, or use --{0}")]
     MissingField(&'static str),
+    #[error("its payload is shorter than payload_bytes; export it again with a larger --truncate")]
+    Truncated,
 }
 
 /// Returns the API path of a line's queue, and its message.
-fn parse_line(line: &str) -> Result<(String, Value), LineError> {
+fn parse_line(line: &str, options: &Import) -> Result<(String, Value), LineError> {
     let mut row: Value = serde_json::from_str(line)?;
-    if let Some(fields) = row.as_object_mut() {
-        // The node ignores this copy of the message, which could exceed the size limit of a request.
-        fields.remove(super::amqp10::SECTIONS);
+    let fields = row.as_object_mut().ok_or(LineError::NotObject)?;
+    // The node ignores this copy of the message, which could exceed the size limit of a request.
+    fields.remove(super::amqp10::SECTIONS);
+    let queue = options.queue.as_deref().or(row["queue"].as_str());
+    let queue = queue.ok_or(LineError::MissingField("queue"))?;
+    let vhost = options.vhost.as_deref().or(row["vhost"].as_str());
+    let vhost = vhost.or(options.queue.is_some().then_some("/"));
+    let vhost = vhost.ok_or(LineError::MissingField("vhost"))?;
+    // Exports name their queue and are complete, so a shorter payload there is an edit. The other
+    // commands that print messages shorten long bodies.
+    if row["queue"].is_null() && row["payload_bytes"].as_u64() > Some(payload_len(&row) as u64) {
+        return Err(LineError::Truncated);
     }
-    let name = |key| {
-        row[key]
-            .as_str()
-            .map(segment)
-            .ok_or(LineError::MissingField(key))
-    };
-    Ok((
-        format!("/api/queues/{}/{}", name("vhost")?, name("queue")?),
-        row,
-    ))
+    let path = format!("/api/queues/{}/{}", segment(vhost), segment(queue));
+    Ok((path, row))
+}
+
+fn payload_len(row: &Value) -> usize {
+    let payload = row["payload"].as_str().unwrap_or_default();
+    match row["payload_encoding"] == "base64" {
+        true => payload.trim_end_matches('=').len() * 3 / 4,
+        false => payload.len(),
+    }
 }
 
 fn send(context: &Context, batch: Batch, imported: &mut Imported) -> Result<(), Failure> {
@@ -132,6 +186,7 @@ fn send(context: &Context, batch: Batch, imported: &mut Imported) -> Result<(), 
         );
         context.client.send(Method::Post, &path, Some(&body))?;
         imported.messages += count;
+        imported.last_line = batch.last_line;
         imported.queues.insert(batch.queue);
     }
     Ok(())

@@ -54,7 +54,7 @@ Example: warrenctl message peek orders --header tenant=acme --body-contains refu
         after_help = "Example: warrenctl message delete orders --message-id order-1042 --yes"
     )]
     Delete(browse::Delete),
-    /// Append the messages that `warren export` wrote to their queues, which must exist.
+    /// Append the messages in a file to their queues, which must exist.
     #[command(after_help = "Example: warrenctl message import export/messages.jsonl")]
     Import(import::Import),
     /// Delete all ready messages from a queue.
