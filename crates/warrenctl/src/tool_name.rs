@@ -23,6 +23,10 @@ pub fn default_timeout() -> Option<Duration> {
 
 /// Returns whether the program runs as one of RabbitMQ's tools.
 pub fn is_rabbitmq_tool() -> bool {
-    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
-    RABBITMQ_TOOLS.iter().any(|name| program.ends_with(name))
+    RABBITMQ_TOOLS.into_iter().any(runs_as)
+}
+
+/// Returns whether the program was started under this name.
+pub fn runs_as(name: &str) -> bool {
+    PathBuf::from(std::env::args_os().next().unwrap_or_default()).ends_with(name)
 }

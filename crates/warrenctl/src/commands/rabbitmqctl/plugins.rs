@@ -16,7 +16,7 @@ use warren_rabbitmq_conf::Plugins as PluginSet;
 use super::{Context, probes};
 use crate::failure::Failure;
 use crate::local_node::paths;
-use crate::tool_name::is_rabbitmq_tool;
+use crate::tool_name::{is_rabbitmq_tool, runs_as};
 
 /// What a missing `enabled_plugins` stands for.
 const DEFAULTS: [&str; 2] = ["rabbitmq_management", "rabbitmq_prometheus"];
@@ -145,12 +145,19 @@ pub fn run(context: &Context, command: &Plugins) -> Result<(), Failure> {
 }
 
 fn list(context: &Context, options: &List) -> Result<(), Failure> {
-    let state = State::read(context, false, false)?;
     let mut names = BTreeSet::from_iter(PluginSet::supported());
     names.retain(|name| options.pattern.is_match(name));
     if names.is_empty() {
-        context.print_status(&format!("no plugin matches '{}'", options.pattern));
+        let problem = format!("no plugin matches '{}'", options.pattern);
+        if !runs_as("rabbitmq-plugins") {
+            let noun = listable_noun(options.pattern.as_str()).unwrap_or_else(|| "NOUN".to_owned());
+            return Err(Failure::Usage(format!(
+                "`list` lists plugins, and {problem}; try `warrenctl {noun} list`"
+            )));
+        }
+        context.print_status(&problem);
     }
+    let state = State::read(context, false, false)?;
     let (mut rows, mut text) = (Vec::new(), String::new());
     for name in names {
         let is_running = state.is_running(name) == Some(true);
@@ -164,6 +171,15 @@ fn list(context: &Context, options: &List) -> Result<(), Failure> {
         text.extend([if options.minimal { "" } else { mark }, name, "\n"]);
     }
     context.print_text(&json!({"plugins": rows}), || text)
+}
+
+/// Returns the command that somebody who types rabbitmqadmin's `list queues` is looking for.
+fn listable_noun(plural: &str) -> Option<String> {
+    let name = plural.replace('_', "-").replace("ies", "y");
+    let root = crate::cli::command();
+    let noun = root.find_subcommand(name.trim_end_matches('s'))?;
+    noun.find_subcommand("list")
+        .map(|_| noun.get_name().to_owned())
 }
 
 fn apply(context: &Context, change: Change, names: &[String], mode: &Mode) -> Result<(), Failure> {
