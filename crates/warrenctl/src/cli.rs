@@ -232,7 +232,7 @@ pub enum Noun {
     /// Manage queues.
     #[command(subcommand)]
     Queue(queue::Verb),
-    /// Inspect, read and truncate streams, and manage their stored offsets.
+    /// Manage and read streams and their stored offsets.
     #[command(subcommand)]
     Stream(stream::Verb),
     /// Manage super streams, which are partitioned streams.

@@ -87,7 +87,7 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
                 | Consumers(_) => true,
                 // It has `--follow` instead, and handles the signal that would end `--watch`.
                 Tail(_) => false,
-                SetOffset(_) | DeleteOffset(_) | Truncate(_) => false,
+                Declare(_) | Delete(_) | SetOffset(_) | DeleteOffset(_) | Truncate(_) => false,
             }
         }
         Noun::SuperStream(verb) => {

@@ -1,11 +1,11 @@
-//! `warrenctl stream`: shows consumer lag, truncates streams, and manages stored offsets and super
-//! streams. A single stream is declared and deleted with `warrenctl queue`.
+//! `warrenctl stream`: manages streams, their stored offsets and super streams.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
 use warren_api_types::queues::{Stream, StreamClients, Truncated};
 
 use crate::client::{Method, Request, segment};
+use crate::commands::links::backlog::Links;
 use crate::commands::listing::{self, ListOptions, VhostResource};
 use crate::commands::message::stream as messages;
 use crate::commands::{Context, arguments};
@@ -58,6 +58,12 @@ pub enum Verb {
     /// Show a stream with its consumers, stored offsets and publishers.
     #[command(after_help = "Example: warrenctl stream show events")]
     Show(VhostResource),
+    /// Declare a stream; an equivalent existing stream is left unchanged.
+    #[command(after_help = "Example: warrenctl stream declare events --argument x-max-age=7D")]
+    Declare(Declare),
+    /// Delete a stream, its messages and its stored offsets.
+    #[command(after_help = "Example: warrenctl stream delete events --yes")]
+    Delete(VhostResource),
     /// Show a stream's messages from an offset or a time.
     #[command(
         visible_alias = "browse",
@@ -104,6 +110,16 @@ pub enum SuperVerb {
     /// Delete a super stream, its partitions and their messages.
     #[command(after_help = "Example: warrenctl super-stream delete invoices --yes")]
     Delete(VhostResource),
+}
+
+/// Arguments of `stream declare`.
+#[derive(Debug, clap::Args)]
+pub struct Declare {
+    #[command(flatten)]
+    stream: VhostResource,
+    /// Optional queue argument, such as x-max-age, with or without x-; may be repeated.
+    #[arg(long = "argument", visible_alias = "set", value_name = "NAME=VALUE", value_parser = arguments::setting)]
+    arguments: Vec<(String, Value)>,
 }
 
 /// Arguments that identify a stored offset.
@@ -170,6 +186,8 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "streams", options, &COLUMNS, &["arguments"]),
         Verb::Show(stream) => context.show(&stream.path("streams")),
+        Verb::Declare(options) => declare(context, options),
+        Verb::Delete(stream) => delete(context, stream),
         Verb::Peek(options) => messages::peek(context, options),
         Verb::Tail(options) => messages::tail(context, options),
         Verb::Lag(stream) => print_clients(context, stream, &CONSUMER_COLUMNS, |all| {
@@ -203,6 +221,38 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Truncate(options) => truncate(context, options),
     }
+}
+
+fn declare(context: &Context, options: &Declare) -> Result<(), Failure> {
+    let mut all = json!({"x-queue-type": "stream"});
+    for (name, value) in &options.arguments {
+        // `super-stream declare` takes the same settings without the prefix.
+        all[format!("x-{}", name.trim_start_matches("x-"))] = value.clone();
+    }
+    if all["x-queue-type"] != "stream" {
+        return Err(Failure::Usage(
+            "use `warrenctl queue declare` for other queue types".to_owned(),
+        ));
+    }
+    let body = json!({"durable": true, "arguments": all});
+    let done = format!("stream '{}' declared", options.stream.name);
+    context.send_change(
+        Method::Put,
+        &options.stream.path("queues"),
+        Some(&body),
+        &done,
+    )
+}
+
+fn delete(context: &Context, stream: &VhostResource) -> Result<(), Failure> {
+    // This fails for a queue of another type, which the deletion would accept.
+    context.client.get(&stream.path("streams"), &[])?;
+    let VhostResource { name, vhost } = stream;
+    Links::OfQueue(name).warn_of_deletion(context, vhost)?;
+    context.confirm(&format!(
+        "Delete stream '{name}' in vhost '{vhost}' and its messages"
+    ))?;
+    context.delete_resource(&stream.path("queues"), &format!("stream '{name}'"))
 }
 
 /// Prints one of the lists in a stream's details.
