@@ -163,7 +163,7 @@ def test_what_warren_does_otherwise_is_said(cluster):
     flags = cluster.run("list_feature_flags")
     assert flags.stdout.split()[:2] == ["name", "state"] and "quorum_queue\tenabled" in flags.stdout and "cluster status" in flags.stderr
     assert "no feature flags" in cluster.run("enable_feature_flag", "all").stderr
-    for command, said in ((("join_cluster", "rabbit@node1", "--ram"), "warrenctl cluster prepare-join"), (("stop_app",), "drain"), (("environment",), "--config"),
+    for command, said in ((("join_cluster", "rabbit@node1", "--ram"), "warrenctl cluster prepare-join"), (("stop_app",), "prepare-stop"), (("environment",), "--config"),
                           (("start_app",), "revive"), (("reset",), "forget")):
         result = cluster.run(*command, check=False)
         assert result.returncode == USAGE and said in result.stderr, result

@@ -292,7 +292,7 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             "a node joins automatically when it starts; write its configuration with `warrenctl cluster prepare-join NAME --address HOST:PORT --out FILE`",
         ),
         Command::StopApp => unsupported(
-            "to stop a node, run `warrenctl cluster drain NODE --wait`, then stop the process with SIGTERM or `systemctl stop`",
+            "to stop a node, run `warrenctl cluster prepare-stop` on it, then stop the process with SIGTERM or `systemctl stop`",
         ),
         Command::StartApp => unsupported(
             "to start a node, run `warren --config FILE`; if it was drained, also run `warrenctl cluster revive NODE --wait`",
