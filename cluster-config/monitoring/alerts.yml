@@ -16,6 +16,30 @@ groups:
           summary: "{{ $labels.instance }} is not responding"
           description: "The other nodes keep serving while a majority is up. Check the node's log, and run `warrenctl cluster status` on another node to see its state."
 
+      # Service discovery drops a pod that is Pending, so it has no `up` series.
+      - alert: WarrenMembersDown
+        expr: warren_ring_members - warren_ring_members_up > 0 and warren_raft_is_leader == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that {{ $value }} members of its cluster are down"
+          description: "Run `warrenctl cluster status` to find them. On Kubernetes, look for pods that are Pending."
+
+      # Fires if none of the targets that were in a cluster in the last week reports now. The last
+      # term covers a Prometheus that has lost its history in the same outage.
+      - alert: WarrenClusterDown
+        expr: |
+          group by (namespace, rabbitmq_cluster, rabbitmq_cluster_permanent_id) (
+            last_over_time(rabbitmq_identity_info{rabbitmq_cluster_permanent_id!=""}[7d]) and on (job, instance) last_over_time(warren_links[7d])
+          )
+          unless on (rabbitmq_cluster_permanent_id) (last_over_time(rabbitmq_identity_info[7d]) and on (job, instance) warren_links)
+          or on () absent(warren_links)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No Warren node{{ with $labels.rabbitmq_cluster }} of cluster {{ . }}{{ end }} reports metrics"
+          description: "Check that the nodes run and that Prometheus lists them as targets. On Kubernetes, look for pods that are Pending. If you have retired the cluster, silence this alert for a week."
+
       - alert: WarrenNodeDoesNotRoute
         expr: warren_lease_held == 0
         for: 1m

@@ -21,8 +21,15 @@ ALERTS = REPOSITORY / "cluster-config/monitoring/alerts.yml"
 DAY = 24 * 60 * 60
 
 
-def check(directory: Path, series: dict[str, str], firing: set[tuple[str, str]]) -> None:
+def member(instance: str, cluster: str, values: str) -> dict[str, str]:
+    target = f'job="mq", instance="{instance}"'
+    return {f"warren_links{{{target}}}": values, f'rabbitmq_identity_info{{{target}, rabbitmq_cluster_permanent_id="{cluster}"}}': values}
+
+
+def check(directory: Path, series: dict[str, str], firing: set[tuple[str, str]], has_other_cluster: bool = True) -> None:
     """Asserts which alerts fire for which instances after ten minutes of the given series."""
+    if has_other_cluster:
+        series = series | member("healthy", "other", "1x11")
     samples = [{"labels": f'{{alertname="{alert}", instance="{instance}"}}'.replace(', instance=""', ""), "value": 1} for alert, instance in firing]
     query = 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
     test = {
@@ -48,8 +55,26 @@ def test_dead_node_alerts_in_job_shared_with_other_programs(tmp_path: Path) -> N
         f"warren_ring_members_up{survivor}": "3 2x10",
         f"warren_raft_is_leader{survivor}": "1x11",
     }
-    firing = {("WarrenNodeDown", "c"), ("WarrenLinksMissing", "a"), ("WarrenQuorumCritical", "a")}
+    firing = {("WarrenNodeDown", "c"), ("WarrenLinksMissing", "a"), ("WarrenQuorumCritical", "a"), ("WarrenMembersDown", "a")}
     check(tmp_path, series, firing)
+
+
+@pytest.mark.parametrize("has_other_cluster", [True, False])
+def test_cluster_that_leaves_discovery_alerts(tmp_path: Path, has_other_cluster: bool) -> None:
+    series = member("a", "gone", "1 1 stale") | member("b", "gone", "1 stale")
+    check(tmp_path, series, {("WarrenClusterDown", "")}, has_other_cluster)
+
+
+def test_outage_alerts_without_history(tmp_path: Path) -> None:
+    check(tmp_path, {}, {("WarrenClusterDown", "")}, has_other_cluster=False)
+
+
+def test_planned_changes_of_targets_raise_no_alert(tmp_path: Path) -> None:
+    series = member("old-address", "moved", "1 stale") | member("new-address", "moved", "_ _ 1x9")
+    series |= member("reinstalled", "first", "1 stale") | member("reinstalled", "second", "_ _ 1x9")
+    series |= member("never-joined", "", "1 stale")
+    series['rabbitmq_identity_info{job="mq", instance="rabbit", rabbitmq_cluster_permanent_id="migrated"}'] = "1 stale"
+    check(tmp_path, series, set())
 
 
 def test_leader_of_one_cluster_does_not_hide_outage_of_another(tmp_path: Path) -> None:
