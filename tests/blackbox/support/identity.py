@@ -85,6 +85,7 @@ class WebService:
         self.respond = respond
         self.requests: list[tuple[str, str, dict[str, str]]] = []
         self.authorizations: list[str] = []
+        self.origins: list[str | None] = []
         service = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -94,6 +95,7 @@ class WebService:
                 parameters = dict(parse_qsl(form or query, keep_blank_values=True))
                 service.requests.append((self.command, path, parameters))
                 service.authorizations += self.headers.get_all("Authorization", [])
+                service.origins.append(self.headers["Origin"])
                 result = service.respond(path, parameters)
                 status, body, *headers = result if isinstance(result, tuple) else (200, result)
                 body = (body if isinstance(body, str) else json.dumps(body)).encode()

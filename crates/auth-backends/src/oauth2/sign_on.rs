@@ -153,11 +153,14 @@ impl OpenIdSignOn {
     ) -> Result<(u16, Value), BackendError> {
         let id = &self.section.client_id;
         let Some(secret) = &self.section.client_secret else {
-            // Entra ID serves a public client only if the request has its registered origin.
-            let header = Some(("Origin", origin));
-            return self
-                .post(endpoint, form.with("client_id", id), header)
-                .await;
+            // Entra ID requires the origin of a single-page application, and refuses that of other
+            // clients. Keycloak responds with 403 unless the client's web origins list it.
+            let (form, header) = (form.with("client_id", id), Some(("Origin", origin)));
+            let (status, body) = self.post(endpoint, form.clone(), header).await?;
+            if !is_client_refused(status, &body) {
+                return Ok((status, body));
+            }
+            return self.post(endpoint, form, None).await;
         };
         let methods = self.auth_methods().await?;
         if methods.contains(&ClientSecretBasic) {
@@ -165,9 +168,7 @@ impl OpenIdSignOn {
             let value = format!("Basic {}", STANDARD.encode(credentials));
             let header = Some(("Authorization", value));
             let (status, body) = self.post(endpoint, form.clone(), header).await?;
-            let error = body["error"].as_str().unwrap_or_default();
-            let is_client_refused = status == 401 || CLIENT_ERRORS.contains(&error);
-            if !is_client_refused || !methods.contains(&ClientSecretPost) {
+            if !is_client_refused(status, &body) || !methods.contains(&ClientSecretPost) {
                 return Ok((status, body));
             }
         }
@@ -231,6 +232,12 @@ impl SingleSignOn for OpenIdSignOn {
     ) -> BoxFuture<'a, Result<SignOnTokens, BackendError>> {
         Box::pin(self.request_tokens(ui_url, grant))
     }
+}
+
+/// Returns whether a response refuses the way in which the client identified itself, not the grant.
+fn is_client_refused(status: u16, body: &Value) -> bool {
+    let error = body["error"].as_str().unwrap_or_default();
+    error != "invalid_grant" && (matches!(status, 401 | 403) || CLIENT_ERRORS.contains(&error))
 }
 
 /// Checks the form of the UI's URL. The provider checks that it is registered.
