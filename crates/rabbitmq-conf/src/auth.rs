@@ -91,6 +91,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 const NO_GROUPS: &str = "LDAP users have no tags or permissions until you map their groups to scopes in auth.ldap.groups.";
 const ONE_ACCOUNT: &str = "Warren has one LDAP service account. The account of auth_ldap.dn_lookup_bind also searches for groups.";
+const ISSUER_CHECK: &str = "Unlike RabbitMQ, Warren checks a token's issuer (iss) against auth.oauth2.issuer. It accepts both the v1.0 and the v2.0 issuer of an Entra ID tenant. Add other issuers or tenants to auth.oauth2.accepted_issuers.";
+const TOKEN_CHECKS: &str = "Warren refuses a token that names no user or is not valid yet (nbf), and one without an expiry time (exp) unless auth.oauth2.require_exp is false. Check a token with `warrenctl auth explain --token-stdin`.";
 
 impl Conversion {
     pub(crate) fn convert_auth(&mut self) -> Result<(), Error> {
@@ -250,6 +252,10 @@ impl Conversion {
             self.set("auth.disable_basic_auth", true);
         }
         self.convert_discovery(&mut section);
+        if section.contains_key("issuer") {
+            self.notes.push(ISSUER_CHECK);
+        }
+        self.notes.push(TOKEN_CHECKS);
         Ok(section)
     }
 

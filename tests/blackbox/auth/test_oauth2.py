@@ -218,6 +218,45 @@ def test_single_sign_on_works_for_client_registered_with_secret_in_form(tmp_path
             assert provider.authorizations == ["Basic dWk6czNjcmV0"] * (attempts - 1)
 
 
+def test_converted_configuration_accepts_discovered_issuers_and_both_entra_versions(tmp_path):
+    v2, adfs = "https://login.microsoftonline.com/ours/v2.0", "http://example.com/adfs/services/trust"
+    with Provider() as provider:
+        provider.respond = lambda path, _: provider.document(path, _) | {"issuer": v2, "access_token_issuer": adfs}
+        (tmp_path / "rabbitmq.conf").write_text(
+            f"auth_backends.1 = internal\nauth_backends.2 = oauth2\nauth_oauth2.resource_server_id = warren\nauth_oauth2.issuer = {provider.url}\n"
+            "auth_oauth2.discovery_endpoint_params.appid = warren\n"
+        )
+        converted = warrenctl(None, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout
+        with node_from_file(tmp_path, converted) as node:
+            for issuer in ("https://sts.windows.net/ours/", v2, adfs, provider.url):
+                assert logs_in(node, "", KEY.token(iss=issuer)), issuer
+            assert "accepted_issuers" in last_details(explain(node, token=KEY.token(iss="https://sts.windows.net/theirs/")))
+    assert "(iss)" in converted and "(nbf)" in converted
+
+
+def test_public_client_signs_on_whether_provider_requires_or_refuses_origin(tmp_path):
+    issued, invalid = {"access_token": "issued"}, (400, {"error": "invalid_request"})
+    # For each code, the responses with and without an origin, and the number of requests.
+    cases = {
+        "entra-single-page": (issued, invalid, 1),
+        "entra-native": (invalid, issued, 2),
+        "keycloak": ((403, {"error": "Invalid origin"}), issued, 2),
+        "expired": ((403, {"error": "invalid_grant"}), issued, 1),
+    }
+
+    def respond(path, form):
+        if path == "/token":
+            return cases[form["code"]][provider.origins[-1] is None]
+        return {"jwks_uri": f"{provider.url}/keys", "token_endpoint": f"{provider.url}/token"}
+
+    with WebService(respond) as provider, node_with(tmp_path, OAUTH2 | {"auth.oauth2.issuer": provider.url, "auth.sso.client_id": "ui"}) as node:
+        ui_url = f"http://{HOST}:{node.http}/"
+        for code, (_, _, attempts) in cases.items():
+            provider.requests.clear()
+            response = requests.post(f"{ui_url}api/auth/sso/token", json={"ui_url": ui_url, "code": code, "verifier": "v"}, timeout=30)
+            assert (response.ok, len(provider.asked("/token"))) == (code != "expired", attempts), code
+
+
 def test_unknown_key_ids_cause_few_fetches_and_delay_no_other_login(tmp_path):
     with Provider() as provider, node_with(tmp_path, OAUTH2 | {"auth.timeout_ms": "60s", "auth.oauth2.jwks_uri": f"{provider.url}/keys"}) as node:
         started = time.monotonic()

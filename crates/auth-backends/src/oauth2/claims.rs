@@ -1,6 +1,7 @@
 //! Checks the claims of a token whose signature is valid, and derives the user's name, tags and
 //! permissions from them as RabbitMQ does.
 
+use super::issuer;
 use super::token::Claims;
 use crate::config::Oauth2Section;
 use crate::{NAME_BYTES_MAX, excerpt};
@@ -20,7 +21,7 @@ const NAME_CLAIMS: [&str; 2] = ["sub", "client_id"];
 /// Why a token's claims are refused.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClaimError {
-    #[error("the token's issuer (iss) is '{found}', not '{}'", accepted.join("' or '"))]
+    #[error("the token's issuer (iss) is '{found}', not '{}'; if you trust it, add it to auth.oauth2.accepted_issuers", accepted.join("' or '"))]
     Issuer {
         found: String,
         accepted: Vec<String>,
@@ -60,9 +61,14 @@ impl ClaimRules {
     }
 
     /// Returns the identity that the claims grant. `now` is the time since the Unix epoch.
-    pub(super) fn identity(&self, claims: &Claims, now: Duration) -> Result<Identity, ClaimError> {
+    pub(super) fn identity(
+        &self,
+        claims: &Claims,
+        discovered_issuers: &[String],
+        now: Duration,
+    ) -> Result<Identity, ClaimError> {
         let mut notes = Vec::new();
-        notes.extend(self.check_issuer(claims)?);
+        notes.extend(self.check_issuer(claims, discovered_issuers)?);
         notes.extend(self.check_audience(claims)?);
         let expires_at_ms = self.check_lifetime(claims, now)?;
         let (claim, name) = self.user_name(claims)?;
@@ -78,13 +84,18 @@ impl ClaimRules {
         })
     }
 
-    fn check_issuer(&self, claims: &Claims) -> Result<Option<String>, ClaimError> {
+    fn check_issuer(
+        &self,
+        claims: &Claims,
+        discovered: &[String],
+    ) -> Result<Option<String>, ClaimError> {
         let accepted = self
             .section
             .issuer
             .iter()
-            .chain(&self.section.accepted_issuers);
-        let accepted: Vec<_> = accepted
+            .chain(&self.section.accepted_issuers)
+            .chain(discovered);
+        let accepted: BTreeSet<_> = accepted
             .map(|issuer| issuer.trim_end_matches('/'))
             .collect();
         if accepted.is_empty() {
@@ -94,7 +105,7 @@ impl ClaimRules {
             .get("iss")
             .and_then(Value::as_str)
             .unwrap_or_default();
-        if accepted.contains(&issuer.trim_end_matches('/')) {
+        if accepted.iter().any(|known| issuer::is_same(known, issuer)) {
             return Ok(Some(format!("the issuer '{issuer}' is accepted")));
         }
         Err(ClaimError::Issuer {

@@ -5,6 +5,7 @@
 //! Nothing in a token is trusted before its signature is verified, and URLs in it are never used.
 
 mod claims;
+mod issuer;
 mod key;
 mod key_set;
 mod provider;
@@ -107,7 +108,8 @@ impl Oauth2Backend {
             }
         }
         let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let identity = self.rules.identity(&token.claims, now);
+        let discovered = self.provider.discovered_issuers();
+        let identity = self.rules.identity(&token.claims, &discovered, now);
         let mut identity = identity.map_err(|error| Refused(error.to_string()))?;
         let note = format!("the {algorithm} signature matches key '{key_id}'");
         identity.notes.insert(0, note);

@@ -4,6 +4,7 @@ use crate::PROVIDER_POOL_SIZE;
 use crate::cache::Cache;
 use crate::config::{InvalidKey, Oauth2Section};
 use crate::web::{Form, Url, WebClient};
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use serde_json::Value;
 use std::sync::Arc;
@@ -11,6 +12,8 @@ use std::time::Duration;
 use warren_auth::BackendError::{self, Unavailable};
 
 const METADATA_LIFETIME: Duration = Duration::from_secs(600);
+/// The members of the metadata that name the issuer of tokens. AD FS uses the second.
+const ISSUER_MEMBERS: [&str; 2] = ["issuer", "access_token_issuer"];
 
 #[derive(Debug)]
 pub(super) struct Provider {
@@ -19,6 +22,10 @@ pub(super) struct Provider {
     pub(super) tls: Arc<ClientConfig>,
     client: WebClient,
     metadata: Cache<Arc<Value>>,
+    /// Whether the metadata is below the configured issuer's URL, and so speaks for that issuer.
+    is_own_metadata: bool,
+    /// Outlives the cached metadata, as the keys do, so that logins survive an outage.
+    discovered_issuers: Mutex<Vec<String>>,
 }
 
 impl Provider {
@@ -41,17 +48,30 @@ impl Provider {
             }
             (explicit, _) => url("discovery_url", explicit.as_ref())?,
         };
+        let is_own_metadata = section.issuer.as_ref().is_some_and(|issuer| {
+            let prefix = format!("{}/", issuer.trim_end_matches('/'));
+            let explicit = section.discovery_url.as_ref();
+            explicit.is_none_or(|url| url.starts_with(&prefix))
+        });
         Ok(Self {
             discovery,
             jwks: url("jwks_uri", section.jwks_uri.as_ref())?,
             client: WebClient::new(tls.clone(), PROVIDER_POOL_SIZE, timeout),
             tls,
             metadata: Cache::new(METADATA_LIFETIME),
+            is_own_metadata,
+            discovered_issuers: Mutex::default(),
         })
     }
 
     pub(super) fn publishes_keys(&self) -> bool {
         self.discovery.is_some() || self.jwks.is_some()
+    }
+
+    /// Returns the issuers in the metadata from which the keys were discovered. They differ from the
+    /// configured one if that is an internal address, or names an Entra ID tenant by its domain.
+    pub(super) fn discovered_issuers(&self) -> Vec<String> {
+        self.discovered_issuers.lock().clone()
     }
 
     /// Returns the JSON Web Keys that the provider publishes now.
@@ -81,6 +101,13 @@ impl Provider {
                 return Err(Unavailable(format!(
                     "{url} did not return OpenID Connect metadata"
                 )));
+            }
+            if self.is_own_metadata && self.jwks.is_none() {
+                let issuers = ISSUER_MEMBERS
+                    .iter()
+                    .filter_map(|name| metadata[*name].as_str());
+                let issuers = issuers.filter(|issuer| !issuer.is_empty());
+                *self.discovered_issuers.lock() = issuers.map(str::to_owned).collect();
             }
             Ok(Arc::new(metadata))
         };
