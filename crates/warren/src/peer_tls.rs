@@ -53,13 +53,13 @@ impl PeerTls {
         let Some((section, watch)) = self.source else {
             return;
         };
-        let watching = watch.run(|| match reload(&section, &node) {
+        let log = |result: anyhow::Result<()>| match result {
             Ok(()) => tracing::info!("reloaded peer TLS certificates"),
             Err(error) => {
                 tracing::error!(%error, "failed to reload peer TLS certificates; keeping the previous ones");
             }
-        });
-        if let Err(error) = watching.await {
+        };
+        if let Err(error) = watch.run(|| reload(&section, &node), log).await {
             tracing::error!(%error, "failed to watch for certificate changes");
         }
     }

@@ -156,17 +156,19 @@ impl ClientTls {
 
     /// Reloads the files on SIGHUP and when they change, until the future is dropped.
     pub async fn watch(&self, node: &Node) -> io::Result<()> {
-        let reload = || match read(&self.section, &self.config_dir) {
-            Ok(loaded) => {
-                *self.current.write() = loaded;
-                self.report_certificates(node);
-                tracing::info!("reloaded client TLS certificates");
-            }
+        let reload = || {
+            let loaded = read(&self.section, &self.config_dir)?;
+            *self.current.write() = loaded;
+            self.report_certificates(node);
+            Ok(())
+        };
+        let log = |result: Result<(), ClientTlsError>| match result {
+            Ok(()) => tracing::info!("reloaded client TLS certificates"),
             Err(error) => {
                 tracing::error!(%error, "failed to reload client TLS certificates; keeping the previous ones");
             }
         };
-        self.files.clone().run(reload).await
+        self.files.clone().run(reload, log).await
     }
 }
 
