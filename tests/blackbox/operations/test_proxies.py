@@ -108,11 +108,24 @@ def test_remote_guest_is_refused_through_local_proxy(cluster: Cluster, header: b
     assert get(dial(node.http, v2(HOST)), "/api/whoami")[0] == 200
 
 
+def test_http_request_without_header_has_unknown_client(cluster: Cluster) -> None:
+    (node,) = cluster.nodes
+    assert get(dial(node.http, b""), "/api/whoami", "app")[0] == 200
+    assert get(dial(node.http, b""), "/api/whoami")[0] == 401
+    # A method and a version 1 header can begin with the same letter.
+    for header in (b"", v1(REMOTE)):
+        request = header + b"PUT /api/vhosts/x HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        with dial(node.http, request[:1]) as sock:
+            node.api().get("whoami")
+            sock.sendall(request[1:])
+            assert sock.makefile("rb").readline().startswith(b"HTTP/1.1 401")
+
+
 def test_header_precedes_tls_handshake(cluster: Cluster, https_port: int) -> None:
     context = ssl.create_default_context(cafile=cluster.authority.folder / "ca.pem")
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    for client, status in [(REMOTE, 401), (HOST, 200)]:
-        sock = context.wrap_socket(dial(https_port, v2(client)), server_hostname="node1")
+    for header, status in [(v2(REMOTE), 401), (v2(HOST), 200), (b"", 401)]:
+        sock = context.wrap_socket(dial(https_port, header), server_hostname="node1")
         assert get(sock, "/api/whoami")[0] == status
 
 
@@ -135,7 +148,7 @@ def test_header_from_untrusted_address_is_refused(cluster: Cluster) -> None:
 )
 def test_proxy_must_send_valid_header(cluster: Cluster, sent: bytes, cause: str) -> None:
     (node,) = cluster.nodes
-    for port in (node.amqp, node.http):
+    for port in (node.amqp,) if sent == wire.PROTOCOL_HEADER else (node.amqp, node.http):
         with dial(port, sent) as sock, contextlib.suppress(ConnectionResetError):
             assert sock.recv(1) == b""
         logged(node, "WARN", f"peer={PROXY}:", f"listener={HOST}:{port}", cause)

@@ -3,7 +3,7 @@
 //! TLS handshake, if any.
 
 use crate::listen::client_stream::ClientStream;
-use crate::listen::proxy::{Endpoints, ProxyError, TrustedProxies};
+use crate::listen::proxy::{Endpoints, ProxyError, ProxyHeader, TrustedProxies};
 use crate::listen::tls::ClientTls;
 use anyhow::Context;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -157,7 +157,8 @@ pub async fn serve_http(
     let find_client = move |mut stream: TcpStream, peer| {
         let proxies = proxies.clone();
         async move {
-            let endpoints = read_proxy_header(&proxies, &mut stream, peer).await?;
+            let endpoints =
+                read_proxy_header(&proxies, &mut stream, peer, ProxyHeader::Optional).await?;
             Some((stream, endpoints.peer))
         }
     };
@@ -185,7 +186,8 @@ async fn serve_connection(
     proxies: Arc<TrustedProxies>,
     _permit: SocketPermit,
 ) {
-    let Some(Endpoints { peer, local }) = read_proxy_header(&proxies, &mut stream, peer).await
+    let Some(Endpoints { peer, local }) =
+        read_proxy_header(&proxies, &mut stream, peer, ProxyHeader::Required).await
     else {
         return;
     };
@@ -222,9 +224,13 @@ async fn read_proxy_header(
     proxies: &TrustedProxies,
     stream: &mut TcpStream,
     peer: SocketAddr,
+    header: ProxyHeader,
 ) -> Option<Endpoints> {
     let local = stream.local_addr().ok()?;
-    match proxies.resolve(stream, Endpoints { peer, local }).await {
+    match proxies
+        .accept(stream, Endpoints { peer, local }, header)
+        .await
+    {
         Ok(endpoints) => return Some(endpoints),
         // A health check that only connects ends this way.
         Err(error @ ProxyError::Io(_)) => {

@@ -3,6 +3,9 @@
 //! A connection from a trusted address must begin with a header, and one from any other address
 //! must not. Guessing would let a client choose its own address. The header precedes the TLS
 //! handshake, and is read without consuming a byte of what follows.
+//!
+//! On HTTP listeners a trusted address may omit the header, because the kubelet's probes come from
+//! the same network as a load balancer's. Such a client has an unknown address.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer};
@@ -10,8 +13,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::net::TcpStream;
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often an incomplete signature is inspected. Peeking cannot wait for further bytes.
+const PEEK_INTERVAL: Duration = Duration::from_millis(50);
 const V1_SIGNATURE: &[u8; 6] = b"PROXY ";
 /// Maximum length of a version 1 header, including its line ending.
 const V1_BYTES_MAX: usize = 107;
@@ -25,6 +31,15 @@ pub struct TrustedProxies {
     networks: Vec<IpNet>,
     /// Whether all other hosts send a header too, as with RabbitMQ's `proxy_protocol`.
     has_any: bool,
+}
+
+/// Whether a connection from a trusted address must begin with a header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProxyHeader {
+    /// A connection without a header is refused.
+    Required,
+    /// A connection without a header has an unknown client.
+    Optional,
 }
 
 /// Why a proxy's connection was refused.
@@ -57,27 +72,49 @@ pub struct Endpoints {
 
 impl TrustedProxies {
     /// Returns the ends of the client's connection, given those of the accepted `socket`.
-    pub async fn resolve(
+    pub async fn accept(
+        &self,
+        stream: &mut TcpStream,
+        socket: Endpoints,
+        header: ProxyHeader,
+    ) -> Result<Endpoints, ProxyError> {
+        let resolving = async {
+            let may_omit = header == ProxyHeader::Optional && self.is_trusted(socket.peer);
+            if may_omit && !starts_with_signature(stream).await? {
+                return Ok(with_unknown_client(socket));
+            }
+            self.resolve(stream, socket).await
+        };
+        let result = tokio::time::timeout(HEADER_TIMEOUT, resolving).await;
+        result.unwrap_or(Err(ProxyError::Timeout))
+    }
+
+    async fn resolve(
         &self,
         stream: &mut (impl AsyncRead + Unpin),
         socket: Endpoints,
     ) -> Result<Endpoints, ProxyError> {
-        let address = socket.peer.ip().to_canonical();
-        let is_listed = self
-            .networks
-            .iter()
-            .any(|network| network.contains(&address));
-        if !is_listed && !self.has_any {
+        if !self.is_trusted(socket.peer) {
             return Ok(socket);
         }
-        let header = tokio::time::timeout(HEADER_TIMEOUT, read_header(stream, socket));
-        let client = header.await.map_err(|_| ProxyError::Timeout)??;
+        let client = read_header(stream, socket).await?;
+        let address = socket.peer.ip().to_canonical();
         // If every host may send a header, any client could otherwise log in as a loopback user.
-        let is_any_host = !is_listed && !address.is_loopback();
+        let is_any_host = !self.is_listed(address) && !address.is_loopback();
         if is_any_host && client.peer.ip().to_canonical().is_loopback() {
             return Ok(socket);
         }
         Ok(client)
+    }
+
+    fn is_trusted(&self, peer: SocketAddr) -> bool {
+        self.has_any || self.is_listed(peer.ip().to_canonical())
+    }
+
+    fn is_listed(&self, address: IpAddr) -> bool {
+        self.networks
+            .iter()
+            .any(|network| network.contains(&address))
     }
 }
 
@@ -97,6 +134,23 @@ impl<'de> Deserialize<'de> for TrustedProxies {
             networks: networks.into_iter().map(parse).collect::<Result<_, _>>()?,
             has_any: !any.is_empty(),
         })
+    }
+}
+
+/// Returns whether a header follows, without consuming a byte.
+async fn starts_with_signature(stream: &TcpStream) -> io::Result<bool> {
+    let mut buffer = [0; V1_SIGNATURE.len()];
+    loop {
+        let length = stream.peek(&mut buffer).await?;
+        if length == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let start = &buffer[..length];
+        let is_prefix = V1_SIGNATURE.starts_with(start) || V2_SIGNATURE.starts_with(start);
+        if !is_prefix || length == buffer.len() {
+            return Ok(is_prefix);
+        }
+        tokio::time::sleep(PEEK_INTERVAL).await;
     }
 }
 
