@@ -58,6 +58,10 @@ def fill(node, vhost, queues):
                 channel.basic_publish("", name, b"body")
 
 
+def test_start_time_is_constant(node):
+    assert len({scrape(node, "")["process_start_time_seconds"] for _ in range(30)}) == 1
+
+
 def test_http_port_hides_names_from_remote_clients_unless_a_limit_is_set(tmp_path):
     proxy = "127.0.0.2"
     node = Node(tmp_path, {"http.trusted_proxies": [proxy]})

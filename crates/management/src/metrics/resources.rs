@@ -1,6 +1,7 @@
 //! The metrics of this node's memory, disk and file descriptors, with their limits and alarms.
 
 use crate::exposition::Exposition;
+use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 use warren_memory::Pool;
 use warren_node::{Node, NodeInfo, SocketKind};
@@ -105,11 +106,19 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
         help,
         deleted.lost(),
     );
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let started = now.map_or(0.0, |now| now.as_secs_f64()) - process.uptime_ms as f64 / 1e3;
     out.gauge(
         "process_start_time_seconds",
         "Process start time in seconds since the Unix epoch",
-        format_args!("{started:.3}"),
+        format_args!("{:.3}", start_time(process)),
     );
+}
+
+/// Returns the same value for the life of the process, even if the clock is set. Alerts count each
+/// change as a restart.
+fn start_time(process: &NodeInfo) -> f64 {
+    static SECONDS: OnceLock<f64> = OnceLock::new();
+    *SECONDS.get_or_init(|| {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        now.map_or(0.0, |now| now.as_secs_f64()) - process.uptime_ms as f64 / 1e3
+    })
 }
