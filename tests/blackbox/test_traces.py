@@ -13,6 +13,7 @@ from typing import Any, Iterator
 import pytest
 
 from amqp import Connection
+from launcher import Node
 from own import Authority, OwnCluster, own_cluster
 from targets import HOST, eventually, from_environment
 
@@ -153,6 +154,18 @@ def test_requests_and_what_they_change(cluster, collector):
     resource = request["resource"]
     assert (resource["service.name"], resource["service.instance.id"], resource["warren.cluster"]) == ("warren", "node1", "own")
     assert set(collector.requests) == {("/v1/traces", "application/x-protobuf")}
+
+
+def test_standard_variables_override_defaults(tmp_path, collector):
+    variables = {"OTEL_SERVICE_NAME": "broker", "OTEL_RESOURCE_ATTRIBUTES": "service.name=other,service.instance.id=pod-0", "OTEL_BSP_SCHEDULE_DELAY": "100"}
+    config = {"tracing.otlp_endpoint": f"http://{HOST}:{collector.port}"}
+    for name, switch in [("disabled", {"OTEL_SDK_DISABLED": "TRUE"}), ("enabled", {})]:
+        with Node(tmp_path / name, config, environment=variables | switch) as node:
+            node.api().put("vhosts", name)
+            if not switch:
+                resource = collector.find("http.request", url__path="/api/vhosts/enabled")["resource"]
+    assert (resource["service.name"], resource["service.instance.id"], resource["warren.cluster"]) == ("broker", "pod-0", "warren")
+    assert "/api/vhosts/disabled" not in [span.get("url.path") for span in collector.spans]
 
 
 def test_connections(cluster, collector):

@@ -5,6 +5,7 @@ pub(crate) mod certificate_expiry;
 mod line;
 pub(crate) mod logging;
 mod operator_log;
+mod otel_variables;
 mod rate_limit;
 mod sink;
 mod span_counts;

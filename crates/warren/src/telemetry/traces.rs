@@ -8,7 +8,6 @@ use async_trait::async_trait;
 use opentelemetry::KeyValue;
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as _};
-use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider};
 use rustls::crypto::ring;
 use std::path::Path;
@@ -20,13 +19,14 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use crate::config::ConfigFile;
 use crate::listen::tls::read_certificates;
+use crate::telemetry::otel_variables;
 use crate::telemetry::span_counts::{Counted, QUEUED_SPANS_MAX, SpanCounts};
 
-/// Timeout for sending one batch to the collector.
+/// Default timeout for sending one batch to the collector.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long spans wait to be batched.
+/// How long spans wait to be batched by default.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// Maximum spans per batch.
+/// Default maximum of spans per batch.
 const BATCH_MAX: usize = 512;
 /// Maximum size of a response from the collector.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
@@ -43,7 +43,7 @@ pub(crate) fn is_valid_endpoint(endpoint: &str) -> bool {
 pub(crate) struct TraceExporter(SdkTracerProvider, Arc<SpanCounts>);
 
 impl TraceExporter {
-    /// Creates the configured exporter, or returns `None` if no endpoint is set. The CA path is
+    /// Creates the configured exporter, or returns `None` if the export is off. The CA path is
     /// relative to `config_dir`.
     pub(crate) fn from_config(
         file: &ConfigFile,
@@ -52,30 +52,32 @@ impl TraceExporter {
         let Some(endpoint) = &file.tracing.otlp_endpoint else {
             return Ok(None);
         };
+        if otel_variables::is_disabled() {
+            return Ok(None);
+        }
+        let timeout = otel_variables::send_timeout().unwrap_or(SEND_TIMEOUT);
         let ca = file.tracing.otlp_ca.as_ref().map(|ca| config_dir.join(ca));
         let exporter = SpanExporter::builder()
             .with_http()
-            .with_http_client(CollectorClient::new(ca.as_deref())?)
+            .with_http_client(CollectorClient::new(ca.as_deref(), timeout)?)
             .with_endpoint(format!("{}/v1/traces", endpoint.trim_end_matches('/')))
-            .with_timeout(SEND_TIMEOUT)
+            .with_timeout(timeout)
             .build()?;
         let batches = BatchConfigBuilder::default()
             .with_max_queue_size(QUEUED_SPANS_MAX)
-            .with_max_export_batch_size(BATCH_MAX)
-            .with_scheduled_delay(BATCH_DELAY)
+            .with_max_export_batch_size(otel_variables::batch_max().unwrap_or(BATCH_MAX))
+            .with_scheduled_delay(otel_variables::batch_delay().unwrap_or(BATCH_DELAY))
             .build();
         let counts = Arc::<SpanCounts>::default();
         let processor = BatchSpanProcessor::builder(Counted(exporter, counts.clone()))
             .with_batch_config(batches)
             .build();
-        let resource = Resource::builder()
-            .with_service_name("warren")
-            .with_attributes([
-                KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
-                KeyValue::new("service.instance.id", file.node.name.clone()),
-                KeyValue::new("warren.cluster", file.cluster.name.clone()),
-            ])
-            .build();
+        let resource = otel_variables::resource([
+            KeyValue::new("service.name", "warren"),
+            KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+            KeyValue::new("service.instance.id", file.node.name.clone()),
+            KeyValue::new("warren.cluster", file.cluster.name.clone()),
+        ]);
         let provider = SdkTracerProvider::builder()
             .with_resource(resource)
             .with_span_processor(Counted(processor, counts.clone()))
@@ -107,9 +109,9 @@ struct CollectorClient {
 }
 
 impl CollectorClient {
-    fn new(ca: Option<&Path>) -> Result<Self, HttpError> {
+    fn new(ca: Option<&Path>, timeout: Duration) -> Result<Self, HttpError> {
         let config = ureq::Agent::config_builder()
-            .timeout_global(Some(SEND_TIMEOUT))
+            .timeout_global(Some(timeout))
             .http_status_as_error(true)
             .proxy(None);
         let config = match ca {
