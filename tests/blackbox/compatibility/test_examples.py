@@ -31,13 +31,9 @@ PAGES = [
     # This page changes the directory.
     DOCS / "operate/routing-as-code.md",
 ]
-#: The doctor's findings about the test machine are not part of the documented output.
 PROGRAMS = """
 python() { "$PYTHON" -B "$@"; }
-warrenctl() {
-    [ "$1" = doctor ] && set -- "$@" --ignore disk-hung,disk-slow,disk-space-low,file-limit-low,frequent-elections
-    "$WARRENCTL" "$@"
-}
+warrenctl() { "$WARRENCTL" "${@/%:15674/:${NODE3_PORT-15674}}"; }
 """
 #: Makes `cargo xtask cluster` use the existing binaries and the test's data directory.
 CARGO = """
@@ -74,6 +70,10 @@ def amqp_url(cluster: Cluster, node: int) -> str:
     return f"amqp://guest:guest@{HOST}:{cluster.amqp(node)[1]}/%2F"
 
 
+def start_cluster(nodes: int) -> str:
+    return f'started=$(cargo xtask cluster --nodes {nodes} --detach 2>&1) || {{ echo "$started"; exit 1; }}'
+
+
 def check_pages(pages: list[Path], data: Path, setup: str = "") -> None:
     from_environment().skip_on("rabbitmq", "the test starts Warren")
     if subprocess.run([*PRIVATE_NETWORK, "true"], capture_output=True).returncode:
@@ -85,9 +85,13 @@ def test_tutorial_prints_the_documented_output(tmp_path: Path) -> None:
     check_pages([DOCS / "start/tutorial.md"], tmp_path / "data")
 
 
+def test_readme_receives_its_message_on_another_node(tmp_path: Path) -> None:
+    check_pages([REPOSITORY / "README.md"], tmp_path / "data", start_cluster(3))
+
+
 def test_examples_run_in_order_on_one_cluster_without_warnings(tmp_path: Path) -> None:
-    start = 'started=$(cargo xtask cluster --nodes 1 --detach 2>&1) || { echo "$started"; exit 1; }'
-    check_pages(PAGES, tmp_path / "data", start)
+    # The only node also stands in for the README's third one.
+    check_pages(PAGES, tmp_path / "data", "NODE3_PORT=15672\n" + start_cluster(1))
 
 
 def test_examples_use_no_adapter_that_pika_has_deprecated() -> None:
