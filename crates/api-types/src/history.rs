@@ -35,6 +35,19 @@ pub struct Sample {
     pub unacked: u64,
     /// Whether a node or a shard is missing from the sample.
     pub partial: bool,
+    /// Further rates per second, named as in `message_stats` and `churn_rates`: `ack`, `redeliver`
+    /// and, for the cluster or a node, confirms, unroutable messages and churn. Empty if a node runs
+    /// a release that does not record them.
+    pub rates: BTreeMap<String, f64>,
+    /// In the history of a node, its resident memory in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mem_used: Option<u64>,
+    /// In the history of a node, its open file descriptors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fd_used: Option<u64>,
+    /// In the history of a node, its free disk space in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_free: Option<u64>,
 }
 
 /// The current rates and lengths of one or more queues.

@@ -70,6 +70,8 @@ impl FeatureLevel {
     pub const LINK_PROGRESS: FeatureLevel = FeatureLevel(9);
     /// Enables requests for the totals of a peer's queues, and for selections of their rows.
     pub const QUEUE_TOTALS: FeatureLevel = FeatureLevel(9);
+    /// Adds the consumer capacity over time to the statistics of a peer's queues.
+    pub const CONSUMER_CAPACITY: FeatureLevel = FeatureLevel(10);
     /// Enables the forwarded batches and appends that share the bodies of a fanout.
     pub const SHARED_BODIES: FeatureLevel = FeatureLevel(9);
     /// A node that supports this level accepts striped messages, whatever the cluster's level.

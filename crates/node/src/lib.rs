@@ -70,7 +70,9 @@ pub use admin::apply::prune::{PruneError, QueueUsage};
 pub use admin::apply::{AppliedTopology, ApplyError};
 pub use admin::backup;
 pub use admin::browse;
-pub use admin::history::{HistorySample, HistorySeries, NodeLoad, QueueMetrics, TopObjects};
+pub use admin::history::{
+    HistorySample, HistorySeries, NodeLoad, NodeMetrics, QueueMetrics, TopObjects,
+};
 pub use admin::nodes::certificates::{Certificate, CertificateUse};
 pub use admin::nodes::identity::{IdentityReport, RefusedLink};
 pub use admin::nodes::integrity::{DifferingState, IntegrityReport};

@@ -51,6 +51,10 @@ pub struct QueueGauges {
     pub paused: bool,
     /// Whether a consumer could take a message immediately.
     pub has_capacity: bool,
+    /// [`Self::consumer_capacity`] in thousandths. The released encoding of this type does not
+    /// include it.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub capacity_permille: Option<u16>,
     /// Whether a client wants a message that only a new arrival could provide. It is not sent
     /// to other nodes.
     #[rkyv(with = rkyv::with::Skip)]
@@ -71,6 +75,15 @@ pub struct QueueGauges {
     /// Set while a restore uses the queue. The released encoding of this type does not include it.
     #[rkyv(with = rkyv::with::Skip)]
     pub restore: Option<LoadProgress>,
+}
+
+impl QueueGauges {
+    /// Returns the share of the recent time in which no message waited for a busy consumer, or 0
+    /// without consumers. An older release reports only [`Self::has_capacity`].
+    pub fn consumer_capacity(&self) -> f64 {
+        let current = 1000 * u16::from(self.has_capacity);
+        f64::from(self.capacity_permille.unwrap_or(current)) / 1000.0
+    }
 }
 
 /// The statistics of a queue that drops duplicates.
@@ -168,6 +181,12 @@ impl Flow {
         self.deliver + self.deliver_no_ack + self.get + self.get_no_ack
     }
 
+    /// Returns the counters that the history records: publishes, deliveries and gets,
+    /// acknowledgements, and redeliveries.
+    pub fn recorded(&self) -> [u64; 4] {
+        [self.publish, self.deliver_get(), self.ack, self.redeliver]
+    }
+
     /// Returns the sum of the counters that show a client's use of the queue.
     #[inline]
     pub(crate) fn moved(&self) -> u64 {
@@ -186,10 +205,9 @@ pub struct FlowStats {
     pub over_ms: u64,
     /// Current values.
     pub details: QueueGauges,
-    /// The totals of publishes, and of deliveries and gets, when the queue was last idle. They are
-    /// not sent to other nodes.
+    /// [`Flow::recorded`] when the queue was last idle. It is not sent to other nodes.
     #[rkyv(with = rkyv::with::Skip)]
-    pub when_idle: [u64; 2],
+    pub when_idle: [u64; 4],
 }
 
 macro_rules! sums {
@@ -342,29 +360,47 @@ impl QueueSelection {
     }
 }
 
-/// Keeps the two latest samples of an active queue's counters.
+#[derive(Clone, Copy, Debug)]
+struct FlowSample {
+    at: Duration,
+    flow: Flow,
+    /// See [`FlowMeter::saturated_time`].
+    saturated: Duration,
+}
+
+/// Keeps the two latest samples of an active queue's counters, and measures for how long the queue
+/// is *saturated*: messages wait because none of its consumers can take one.
 #[derive(Debug)]
 pub(crate) struct FlowMeter {
-    last: (Duration, Flow),
-    previous: (Duration, Flow),
+    last: FlowSample,
+    previous: FlowSample,
     started_at: Duration,
     /// The sum of the counters at the last tick.
     sum: u64,
     /// When that sum last changed, unless the queue has been idle since.
     changed_at: Option<Duration>,
-    when_idle: [u64; 2],
+    when_idle: [u64; 4],
+    /// The total length of the periods of saturation that have ended.
+    saturated: Duration,
+    saturated_since: Option<Duration>,
 }
 
 impl FlowMeter {
     pub(crate) fn new(now: Duration) -> Self {
-        let start = (now, Flow::default());
+        let start = FlowSample {
+            at: now,
+            flow: Flow::default(),
+            saturated: Duration::ZERO,
+        };
         Self {
             last: start,
             previous: start,
             started_at: now,
             sum: 0,
             changed_at: None,
-            when_idle: [0; 2],
+            when_idle: [0; 4],
+            saturated: Duration::ZERO,
+            saturated_since: None,
         }
     }
 
@@ -375,19 +411,36 @@ impl FlowMeter {
     /// Continues after the queue was idle, as if it had been sampled meanwhile.
     pub(crate) fn resume(&mut self, now: Duration, total: &Flow) {
         let earlier = now.saturating_sub(SAMPLE_INTERVAL).max(self.started_at);
-        (self.previous, self.last) = ((earlier, *total), (now, *total));
+        (self.previous, self.last) = (self.sample(earlier, total), self.sample(now, total));
         (self.sum, self.changed_at) = (total.sum(), None);
-        self.when_idle = [total.publish, total.deliver_get()];
+        self.when_idle = total.recorded();
     }
 
     #[inline]
-    pub(crate) fn tick(&mut self, now: Duration, total: &Flow) {
+    pub(crate) fn tick(&mut self, now: Duration, total: &Flow, is_saturated: bool) {
         if std::mem::replace(&mut self.sum, total.sum()) != self.sum {
             self.changed_at = Some(now);
         }
-        if now.saturating_sub(self.last.0) >= SAMPLE_INTERVAL {
-            self.previous = std::mem::replace(&mut self.last, (now, *total));
+        if is_saturated != self.saturated_since.is_some() {
+            self.saturated = self.saturated_time(now);
+            self.saturated_since = is_saturated.then_some(now);
         }
+        if now.saturating_sub(self.last.at) >= SAMPLE_INTERVAL {
+            (self.previous, self.last) = (self.last, self.sample(now, total));
+        }
+    }
+
+    fn sample(&self, at: Duration, total: &Flow) -> FlowSample {
+        FlowSample {
+            at,
+            flow: *total,
+            saturated: self.saturated_time(at),
+        }
+    }
+
+    /// Returns for how long the queue has been saturated in all.
+    fn saturated_time(&self, until: Duration) -> Duration {
+        self.saturated + until.saturating_sub(self.saturated_since.unwrap_or(until))
     }
 
     /// Whether no counter has changed recently, as of the last tick.
@@ -396,12 +449,28 @@ impl FlowMeter {
         (self.changed_at).is_none_or(|at| now.saturating_sub(at) >= STILL_TIME)
     }
 
-    pub(crate) fn stats(&mut self, now: Duration, total: Flow, details: QueueGauges) -> FlowStats {
-        self.tick(now, &total);
+    pub(crate) fn stats(
+        &mut self,
+        now: Duration,
+        total: Flow,
+        mut details: QueueGauges,
+        has_consumers: bool,
+    ) -> FlowStats {
+        self.tick(now, &total, self.saturated_since.is_some());
+        let over = now.saturating_sub(self.previous.at);
+        let saturated = self
+            .saturated_time(now)
+            .saturating_sub(self.previous.saturated);
+        let available = match has_consumers {
+            true => over.saturating_sub(saturated),
+            false => Duration::ZERO,
+        };
+        let permille = (1000 * available.as_micros()).checked_div(over.as_micros());
+        details.capacity_permille = permille.and_then(|share| u16::try_from(share).ok());
         FlowStats {
             total,
-            recent: total.since(&self.previous.1),
-            over_ms: now.saturating_sub(self.previous.0).as_millis() as u64,
+            recent: total.since(&self.previous.flow),
+            over_ms: over.as_millis() as u64,
             details,
             when_idle: self.when_idle,
         }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_api_types::history::{BusyQueue, History, Load, Metrics, Sample};
 use warren_model::{NodeId, QueueId};
-use warren_node::{HistorySample, QueueMetrics};
+use warren_node::{HistorySample, NodeMetrics, QueueMetrics};
 use warren_routing::Table;
 
 /// Maximum number of queues listed as the busiest.
@@ -64,6 +64,36 @@ impl HistoryScope {
         sample.partial && matches!(self, Self::Cluster | Self::Vhosts(_))
     }
 
+    /// Returns the metrics of the node, if that is the scope.
+    fn node_metrics<'a>(&self, sample: &'a HistorySample) -> Option<&'a NodeMetrics> {
+        match self {
+            Self::Node(id) => sample.node_metrics.get(id),
+            Self::Cluster | Self::Vhosts(_) | Self::Queue(_) => None,
+        }
+    }
+
+    /// Returns [`Sample::rates`], given the scope's `figures`.
+    fn rates(&self, sample: &HistorySample, figures: QueueMetrics) -> BTreeMap<String, f64> {
+        // The sums would lack the share of the older nodes during an upgrade.
+        if sample.node_metrics.len() < sample.nodes.len() {
+            return BTreeMap::new();
+        }
+        let nodes: Vec<&NodeMetrics> = match self {
+            Self::Cluster => sample.node_metrics.values().collect(),
+            Self::Node(_) | Self::Vhosts(_) | Self::Queue(_) => {
+                self.node_metrics(sample).into_iter().collect()
+            }
+        };
+        let mut rates = vec![("ack", figures.ack), ("redeliver", figures.redeliver)];
+        if !nodes.is_empty() {
+            let sum = |name: &str| nodes.iter().map(|node| node.rate(name)).sum::<f32>();
+            rates.extend(NodeMetrics::RATES.map(|name| (name, sum(name))));
+        }
+        (rates.into_iter())
+            .map(|(name, rate)| (name.to_owned(), f64::from(rate)))
+            .collect()
+    }
+
     /// Returns what the nodes that responded reported about the scope.
     fn known_figures(&self, sample: &HistorySample) -> Option<QueueMetrics> {
         match self {
@@ -102,6 +132,7 @@ pub(crate) async fn get(
             true => scope.known_figures(sample)?,
             false => scope.figures(sample)?,
         };
+        let of_node = scope.node_metrics(sample);
         Some(Sample {
             age_ms: sample.at.elapsed().as_millis() as u64,
             publish: figures.publish.into(),
@@ -109,6 +140,10 @@ pub(crate) async fn get(
             ready: figures.ready,
             unacked: figures.unacked,
             partial: scope.is_partial(sample),
+            rates: scope.rates(sample, figures),
+            mem_used: of_node.map(|metrics| metrics.memory_used),
+            fd_used: of_node.map(|metrics| metrics.fd_used),
+            disk_free: of_node.and_then(|metrics| metrics.disk_free),
         })
     });
     let mut response = History {

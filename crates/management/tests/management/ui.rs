@@ -110,9 +110,16 @@ async fn history_is_limited_to_accessible_vhosts() {
         let history = guest.get(&format!("history{query}")).await;
         assert_eq!(history["samples"][0]["ready"], 1, "{query}");
         assert_eq!(history["busiest"][0]["name"], "q", "{query}");
+        let rates = &history["samples"][0]["rates"];
+        assert_eq!(rates["ack"], 0.0, "{query}");
+        assert_eq!(rates["queue_created"].is_number(), query.is_empty());
     }
     let visible = outsider.get("history").await;
     assert_eq!(visible["samples"][0]["ready"], 0);
+    assert_eq!(
+        visible["samples"][0]["rates"],
+        json!({"ack": 0.0, "redeliver": 0.0})
+    );
     assert_eq!(
         (&visible["busiest"], &visible["loads"]),
         (&json!([]), &json!({}))

@@ -98,7 +98,7 @@ impl QueueStats {
     }
 
     /// See [`FlowStats::when_idle`].
-    pub(crate) fn when_idle(&self) -> [u64; 2] {
+    pub(crate) fn when_idle(&self) -> [u64; 4] {
         self.0.when_idle
     }
 
@@ -240,6 +240,30 @@ impl From<StatsV5> for FlowStats {
     }
 }
 
+/// The format from feature level 10.
+#[derive(Archive, Serialize, Deserialize)]
+struct StatsV6 {
+    stats: StatsV5,
+    capacity_permille: Option<u16>,
+}
+
+impl From<FlowStats> for StatsV6 {
+    fn from(stats: FlowStats) -> Self {
+        Self {
+            stats: stats.into(),
+            capacity_permille: stats.details.capacity_permille,
+        }
+    }
+}
+
+impl From<StatsV6> for FlowStats {
+    fn from(row: StatsV6) -> Self {
+        let mut stats = Self::from(row.stats);
+        stats.details.capacity_permille = row.capacity_permille;
+        stats
+    }
+}
+
 impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
     fn all(queues: &[(QueueId, MessageCounts, QueueStats)]) -> Vec<Self> {
         let row = |(id, counts, stats): &(QueueId, MessageCounts, QueueStats)| Self {
@@ -269,7 +293,9 @@ impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
 
 /// Returns the tag of the newest row format that the cluster's feature level allows.
 pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
-    Bytes::from_static(if level >= FeatureLevel::MESSAGE_GROUPS {
+    Bytes::from_static(if level >= FeatureLevel::CONSUMER_CAPACITY {
+        &[6]
+    } else if level >= FeatureLevel::MESSAGE_GROUPS {
         &[5]
     } else if level >= FeatureLevel::DEDUPLICATION {
         &[4]
@@ -312,6 +338,7 @@ pub(crate) fn encode(
         [3] => rkyv::to_bytes(&Row::<StatsV3>::all(queues)),
         [4] => rkyv::to_bytes(&Row::<StatsV4>::all(queues)),
         [5] => rkyv::to_bytes(&Row::<StatsV5>::all(queues)),
+        [6] => rkyv::to_bytes(&Row::<StatsV6>::all(queues)),
         _ => rkyv::to_bytes(&Row::<FlowStats>::all(queues)),
     }
 }
@@ -325,6 +352,7 @@ pub(crate) fn decode(
         [3] => rkyv::from_bytes(bytes).map(Row::<StatsV3>::read),
         [4] => rkyv::from_bytes(bytes).map(Row::<StatsV4>::read),
         [5] => rkyv::from_bytes(bytes).map(Row::<StatsV5>::read),
+        [6] => rkyv::from_bytes(bytes).map(Row::<StatsV6>::read),
         _ => rkyv::from_bytes(bytes).map(Row::<FlowStats>::read),
     }
 }
@@ -355,6 +383,20 @@ mod tests {
             let format = format_tag(FeatureLevel(level));
             let rows = decode(&format, &encode(&format, &queues)?)?;
             assert_eq!(rows[0].2.details().groups, expected);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn consumer_capacity_is_sent_only_from_its_feature_level() -> Result<(), rancor::Error> {
+        let mut stats = FlowStats::default();
+        stats.details.has_capacity = true;
+        stats.details.capacity_permille = Some(250);
+        let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
+        for (level, expected) in [(9, 1.0), (10, 0.25)] {
+            let format = format_tag(FeatureLevel(level));
+            let rows = decode(&format, &encode(&format, &queues)?)?;
+            assert_eq!(rows[0].2.details().consumer_capacity(), expected);
         }
         Ok(())
     }

@@ -390,7 +390,11 @@ impl QueueLeader {
             return;
         };
         served.is_dirty = false;
-        served.meter.tick(step.now.monotonic, &served.queue.flow);
+        served.meter.tick(
+            step.now.monotonic,
+            &served.queue.flow,
+            served.queue.is_saturated(),
+        );
         served.update_memory(&mut self.memory);
         self.key_bytes -= std::mem::replace(&mut served.key_bytes, served.queue.key_bytes());
         self.key_bytes += served.key_bytes;

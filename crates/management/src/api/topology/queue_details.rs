@@ -68,7 +68,7 @@ pub(crate) fn put_details(
     }
     fields.put("paused", || details.paused);
     for name in ["consumer_utilisation", "consumer_capacity"] {
-        fields.put(name, || f64::from(u8::from(details.has_capacity)));
+        fields.put(name, || details.consumer_capacity());
     }
     if details.active_ms > 0 && details.active_ms + IDLE_MS <= node.queue_time_ms() {
         fields.put("idle_since", || {

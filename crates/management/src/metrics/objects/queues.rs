@@ -40,10 +40,6 @@ const METRICS: &[Metric] = &[
         "Sum of ready and unacknowledged messages", |q| q.counts.ready + q.counts.unacked),
     (QueueConsumerCount, "rabbitmq_queue_consumers",
         "Consumers", |q| q.counts.consumers.into()),
-    (QueueMetrics, "rabbitmq_queue_consumer_capacity",
-        "1 if a consumer could take a message immediately", |q| q.gauges.has_capacity.into()),
-    (QueueMetrics, "rabbitmq_queue_consumer_utilisation",
-        "1 if a consumer could take a message immediately", |q| q.gauges.has_capacity.into()),
     (QueueMetrics, "rabbitmq_queue_process_memory_bytes",
         "Memory that the queue uses on its leader", |q| q.gauges.memory_bytes),
     (QueueMetrics, "rabbitmq_queue_messages_bytes",
@@ -138,6 +134,15 @@ async fn read(node: &Node, ids: &[QueueId]) -> Vec<Queue> {
 fn add_metrics(mut section: Section<'_, Queue>) {
     for (family, name, help, value_of) in METRICS {
         section.add(*family, name, help, value_of);
+    }
+    for name in [
+        "rabbitmq_queue_consumer_capacity",
+        "rabbitmq_queue_consumer_utilisation",
+    ] {
+        let help = "Share of the recent time in which the consumers kept up with the queue";
+        section.add_optional(QueueMetrics, name, help, |q| {
+            Some(q.gauges.consumer_capacity())
+        });
     }
     for (name, help, value_of, _) in queues::GAUGES {
         section.add_optional(QueueMetrics, name, help, |q| Some(value_of(&q.gauges)));

@@ -9,8 +9,11 @@
 //! and visits only its active queues.
 //! Older samples are merged into coarser ones ([`retention`]), so memory is bounded.
 
+mod node_metrics;
 mod reading;
 mod retention;
+
+pub use node_metrics::NodeMetrics;
 
 use crate::admin::Admin;
 use crate::cluster::rpc::AdminRequest;
@@ -37,6 +40,10 @@ pub struct QueueMetrics {
     pub publish: f32,
     /// Messages delivered or fetched with `basic.get` per second.
     pub deliver: f32,
+    /// Acknowledgements per second.
+    pub ack: f32,
+    /// Redeliveries per second.
+    pub redeliver: f32,
     /// Messages ready for delivery.
     pub ready: u64,
     /// Messages delivered but not yet acknowledged.
@@ -49,7 +56,8 @@ impl QueueMetrics {
     /// Returns a measure of activity: the messages in the queue plus those that passed through it
     /// in one period.
     pub fn weight(&self) -> f32 {
-        (self.ready + self.unacked) as f32 + (self.publish + self.deliver) * PERIOD.as_secs_f32()
+        let rate = self.publish + self.deliver.max(self.ack);
+        (self.ready + self.unacked) as f32 + rate * PERIOD.as_secs_f32()
     }
 }
 
@@ -57,6 +65,8 @@ impl AddAssign for QueueMetrics {
     fn add_assign(&mut self, more: Self) {
         self.publish += more.publish;
         self.deliver += more.deliver;
+        self.ack += more.ack;
+        self.redeliver += more.redeliver;
         self.ready += more.ready;
         self.unacked += more.unacked;
     }
@@ -130,6 +140,9 @@ pub struct HistorySample {
     /// Totals of each node that responded: the rates of its clients and the lengths of the queues
     /// that it leads.
     pub nodes: BTreeMap<NodeId, QueueMetrics>,
+    /// Further metrics of those nodes. An older release reports neither these nor the rates of
+    /// acknowledgements and redeliveries.
+    pub node_metrics: BTreeMap<NodeId, NodeMetrics>,
     /// The load of each node that responded. Empty in a summary.
     pub loads: Vec<(NodeId, NodeLoad)>,
 }
@@ -147,6 +160,7 @@ impl HistorySample {
                 is_truncated: partial,
             },
             nodes: BTreeMap::new(),
+            node_metrics: BTreeMap::new(),
             loads: Vec::new(),
         }
     }

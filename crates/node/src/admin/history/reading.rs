@@ -1,9 +1,9 @@
 //! One node's contribution to a history sample, computed from the change in its counters since the
 //! previous reading.
 
-use super::{BUSIEST, HistorySample, NodeLoad, QueueMetrics, TopObjects};
+use super::{BUSIEST, HistorySample, NodeLoad, NodeMetrics, QueueMetrics, TopObjects};
 use crate::admin::Admin;
-use crate::stats::queue_rows::QueueStats;
+use crate::stats::meter::MessageStats;
 use crate::worker::queue_reports;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,6 +26,7 @@ pub(crate) struct NodeReading {
     all: QueueMetrics,
     vhosts: TopObjects<String>,
     queues: TopObjects<u64>,
+    node: Option<NodeMetrics>,
     pub(super) load: NodeLoad,
     /// The shards whose queues were counted.
     #[serde(rename = "led")]
@@ -35,42 +36,26 @@ pub(crate) struct NodeReading {
 impl NodeReading {
     pub(super) fn add_to(&self, node: NodeId, sample: &mut HistorySample) {
         sample.nodes.insert(node, self.all);
+        if let Some(metrics) = &self.node {
+            sample.node_metrics.insert(node, metrics.clone());
+        }
         sample.all += self.all;
         sample.vhosts.add(&self.vhosts);
         sample.queues.add(&self.queues);
     }
 }
 
-/// Cumulative message counts of one queue or of all clients.
-#[derive(Clone, Copy, Default, PartialEq)]
-struct FlowTotals {
-    publish: u64,
-    deliver_get: u64,
-}
-
-impl FlowTotals {
-    fn from_stats(stats: &QueueStats) -> Self {
-        Self {
-            publish: stats.total().publish,
-            deliver_get: stats.total().deliver_get(),
-        }
-    }
-
-    fn when_idle(stats: &QueueStats) -> Self {
-        let [publish, deliver_get] = stats.when_idle();
-        Self {
-            publish,
-            deliver_get,
-        }
-    }
-}
+/// Cumulative message counts of one queue or of all clients, in the order of
+/// [`Flow::recorded`](warren_queue::stats::Flow::recorded).
+type FlowTotals = [u64; 4];
 
 /// The previous reading and the counter values that it was computed from.
 #[derive(Default)]
 pub(super) struct LastReading {
     at: Option<Instant>,
     reading: NodeReading,
-    clients: FlowTotals,
+    /// The message and churn counters of the node's clients.
+    clients: MessageStats,
     /// The queues that were active.
     queues: BTreeMap<QueueId, FlowTotals>,
     cpu_ticks: u64,
@@ -89,10 +74,13 @@ impl Admin {
         // One more than the busiest shows whether any queue is omitted.
         let groups =
             queue_reports::group_reports(&self.workers, QueueSelection::Active, BUSIEST + 1).await;
-        let (at, clients) = (Instant::now(), self.flow_of_clients());
+        let (at, mut clients) = (Instant::now(), self.counters.message_stats());
+        clients.extend(self.counters.churn.stats());
         let over = at - last.at.unwrap_or(self.cluster.local.started);
         let seconds = over.as_secs_f32().max(f32::EPSILON);
-        let mut all = rates(clients, last.clients, seconds);
+        let mut all = rates(flow_of(&clients), flow_of(&last.clients), seconds);
+        let disk_free = self.alarms.free_disk_bytes();
+        let node = NodeMetrics::measure(&clients, &last.clients, seconds, disk_free);
         let (mut vhosts, mut queues) = (BTreeMap::<String, QueueMetrics>::new(), Vec::new());
         let mut totals = BTreeMap::new();
         let mut add_to_vhost = |vhost: &str, metrics: QueueMetrics| {
@@ -115,8 +103,8 @@ impl Admin {
             let idle = QueueMetrics::default();
             queues.extend(longest.map(|(id, counts)| (id.0, with_counts(idle, counts))));
             self.visit_rows(&group.rows, |queue, (id, counts, stats)| {
-                let (now, before) = (FlowTotals::from_stats(stats), last.queues.get(id).copied());
-                let before = before.unwrap_or_else(|| FlowTotals::when_idle(stats));
+                let (now, before) = (stats.total().recorded(), last.queues.get(id).copied());
+                let before = before.unwrap_or_else(|| stats.when_idle());
                 let metrics = with_counts(rates(now, before, seconds), counts);
                 add_to_vhost(queue.vhost, metrics);
                 queues.extend((metrics.weight() > 0.0).then_some((id.0, metrics)));
@@ -135,6 +123,7 @@ impl Admin {
                 all,
                 vhosts: TopObjects::select(vhosts.into_iter().collect()),
                 queues: TopObjects::select(queues),
+                node: Some(node),
                 led_shards: led_shards.map(|shard| shard.0).collect(),
                 load: NodeLoad {
                     cpu_usage: ticks as f32 / TICKS_PER_SECOND / seconds,
@@ -146,16 +135,17 @@ impl Admin {
             cpu_ticks,
         }
     }
+}
 
-    fn flow_of_clients(&self) -> FlowTotals {
-        let stats = self.counters.message_stats();
-        let total = |name: &str| stats.get(name).map_or(0, |rated| rated.total);
-        let delivered = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
-        FlowTotals {
-            publish: total("publish"),
-            deliver_get: delivered.into_iter().map(total).sum(),
-        }
-    }
+fn flow_of(clients: &MessageStats) -> FlowTotals {
+    let total = |name: &str| clients.get(name).map_or(0, |rated| rated.total);
+    let delivered = ["deliver", "deliver_no_ack", "get", "get_no_ack"];
+    [
+        total("publish"),
+        delivered.into_iter().map(total).sum(),
+        total("ack"),
+        total("redeliver"),
+    ]
 }
 
 fn with_counts(rates: QueueMetrics, counts: &MessageCounts) -> QueueMetrics {
@@ -170,9 +160,13 @@ fn with_counts(rates: QueueMetrics, counts: &MessageCounts) -> QueueMetrics {
 fn rates(now: FlowTotals, before: FlowTotals, seconds: f32) -> QueueMetrics {
     // A queue's counters restart at zero when its leadership moves away and returns.
     let rate = |now: u64, before| now.checked_sub(before).unwrap_or(now) as f32 / seconds;
+    let [publish, deliver, ack, redeliver] =
+        [0, 1, 2, 3].map(|at: usize| rate(now[at], before[at]));
     QueueMetrics {
-        publish: rate(now.publish, before.publish),
-        deliver: rate(now.deliver_get, before.deliver_get),
+        publish,
+        deliver,
+        ack,
+        redeliver,
         ..QueueMetrics::default()
     }
 }
@@ -191,10 +185,7 @@ mod tests {
 
     #[test]
     fn counter_reset_causes_no_rate_spike() {
-        let flow = |publish| FlowTotals {
-            publish,
-            ..FlowTotals::default()
-        };
+        let flow = |publish| [publish, 0, 0, 0];
         assert_eq!(rates(flow(1500), flow(1000), 5.0).publish, 100.0);
         assert_eq!(rates(flow(50), flow(1000), 5.0).publish, 10.0);
     }

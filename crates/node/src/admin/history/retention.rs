@@ -5,12 +5,13 @@
 //! backlog stays visible.
 //!
 //! Cost: 471 samples. A summary has at most [`BUSIEST`](super::BUSIEST) queues and as many virtual
-//! hosts, so all summaries together take about 7 MB in a cluster that is that busy.
+//! hosts, so all summaries together take about 8 MB in a cluster that is that busy.
 
-use super::{HistorySample, HistorySeries, PERIOD, QueueMetrics, TopObjects};
+use super::{HistorySample, HistorySeries, NodeMetrics, PERIOD, QueueMetrics, TopObjects};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use warren_model::NodeId;
 
 /// The step and the span of each resolution, finest first.
 const RESOLUTIONS: [(Duration, Duration); 3] = [
@@ -102,6 +103,9 @@ fn summarize(samples: &[Arc<HistorySample>]) -> Option<Arc<HistorySample>> {
                 .filter_map(|sample| sample.nodes.get(id).copied()),
         )
     };
+    let node_metrics = (nodes.iter())
+        .filter_map(|id| Some((**id, merge_node(samples, **id)?)))
+        .collect();
     Some(Arc::new(HistorySample {
         at: last.at,
         partial: samples.iter().any(|sample| sample.partial),
@@ -109,8 +113,20 @@ fn summarize(samples: &[Arc<HistorySample>]) -> Option<Arc<HistorySample>> {
         vhosts: merge_objects(samples.iter().map(|sample| &sample.vhosts)),
         queues: merge_objects(samples.iter().map(|sample| &sample.queues)),
         nodes: nodes.into_iter().map(|id| (*id, of_node(id))).collect(),
+        node_metrics,
         loads: Vec::new(),
     }))
+}
+
+/// Returns `None` if the node ran an older release during any of the samples.
+fn merge_node(samples: &[Arc<HistorySample>], id: NodeId) -> Option<NodeMetrics> {
+    let responded = samples
+        .iter()
+        .filter(|sample| sample.nodes.contains_key(&id));
+    let all: Option<Vec<_>> = responded
+        .map(|sample| sample.node_metrics.get(&id))
+        .collect();
+    Some(NodeMetrics::merge(&all?))
 }
 
 /// Merges each object over the samples in which its metrics are known, and keeps the busiest.
@@ -134,12 +150,16 @@ fn merge(all: impl Iterator<Item = QueueMetrics>) -> QueueMetrics {
         count += 1.0;
         merged.publish += metrics.publish;
         merged.deliver += metrics.deliver;
+        merged.ack += metrics.ack;
+        merged.redeliver += metrics.redeliver;
         merged.ready = merged.ready.max(metrics.ready);
         merged.unacked = merged.unacked.max(metrics.unacked);
         merged.consumers = metrics.consumers;
     }
     merged.publish /= count.max(1.0);
     merged.deliver /= count.max(1.0);
+    merged.ack /= count.max(1.0);
+    merged.redeliver /= count.max(1.0);
     merged
 }
 

@@ -211,7 +211,8 @@ impl ServedQueue {
         context: &mut QueueContext<'_>,
     ) -> (MessageCounts, FlowStats) {
         let (counts, details) = self.measure(index, &mut HeadLookup::with_reads(), context);
-        (counts, self.meter.stats(now, self.queue.flow, details))
+        let (flow, has_consumers) = (self.queue.flow, self.has_consumers());
+        (counts, self.meter.stats(now, flow, details, has_consumers))
     }
 
     /// Returns the queue's share of the totals of idle queues.

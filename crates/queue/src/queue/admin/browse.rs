@@ -83,6 +83,7 @@ impl Queue {
             active_ms: 0,
             paused: self.paused,
             has_capacity: self.consumers.next_in_turn().is_some(),
+            capacity_permille: None,
             has_demand: self.has_demand(context.now_ms()),
             head_timestamp: self.head_timestamp(heads, context),
             deduplication: self.settings.deduplication.map(|_| DeduplicationStats {

@@ -18,6 +18,13 @@ impl Queue {
         is_starved && !self.paused && self.consumers.has_demand(now_ms)
     }
 
+    /// Whether messages wait because none of the queue's consumers can take one. A dispatch that
+    /// leaves messages removes such consumers from the rotation.
+    #[inline]
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.consumers.rotation.is_empty() && self.consumers.len() > 0 && self.ready.len() > 0
+    }
+
     /// Fetching behind a blocked group must not make the queue overflow.
     fn is_below_half_limits(&self) -> bool {
         let is_below = |limit: Option<u64>, used| limit.is_none_or(|limit| used < limit / 2);

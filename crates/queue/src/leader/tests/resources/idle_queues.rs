@@ -69,7 +69,7 @@ fn rate_after_a_long_pause_covers_only_recent_time() {
         rig.publish([2, 3].map(plain));
         let stats = flow_stats(&mut rig);
         assert_eq!((stats.recent.publish, stats.over_ms), (2, 5000));
-        assert_eq!((stats.total.publish, stats.when_idle), (3, [1, 0]));
+        assert_eq!((stats.total.publish, stats.when_idle), (3, [1, 0, 0, 0]));
     }
 }
 
@@ -85,6 +85,21 @@ fn queue_with_a_consumer_becomes_idle_but_stays_open() {
         assert_eq!(rig.leader.select_queues(QueueSelection::Active), []);
         rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
         assert_eq!(rig.leader.idle_totals, Default::default());
+    }
+}
+
+#[test]
+fn consumer_capacity_is_the_share_of_time_without_a_backlog() {
+    let capacity = |rig: &mut Rig| flow_stats(rig).details.capacity_permille;
+    for mut rig in rigs(&QueueSettings::default()) {
+        rig.consume(1, 1, 0);
+        rig.advance(3_600_000);
+        assert_eq!(capacity(&mut rig), Some(1000));
+        rig.publish([1, 2].map(plain));
+        rig.advance(3000);
+        assert_eq!(capacity(&mut rig), Some(625), "5 of the last 8 seconds");
+        rig.advance(3_600_000);
+        assert_eq!(capacity(&mut rig), Some(0));
     }
 }
 
