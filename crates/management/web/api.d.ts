@@ -25,17 +25,25 @@ export type Totals = {
 export type Sums = Coverage & { message_stats: Stats; queue_totals: Totals };
 export type Overview = Sums & {
   product_version: string;
+  churn_rates: Stats;
   object_totals: Record<string, number>;
   listeners?: Listener[];
 };
 export type Listener = { node: string; protocol: string; port: number };
-export type MetricKey = keyof Metrics & keyof Sample;
-export type ChartHistory = History & {
-  /** Set by the UI, not the API: the span that was requested. */
+export type Point = {
+  age_ms: number;
+  partial: boolean;
+  values: Record<string, number | undefined>;
+};
+/** The data of a chart, which the UI builds. */
+export type Timeline = {
+  points: Point[];
+  step_ms: number;
   span: { seconds: number; label: string; axis: string[] };
 };
+export type ChartHistory = History & Timeline;
 /** A cluster node. Only the first three fields are present if the node did not respond. */
-export type Member = {
+export type Member = Stats & {
   name: string;
   running: boolean;
   being_drained: boolean;
@@ -46,6 +54,8 @@ export type Member = {
   mem_used: number;
   mem_limit: number;
   mem_alarm: boolean;
+  memory_ceiling: number | null;
+  memory_pools: { name: string; used_bytes: number; limit_bytes: number }[];
   disk_free?: number;
   disk_free_limit: number;
   disk_free_alarm: boolean;
@@ -86,6 +96,8 @@ export type Queue = QueueOrExchange &
     node: string | null;
     members?: string[];
     consumers?: number;
+    consumer_capacity?: number;
+    memory?: number;
     message_bytes?: number;
     paused?: boolean;
     messages_parked?: number;
@@ -155,6 +167,10 @@ export type Connection = Client &
     container_id?: string;
     channels?: number;
     ssl_protocol: string | null;
+    peer_cert_subject?: string | null;
+    peer_cert_issuer?: string | null;
+    peer_cert_validity?: string | null;
+    message_stats?: Stats;
     auth_mechanism: string;
     timeout: number;
     connected_at: number;
@@ -206,6 +222,7 @@ export type Consumer = {
 export type Vhost = Totals & {
   name: string;
   description: string;
+  tags: string[];
   default_queue_type: string;
   protected_from_deletion: boolean;
 };
@@ -597,6 +614,10 @@ export type Sample = {
   ready: number;
   unacked: number;
   partial: boolean;
+  rates: Record<string, number>;
+  mem_used?: number;
+  fd_used?: number;
+  disk_free?: number;
 };
 export type Session = {
   name: string;

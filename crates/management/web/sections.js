@@ -1,7 +1,7 @@
 // The sections of the UI, each with its URL fragment, required user tag, icon and views. Views are
 // imported on first use, because importing all of them dominated the initial load time.
 
-/** @typedef {HTMLElement & {refresh(): unknown, draw(): void}} AnyView */
+/** @typedef {HTMLElement & {intervalMs(): number, refresh(): unknown, draw(): void}} AnyView */
 /** @typedef {new (names: string[], query: URLSearchParams) => AnyView} ViewClass */
 /**
  * @typedef {object} Section

@@ -10,6 +10,9 @@ export const compact = new Intl.NumberFormat("en", { notation: "compact" }).form
 export const number = (value) =>
   value == null ? "–" : (value < 10 ? oneDecimal : whole).format(value);
 
+/** @param {number | undefined} share From 0 to 1. */
+export const percent = (share) => (share == null ? "–" : `${number(100 * share)}%`);
+
 /** @param {number} count @param {string} noun */
 export const pluralize = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 

@@ -1,6 +1,6 @@
 // Loads the history for charts over the time span that the user has selected.
 
-/** @import { ChartHistory } from "../api.js" */
+/** @import { ChartHistory, History } from "../api.js" */
 /** @import { Query } from "./api.js" */
 import { get } from "./api.js";
 
@@ -23,5 +23,12 @@ export const chartSpan = {
 /** @param {Query} subject @returns {Promise<ChartHistory>} */
 export async function loadHistory(subject) {
   const span = chartSpan.get();
-  return { ...(await get("history", { ...subject, seconds: span.seconds, partial: true })), span };
+  /** @type {History} */
+  const history = await get("history", { ...subject, seconds: span.seconds, partial: true });
+  const points = history.samples.map(({ age_ms, partial, rates, ...values }) => ({
+    age_ms,
+    partial,
+    values: { ...values, ...rates },
+  }));
+  return { ...history, points, span };
 }

@@ -4,6 +4,7 @@
 import { ApiError } from "./api.js";
 import { h, update } from "./dom.js";
 import { reason } from "./format.js";
+import { REFRESH_INTERVALS, refreshInterval } from "./preferences.js";
 
 /** Debounce delay between the last keystroke and the request. */
 export const TYPING_MS = 150;
@@ -16,6 +17,7 @@ export const address = (...names) => `#/${names.map(encodeURIComponent).join("/"
 
 /** @template Data */
 export class View extends HTMLElement {
+  /** The time between two loads, unless the user has chosen a longer one. */
   periodMs = 5000;
   /** Heading shown when loading fails and there is no data to render. */
   caption = "";
@@ -76,9 +78,19 @@ export class View extends HTMLElement {
       if (statusOf(this.#failure) === 404) this.#data = undefined;
     }
     // Poll a slow node less often.
-    const pause = Math.max(this.periodMs, Math.min(15_000, 3 * (performance.now() - startedAt)));
-    this.#timer = setTimeout(() => document.hidden || this.refresh(), pause);
+    const pause = Math.max(
+      this.intervalMs(),
+      Math.min(15_000, 3 * (performance.now() - startedAt)),
+    );
+    if (Number.isFinite(pause))
+      this.#timer = setTimeout(() => document.hidden || this.refresh(), pause);
     this.draw();
+  }
+
+  /** Returns the time until the next load. A failed load is retried whatever the user has chosen. */
+  intervalMs() {
+    const chosen = refreshInterval.get();
+    return this.#failure || chosen === REFRESH_INTERVALS[0] ? this.periodMs : chosen.seconds * 1000;
   }
 
   draw() {

@@ -1,19 +1,30 @@
 // Line chart of a history. The pointer or the arrow keys select a single sample. Partial samples
 // are drawn dashed.
 
-/** @import { ChartHistory, MetricKey, Sample } from "../api.js" */
+/** @import { Point, Timeline } from "../api.js" */
 import { fill, h, svg, update } from "../lib/dom.js";
-import { compact, number } from "../lib/format.js";
+import { bytes, compact, number } from "../lib/format.js";
 
 /** Samples more steps apart than this are not joined, because there is no data between them. */
 const GAP_STEPS = 1.6;
 
-/** @typedef {{history: ChartHistory, series: {key: MetricKey, label: string}[]}} Plot */
+/**
+ * @typedef {object} Series
+ * @property {string} key The name of its value in a point.
+ * @property {string} label
+ * @property {string} tone The class that sets its colour.
+ * @property {string} [counter] Its name in `message_stats`, if that differs from `key`.
+ */
+/** @typedef {{history: Timeline, series: Series[], isBytes?: boolean}} Plot */
 
 /** @param {Plot} plot */
 export function chart(plot) {
   const label = `${plot.series.map(({ label }) => label).join(" and ")}, ${plot.history.span.label.toLowerCase()}`;
-  return fill(new Chart(plot), { plot, tabindex: 0, role: "group", "aria-label": label }, []);
+  return fill(
+    new Chart(plot),
+    { plot, tabindex: 0, role: "group", "aria-label": label, class: plot.isBytes && "bytes" },
+    [],
+  );
 }
 
 class Chart extends HTMLElement {
@@ -58,28 +69,36 @@ class Chart extends HTMLElement {
   }
 
   #draw() {
-    const { series, history } = this.#plot;
-    const samples = history.samples.filter(({ age_ms }) => age_ms <= this.#spanMs);
-    const x = (/** @type {Sample} */ { age_ms }) =>
-      (100 - (100 * age_ms) / this.#spanMs).toFixed(2);
-    const top = axisMax(Math.max(0, ...series.flatMap(({ key }) => samples.map((s) => s[key]))));
-    const pointed = nearest(samples, this.#pointedAgeMs ?? Infinity, history.step_ms);
-    const lines = series.map(({ key }) =>
-      svg(
-        "g",
-        key,
-        runs(samples, history.step_ms).map((run) => line(run, key, top, x)),
-      ),
+    const { series, history, isBytes } = this.#plot;
+    const samples = history.points.filter(({ age_ms }) => age_ms <= this.#spanMs);
+    const x = (/** @type {Point} */ { age_ms }) => (100 - (100 * age_ms) / this.#spanMs).toFixed(2);
+    const peak = Math.max(
+      0,
+      ...series.flatMap(({ key }) => samples.map((s) => s.values[key] ?? 0)),
     );
+    const unit = isBytes ? 1024 ** Math.floor(Math.log2(Math.max(peak, 1)) / 10) : 1;
+    const top = unit * axisMax(peak / unit);
+    const pointed = nearest(samples, this.#pointedAgeMs ?? Infinity, history.step_ms);
+    // The first series is drawn last, so that it covers the others where they are equal.
+    const lines = [...series].reverse().map(({ key, tone }) => {
+      const known = samples.filter(({ values }) => values[key] !== undefined);
+      return svg(
+        "g",
+        `${key} ${tone}`,
+        runs(known, history.step_ms).map((run) => line(run, key, top, x)),
+      );
+    });
+    const format = isBytes ? bytes : number;
     const cursor = pointed && svg("path", { class: "cursor", d: `M${x(pointed)} 0v100` });
-    const values = pointed && series.map(({ key, label }) => `${label} ${number(pointed[key])}`);
+    const values =
+      pointed && series.map(({ key, label }) => `${label} ${format(pointed.values[key])}`);
     const time = pointed && new Date(Date.now() - pointed.age_ms).toLocaleTimeString();
     update(
       this,
       svg(
         "svg",
         { "aria-hidden": "true" },
-        [0, 0.5, 1].map((share) => gridLine(share, top)),
+        [0, 0.5, 1].map((share) => gridLine(share, (isBytes ? bytes : compact)(top * share))),
         svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" }, lines, cursor),
       ),
       values
@@ -102,10 +121,10 @@ class Chart extends HTMLElement {
 /**
  * Returns the sample nearest to an age, unless it is more than a step away. Samples are not evenly
  * spaced at the newest end, so several can be in reach.
- * @param {Sample[]} samples @param {number} ageMs @param {number} stepMs
+ * @param {Point[]} samples @param {number} ageMs @param {number} stepMs
  */
 function nearest(samples, ageMs, stepMs) {
-  const distance = (/** @type {Sample} */ { age_ms }) => Math.abs(age_ms - ageMs);
+  const distance = (/** @type {Point} */ { age_ms }) => Math.abs(age_ms - ageMs);
   const inReach = samples.filter((sample) => distance(sample) <= stepMs);
   return inReach.sort((a, b) => distance(a) - distance(b)).at(0);
 }
@@ -119,21 +138,18 @@ function axisMax(maxValue) {
   return unit * ([2, 4, 6, 8].find((times) => times * unit >= maxValue) ?? 10);
 }
 
-/** @param {number} share @param {number} top */
-function gridLine(share, top) {
+/** @param {number} share @param {string} label */
+function gridLine(share, label) {
   const y = `${100 - 100 * share}%`;
-  return [
-    svg("line", { x2: "100%", y1: y, y2: y }),
-    svg("text", { x: -8, y, dy: 4 }, compact(top * share)),
-  ];
+  return [svg("line", { x2: "100%", y1: y, y2: y }), svg("text", { x: -8, y, dy: 4 }, label)];
 }
 
 /**
  * Splits the samples at gaps, and where they change between complete and partial.
- * @param {Sample[]} samples @param {number} stepMs
+ * @param {Point[]} samples @param {number} stepMs
  */
 function runs(samples, stepMs) {
-  /** @type {Sample[][]} */
+  /** @type {Point[][]} */
   const all = [];
   for (const [index, sample] of samples.entries()) {
     const before = samples[index - 1];
@@ -145,11 +161,11 @@ function runs(samples, stepMs) {
 }
 
 /**
- * @param {Sample[]} run @param {MetricKey} key @param {number} top
- * @param {(sample: Sample) => string} x
+ * @param {Point[]} run @param {string} key @param {number} top
+ * @param {(sample: Point) => string} x
  */
 function line(run, key, top, x) {
-  const d = `M${run.map((s) => `${x(s)} ${(100 - (100 * s[key]) / top).toFixed(2)}`).join("L")}h0`;
+  const d = `M${run.map((s) => `${x(s)} ${(100 - (100 * (s.values[key] ?? 0)) / top).toFixed(2)}`).join("L")}h0`;
   if (run[0].partial) return [svg("path", { class: "line partial", d })];
   return [
     svg("path", { class: "area", d: `${d}V100H${x(run[0])}z` }),

@@ -10,6 +10,7 @@ import { h, withValue } from "../lib/dom.js";
 import { number } from "../lib/format.js";
 import { scope } from "../lib/session.js";
 import { TYPING_MS } from "../lib/view.js";
+import { columnsButton, isShown } from "./columns.js";
 import { table } from "./table.js";
 import { badge } from "./widgets.js";
 
@@ -86,7 +87,8 @@ export class Listing {
   card(page, noun, columns, by) {
     const partial =
       page.silentNodes && badge(`partial: no response from ${page.silentNodes}`, "warn");
-    const head = h("header", "", this.search(by ? `by ${by}` : noun), partial, this.pager(page));
+    const controls = h("div", "row", this.pager(page), columnsButton(noun, columns));
+    const head = h("header", "", this.search(by ? `by ${by}` : noun), partial, controls);
     return h("section", "card", head, this.table(page, noun, columns));
   }
 
@@ -105,7 +107,8 @@ export class Listing {
   /** @param {Page<Row>} page @param {string} noun @param {(Column<Row> | false)[]} columns */
   table(page, noun, columns) {
     if (page.errorMessage) return h("pre", "failure padded", page.errorMessage);
-    return table(page.items, `No ${noun}${page.total_count ? " match" : ""}.`, columns, {
+    const shown = columns.filter((column) => column && isShown(noun, column));
+    return table(page.items, `No ${noun}${page.total_count ? " match" : ""}.`, shown, {
       by: this.queryParam("sort") ?? "",
       reverse: !!this.queryParam("reverse"),
       change: (sort, reverse) => this.setQuery({ sort, reverse: reverse ? "true" : "" }),

@@ -1,8 +1,9 @@
-// The application shell: navigation, the virtual host and theme selectors, and URL routing.
+// The application shell: navigation, the virtual host, refresh and theme selectors, and URL routing.
 
 /** @import { AnyView, Section } from "../sections.js" */
 import { StatusBar } from "../cluster/status-bar.js";
 import { h, svg, update, withValue } from "../lib/dom.js";
+import { REFRESH_INTERVALS, refreshInterval } from "../lib/preferences.js";
 import { has, loadSession, logOut, scope, session, vhosts } from "../lib/session.js";
 import { address } from "../lib/view.js";
 import { GROUPS, openView } from "../sections.js";
@@ -23,7 +24,7 @@ export class Shell extends HTMLElement {
     const { signal } = this.#listening;
     addEventListener("hashchange", () => this.#onHashChange(), { signal });
     addEventListener("warren-change", () => this.#refresh(), { signal });
-    addEventListener("visibilitychange", () => document.hidden || this.#refresh(), { signal });
+    addEventListener("visibilitychange", () => this.#onVisibilityChange(), { signal });
     addEventListener("resize", () => this.#view?.draw(), { signal });
     addEventListener("keydown", (event) => this.#findOnSlash(event), { signal });
     const content = h("div", "", this.#status, this.#main);
@@ -43,6 +44,12 @@ export class Shell extends HTMLElement {
     const before = JSON.stringify(session);
     await loadSession().catch(console.warn);
     if (JSON.stringify(session) !== before) this.#redraw();
+  }
+
+  #onVisibilityChange() {
+    if (document.hidden) return;
+    if (this.#view?.intervalMs() === Infinity) this.#status.refresh();
+    else this.#refresh();
   }
 
   #navigate() {
@@ -125,6 +132,7 @@ export class Shell extends HTMLElement {
         "",
         GROUPS.map((group) => h("div", "", group.filter(isAllowed).map(entry))),
       ),
+      this.#refreshSelector(),
       h(
         "footer",
         "row",
@@ -132,6 +140,17 @@ export class Shell extends HTMLElement {
         button("Log out", logOut),
       ),
     );
+  }
+
+  #refreshSelector() {
+    const onchange = withValue((seconds) => {
+      refreshInterval.set(seconds);
+      this.#redraw();
+    });
+    const options = REFRESH_INTERVALS.map(({ seconds, label }) => [`${seconds}`, label]);
+    return select("Refresh interval", "refresh", options, `${refreshInterval.get().seconds}`, {
+      onchange,
+    });
   }
 
   /** @param {string} theme */

@@ -1,8 +1,9 @@
 // Renders rows that are already loaded as a table.
 
+/** @import { Stats } from "../api.js" */
 /** @import { Content } from "../lib/dom.js" */
 import { h } from "../lib/dom.js";
-import { number } from "../lib/format.js";
+import { number, rate as rateOf } from "../lib/format.js";
 import { scope } from "../lib/session.js";
 import { empty } from "./widgets.js";
 
@@ -15,6 +16,7 @@ import { empty } from "./widgets.js";
  * @property {(row: Row) => number | undefined} [rate] Like `count`, for a number per second.
  * @property {string} [sort] API field to sort by.
  * @property {boolean} [wide] Whether the column is hidden on phones.
+ * @property {boolean} [optional] Whether a list hides the column until the user chooses it.
  * @property {boolean} [end] Whether the column is right-aligned, like numeric columns.
  */
 /** @typedef {{by: string, reverse: boolean, change(by: string, reverse: boolean): void}} Order */
@@ -92,6 +94,12 @@ function head(column, order) {
     { class: classes(column), "aria-sort": direction },
     h("button", { onclick }, title),
   );
+}
+
+/** @param {string} title @param {string} counter @returns {Column<{message_stats?: Stats}>} */
+export function optionalRateColumn(title, counter) {
+  const sort = `message_stats.${counter}_details.rate`;
+  return { title, rate: (row) => rateOf(row.message_stats, counter), sort, optional: true };
 }
 
 /** @returns {Column<{vhost: string}> | false} */

@@ -1,53 +1,78 @@
 // Message rates and queue lengths of the cluster, a node, a virtual host or a queue: current values
 // and charts.
 
-/** @import { Coverage, MetricKey, ChartHistory, Totals } from "../api.js" */
+/** @import { Coverage, Timeline, Totals } from "../api.js" */
+/** @import { Series } from "./chart.js" */
 import { h, withValue } from "../lib/dom.js";
-import { number, pluralize, rate } from "../lib/format.js";
+import { bytes, number, pluralize, rate } from "../lib/format.js";
 import { chartSpan, SPANS } from "../lib/history.js";
 import { chart } from "./chart.js";
 import { badge, card } from "./widgets.js";
 
-/** @typedef {{key: MetricKey, label: string, now: number | undefined}} Metric */
+/** @typedef {Series & {now: number | undefined}} Metric */
+
+/** The rates that queues measure. @type {Series[]} */
+export const QUEUE_RATES = [
+  { key: "publish", label: "Publish", tone: "accent" },
+  { key: "deliver", label: "Deliver / get", tone: "blue", counter: "deliver_get" },
+  { key: "ack", label: "Consumer ack", tone: "violet" },
+  { key: "redeliver", label: "Redelivered", tone: "amber" },
+];
+/** The rates that are measured at clients. @type {Series[]} */
+export const CLIENT_RATES = [
+  ...QUEUE_RATES,
+  { key: "confirm", label: "Publisher confirm", tone: "olive" },
+  { key: "return_unroutable", label: "Unroutable (return)", tone: "brown" },
+  { key: "drop_unroutable", label: "Unroutable (drop)", tone: "red" },
+];
 
 /**
- * @param {{refresh(): unknown}} view @param {Totals} totals @param {ChartHistory} history
- * @param {Coverage} [coverage] What the totals lack.
+ * @param {{refresh(): unknown}} view @param {Series[]} series @param {Totals} totals
+ * @param {Timeline} history @param {Coverage} [coverage] What the totals lack.
  */
-export function traffic(view, totals, history, coverage) {
+export function traffic(view, series, totals, history, coverage) {
   const partial = () => !!coverage?.partial && badge("partial", "warn");
-  /** @type {Metric[]} */
-  const rates = [
-    { key: "publish", label: "Publish", now: knownRate(totals, "publish") },
-    { key: "deliver", label: "Deliver / get", now: knownRate(totals, "deliver_get") },
-  ];
-  /** @type {Metric[]} */
+  const rates = series.map((one) => ({ ...one, now: knownRate(totals, one.counter ?? one.key) }));
   const lengths = [
-    { key: "ready", label: "Ready", now: totals.messages_ready },
-    { key: "unacked", label: "Unacked", now: totals.messages_unacknowledged },
+    { key: "ready", label: "Ready", tone: "amber", now: totals.messages_ready },
+    { key: "unacked", label: "Unacked", tone: "violet", now: totals.messages_unacknowledged },
   ];
   const unavailable =
     !!coverage?.unavailable.shards &&
-    figure("unavailable bad", "Unavailable", coverage.unavailable.messages);
+    figure("unavailable bad", "Unavailable", number(coverage.unavailable.messages));
   return h(
     "div",
     "columns",
     card(
       "Message rates (per second)",
-      [h("div", "figures", rates.map(currentValue)), chart({ history, series: rates })],
+      figuresAndChart(rates, history),
       partial(),
       spanSelector(view),
     ),
     card(
       "Queued messages",
       [
-        h("div", "figures", lengths.map(currentValue), unavailable),
+        h(
+          "div",
+          "figures",
+          lengths.map((metric) => currentValue(metric)),
+          unavailable,
+        ),
         chart({ history, series: lengths }),
         !!coverage?.partial && h("footer", "muted", omissions(coverage)),
       ],
       partial(),
     ),
   );
+}
+
+/**
+ * Returns the current values, which also serve as the legend, and their chart.
+ * @param {Metric[]} metrics @param {Timeline} history @param {boolean} [isBytes]
+ */
+export function figuresAndChart(metrics, history, isBytes) {
+  const figures = metrics.map((metric) => currentValue(metric, isBytes ? bytes : number));
+  return [h("div", "figures", figures), chart({ history, series: metrics, isBytes })];
 }
 
 /**
@@ -82,9 +107,10 @@ function spanSelector(view) {
 }
 
 /** @param {Metric} metric */
-const currentValue = ({ key, label, now }) => figure(key, label, now);
+const currentValue = ({ key, tone, label, now }, format = number) =>
+  figure(`${key} ${tone}`, label, format(now));
 
-/** @param {string} kind @param {string} label @param {number | undefined} value */
+/** @param {string} kind @param {string} label @param {string} value */
 function figure(kind, label, value) {
-  return h("div", kind, h("strong", "", number(value)), h("span", "state", label));
+  return h("div", kind, h("strong", "", value), h("span", "state", label));
 }

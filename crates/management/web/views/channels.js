@@ -8,7 +8,9 @@ import { scope } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { consumersCard } from "../parts/consumers.js";
 import { Listing } from "../parts/listing.js";
-import { vhostColumn } from "../parts/table.js";
+import { LiveRates } from "../parts/live-rates.js";
+import { optionalRateColumn, vhostColumn } from "../parts/table.js";
+import { CLIENT_RATES } from "../parts/traffic.js";
 import { card, facts, heading, link, state } from "../parts/widgets.js";
 
 /** @param {Channel} channel */
@@ -40,6 +42,11 @@ export const channelColumns = () => [
     rate: (c) => rate(c.message_stats, "deliver_get"),
     sort: "message_stats.deliver_get_details.rate",
   },
+  optionalRateColumn("Ack", "ack"),
+  optionalRateColumn("Redelivered", "redeliver"),
+  optionalRateColumn("Confirm", "confirm"),
+  optionalRateColumn("Unroutable (return)", "return_unroutable"),
+  optionalRateColumn("Unroutable (drop)", "drop_unroutable"),
 ];
 
 /** @extends {View<Page<Channel>>} */
@@ -62,19 +69,22 @@ export class ChannelsView extends View {
 
 /** @extends {View<Channel>} */
 export class ChannelView extends View {
+  #rates = new LiveRates("Message rates (per second)", CLIENT_RATES);
+
   async load() {
-    return get(path`channels/${this.names[0]}`);
+    const channel = await get(path`channels/${this.names[0]}`);
+    this.#rates.record(channel.message_stats);
+    return channel;
   }
 
   /** @param {Channel} channel */
   render(channel) {
-    const rated = (/** @type {string} */ name) =>
-      `${number(rate(channel.message_stats, name))} per second`;
     return [
       heading(channel.name, [
         `Channel of ${channel.user} in ${channel.vhost}`,
         state(channel.state),
       ]),
+      this.#rates.card(),
       card(
         "Details",
         facts({
@@ -83,9 +93,6 @@ export class ChannelView extends View {
           "Prefetch count": channel.prefetch_count || "unlimited",
           "Messages unacknowledged": number(channel.messages_unacknowledged),
           "Messages unconfirmed": number(channel.messages_unconfirmed),
-          Published: rated("publish"),
-          Delivered: rated("deliver_get"),
-          Acknowledged: rated("ack"),
         }),
       ),
       consumersCard(channel.consumer_details ?? []),

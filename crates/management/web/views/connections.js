@@ -9,10 +9,17 @@ import { has, scope, session } from "../lib/session.js";
 import { address, View } from "../lib/view.js";
 import { destroyButton } from "../parts/dialog.js";
 import { Listing } from "../parts/listing.js";
+import { LiveRates } from "../parts/live-rates.js";
 import { AMQP_1_0, sessionCards } from "../parts/sessions.js";
 import { vhostColumn } from "../parts/table.js";
+import { CLIENT_RATES } from "../parts/traffic.js";
 import { card, facts, fieldTable, heading, link, state } from "../parts/widgets.js";
 import { channelColumns } from "./channels.js";
+
+const DATA_RATES = [
+  { key: "recv_oct", label: "From client", tone: "accent" },
+  { key: "send_oct", label: "To client", tone: "blue" },
+];
 
 /** @param {Connection} connection @param {string} name */
 const throughput = (connection, name) => `${bytes(rate(connection, name))}/s`;
@@ -62,18 +69,34 @@ const columns = () => [
     end: true,
     wide: true,
   },
+  {
+    title: "SSL / TLS",
+    cell: (c) => c.ssl_protocol ?? "none",
+    sort: "ssl_protocol",
+    optional: true,
+  },
+  {
+    title: "Connected at",
+    cell: (c) => new Date(c.connected_at).toLocaleString(),
+    sort: "connected_at",
+    optional: true,
+  },
 ];
 
 /** @extends {View<[Connection, Page<Channel> | AmqpSession[]]>} */
 export class ConnectionView extends View {
   /** @type {Listing<Channel>} */
   #channels = new Listing(this);
+  #rates = new LiveRates("Message rates (per second)", CLIENT_RATES);
+  #data = new LiveRates("Data rates (per second)", DATA_RATES, true);
 
   /** @returns {Promise<[Connection, Page<Channel> | AmqpSession[]]>} */
   async load() {
     const target = path`connections/${this.names[0]}`;
     /** @type {Connection} */
     const connection = await get(target);
+    this.#data.record(connection);
+    this.#rates.record(connection.message_stats);
     if (connection.protocol === AMQP_1_0) return [connection, await get(`${target}/sessions`)];
     return [connection, await this.#channels.load(`${target}/channels`)];
   }
@@ -97,9 +120,10 @@ export class ConnectionView extends View {
       "Connected at": new Date(connection.connected_at).toLocaleString(),
       Authentication: connection.auth_mechanism,
       "SSL / TLS": connection.ssl_protocol ?? "none",
+      "Peer certificate subject": connection.peer_cert_subject || false,
+      "Peer certificate issuer": connection.peer_cert_issuer || false,
+      "Peer certificate validity": connection.peer_cert_validity || false,
       Heartbeat: connection.timeout ? `${connection.timeout} s` : "none",
-      "From client": throughput(connection, "recv_oct"),
-      "To client": throughput(connection, "send_oct"),
     });
     return [
       heading(
@@ -107,6 +131,7 @@ export class ConnectionView extends View {
         [`Connection of ${user} to ${vhost}`, state(connection.state)],
         (has("administrator") || user === session.name) && close,
       ),
+      h("div", "columns", this.#data.card(), !!connection.message_stats && this.#rates.card()),
       h(
         "div",
         "columns",

@@ -13,6 +13,7 @@ import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
 import { Findings } from "../parts/findings.js";
 import { Listing } from "../parts/listing.js";
+import { LiveRates } from "../parts/live-rates.js";
 import { publishButton } from "../parts/publish.js";
 import { missingExchanges } from "../parts/queue-settings.js";
 import { ObjectHistory } from "../parts/routing-history.js";
@@ -89,6 +90,10 @@ export class ExchangeView extends View {
   #to = new Bindings(this, "destination");
   #findings = new Findings(this);
   #changes = new ObjectHistory(this, "exchange");
+  #rates = new LiveRates("Message rates (per second)", [
+    { key: "publish_in", label: "Publish (in)", tone: "accent" },
+    { key: "publish_out", label: "Publish (out)", tone: "blue" },
+  ]);
 
   async load() {
     const [vhost, name] = this.names;
@@ -103,6 +108,7 @@ export class ExchangeView extends View {
       permitted(vhost, [name, ...namesIn(from), ...namesIn(to)]),
       missingExchanges(vhost, [alternate(exchange)]),
     ]);
+    this.#rates.record(exchange.message_stats);
     return { exchange, from, to, allowed, missing };
   }
 
@@ -112,7 +118,7 @@ export class ExchangeView extends View {
     const href = address("topology") + search({ vhost, exchange: name });
     const consequence = `Its bindings (${number(from.total_count + to.total_count)}) will also be deleted. Queues are not affected.`;
     const configures = allowed.configure.includes(name) && !name.startsWith("amq.");
-    const { message_stats: stats, effective_policy_definition: byPolicy } = exchange;
+    const { effective_policy_definition: byPolicy } = exchange;
     return [
       heading(
         name,
@@ -138,11 +144,11 @@ export class ExchangeView extends View {
           "Messages that match no binding are unroutable until the alternate exchange is declared.",
         ),
       this.#findings.about({ vhost, exchange: exchange.name }),
+      this.#rates.card(),
       card(
         "Details",
         facts({
-          "Message rate in": `${number(rate(stats, "publish_in"))} per second`,
-          "Message rate out": `${number(rate(stats, "publish_out"))} per second`,
+          Type: exchange.type,
           "Delayed messages":
             exchange.type === "x-delayed-message" &&
             "They wait in their destination queues. Open a queue to list or cancel them.",

@@ -1,6 +1,8 @@
 // The node list and the node detail view.
 
+import { churnCards } from "../cluster/churn.js";
 import { drainOrResumeButton, rebalanceButton } from "../cluster/node-actions.js";
+import { memoryCard, resourceCharts } from "../cluster/node-usage.js";
 import { condition, gauge, hasStatistics, noStatistics, resources } from "../cluster/nodes.js";
 import { movesTable, shardsCard } from "../cluster/shards.js";
 /** @import { ChartHistory, Member, Overview, Ring } from "../api.js" */
@@ -12,7 +14,7 @@ import { effectivePlacements } from "../lib/shards.js";
 import { View } from "../lib/view.js";
 import { Findings } from "../parts/findings.js";
 import { table } from "../parts/table.js";
-import { traffic } from "../parts/traffic.js";
+import { CLIENT_RATES, traffic } from "../parts/traffic.js";
 import { card, code, facts, heading, link, state } from "../parts/widgets.js";
 
 /** @extends {View<[Member[], Ring]>} */
@@ -89,7 +91,7 @@ export class NodeView extends View {
     return [
       heading(node.name, ["Node", state(condition(node, ring))], drainOrResumeButton(node)),
       this.#findings.about({ node: node.name }),
-      traffic(this, totals, history),
+      traffic(this, CLIENT_RATES, totals, history),
       hasStatistics(node)
         ? h(
             "div",
@@ -98,6 +100,9 @@ export class NodeView extends View {
             card("Details", details(node)),
           )
         : card("Resources", noStatistics(node)),
+      resourceCharts(node, history),
+      hasStatistics(node) && memoryCard(node),
+      churnCards(hasStatistics(node) ? node : undefined, history),
       moves.length > 0 && card("Moves in progress", movesTable(moves)),
       shardsCard(this, ring, node.name),
     ];

@@ -1,19 +1,22 @@
-// The overview: problems, message rates, nodes and the busiest queues.
+// The overview: problems, message rates, nodes, the busiest queues and churn.
 
 /** @import { ChartHistory, Member, Overview, Ring, Sums } from "../api.js" */
 /** @import { Problem } from "../parts/banners.js" */
+import { churnCards } from "../cluster/churn.js";
 import { condition, hasStatistics, noStatistics, resources } from "../cluster/nodes.js";
-import { get, path } from "../lib/api.js";
+import { get, path, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
 import { loadHistory } from "../lib/history.js";
 import { has, scope, session } from "../lib/session.js";
 import { address, View } from "../lib/view.js";
 import { banners } from "../parts/banners.js";
+import { openDialog } from "../parts/dialog.js";
+import { input } from "../parts/fields.js";
 import { Findings, problemOf } from "../parts/findings.js";
 import { table, vhostColumn } from "../parts/table.js";
-import { traffic } from "../parts/traffic.js";
-import { badge, card, heading, link, notice, state } from "../parts/widgets.js";
+import { CLIENT_RATES, QUEUE_RATES, traffic } from "../parts/traffic.js";
+import { badge, button, card, heading, link, notice, state } from "../parts/widgets.js";
 
 /**
  * @typedef {object} Data
@@ -57,15 +60,23 @@ export class OverviewView extends View {
     const counts = kinds.map((kind) => badge(pluralize(overview.object_totals[`${kind}s`], kind)));
     const about = `Cluster ${session.cluster_name} · Warren ${overview.product_version}`;
     const sums = totals ?? overview;
+    // The rates of virtual hosts are measured at their queues.
+    const isWholeCluster = has("monitoring") && !totals;
     return [
       heading(
         "Overview",
-        about,
+        [about, has("administrator") && button("Rename", renameCluster, "chip")],
         totals ? badge(`Messages in ${scope.get()}`) : counts,
         sums.partial && badge("partial", "warn"),
       ),
       h("div", "stack", this.#problems()),
-      traffic(this, { ...sums.queue_totals, message_stats: sums.message_stats }, history, sums),
+      traffic(
+        this,
+        isWholeCluster ? CLIENT_RATES : QUEUE_RATES,
+        { ...sums.queue_totals, message_stats: sums.message_stats },
+        history,
+        sums,
+      ),
       nodes.length > 0 &&
         h(
           "div",
@@ -73,6 +84,7 @@ export class OverviewView extends View {
           nodes.map((node) => nodeCard(node, data)),
         ),
       card("Busiest queues", busiest(history)),
+      isWholeCluster && churnCards(overview.churn_rates, history),
     ];
   }
 
@@ -91,6 +103,15 @@ export class OverviewView extends View {
       return notice("good", "No problems detected", "All checks passed.");
     return banners(this, all, !!diagnosis && !diagnosis.partial);
   }
+}
+
+function renameCluster() {
+  openDialog({
+    title: "Rename the cluster",
+    verb: "Save",
+    body: input("Name", "name", { required: true, value: session.cluster_name }),
+    act: ({ name }) => put("cluster-name", { name }),
+  });
 }
 
 /** @param {Member} node @param {Data} data */

@@ -3,7 +3,7 @@
 /** @import { BindingRow, BlockedGroup, ChartHistory, Page, AllowedNames, Queue, QuorumStatus, RunningStream } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { bytes, duration, number, rate } from "../lib/format.js";
+import { bytes, duration, number, percent, rate } from "../lib/format.js";
 import { loadHistory } from "../lib/history.js";
 import { permitted } from "../lib/session.js";
 import { View } from "../lib/view.js";
@@ -26,7 +26,7 @@ import {
 import { ObjectHistory } from "../parts/routing-history.js";
 import { streamCards } from "../parts/stream.js";
 import { table } from "../parts/table.js";
-import { traffic } from "../parts/traffic.js";
+import { QUEUE_RATES, traffic } from "../parts/traffic.js";
 import {
   badge,
   card,
@@ -129,7 +129,7 @@ export class QueueView extends View {
           "It accepts messages but does not deliver any until it is resumed.",
         ),
       this.#findings.about({ vhost: queue.vhost, queue: queue.name }),
-      traffic(this, queue, history),
+      traffic(this, QUEUE_RATES, queue, history),
       h(
         "div",
         "columns narrow",
@@ -186,6 +186,7 @@ function details(queue, missing) {
       (queue.oldest_message_age_ms ? duration(queue.oldest_message_age_ms) : "–"),
     "Message body bytes": queue.type !== "stream" && bytes(queue.message_bytes),
     Consumers: number(queue.consumers),
+    "Consumer capacity": queue.type !== "stream" && percent(queue.consumer_capacity),
     Acknowledged: rated("ack"),
     Redelivered: rated("redeliver"),
     "Dead-lettered": rated("dead_letter"),

@@ -3,7 +3,7 @@
 /** @import { Page, Queue } from "../api.js" */
 import { path, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { pluralize } from "../lib/format.js";
+import { bytes, duration, percent, pluralize } from "../lib/format.js";
 import { scope, vhostsToDeclareIn } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { QUEUE_ARGUMENTS } from "../parts/arguments.js";
@@ -13,6 +13,8 @@ import { Listing } from "../parts/listing.js";
 import { vhostColumn } from "../parts/table.js";
 import { knownRate } from "../parts/traffic.js";
 import { button, features, heading, link, state } from "../parts/widgets.js";
+
+const OPTIONAL = { optional: true, end: true };
 
 /** @extends {View<Page<Queue>>} */
 export class QueuesView extends View {
@@ -55,6 +57,25 @@ export class QueuesView extends View {
         },
         { title: "Consumers", count: (q) => q.consumers, sort: "consumers", wide: true },
         {
+          title: "Consumer capacity",
+          cell: (q) => percent(q.type === "stream" ? undefined : q.consumer_capacity),
+          sort: "consumer_capacity",
+          ...OPTIONAL,
+        },
+        {
+          title: "Oldest message",
+          cell: (q) => (q.oldest_message_age_ms ? duration(q.oldest_message_age_ms) : "–"),
+          sort: "oldest_message_age_ms",
+          ...OPTIONAL,
+        },
+        {
+          title: "Message bytes",
+          cell: (q) => bytes(q.message_bytes),
+          sort: "message_bytes",
+          ...OPTIONAL,
+        },
+        { title: "Memory", cell: (q) => bytes(q.memory), sort: "memory", ...OPTIONAL },
+        {
           title: "Incoming",
           rate: (q) => knownRate(q, "publish"),
           sort: "message_stats.publish_details.rate",
@@ -69,6 +90,12 @@ export class QueuesView extends View {
           rate: (q) => knownRate(q, "ack"),
           sort: "message_stats.ack_details.rate",
           wide: true,
+        },
+        {
+          title: "Redelivered",
+          rate: (q) => knownRate(q, "redeliver"),
+          sort: "message_stats.redeliver_details.rate",
+          ...OPTIONAL,
         },
       ]),
     ];

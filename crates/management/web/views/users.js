@@ -16,6 +16,7 @@ const TAGS = {
   policymaker: "can also manage policies in them",
   monitoring: "can also see nodes and all connections",
   administrator: "can see everything, and manage users and the cluster",
+  impersonator: "can publish messages with the user_id of another user",
 };
 
 /** @typedef {[Page<User>, Pick<User, "name">[]]} Data The users, and those without permissions. */

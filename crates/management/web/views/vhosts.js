@@ -33,6 +33,16 @@ export class VhostsView extends View {
       ),
       this.#listing.card(page, "virtual hosts", [
         { title: "Name", cell: (v) => [v.name, h("small", "", v.description)], sort: "name" },
+        page.items.some((v) => v.tags.length) && {
+          title: "Tags",
+          cell: (v) =>
+            h(
+              "span",
+              "row",
+              v.tags.map((tag) => badge(tag)),
+            ),
+          wide: true,
+        },
         { title: "Ready", count: (v) => v.messages_ready, sort: "messages_ready" },
         { title: "Unacked", count: (v) => v.messages_unacknowledged, wide: true },
         { title: "Publish", rate: (v) => rate(v.message_stats, "publish"), wide: true },
@@ -69,6 +79,7 @@ function edit(vhost) {
     body: [
       nameField(vhost?.name),
       input("Description", "description", { value: vhost?.description }),
+      input("Tags", "tags", { value: vhost?.tags.join(", "), placeholder: "Separated by commas" }),
       select(
         "Default queue type",
         "default_queue_type",
@@ -80,10 +91,11 @@ function edit(vhost) {
     async act({ name, protect, ...details }, edited) {
       if (!vhost) await ensureNameUnused(path`vhosts/${name}`);
       // The node keeps the fields that a request omits.
-      const { description, default_queue_type } = vhost ? edited : details;
+      const { description, tags, default_queue_type } = vhost ? edited : details;
       const protected_from_deletion = "protect" in edited ? !!protect : undefined;
       return put(path`vhosts/${name}`, {
         description,
+        tags,
         default_queue_type,
         protected_from_deletion,
       });
