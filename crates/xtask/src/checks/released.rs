@@ -4,7 +4,7 @@
 //! upgrades, the full tier also builds the old servers from their commits.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
@@ -13,6 +13,8 @@ use crate::repository::Repository;
 use crate::run;
 
 const UPGRADE_TESTS: &str = "tests/released/test_upgrade.py";
+/// The release that the test of the manual's procedure upgrades, with that release's `warrenctl`.
+const PREVIOUS_RELEASE: &str = "8b40c5b";
 
 /// Checks the stored data and interfaces of every release.
 pub fn check(repository: &Repository) -> Result<()> {
@@ -28,9 +30,13 @@ pub fn check_upgrades(repository: &Repository, arguments: &[String]) -> Result<(
     repository.build()?;
     // A release never changes, so CI keeps its server with the compiled dependencies.
     let servers = repository.build_directory().join("released");
+    fs::create_dir_all(&servers)
+        .with_context(|| format!("failed to create {}", servers.display()))?;
     for commit in upgrades {
-        build_server(repository, commit, &servers)?;
+        build_program(repository, commit, "warren", &servers.join(commit))?;
     }
+    let warrenctl = servers.join(format!("{PREVIOUS_RELEASE}-warrenctl"));
+    build_program(repository, PREVIOUS_RELEASE, "warrenctl", &warrenctl)?;
     let python = python::environment(repository)?;
     let mut pytest = blackbox::pytest(repository, &python, UPGRADE_TESTS);
     pytest
@@ -49,11 +55,10 @@ fn releases(directory: &Path) -> Result<Vec<String>> {
     Ok(names.collect())
 }
 
-/// Builds a release's server as the file `commit` in `into`, unless it already exists. Most
-/// dependencies are reused from the current build.
-fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()> {
-    let server = into.join(commit);
-    if server.is_file() {
+/// Builds a release's program as `file`, unless it already exists. Most dependencies are
+/// reused from the current build.
+fn build_program(repository: &Repository, commit: &str, program: &str, file: &Path) -> Result<()> {
+    if file.is_file() {
         return Ok(());
     }
     let root = repository.root.to_string_lossy();
@@ -62,7 +67,6 @@ fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()
         println!("commit {commit} is not in this checkout's history; skipping its upgrade tests");
         return Ok(());
     }
-    fs::create_dir_all(into).with_context(|| format!("failed to create {}", into.display()))?;
     let checkout = repository
         .target()
         .join(format!("released/{commit}.checkout"));
@@ -73,10 +77,10 @@ fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()
     let mut add = repository.command("git");
     add.args(["worktree", "add", "--quiet", "--detach", "--force"]);
     run::execute(add.arg(&checkout).arg(commit))?;
-    let built = repository.build_in_checkout(&checkout, "warren")?;
+    let built = repository.build_in_checkout(&checkout, program)?;
     // Rename last, so that a partial copy is never mistaken for a complete one.
-    let copy: PathBuf = into.join(format!("{commit}.new"));
+    let copy = file.with_extension("new");
     fs::copy(&built, &copy).with_context(|| format!("failed to copy {}", built.display()))?;
-    fs::rename(&copy, &server)?;
+    fs::rename(&copy, file)?;
     git(&["worktree", "remove", "--force"])
 }
