@@ -84,3 +84,14 @@ def test_a_check_tells_of_an_empty_file(tmp_path):
 def test_manual_pages(tmp_path):
     warrenctl(None, "manual", "man")
     assert "certificates for a new cluster" in (tmp_path / "man/warrenctl-cluster-new.1").read_text()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_configuration_and_certificates_load_as_windows_saves_them(tmp_path, encoding):
+    warrenctl(None, "cluster", "new", "--nodes", "a,b", "--folder", ".")
+    config = tmp_path / "a/warren.toml"
+    config.write_text('client_tls = { certificate = "certificates/a.pem", key = "certificates/a.key" }\n' + config.read_text())
+    for file in [config, *tmp_path.rglob("*.pem"), *tmp_path.rglob("*.key")]:
+        file.write_text(file.read_text(), encoding=encoding, newline="\r\n")
+    run(WARREN, "--check", "--config", config)
+    warrenctl(None, "cert", "generate", "c", "--folder", "ca")

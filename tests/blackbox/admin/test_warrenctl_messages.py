@@ -1,4 +1,4 @@
-"""`warrenctl message publish` and `message consume`, common option names, and tables with wide characters."""
+"""`warrenctl message publish`, `consume` and `import`, common option names and units, and tables with wide characters."""
 
 import base64
 import http.client
@@ -196,3 +196,55 @@ def test_wide_and_combining_characters_stay_aligned(node, output):
     heading, *rows = warrenctl(node, "queue", "list", "-p", "wide", "-o", output).stdout.splitlines()
     assert [width(row[: row.index("yes")]) for row in rows] == [heading.index("durable")] * 5
     assert output == "wide" or max(map(width, rows)) <= 120
+
+
+def message_row(payload, **fields):
+    return {"exchange": "", "routing_key": "k", "properties": {}, "payload": payload, "payload_encoding": "string", **fields}
+
+
+def consume_all(node, queue):
+    return warrenctl(node, "message", "consume", queue, "--until-empty", "-o", "json").stdout
+
+
+@pytest.mark.parametrize(("encoding", "indent"), [("utf-8-sig", None), ("utf-16", 2)])
+def test_edited_file_is_imported_into_another_queue(node, queue, tmp_path, encoding, indent):
+    rows = [message_row(text, vhost="gone", queue="gone", payload_bytes=99) for text in ("größe", "}")]
+    text = "".join(json.dumps(row, indent=indent, ensure_ascii=False) + "\n \n" for row in rows)
+    (tmp_path / "edited").write_text(text, encoding=encoding, newline="\r\n")
+    warrenctl(node, "message", "import", tmp_path / "edited", "--queue", queue, "--vhost", "/")
+    assert payloads(consume_all(node, queue)) == ["größe".encode(), b"}"]
+
+
+def test_import_resumes_after_blank_and_indented_lines(node, queue):
+    rows = [message_row("a", vhost="/", queue=queue), message_row("b", vhost="/", queue="gone")]
+    text = "".join("\n" + json.dumps(row, indent=2) + "\n" for row in rows)
+    assert "resume with --skip 10\n" in warrenctl(node, "message", "import", "-", stdin=text, status=65).stderr
+    warrenctl(node, "message", "import", "-", "--skip", "10", "--queue", queue, stdin=text)
+    assert payloads(consume_all(node, queue)) == [b"a", b"b"]
+
+
+def test_import_refuses_a_body_that_was_shortened_for_display(node, queue):
+    text = json.dumps(message_row("abc", payload_bytes=4))
+    assert "--truncate" in warrenctl(node, "message", "import", "-", "--queue", queue, stdin=text, status=65).stderr
+
+
+def test_ages_and_expiration_take_units(node, queue):
+    warrenctl(node, "message", "publish", "--queue", queue, "--payload", "x", "--property", "expiration=1h")
+    peek = ["message", "peek", queue, "-o", "json", "--truncate", "1kB"]
+    assert json.loads(warrenctl(node, *peek, "--older-than", "1h").stdout) == []
+    [row] = json.loads(warrenctl(node, *peek, "--newer-than", "1h").stdout)
+    assert row["properties"]["expiration"] == "3600000"
+
+
+def test_stream_commands_declare_and_delete_only_streams(node, ch, queue):
+    warrenctl(node, "stream", "declare", "audit", "--argument", "x-max-age=7D", "--set", "max-length-bytes=2MB")
+    shown = json.loads(warrenctl(node, "queue", "show", "audit", "-o", "json").stdout)
+    assert shown["arguments"] == {"x-queue-type": "stream", "x-max-age": "7D", "x-max-length-bytes": 2_000_000}
+    warrenctl(node, "stream", "delete", "audit", "--yes")
+    warrenctl(node, "queue", "show", "audit", status=65)
+    warrenctl(node, "stream", "delete", queue, "--yes", status=65)
+    ch.queue_declare(queue, passive=True)
+
+
+def test_list_with_a_noun_names_the_right_command(node):
+    assert "`warrenctl policy list`" in warrenctl(node, "list", "policies", status=64).stderr
