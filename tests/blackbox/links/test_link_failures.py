@@ -11,7 +11,18 @@ from pathlib import Path
 
 import pytest
 from launcher import Node
-from links import EVERYTHING, Site, check_halt_keeps_messages, check_shovel_from_stream, check_upstream_edit, numbered, shovel, until
+from links import (
+    EVERYTHING,
+    Site,
+    amqp10_end,
+    check_exchange_shovel_outlasts_timeout,
+    check_halt_keeps_messages,
+    check_shovel_from_stream,
+    check_upstream_edit,
+    numbered,
+    shovel,
+    until,
+)
 from poison_relay import POISON, poison_relay
 from programs import warrenctl
 from targets import HOST
@@ -114,6 +125,16 @@ def test_deliveries_are_held_while_the_destination_refuses_publishes(server, sit
     site.api.put("permissions", site.vhost, "writer", body=EVERYTHING)
     assert site.take_bodies("moved", 50) == numbered(0, 50)
     site.await_shovel(state="running", forwarded=50, pending=0)
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize("protocol", ["local", "amqp091", "amqp10"])
+def test_exchange_shovel_outlasts_the_consumer_timeout(new_site, protocol):
+    source, destination = new_site(), new_site()
+    source.api.put("policies", source.vhost, "timeout", body={"pattern": ".*", "definition": {"consumer-timeout": 500}})
+    keys = amqp10_end("src", "/exchange/amq.fanout/k") if protocol == "amqp10" else {"src_queue": None, "src_exchange": "amq.fanout"}
+    uri = source.local_uri if protocol == "local" else source.uri
+    check_exchange_shovel_outlasts_timeout(source, destination, shovel(uri, destination.local_uri, **keys))
 
 
 def test_held_messages_are_forwarded_although_the_source_has_dropped_them(new_site):

@@ -10,6 +10,7 @@ from links import (
     check_amqp10_queue_federation,
     check_amqp10_shovel,
     check_exchange_federation,
+    check_exchange_shovel_outlasts_timeout,
     check_halt_keeps_messages,
     check_queue_federation,
     check_shovel_from_stream,
@@ -116,3 +117,13 @@ def test_amqp10_shovel_continues_in_a_stream(sites):
 
 def test_amqp10_queue_federation(sites):
     check_amqp10_queue_federation(sites["rabbitmq"], sites["warren"])
+
+
+def test_exchange_shovel_outlasts_the_consumer_timeout(tmp_path, sites):
+    with own_rabbitmq("4.2.5", tmp_path, settings="consumer_timeout = 500\n") as rabbit:
+        # By default, a channel checks its deliveries once a minute.
+        rabbit.ctl("eval", "application:set_env(rabbit, channel_tick_interval, 100).")
+        source, destination = Site(rabbit.api, rabbit.amqp), sites["warren"]
+        value = shovel(source.uri, destination.local_uri, src_queue=None, src_exchange="amq.fanout")
+        check_exchange_shovel_outlasts_timeout(source, destination, value)
+        source.close()

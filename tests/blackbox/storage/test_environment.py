@@ -125,15 +125,17 @@ def test_clients_cannot_use_descriptors_of_storage(tmp_path: Path) -> None:
             sockets = [Connection(address, handshake=False) for _ in range(300)]
             for socket in sockets:
                 stack.callback(socket.drop)
-            # The node closes the last socket well before its handshake timeout.
-            sockets[-1].wait_eof(5)
             return sockets
 
         sockets = flood(cluster.amqp(1))
+        # The node closes the last socket well before its handshake timeout.
+        sockets[-1].wait_eof(5)
         with pytest.raises((ConnectionClosed, ConnectionError)):
             Connection(cluster.amqp(1))
         assert "connection limit" in failure_of(node, *CONNECTION_LIMIT)
         sockets += flood((HOST, node.http))
+        # The first HTTP client is evicted for a later one, well before its header timeout.
+        sockets[300].wait_eof(15)
         refusals = [line for line in node.log.splitlines() if "refusing connections" in line and " repeated=" not in line]
         assert 1 <= len(refusals) <= 23, "ten lines for each protocol, and few more while the test runs"
 

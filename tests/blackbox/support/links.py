@@ -283,3 +283,22 @@ def check_amqp10_queue_federation(upstream: Site, downstream: Site) -> None:
     for start in range(0, 60, 12):
         assert [delivery.bare for delivery in downstream.receive("fed", 12)] == [message.bare() for message in messages[start : start + 12]]
         until(lambda: upstream.counts("fed")[1] == 0)
+
+
+def check_exchange_shovel_outlasts_timeout(source: Site, destination: Site, value: dict[str, Any]) -> None:
+    """Checks that a stalled shovel from `amq.fanout` keeps its backlog. The source must have a short consumer timeout."""
+    full = {"pattern": "^q$", "priority": 1, "definition": {"max-length": 0, "overflow": "reject-publish"}}
+    destination.api.put("policies", destination.vhost, "full", body=full)
+    destination.put("shovel", "s", value | {"src-prefetch-count": 1})
+    destination.await_shovel(state="running")
+    for body in numbered(0, 5):
+        assert source.channel.routed("amq.fanout", "", body)
+    destination.await_shovel(pending=1)
+    # A later delivery times out after the shovel's would have.
+    source.channel.queue_declare("witness")
+    source.fill("witness", [b""])
+    witness = source.open_channel()
+    assert witness.get("witness", no_ack=False)
+    witness.expect_close(406)
+    destination.api.delete("policies", destination.vhost, "full")
+    assert destination.take_bodies("q", 5) == numbered(0, 5)
