@@ -5,11 +5,9 @@
 
 use crate::config::{ConfigFile, TlsSection};
 use crate::file_watch::FileWatch;
-use crate::listen::tls::describe;
+use crate::listen::tls::{describe, read_certificates};
 use crate::setup::config_dir;
 use anyhow::ensure;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use std::path::Path;
 use std::sync::Arc;
 use warren_node::{CertificateUse, Node};
@@ -87,9 +85,8 @@ fn read(section: &TlsSection) -> anyhow::Result<Tls> {
 }
 
 fn report(section: &TlsSection, node: &Node) {
-    let chain = CertificateDer::pem_file_iter(&section.certificate);
     // Errors in the file were already reported when it was loaded.
-    let chain: Vec<_> = chain.into_iter().flatten().flatten().collect();
+    let chain = read_certificates(&section.certificate).unwrap_or_default();
     let usage = CertificateUse::Peer;
     node.set_certificates(usage, describe(usage, &chain, &section.certificate));
 }
