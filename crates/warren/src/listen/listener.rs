@@ -5,7 +5,6 @@
 use crate::listen::client_stream::ClientStream;
 use crate::listen::proxy::{Endpoints, ProxyError, ProxyHeader, TrustedProxies};
 use crate::listen::tls::ClientTls;
-use anyhow::Context;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -63,8 +62,14 @@ fn bind(address: SocketAddr, only_ipv6: bool) -> anyhow::Result<TcpListener> {
         socket.listen(BACKLOG)?;
         TcpListener::from_std(socket.into())
     };
-    listen().with_context(|| {
-        format!("failed to listen on {address}; check whether another process is using the port")
+    listen().map_err(|error| {
+        let remedy = match error.raw_os_error() {
+            Some(libc::EADDRINUSE) => "check whether another process is using the port",
+            Some(libc::EADDRNOTAVAIL) => "no network interface of this machine has that address",
+            Some(libc::EACCES) => "a port below 1024 needs the capability CAP_NET_BIND_SERVICE",
+            _ => "check the listen address",
+        };
+        anyhow::anyhow!("failed to listen on {address}: {error}; {remedy}")
     })
 }
 
