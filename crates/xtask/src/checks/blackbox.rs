@@ -224,8 +224,18 @@ fn requirements(suite: Suite) -> Vec<Requirement> {
         Suite::Packages => {
             required.push(crate::package::requirement());
             required.extend(systemd_requirement());
-            let purpose = "debootstrap, to create a clean Debian system";
-            required.extend(may_mount().then(|| Requirement::package("debootstrap", purpose)));
+            if may_mount() {
+                required.extend([
+                    Requirement::package(
+                        "debootstrap",
+                        "debootstrap, to create a clean Debian system",
+                    ),
+                    Requirement::program("buildah", "buildah", "buildah, to build the image"),
+                ]);
+                let purpose = "systemd-nspawn, to run the unit";
+                let nspawn = Requirement::program("systemd-nspawn", "systemd-container", purpose);
+                required.extend(systemd_requirement().and(Some(nspawn)));
+            }
         }
     }
     required
