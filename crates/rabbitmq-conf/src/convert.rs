@@ -1,6 +1,7 @@
 //! Converts RabbitMQ's settings to Warren's keys, and renders the result.
 
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 use toml::{Table, Value};
 
@@ -54,7 +55,7 @@ const INTEGERS: [(&str, &str, RangeInclusive<i64>, bool); 6] = [
 const LOG_OUTPUTS: [&str; 3] = ["log.console", "log.default", "log.file"];
 
 const NO_SETTINGS: &str = "The input has no settings, so the result has only RabbitMQ's listeners.";
-const ERLANG_TERMS: &str = "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS has lists, tuples or flags of the Erlang runtime, which are ignored.";
+const ERLANG_FLAGS: &str = "The flags for the Erlang runtime in RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS and similar variables are ignored.";
 const LOCAL_GUEST: &str =
     "The default password works only from localhost, unless loopback_users.guest is false.";
 const DOUBLE_QUOTES: &str =
@@ -74,6 +75,9 @@ pub struct Conversion {
     pub(crate) discovery: Option<Setting>,
     /// The settings that keep clients out, and that were not converted.
     pub(crate) restrictions: Vec<Restriction>,
+    /// The directories that were chosen for RabbitMQ's data, each after the name of its variable or
+    /// setting. The most important one comes first.
+    pub data_dirs: Vec<(&'static str, PathBuf)>,
     config: Table,
     /// Settings that ask for what Warren does anyway.
     unnecessary: Vec<Setting>,
@@ -94,8 +98,12 @@ impl Conversion {
         plugins: Option<Plugins>,
         variables: Variables<'_>,
     ) -> Result<Self, Error> {
-        let is_empty = settings.remaining.is_empty();
+        let is_empty = settings.remaining.is_empty() && settings.parameters.is_empty();
         let unresolved = settings.interpolate(variables)?;
+        // Erlang terms have no references, so they are added afterwards.
+        for parameter in std::mem::take(&mut settings.parameters) {
+            settings.apply(parameter);
+        }
         let mut conversion = Self {
             settings,
             plugins,
@@ -105,8 +113,11 @@ impl Conversion {
         };
         conversion.settings.add_listener_variables(variables);
         if !conversion.settings.add_erlang_arguments(variables) {
-            conversion.notes.push(ERLANG_TERMS);
+            conversion.notes.push(ERLANG_FLAGS);
         }
+        conversion.settings.add_unsupported_variables(variables);
+        conversion.data_dirs = conversion.settings.take_data_dirs(variables);
+        conversion.skip_untranslated();
         conversion.skip_unknown_values(unresolved, "refers to a variable that is not set");
         let encrypted = (conversion.settings).take_if(|s| s.value.starts_with("encrypted:"));
         conversion.skip_unknown_values(encrypted, "is encrypted");
@@ -130,7 +141,8 @@ impl Conversion {
             if reasons::is_unnecessary(&setting) {
                 conversion.unnecessary.push(setting);
             } else {
-                let reason = reasons::reason(&setting);
+                let reason = reasons::reason(&setting)
+                    .unwrap_or("Warren has no such setting; check the spelling");
                 conversion.skip(setting, reason);
             }
         }
@@ -304,6 +316,16 @@ impl Conversion {
             bytes(&setting)?;
             self.set("limits.disk_free_bytes_min", setting.value);
         }
+        if let Some(setting) = self.settings.take("disk_free_limit.relative") {
+            let factor = setting.value.parse::<f64>().ok();
+            let factor = factor.filter(|factor| factor.is_finite() && *factor >= 0.0);
+            let factor = factor.ok_or_else(|| setting.invalid("a factor such as 1.5"))?;
+            self.set_once(
+                setting,
+                "limits.disk_free_bytes_min",
+                format!("{factor}x memory"),
+            );
+        }
         Ok(())
     }
 
@@ -424,6 +446,12 @@ impl Conversion {
             .iter()
             .chain(self.is_empty.then_some(&NO_SETTINGS));
         let notes = notes.map(|note| (*note).to_owned());
+        let notes = notes.chain(self.data_dirs.iter().map(|(name, dir)| {
+            format!(
+                "{name} is {}. To use the same disk, set node.data_dir to a new directory on it.",
+                dir.display()
+            )
+        }));
         let parts: [(&str, Vec<String>); 3] = [
             ("No equivalent:", skipped.collect()),
             (

@@ -1,19 +1,41 @@
 //! The settings that come from the environment: `$(NAME)` in values, and RabbitMQ's variables.
 
-use crate::Error;
 use crate::parse::{Setting, Settings, VALUE_BYTES_MAX};
+use crate::term::Term;
+use crate::{EnvFile, Error, erlang};
+use std::path::PathBuf;
 
 /// Returns the value of an environment variable.
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Maximum references that are followed for one value. This also ends a cycle.
 const REFERENCES_MAX: usize = 32;
-const ERLANG_ARGUMENTS: &str = "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS";
-/// Erlang applications, each with the prefix of its keys in `rabbitmq.conf`.
-const APPLICATIONS: [(&str, &str); 3] = [
-    ("-rabbit", ""),
-    ("-rabbitmq_management", "management."),
-    ("-rabbitmq_stream", "stream."),
+/// The variables with arguments for the Erlang runtime. Of several for one key, the first counts.
+const ERLANG_ARGUMENTS: [&str; 3] = [
+    "RABBITMQ_SERVER_START_ARGS",
+    "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
+    "RABBITMQ_SERVER_ERL_ARGS",
+];
+/// The variables and settings that move RabbitMQ's data, starting with those that move all of it.
+/// The base comes first, because the directory within it is often named after the host.
+const DATA_DIRS: [&str; 8] = [
+    "RABBITMQ_MNESIA_BASE",
+    "RABBITMQ_MNESIA_DIR",
+    "data_dir",
+    "mnesia_dir",
+    "RABBITMQ_QUORUM_DIR",
+    "raft.data_dir",
+    "RABBITMQ_STREAM_DIR",
+    "stream.data_dir",
+];
+/// The endings of the TLS variables that RabbitMQ's image once had, and now refuses.
+const TLS_VARIABLES: [&str; 6] = [
+    "CERTFILE",
+    "KEYFILE",
+    "CACERTFILE",
+    "VERIFY",
+    "FAIL_IF_NO_PEER_CERT",
+    "DEPTH",
 ];
 
 /// Why a value cannot be expanded.
@@ -94,44 +116,80 @@ impl Settings {
         }
     }
 
+    /// Adds the first user and virtual host of `rabbitmq-env.conf`. The server reads the same
+    /// variables of the process itself.
+    pub fn add_env_file(&mut self, file: &EnvFile) {
+        for key in ["default_user", "default_pass", "default_vhost"] {
+            let name = format!("RABBITMQ_{}", key.to_ascii_uppercase());
+            if let Some(value) = file.variable(&name, &|_| None) {
+                erlang::translate(
+                    key,
+                    &Term::Text(value),
+                    "rabbitmq-env.conf",
+                    &mut self.parameters,
+                );
+            }
+        }
+    }
+
+    /// Adds the variables that have no equivalent, so that they are reported like settings.
+    pub(crate) fn add_unsupported_variables(&mut self, variables: Variables<'_>) {
+        let tls = ["SSL", "MANAGEMENT_SSL"].into_iter();
+        let tls = tls.flat_map(|start| TLS_VARIABLES.map(|end| format!("RABBITMQ_{start}_{end}")));
+        let others = [
+            "RABBITMQ_ERLANG_COOKIE",
+            "RABBITMQ_VM_MEMORY_HIGH_WATERMARK",
+        ];
+        for key in tls.chain(others.map(String::from)) {
+            if let Some(value) = variables(&key).filter(|value| !value.is_empty()) {
+                let location = "the environment".to_owned();
+                self.remaining.push(Setting {
+                    key,
+                    value,
+                    location,
+                });
+            }
+        }
+    }
+
+    /// Returns the directories that were chosen for RabbitMQ's data, each after its setting's name.
+    pub(crate) fn take_data_dirs(
+        &mut self,
+        variables: Variables<'_>,
+    ) -> Vec<(&'static str, PathBuf)> {
+        let dirs = DATA_DIRS.into_iter().filter_map(|name| {
+            let variable = variables(name).filter(|_| name.starts_with("RABBITMQ_"));
+            let dir = variable.or_else(|| Some(self.take(name)?.value))?;
+            (!dir.is_empty()).then(|| (name, PathBuf::from(dir)))
+        });
+        dirs.collect()
+    }
+
     /// Adds arguments such as `-rabbitmq_stream advertised_host localhost`, unless a file has the
-    /// same key. Returns false if there are also others, such as lists or flags of the runtime.
+    /// same key. Returns false if there are also others, such as flags of the runtime.
     pub(crate) fn add_erlang_arguments(&mut self, variables: Variables<'_>) -> bool {
-        let text = variables(ERLANG_ARGUMENTS).unwrap_or_default();
-        let (mut words, mut prefix, mut is_complete) = (text.split_whitespace(), None, true);
-        while let Some(word) = words.next() {
-            if word.starts_with(['-', '+']) {
-                prefix = APPLICATIONS
-                    .iter()
-                    .find(|(flag, _)| *flag == word)
-                    .map(|row| row.1);
-                is_complete &= prefix.is_some();
-            } else if let Some(start) = prefix
-                && let Some(value) = words.next().and_then(erlang_scalar)
-            {
-                let (key, location) = (format!("{start}{word}"), ERLANG_ARGUMENTS.to_owned());
-                if !self.has_under(&key) {
-                    self.remaining.push(Setting {
-                        key,
-                        value: value.to_owned(),
-                        location,
-                    });
+        let (mut parameters, mut is_complete) = (Vec::new(), true);
+        for name in ERLANG_ARGUMENTS {
+            let text = variables(name).unwrap_or_default();
+            let (mut words, mut prefix) = (text.split_whitespace(), None);
+            while let Some(word) = words.next() {
+                if let Some(flag) = word.strip_prefix(['-', '+']) {
+                    prefix = erlang::prefix(flag);
+                } else if let Some(start) = prefix {
+                    let term = words.next().and_then(|value| Term::parse(value).ok());
+                    // The words after a malformed term may be parts of a password.
+                    prefix = prefix.filter(|_| term.is_some());
+                    let term = term.unwrap_or(Term::Opaque);
+                    erlang::translate(&format!("{start}{word}"), &term, name, &mut parameters);
                 }
-            } else {
-                (prefix, is_complete) = (None, false);
+                is_complete &= prefix.is_some();
+            }
+        }
+        for parameter in parameters {
+            if !self.has_under(&parameter.name.key) {
+                self.apply(parameter);
             }
         }
         is_complete
     }
-}
-
-/// Returns an atom, number, string, binary or empty list as `rabbitmq.conf` spells it.
-fn erlang_scalar(term: &str) -> Option<&str> {
-    if term == "[]" {
-        return Some("none");
-    }
-    let quotes = [("<<\"", "\">>"), ("\"", "\""), ("'", "'"), ("", "")];
-    let text =
-        (quotes.iter()).find_map(|(open, close)| term.strip_prefix(open)?.strip_suffix(close));
-    text.filter(|text| !text.contains(['[', '{', '"', '\'']))
 }

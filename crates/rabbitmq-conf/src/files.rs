@@ -1,6 +1,6 @@
 //! Finds and reads files.
 
-use crate::Error;
+use crate::{Error, Variables};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,45 @@ pub fn conf_files(path: &Path) -> Result<Vec<PathBuf>, Error> {
         true => matching(path, "*.conf"),
         false => matching(Path::new(""), &path.to_string_lossy()),
     }
+}
+
+/// Returns the file that a variable has `named`, or else `name` in `dir`, if that file exists.
+pub(crate) fn find(
+    dir: Option<&Path>,
+    name: &str,
+    named: Option<String>,
+) -> Result<Option<PathBuf>, Error> {
+    let named = named.filter(|path| !path.is_empty()).map(PathBuf::from);
+    let Some(path) = named.or_else(|| Some(dir?.join(name))) else {
+        return Ok(None);
+    };
+    // RabbitMQ lets this extension be left out.
+    for candidate in [path.clone(), path.with_added_extension("config")] {
+        if candidate
+            .try_exists()
+            .map_err(|error| Error::read(&candidate, error))?
+            && candidate.is_file()
+        {
+            return Ok(Some(candidate));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the file that `RABBITMQ_ADVANCED_CONFIG_FILE` names, or else `advanced.config` in `dir`,
+/// if that file exists.
+///
+/// # Errors
+/// If its directory cannot be read.
+pub fn advanced_file(
+    dir: Option<&Path>,
+    variables: Variables<'_>,
+) -> Result<Option<PathBuf>, Error> {
+    find(
+        dir,
+        "advanced.config",
+        variables("RABBITMQ_ADVANCED_CONFIG_FILE"),
+    )
 }
 
 /// Returns the files that match `pattern`, which is relative to `dir`, sorted by name.

@@ -1,7 +1,8 @@
 //! Converts RabbitMQ's configuration to Warren's. The server does that at startup, and
 //! `warrenctl config from-rabbitmq` prints the result.
 //!
-//! [`Settings`] reads `rabbitmq.conf` files, and [`Plugins`] reads `enabled_plugins`. A
+//! [`Settings`] reads `rabbitmq.conf` and the files in Erlang's format, [`EnvFile`] reads
+//! `rabbitmq-env.conf`, and [`Plugins`] reads `enabled_plugins`. A
 //! [`Conversion`] takes the settings that it can express and explains the rest, so that none is
 //! dropped silently. Values appear only in the converted keys, because the others may hold the
 //! secrets of plugins.
@@ -10,7 +11,9 @@
 
 mod auth;
 mod convert;
+mod env_file;
 mod environment;
+mod erlang;
 mod error;
 mod files;
 mod first_boot;
@@ -19,10 +22,14 @@ mod parse;
 mod plugins;
 mod reasons;
 mod restrictions;
+mod term;
+#[cfg(test)]
+mod tests;
 
 pub use convert::Conversion;
+pub use env_file::EnvFile;
 pub use environment::Variables;
 pub use error::Error;
-pub use files::conf_files;
+pub use files::{advanced_file, conf_files};
 pub use parse::Settings;
 pub use plugins::Plugins;

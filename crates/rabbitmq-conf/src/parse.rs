@@ -1,5 +1,6 @@
 //! Parses the `key = value` lines of `rabbitmq.conf`.
 
+use crate::erlang::{self, Parameter};
 use crate::{Error, files};
 use std::path::Path;
 
@@ -55,6 +56,10 @@ impl Setting {
 pub struct Settings {
     /// Those that have not been converted yet, in file order.
     pub(crate) remaining: Vec<Setting>,
+    /// The contents of files in Erlang's format, which override `rabbitmq.conf`.
+    pub(crate) parameters: Vec<Parameter>,
+    /// The keys whose Erlang terms `rabbitmq.conf` cannot express.
+    pub(crate) untranslated: Vec<Setting>,
     /// Whether the Prometheus plugin is enabled even if nothing mentions it.
     pub(crate) has_prometheus: bool,
     lines_read: usize,
@@ -80,6 +85,21 @@ impl Settings {
     /// # Errors
     /// If the text is malformed, or a file that it names cannot be used.
     pub fn add_text(&mut self, path: &Path, text: &str) -> Result<(), Error> {
+        if text.trim_start().starts_with(['[', '%']) {
+            let parameters = erlang::parse_file(&path.to_string_lossy(), text)?;
+            let sizes = parameters
+                .iter()
+                .map(|each| each.settings.as_ref().map_or(1, Vec::len));
+            self.lines_read += sizes.sum::<usize>();
+            if self.lines_read > LINES_MAX {
+                return Err(Error::invalid(
+                    &path.to_string_lossy(),
+                    format!("more than {LINES_MAX} settings"),
+                ));
+            }
+            self.parameters.extend(parameters);
+            return Ok(());
+        }
         let lines = text.replace("\r\n", "\n");
         let mut lines = (1..).zip(lines.split(['\n', '\r']).map(str::trim));
         while let Some((number, line)) = lines.next() {
@@ -88,12 +108,7 @@ impl Settings {
             }
             let location = format!("{}:{number}", path.display());
             let Some((key, value)) = parse_line(line) else {
-                let problem = if line.starts_with(['[', '{', '%']) {
-                    "expected key = value; the Erlang format of advanced.config and rabbitmq.config cannot be converted"
-                } else {
-                    "expected key = value"
-                };
-                return Err(Error::invalid(&location, problem));
+                return Err(Error::invalid(&location, "expected key = value"));
             };
             let value = match value.strip_prefix(MULTI_LINE) {
                 Some(first) => multi_line_value(first, lines.by_ref().map(|(_, line)| line))
@@ -140,6 +155,17 @@ impl Settings {
         self.remaining.retain(|earlier| earlier.key != setting.key);
         self.remaining.push(setting);
         Ok(())
+    }
+
+    /// Replaces the settings below the parameter's key.
+    pub(crate) fn apply(&mut self, Parameter { name, settings }: Parameter) {
+        match settings {
+            Some(settings) => {
+                self.take_under(&name.key);
+                self.remaining.extend(settings);
+            }
+            None => self.untranslated.push(name),
+        }
     }
 
     /// Enables the Prometheus plugin in the absence of a list of plugins.

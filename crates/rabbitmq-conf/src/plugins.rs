@@ -2,7 +2,7 @@
 
 use crate::{Error, Variables, files};
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The plugins that open the stream listener.
 pub(crate) const STREAM: &[&str] = &["rabbitmq_stream", "rabbitmq_stream_management"];
@@ -51,14 +51,25 @@ impl Plugins {
             .copied()
     }
 
-    /// Reads the file that `RABBITMQ_ENABLED_PLUGINS_FILE` names, or else `enabled_plugins` in
-    /// `dir`. Returns `None` if that file does not exist.
+    /// Reads `RABBITMQ_ENABLED_PLUGINS`, or the file that `RABBITMQ_ENABLED_PLUGINS_FILE` names, or
+    /// else `enabled_plugins` in `dir`. Returns `None` if that file does not exist.
     ///
     /// # Errors
     /// If the file is unreadable or malformed.
-    pub fn find(dir: &Path, variables: Variables<'_>) -> Result<Option<Self>, Error> {
+    pub fn find(dir: Option<&Path>, variables: Variables<'_>) -> Result<Option<Self>, Error> {
+        const LIST: &str = "RABBITMQ_ENABLED_PLUGINS";
+        match variables(LIST).as_deref() {
+            Some("ALL") => return Ok(Some(Self(Self::supported().map(String::from).collect()))),
+            Some(names) => return Self::parse(LIST, &format!("[{names}]")).map(Some),
+            None => {}
+        }
         let named = variables("RABBITMQ_ENABLED_PLUGINS_FILE").filter(|path| !path.is_empty());
-        let path = named.map_or_else(|| dir.join("enabled_plugins"), Into::into);
+        let Some(path) = named
+            .map(PathBuf::from)
+            .or_else(|| Some(dir?.join("enabled_plugins")))
+        else {
+            return Ok(None);
+        };
         if !path
             .try_exists()
             .map_err(|error| Error::read(&path, error))?

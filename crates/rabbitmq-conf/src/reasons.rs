@@ -34,8 +34,20 @@ const REASONS: &[(&[&str], &str)] = &[
         "set queue-leader-locator in a policy",
     ),
     (
-        &["disk_free_limit.relative"],
-        "it is a multiple of the memory size; set limits.disk_free_bytes_min to a size or a percentage of the disk",
+        &["RABBITMQ_ERLANG_COOKIE"],
+        "nodes authenticate each other with the certificates in [tls]",
+    ),
+    (
+        &["RABBITMQ_"],
+        "RabbitMQ's image no longer supports this variable; move the setting to rabbitmq.conf",
+    ),
+    (
+        &["shovel.shovels"],
+        "Warren has no static shovels; declare them as parameters, for example in definitions.file",
+    ),
+    (
+        &["auth_oauth2.signing_keys"],
+        "save the key in a PEM file, and name that in auth.oauth2.signing_keys",
     ),
     (
         &["default_users"],
@@ -239,12 +251,9 @@ pub(crate) fn is_unnecessary(setting: &Setting) -> bool {
     })
 }
 
-/// Returns why `setting` has no equivalent.
-pub(crate) fn reason(setting: &Setting) -> &'static str {
+/// Returns why `setting` has no equivalent, if the setting is known.
+pub(crate) fn reason(setting: &Setting) -> Option<&'static str> {
     let matches = |starts: &[&str]| starts.iter().any(|start| setting.key.starts_with(start));
     let found = REASONS.iter().find(|(starts, _)| matches(starts));
-    found.map_or(
-        "Warren has no such setting; check the spelling",
-        |(_, reason)| reason,
-    )
+    found.map(|(_, reason)| *reason)
 }

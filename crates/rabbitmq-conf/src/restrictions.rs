@@ -2,10 +2,32 @@
 //!
 //! A node that only warned about them would admit those clients, so it refuses to start.
 
-use crate::Error;
 use crate::auth::backend_name;
 use crate::convert::Conversion;
 use crate::parse::Setting;
+use crate::{Error, reasons};
+
+/// The keys that decide who is admitted, each with Warren's key for the same matter.
+const ACCESS: &[(&str, Option<&str>)] = &[
+    ("anonymous_login_user", Some("auth.anonymous_user")),
+    ("auth_backends", Some("auth.backends")),
+    ("auth_cache.cached_backend", Some("auth.backends")),
+    ("auth_mechanisms", None),
+    ("default_pass", Some("default.password")),
+    ("default_permissions", None),
+    ("default_user", Some("default.user")),
+    ("default_user_tags", Some("default.tags")),
+    ("http_dispatch.auth_backends", Some("auth.backends")),
+    ("listeners.tcp", Some("amqp.listen")),
+    ("loopback_users", Some("limits.loopback_users")),
+    ("management.listener", Some("http.listen")),
+    ("management.ssl", Some("http.tls_listen")),
+    ("management.tcp", Some("http.listen")),
+    ("prometheus.ssl", Some("metrics.tls_listen")),
+    ("prometheus.tcp", Some("metrics.listen")),
+    ("ssl_options", Some("client_tls.verify")),
+    ("stream.listeners.tcp", Some("stream.listen")),
+];
 
 /// A setting without which more clients are admitted.
 pub(crate) struct Restriction {
@@ -35,6 +57,27 @@ impl Conversion {
             alternative.unwrap_or_default()
         );
         Err(Error::invalid(&lost.setting.location, problem))
+    }
+
+    /// Skips the Erlang terms that have no translation. Those that concern access are restrictions.
+    pub(crate) fn skip_untranslated(&mut self) {
+        for setting in std::mem::take(&mut self.settings.untranslated) {
+            // Other options of a listener, such as its ciphers, admit nobody.
+            let key = match setting.key.rsplit_once('.') {
+                Some((_, "verify_fun")) if !setting.key.starts_with("auth_") => "ssl_options",
+                Some((listener, "ip")) => listener,
+                _ => setting.key.as_str(),
+            };
+            if let Some((_, replacement)) = ACCESS.iter().find(|row| row.0 == key) {
+                self.restrictions.push(Restriction {
+                    setting: setting.clone(),
+                    consequence: "clients that RabbitMQ refuses might be admitted",
+                    replacement: *replacement,
+                });
+            }
+            let reason = reasons::reason(&setting).unwrap_or("the Erlang term cannot be converted");
+            self.skip(setting, reason);
+        }
     }
 
     /// Turns anonymous logins off if RabbitMQ does not offer them, or if their credentials are
@@ -79,6 +122,18 @@ impl Conversion {
             _ if setting.is_under("auth_mechanisms") && !self.offers_passwords() => {
                 ("clients could log in with a password", None)
             }
+            _ if setting.is_under("trust_store")
+                && verify.is_some_and(|mode| mode != "required") =>
+            {
+                (
+                    "TLS clients would need no certificate",
+                    Some("client_tls.verify"),
+                )
+            }
+            key if key.starts_with("RABBITMQ_") && key.contains("_SSL_") && verify.is_none() => (
+                "clients would connect without TLS",
+                Some("client_tls.certificate"),
+            ),
             key if is_on && verify != Some("required") && self.requires_https_certificate(key) => (
                 "HTTPS clients would need no certificate",
                 Some("client_tls.verify"),

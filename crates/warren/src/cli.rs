@@ -71,6 +71,9 @@ pub(crate) enum Command {
     /// Write the manual pages to a directory.
     #[command(hide = true)]
     Manual { dir: PathBuf },
+    /// Print the node's data directory and then RabbitMQ's, for the image's entry point.
+    #[command(hide = true)]
+    DataDirs,
 }
 
 /// The data of further nodes, for the commands that work on a stopped node.

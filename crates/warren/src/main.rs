@@ -121,6 +121,13 @@ fn main() -> ExitCode {
             .and_then(|()| clap_mangen::generate_to(Arguments::command(), dir));
         return written.map_or_else(|error| fail(EX_UNAVAILABLE, &error), |()| ExitCode::SUCCESS);
     }
+    if let Some(Command::DataDirs) = arguments.command {
+        println!("{}", file.node.data_dir.display());
+        for (_, dir) in &file.sources.rabbitmq_data_dirs {
+            println!("{}", dir.display());
+        }
+        return ExitCode::SUCCESS;
+    }
     if let Some(Command::ForceNewCluster { survivors, yes }) = &arguments.command {
         return exit_code(offline::force::run(&file, path, &survivors.dirs, *yes));
     }

@@ -187,7 +187,7 @@ def test_doubtful_input_gets_note(tmp_path: Path, text: str, words: str) -> None
 @pytest.mark.parametrize(
     "text, words",
     [
-        ("[{rabbit, [{heartbeat, 1}]}].", "r.conf:1: expected key = value; the Erlang format"),
+        ("[{rabbit,\n[{heartbeat 1}]}].", "r.conf:2: expected a comma"),
         ("# comment\nheartbeat 60", "r.conf:2: expected key = value"),
         ("heartbeat = soon", "r.conf:1: heartbeat = soon: expected an integer"),
         ("vm_memory_high_watermark.relative = 0,4", "expected a fraction"),

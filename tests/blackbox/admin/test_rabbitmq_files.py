@@ -34,7 +34,7 @@ def test_files_apply_below_warrens_own_settings(tmp_path: Path) -> None:
         "conf.d/10-a.conf": f"heartbeat = 12\nstream.listeners.tcp.1 = {HOST}:{stream}\nmqtt.default_pass = hush",
         "conf.d/20-b.conf": f"heartbeat = 13\nprometheus.tcp.ip = {HOST}\nprometheus.tcp.port = {metrics}",
         "enabled_plugins": "% comment\n[rabbitmq_prometheus,\n 'rabbitmq_stream', rabbitmq_mqtt].\n",
-        "advanced.config": "[].",
+        "advanced.config": "[{kernel, [{net_ticktime, 5}]}].",
     }
     node = node_with(tmp_path, files, TEAM="shop", EMPTY="", WARREN_LIMITS_FRAME_MAX="10000", RABBITMQ_DEFAULT_PASS="guest")
     node.environment["RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS"] = "+S 2 -rabbitmq_stream advertised_host localhost advertised_port 7"

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod auth;
+mod disk_limit;
 mod environment;
 mod first_boot;
 mod links;
@@ -449,7 +450,7 @@ pub struct LimitsSection {
     #[serde(deserialize_with = "units::fraction_or_size")]
     pub memory_watermark: Amount,
     /// Minimum free space on the data disk. Below this, publishers are blocked on all nodes.
-    #[serde(deserialize_with = "units::bytes_or_percentage")]
+    #[serde(deserialize_with = "disk_limit::deserialize")]
     pub disk_free_bytes_min: Amount,
     /// How long a publish waits on a node without contact to a quorum before it is refused, in
     /// milliseconds.
@@ -628,8 +629,9 @@ impl ConfigFile {
         file.node.data_dir = data_dir.unwrap_or(file.node.data_dir);
         file.resolve_node_name(node_name::host_name)?;
         file.validate()?;
-        let warning = file.first_user_warning();
-        file.sources.warnings.extend(warning);
+        let mut warnings = file.rabbitmq_data_warnings();
+        warnings.extend(file.first_user_warning());
+        file.sources.warnings.extend(warnings);
         Ok(file)
     }
 

@@ -3,16 +3,12 @@
 //! They are read only if `rabbitmq.config_dir` or one of RabbitMQ's variables asks for it, because
 //! during a migration they belong to a RabbitMQ node on the same machine.
 
-use super::{ConfigError, Environment};
+use super::{ConfigError, ConfigFile, Environment};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
-use warren_rabbitmq_conf::{Conversion, Error, Plugins, Settings, conf_files};
-
-/// Files that RabbitMQ reads and Warren cannot, each with the variable that gives another path.
-const UNSUPPORTED_FILES: [(&str, &str); 2] = [
-    ("advanced.config", "RABBITMQ_ADVANCED_CONFIG_FILE"),
-    ("rabbitmq-env.conf", "RABBITMQ_CONF_ENV_FILE"),
-];
+use warren_rabbitmq_conf::{
+    Conversion, EnvFile, Error, Plugins, Settings, advanced_file, conf_files,
+};
 
 /// `[rabbitmq]`
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -37,10 +33,18 @@ impl RabbitmqFiles {
         environment: &Environment,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Self>, ConfigError> {
-        let named = environment.path("RABBITMQ_CONFIG_FILE");
-        let dir = config_dir.or(named.as_deref().and_then(Path::parent));
-        let locate =
-            |name: &str, variable| environment.path(variable).or_else(|| Some(dir?.join(name)));
+        let process = |name: &str| environment.text(name);
+        let of_process = environment.path("RABBITMQ_CONFIG_FILE");
+        let home = config_dir.or(of_process.as_deref().and_then(Path::parent));
+        let env_file = EnvFile::find(home, &process)?;
+        let variables = |name: &str| env_file.variable(name, &process);
+        let path_in = |name: &str| {
+            variables(name)
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from)
+        };
+        let named = path_in("RABBITMQ_CONFIG_FILE");
+        let dir = home.or(named.as_deref().and_then(Path::parent));
         let main = named.clone().or_else(|| Some(dir?.join("rabbitmq")));
         let main = main.as_deref().map(find_main_file).transpose()?.flatten();
         if let (Some(named), None) = (&named, &main) {
@@ -50,19 +54,23 @@ impl RabbitmqFiles {
             ));
         }
         let mut paths = Vec::from_iter(main);
-        if let Some(additional) = locate("conf.d", "RABBITMQ_CONFIG_FILES") {
+        if let Some(additional) =
+            path_in("RABBITMQ_CONFIG_FILES").or_else(|| Some(dir?.join("conf.d")))
+        {
             paths.extend(conf_files(&additional)?);
         }
-        let Some(dir_in_use) = config_dir.or_else(|| dir.or(paths.first()?.parent())) else {
+        paths.extend(advanced_file(dir, &variables)?);
+        let dir_in_use = dir.or_else(|| paths.first()?.parent());
+        if dir_in_use.is_none() && env_file.is_empty() {
             return Ok(None);
-        };
-        let variables = |name: &str| environment.text(name);
+        }
         let plugins = Plugins::find(dir_in_use, &variables)?;
-        if config_dir.is_none() && paths.is_empty() && plugins.is_none() {
+        if config_dir.is_none() && paths.is_empty() && plugins.is_none() && env_file.is_empty() {
             return Ok(None);
         }
         let mut settings = Settings::default();
         paths.iter().try_for_each(|path| settings.add_file(path))?;
+        settings.add_env_file(&env_file);
         if config_dir.is_some() && plugins.is_none() {
             // RabbitMQ's image enables this plugin.
             settings.enable_prometheus();
@@ -70,15 +78,19 @@ impl RabbitmqFiles {
         let conversion = Conversion::of(settings, plugins, &variables)?;
         conversion.check_references()?;
         warnings.extend(conversion.warnings());
-        for (name, variable) in UNSUPPORTED_FILES {
-            if let Some(path) = locate(name, variable).filter(|path| path.is_file()) {
-                warnings.push(format!(
-                    "ignoring {}: move its settings to rabbitmq.conf or to Warren's configuration",
-                    path.display()
-                ));
-            }
-        }
         Ok(Some(Self { conversion, paths }))
+    }
+}
+
+impl ConfigFile {
+    /// Returns a warning for each directory of RabbitMQ's data that does not hold this node's.
+    pub(super) fn rabbitmq_data_warnings(&self) -> Vec<String> {
+        let (own, dirs) = (&self.node.data_dir, self.sources.rabbitmq_data_dirs.iter());
+        let unused = dirs.filter(|(_, dir)| !own.starts_with(dir));
+        let warnings = unused.map(|(name, dir)| {
+            format!("ignoring {name} = {}: all data is in {}; check that node.data_dir is on the intended volume", dir.display(), own.display())
+        });
+        warnings.collect()
     }
 }
 

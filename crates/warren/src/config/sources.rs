@@ -36,6 +36,8 @@ pub struct Sources {
     variables: BTreeMap<String, String>,
     /// RabbitMQ's configuration files that were read.
     pub rabbitmq_files: Vec<PathBuf>,
+    /// The directories that were chosen for RabbitMQ's data, each after the name of its setting.
+    pub rabbitmq_data_dirs: Vec<(&'static str, PathBuf)>,
     /// Problems that do not prevent the node from starting.
     pub warnings: Vec<String>,
 }
@@ -115,6 +117,8 @@ impl Sources {
             .conversion
             .check_restrictions(|key| self.is_own(key))?;
         self.rabbitmq_files = files.paths;
+        self.rabbitmq_data_dirs
+            .clone_from(&files.conversion.data_dirs);
         Ok(files.conversion.to_toml())
     }
 

@@ -6,13 +6,16 @@ use clap::Args;
 
 use crate::failure::Failure;
 use crate::output;
-use warren_rabbitmq_conf::{Conversion, Error, Plugins, Settings, conf_files};
+use warren_rabbitmq_conf::{
+    Conversion, EnvFile, Error, Plugins, Settings, advanced_file, conf_files,
+};
 
 /// Options of `warrenctl config from-rabbitmq`.
 #[derive(Debug, Args)]
 pub struct Options {
     /// rabbitmq.conf, a directory of .conf files, or - for standard input. Later files override
-    /// earlier ones. An enabled_plugins beside the first one is read too.
+    /// earlier ones. The advanced.config, rabbitmq-env.conf and enabled_plugins beside the first
+    /// one are read too.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }
@@ -42,7 +45,7 @@ fn convert(paths: &[PathBuf]) -> Result<Conversion, Error> {
             settings.add_text(path, &warren_text::read_stdin().map_err(unreadable)?)?;
         } else if path.is_dir() {
             let files = conf_files(path)?;
-            if files.is_empty() {
+            if files.is_empty() && paths.len() == 1 {
                 return Err(unreadable(std::io::Error::other(
                     "the directory has no .conf file",
                 )));
@@ -52,11 +55,16 @@ fn convert(paths: &[PathBuf]) -> Result<Conversion, Error> {
             settings.add_file(path)?;
         }
     }
-    let variables = |name: &str| std::env::var(name).ok();
+    let process = |name: &str| std::env::var(name).ok();
     let dir = paths
         .first()
         .filter(|path| !is_stdin(path))
         .and_then(|path| path.parent());
-    let plugins = dir.map(|dir| Plugins::find(dir, &variables)).transpose()?;
-    Conversion::of(settings, plugins.flatten(), &variables)
+    let env_file = EnvFile::find(dir, &process)?;
+    let variables = |name: &str| env_file.variable(name, &process);
+    if let Some(path) = advanced_file(dir, &variables)?.filter(|path| !paths.contains(path)) {
+        settings.add_file(&path)?;
+    }
+    settings.add_env_file(&env_file);
+    Conversion::of(settings, Plugins::find(dir, &variables)?, &variables)
 }
