@@ -255,6 +255,7 @@ impl Options {
             hosts,
             operations,
             first: None,
+            lost_nodes_return: false,
             wait_probability: draws.pick("wait probability", &[0.3, 0.8, 1.0]),
             triggered_faults,
         });

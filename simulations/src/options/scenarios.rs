@@ -262,6 +262,13 @@ pub const SCENARIOS: &[Scenario] = &[
         script: forced_recovery,
     },
     Scenario {
+        name: "superseded-replica",
+        description: "a shard is recovered without two nodes, which return and quarantine their data",
+        reaches: &[Subject::Case(Case::Resync)],
+        seconds: 20,
+        script: superseded_replica,
+    },
+    Scenario {
         name: "message-keys",
         description: "deduplication and history replay, while leaders change",
         reaches: &[Subject::Case(Case::LeaderChange)],
@@ -563,6 +570,7 @@ fn operate(options: &mut Options, hosts: usize, operations: &[Operation], trigge
         hosts,
         operations: operations.to_vec(),
         first: None,
+        lost_nodes_return: false,
         wait_probability: 1.0,
         triggered_faults: triggered,
     });
@@ -656,6 +664,16 @@ fn needed_copy(options: &mut Options) {
     options.tuning.awaits_all = true;
     add_fault(options, FaultKind::Kill, 0, 2..11);
     add_fault(options, FaultKind::OlderDisk, 1, 1..8);
+}
+
+fn superseded_replica(options: &mut Options) {
+    (options.nodes, options.shards) = (5, 1);
+    publish_and_consume(options, 1, 1);
+    options.habits.think = Duration::from_millis(150);
+    operate(options, 5, &[], Vec::new());
+    if let Some(plan) = &mut options.operator {
+        (plan.first, plan.lost_nodes_return) = (Some(Operation::LoseShard), true);
+    }
 }
 
 fn forced_recovery(options: &mut Options) {

@@ -6,6 +6,7 @@
 use super::{HOST, Operator, POLL_INTERVAL};
 use crate::client::Client;
 use crate::faults::FaultKind;
+use crate::invariants::Deletions;
 use crate::options::{node_name, pick};
 use crate::workloads::traffic;
 use rand::Rng as _;
@@ -14,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 use warren_model::command::QueueLocation;
-use warren_model::{FeatureLevel, ShardId};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_node::audit::Actor;
 
 /// The invariant that a destructive command is refused while the data is intact.
@@ -68,18 +69,61 @@ impl Operator {
         }
         self.check_advice(victims[0]).await;
         for shard in lost {
-            self.oracle.state().committed_entries.forget_shard(shard);
-            let asked_at = self.oracle.now();
-            while self
-                .replace_shard(shard, retired.contains(&shard))
-                .await
-                .is_none()
-            {
-                self.keep_waiting("a lost shard to be replaced", asked_at)
-                    .await;
-            }
+            self.replace_lost_shard(shard, retired.contains(&shard))
+                .await;
         }
         self.end_disaster().await
+    }
+
+    /// Forgets a majority of the only shard's nodes, recovers it, and starts them with their old disks.
+    /// Each must quarantine its data, which gives it a new id.
+    pub(super) async fn supersede_replicas(&mut self) -> Option<()> {
+        let began = self.begin_disaster().await;
+        self.cluster.hold_faults(false);
+        let shard = self.any_shard()?;
+        let victims = self.choose_victims(shard)?;
+        let former_ids = self.ids_of(&victims);
+        self.tolerate_losses(began, &BTreeSet::new());
+        self.announce(format_args!("loses {victims:?}, which keep their disks"));
+        for node in &victims {
+            self.cluster.roster().nodes[*node].is_member = false;
+            self.request_fault(FaultKind::PowerLoss, *node, POLL_INTERVAL);
+        }
+        sleep(POLL_INTERVAL * 2).await;
+        for node in &victims {
+            while self.is_listed(*node) {
+                self.request_forget(*node, true).await;
+                self.keep_waiting("the node to be forgotten", began).await;
+            }
+        }
+        self.replace_lost_shard(shard, false).await;
+        for node in &victims {
+            self.announce(format_args!("adds {} with its old disk", node_name(*node)));
+            self.cluster.roster().prepare_join(*node);
+            self.cluster.request_start(*node);
+            self.await_routing(*node).await;
+        }
+        if !self.ids_of(&victims).is_disjoint(&former_ids) {
+            let description = "a former member joined without quarantining its superseded replica";
+            self.oracle.report_violation(Deletions::NAME, description);
+        }
+        self.end_disaster().await
+    }
+
+    fn ids_of(&self, nodes: &[usize]) -> BTreeSet<NodeId> {
+        let running = self.oracle.running().into_iter();
+        let chosen = running.filter(|(number, _)| nodes.contains(number));
+        chosen.map(|(_, node)| node.id()).collect()
+    }
+
+    /// Repeats `ring retire` or `ring recover` until it is accepted.
+    async fn replace_lost_shard(&mut self, shard: ShardId, retires: bool) {
+        self.oracle.state().committed_entries.forget_shard(shard);
+        let asked_at = self.oracle.now();
+        while self.replace_shard(shard, retires).await.is_none() {
+            self.keep_waiting("a lost shard to be replaced", asked_at)
+                .await;
+        }
     }
 
     /// Returns a majority of a shard's nodes, if the metadata group has a majority without them.

@@ -144,12 +144,7 @@ impl Operator {
         let began = self.oracle.now();
         self.announce(format_args!("forgets {}", node_name(node)));
         while self.is_listed(node) {
-            let forget = self.command(move |via| async move {
-                let (actor, name) = (Actor::default(), node_name(node));
-                let forgotten = via.admin().forget_node(&actor, &name, false).await;
-                forgotten.map_err(|error| error.to_string())
-            });
-            forget.await;
+            self.request_forget(node, false).await;
             if self.last_member_awaits_peer(began) {
                 self.announce(format_args!("starts {} again", node_name(node)));
                 self.cluster.roster().nodes[node].is_member = true;
@@ -160,6 +155,16 @@ impl Operator {
         }
         self.await_ready().await;
         Some(())
+    }
+
+    /// Runs `cluster forget` once.
+    pub(super) async fn request_forget(&mut self, node: usize, is_forced: bool) {
+        let forget = self.command(move |via| async move {
+            let (actor, name) = (Actor::default(), node_name(node));
+            let forgotten = via.admin().forget_node(&actor, &name, is_forced).await;
+            forgotten.map_err(|error| error.to_string())
+        });
+        forget.await;
     }
 
     /// Returns whether the only remaining member has restarted, and cannot pass its rollback check

@@ -192,6 +192,8 @@ pub(crate) struct OperatorPlan {
     pub(crate) operations: Vec<Operation>,
     /// The operation with which the operator begins, so that every seed reaches it.
     pub(crate) first: Option<Operation>,
+    /// Whether the nodes of a lost shard keep their disks, and return after its recovery.
+    pub(crate) lost_nodes_return: bool,
     /// The probability that the operator lets a change complete before it starts the next.
     pub(crate) wait_probability: f64,
     /// Faults that wait, from their start time, for a replica's membership to change.
@@ -291,6 +293,7 @@ impl Operator {
             Operation::AddShards => self.add_shards().await,
             Operation::TransferLeader => self.transfer_leader(node),
             Operation::Misuse => self.try_destructive_command(node).await,
+            Operation::LoseShard if self.plan.lost_nodes_return => self.supersede_replicas().await,
             Operation::LoseShard => self.lose_shard().await,
             Operation::ForceNewCluster => self.force_new_cluster(node).await,
             Operation::ScatterDamage => self.scatter_damage().await,
