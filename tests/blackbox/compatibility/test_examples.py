@@ -85,6 +85,7 @@ def test_tutorial_prints_the_documented_output(tmp_path: Path) -> None:
     check_pages([DOCS / "start/tutorial.md"], tmp_path / "data")
 
 
+@pytest.mark.suite("scenarios")
 def test_readme_receives_its_message_on_another_node(tmp_path: Path) -> None:
     check_pages([REPOSITORY / "README.md"], tmp_path / "data", start_cluster(3))
 
