@@ -228,6 +228,10 @@ def test_import_refuses_a_body_that_was_shortened_for_display(node, queue):
     assert "--truncate" in warrenctl(node, "message", "import", "-", "--queue", queue, stdin=text, status=65).stderr
 
 
+def test_import_explains_how_to_split_an_array(node):
+    assert "jq -c" in warrenctl(node, "message", "import", "-", stdin="[\n{}\n]", status=65).stderr
+
+
 def test_ages_and_expiration_take_units(node, queue):
     warrenctl(node, "message", "publish", "--queue", queue, "--payload", "x", "--property", "expiration=1h")
     peek = ["message", "peek", queue, "-o", "json", "--truncate", "1kB"]

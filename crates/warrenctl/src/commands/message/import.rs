@@ -141,7 +141,7 @@ fn next_message(
 enum LineError {
     #[error(transparent)]
     NotJson(#[from] serde_json::Error),
-    #[error("expected one JSON object for each message")]
+    #[error("expected one JSON object for each message; `jq -c '.[]'` splits an array")]
     NotObject,
     #[error("it has no {0}; add one, or use --{0}")]
     MissingField(&'static str),
@@ -151,6 +151,9 @@ enum LineError {
 
 /// Returns the API path of a line's queue, and its message.
 fn parse_line(line: &str, options: &Import) -> Result<(String, Value), LineError> {
+    if !line.trim_start().starts_with('{') {
+        return Err(LineError::NotObject);
+    }
     let mut row: Value = serde_json::from_str(line)?;
     let fields = row.as_object_mut().ok_or(LineError::NotObject)?;
     // The node ignores this copy of the message, which could exceed the size limit of a request.

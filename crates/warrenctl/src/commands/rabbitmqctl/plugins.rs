@@ -173,7 +173,7 @@ fn list(context: &Context, options: &List) -> Result<(), Failure> {
     context.print_text(&json!({"plugins": rows}), || text)
 }
 
-/// Returns the command that somebody who types rabbitmqadmin's `list queues` is looking for.
+/// Returns the noun for a plural in rabbitmqadmin's syntax, such as `queue` for `list queues`.
 fn listable_noun(plural: &str) -> Option<String> {
     let name = plural.replace('_', "-").replace("ies", "y");
     let root = crate::cli::command();
