@@ -126,21 +126,27 @@ impl ConnectionSlot {
         self.set_overdue_at(None);
         request.extensions_mut().insert(self.clone());
         let request = request.map(|body| {
-            Body::new(TimedBody {
+            Body::new(RequestBody {
                 body,
                 slot: self.clone(),
                 overdue_at: None,
             })
         });
         let mut response = handler(request).await?;
-        let allowed = CLIENT_DELAY_MAX + transfer_time(response.body().size_hint().lower());
-        self.set_overdue_at(Some(Instant::now() + allowed));
+        let overdue_at = Instant::now() + CLIENT_DELAY_MAX;
+        self.set_overdue_at(Some(overdue_at));
         // A client that sends requests without a pause never becomes overdue.
         if self.0.slots.shortage.has_waiters() || SOCKETS.has_waiters() {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }
-        Ok(response)
+        Ok(response.map(|body| {
+            Body::new(ResponseBody {
+                body,
+                slot: self,
+                overdue_at,
+            })
+        }))
     }
 
     fn set_overdue_at(&self, time: Option<Instant>) {
@@ -182,20 +188,20 @@ impl ConnectionSlot {
     }
 }
 
-/// Returns how long a body takes at 1 MB/s.
-fn transfer_time(bytes: u64) -> Duration {
-    Duration::from_micros(bytes)
+/// Returns how long a part of a body takes at 1 MB/s.
+fn transfer_time(frame: &Frame<Bytes>) -> Duration {
+    Duration::from_micros(frame.data_ref().map_or(0, Bytes::len) as u64)
 }
 
 /// A request body that makes its connection overdue if it arrives too slowly.
-struct TimedBody {
+struct RequestBody {
     body: Body,
     slot: ConnectionSlot,
     /// Set when the handler begins to read.
     overdue_at: Option<Instant>,
 }
 
-impl HttpBody for TimedBody {
+impl HttpBody for RequestBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -207,9 +213,45 @@ impl HttpBody for TimedBody {
         let overdue_at = (this.overdue_at).get_or_insert_with(|| Instant::now() + CLIENT_DELAY_MAX);
         let polled = Pin::new(&mut this.body).poll_frame(cx);
         if let Poll::Ready(Some(Ok(frame))) = &polled {
-            *overdue_at += transfer_time(frame.data_ref().map_or(0, Bytes::len) as u64);
+            *overdue_at += transfer_time(frame);
         }
         (this.slot).set_overdue_at(polled.is_pending().then_some(*overdue_at));
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// A response body that gives the client time to read each part. The time that the node takes to
+/// produce a part does not count.
+struct ResponseBody {
+    body: Body,
+    slot: ConnectionSlot,
+    overdue_at: Instant,
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = self.get_mut();
+        // The server polls only while the client keeps up with the earlier parts.
+        let polled = Pin::new(&mut this.body).poll_frame(cx);
+        this.overdue_at = this.overdue_at.max(Instant::now() + CLIENT_DELAY_MAX);
+        if let Poll::Ready(Some(Ok(frame))) = &polled {
+            this.overdue_at += transfer_time(frame);
+        }
+        (this.slot).set_overdue_at(polled.is_ready().then_some(this.overdue_at));
         polled
     }
 
@@ -254,6 +296,34 @@ mod tests {
         let request = Request::new(Body::from_stream(parts));
         let handled = slot.clone().handle(request, handler);
         slot.unless_evicted(handled).await?.ok()
+    }
+
+    /// Streams a megabyte a minute from a full listener, to a client that reads each in `read_time`.
+    async fn download_during_shortage(read_time: Duration) -> Option<()> {
+        let slots = ConnectionSlots::new(1, 0);
+        let slot = slots.acquire().await;
+        tokio::spawn(async move { slots.acquire().await });
+        let parts = futures::stream::iter(0..3).then(|_| async {
+            sleep(MINUTE).await;
+            Ok::<_, Infallible>(vec![0_u8; 1_000_000])
+        });
+        let response = Response::new(Body::from_stream(parts));
+        let handler = |_: Request| std::future::ready(Ok(response));
+        let handled = slot.clone().handle(Request::new(Body::empty()), handler);
+        let mut parts = handled.await.unwrap().into_body().into_data_stream();
+        let reading = async {
+            while parts.next().await.is_some() {
+                sleep(read_time).await;
+            }
+        };
+        slot.unless_evicted(reading).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn streamed_response_is_evicted_only_if_its_client_is_slow() {
+        let second = Duration::from_secs(1);
+        assert!(download_during_shortage(second).await.is_some());
+        assert!(download_during_shortage(second * 2).await.is_none());
     }
 
     #[tokio::test(start_paused = true)]
