@@ -95,3 +95,16 @@ def test_idle_clients_of_another_listener_release_file_descriptors(tmp_path):
     metrics = listen(node, "metrics.listen")
     with node, stalled_clients(metrics, 200):
         assert [probe(node.http) for _ in range(3)] == [200] * 3
+
+
+def test_network_clients_do_not_evict_a_local_one(tmp_path, monkeypatch):
+    node = Node(tmp_path, {"node.data_dir": tmp_path / "data"})
+    node.within = ["prlimit", "--nofile=256"]
+    with node, socket.socket(socket.AF_UNIX) as operator:
+        monkeypatch.chdir(tmp_path / "data")
+        operator.settimeout(TIMEOUT_S)
+        operator.connect("local.sock")
+        with stalled_clients(node.http, 300):
+            assert probe(node.http) == 200
+        operator.sendall(b"GET /api/whoami HTTP/1.0\r\n\r\n")
+        assert b" 200 " in operator.recv(99)

@@ -32,16 +32,33 @@ pub struct ConnectionSlots {
     connections: Arc<Semaphore>,
     logins: Semaphore,
     shortage: Shortage,
+    /// Whether closing one of the connections makes room in the node's budget of client sockets.
+    is_in_socket_budget: bool,
 }
 
 impl ConnectionSlots {
     /// Creates slots for `connections`, and for further `logins` that wait for a password check.
-    pub fn new(connections: usize, logins: usize) -> Arc<Self> {
+    pub(crate) fn new(connections: usize, logins: usize) -> Arc<Self> {
         Arc::new(Self {
             connections: Arc::new(Semaphore::new(connections)),
             logins: Semaphore::new(logins),
             shortage: Shortage::new(),
+            is_in_socket_budget: true,
         })
+    }
+
+    /// Creates slots for the local socket, whose `connections` never yield to network clients.
+    pub fn local(connections: usize) -> Arc<Self> {
+        Arc::new(Self {
+            connections: Arc::new(Semaphore::new(connections)),
+            logins: Semaphore::new(0),
+            shortage: Shortage::new(),
+            is_in_socket_budget: false,
+        })
+    }
+
+    fn has_waiters(&self) -> bool {
+        self.shortage.has_waiters() || (self.is_in_socket_budget && SOCKETS.has_waiters())
     }
 
     /// Waits for a slot for a connection that has been accepted, and evicts another if necessary.
@@ -113,7 +130,7 @@ impl ConnectionSlot {
         }
         tokio::select! {
             () = self.0.slots.shortage.close_requested() => {}
-            () = SOCKETS.close_requested() => {}
+            () = SOCKETS.close_requested(), if self.0.slots.is_in_socket_budget => {}
         }
     }
 
@@ -136,7 +153,7 @@ impl ConnectionSlot {
         let overdue_at = Instant::now() + CLIENT_DELAY_MAX;
         self.set_overdue_at(Some(overdue_at));
         // A client that sends requests without a pause never becomes overdue.
-        if self.0.slots.shortage.has_waiters() || SOCKETS.has_waiters() {
+        if self.0.slots.has_waiters() {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }

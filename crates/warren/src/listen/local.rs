@@ -84,7 +84,7 @@ impl LocalSocket {
         let api = LocalApi::new(node.clone());
         let service = Arc::new(Service { node, api, http });
         let mut connections = JoinSet::new();
-        let slots = ConnectionSlots::new(CONNECTIONS_MAX, 0);
+        let slots = ConnectionSlots::local(CONNECTIONS_MAX);
         loop {
             while connections.try_join_next().is_some() {}
             match self.listener.accept().await {
