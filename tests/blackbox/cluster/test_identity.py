@@ -8,6 +8,7 @@ import pytest
 
 from amqp import Connection
 from launcher import TIMEOUT_S, Cluster, Node, logged
+from programs import warrenctl
 from replicated import bodies, fill
 from targets import HOST, eventually
 
@@ -261,6 +262,13 @@ def test_witness_keeps_its_data_after_restored_node_was_replaced(tmp_path: Path)
         for name in ("node4", "node5"):
             cluster.add(name)
         eventually(lambda: sum(member["voter"] for member in cluster.view(2)["members"]) == 5, TIMEOUT_S, "all nodes vote")
+        # So does the shard, once it has five replicas.
+        warrenctl(lagging, "ring", "set", "replicas", "5", "--yes")
+
+        def shard_voters() -> set[str]:
+            return {member["node"] for member in lagging.api().get("ring")["placements"][0]["members"] if member["voter"]}
+
+        eventually(lambda: {"node2", "node4", "node5"} <= shard_voters(), TIMEOUT_S, "the new replicas vote")
         cluster.kill(1)
         restored.config["node.data_dir"] = tmp_path / "empty"
         cluster.start(1)
