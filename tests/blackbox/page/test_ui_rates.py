@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import re
 import statistics
 import threading
@@ -36,10 +35,11 @@ def connect(cluster: Cluster, node: int) -> pika.BlockingConnection:
 
 
 def each_second(connection: pika.BlockingConnection, stop: threading.Event) -> Iterator[None]:
-    for due in itertools.count(time.monotonic() + 1):
-        if stop.is_set():
-            return
+    due = time.monotonic()
+    while not stop.is_set():
         yield
+        # Catching up after a stall would raise the rates.
+        due = max(due + 1, time.monotonic())
         connection.sleep(max(0, due - time.monotonic()))
 
 
@@ -109,8 +109,8 @@ def expect_recorded(api: Api, query: str, rates: dict[str, int]) -> None:
 
 def expect_shown(tab: Tab, rates: dict[str, int]) -> None:
     def is_shown() -> bool:
-        tab.refresh()
-        shown = {name: tab.main.locator(f".figures .{name} strong").inner_text() for name in rates}
+        figures = dict(tab.main.locator(".figures > div").evaluate_all("all => all.map(one => [one.classList[0], one.firstChild.textContent])"))
+        shown = {name: figures.get(name, "–") for name in rates}
         assert "–" not in shown.values()
         assert {name: float(text) for name, text in shown.items()} == pytest.approx(rates, rel=0.15)
         return True
@@ -178,6 +178,7 @@ def test_backlog_appears_in_the_memory_of_its_node(cluster: Cluster, api: Api, v
         for node, count in (("node3", 1), ("node1", 0)):
             tab.go("nodes", node)
             expect(pools).to_contain_text("reserved")
+            expect(tab.card("Queue churn (per second)").locator(".state")).to_have_text(["Declared"])
             expect(backlog).to_have_count(count)
 
         def is_recorded() -> bool:

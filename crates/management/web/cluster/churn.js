@@ -22,10 +22,17 @@ const CHARTS = {
   ],
 };
 
-/** @param {Stats | undefined} stats Undefined if the node is down. @param {Timeline} history */
-export function churnCards(stats, history) {
+/** The metadata leader counts these for all nodes, so a single node's share means nothing. */
+const CLUSTER_ONLY = ["queue_created", "queue_deleted"];
+
+/**
+ * @param {"cluster" | "node"} scope @param {Stats | undefined} stats Undefined if the node is down.
+ * @param {Timeline} history
+ */
+export function churnCards(scope, stats, history) {
   const cards = Object.entries(CHARTS).map(([subject, series]) => {
-    const metrics = series.map((one) => ({ ...one, now: stats && rate(stats, one.key) }));
+    const shown = series.filter(({ key }) => scope === "cluster" || !CLUSTER_ONLY.includes(key));
+    const metrics = shown.map((one) => ({ ...one, now: stats && rate(stats, one.key) }));
     return card(`${subject} churn (per second)`, figuresAndChart(metrics, history));
   });
   return h("div", "columns narrow minor", cards);

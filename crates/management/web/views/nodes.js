@@ -102,7 +102,7 @@ export class NodeView extends View {
         : card("Resources", noStatistics(node)),
       resourceCharts(node, history),
       hasStatistics(node) && memoryCard(node),
-      churnCards(hasStatistics(node) ? node : undefined, history),
+      churnCards("node", hasStatistics(node) ? node : undefined, history),
       moves.length > 0 && card("Moves in progress", movesTable(moves)),
       shardsCard(this, ring, node.name),
     ];

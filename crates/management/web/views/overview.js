@@ -84,7 +84,7 @@ export class OverviewView extends View {
           nodes.map((node) => nodeCard(node, data)),
         ),
       card("Busiest queues", busiest(history)),
-      isWholeCluster && churnCards(overview.churn_rates, history),
+      isWholeCluster && churnCards("cluster", overview.churn_rates, history),
     ];
   }
 
