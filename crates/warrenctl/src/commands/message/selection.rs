@@ -9,31 +9,29 @@ use crate::commands::arguments;
 use crate::failure::Failure;
 use crate::units;
 
-const HEADING: &str = "Selection (a message must match all)";
-
 /// The conditions on a message.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 pub struct MessageSelection {
-    /// Select messages with this message-id property.
-    #[arg(long, help_heading = HEADING, value_parser = NonEmptyStringValueParser::new())]
+    /// Select only messages with this message-id property.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     message_id: Option<String>,
-    /// Select messages with this header or application property; may be repeated.
-    #[arg(long = "header", help_heading = HEADING, value_name = "NAME=VALUE", value_parser = header)]
+    /// Select only messages with this header or application property; may be repeated.
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<(String, Value)>,
-    /// Select messages with exactly this routing key.
-    #[arg(long, help_heading = HEADING, visible_alias = "routing-key")]
+    /// Select only messages with exactly this routing key.
+    #[arg(long, visible_alias = "routing-key")]
     key: Option<String>,
-    /// Select messages whose body contains TEXT; case-sensitive.
-    #[arg(long, help_heading = HEADING, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    /// Select only messages whose body contains TEXT; case-sensitive.
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     body_contains: Option<String>,
-    /// Select messages that entered this queue at least DURATION ago.
-    #[arg(long, help_heading = HEADING, value_name = "DURATION", value_parser = units::duration)]
+    /// Select only messages that entered this queue at least DURATION ago.
+    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
     older_than: Option<Duration>,
-    /// Select messages that entered this queue at most DURATION ago.
-    #[arg(long, help_heading = HEADING, value_name = "DURATION", value_parser = units::duration)]
+    /// Select only messages that entered this queue at most DURATION ago.
+    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
     newer_than: Option<Duration>,
     /// Select the one message that `message peek` shows with this id.
-    #[arg(long, help_heading = HEADING, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     id: Option<String>,
 }
 
