@@ -157,7 +157,7 @@ spec:
               app.kubernetes.io/name: warren
       containers:
         - name: warren
-          image: "warren:latest"
+          image: "warren:1.0.0"
           imagePullPolicy: IfNotPresent
           env:
             - name: WARREN_DEFAULT_PASSWORD
@@ -193,7 +193,8 @@ spec:
           startupProbe:
             httpGet: {path: /api/auth, port: http}
             periodSeconds: 2
-            failureThreshold: 150
+            # In effect no limit: a restart would begin a long recovery again.
+            failureThreshold: 1000000
           livenessProbe:
             httpGet: {path: /api/auth, port: http}
             periodSeconds: 10

@@ -10,7 +10,8 @@ image:
   repository: warren
   # Default: the chart's appVersion.
   tag: ""
-  pullPolicy: IfNotPresent
+  # Default: Always for the tag `latest`, otherwise IfNotPresent.
+  pullPolicy: ""
 imagePullSecrets: []
 
 # The administrator that a new cluster starts with. It has all permissions in the virtual host /.

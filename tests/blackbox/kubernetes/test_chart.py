@@ -15,7 +15,8 @@ import pytest
 import yaml
 from control_plane import CHART, TIMEOUT_S, ControlPlane, Object
 from kubelet import ZONES, Kubelet, address
-from targets import REPOSITORY, ApiError, eventually
+from programs import WARREN, run
+from targets import HOST, REPOSITORY, ApiError, eventually
 
 MANIFEST = REPOSITORY / "cluster-config/kubernetes/warren.yaml"
 RELEASED_MANIFEST = REPOSITORY / "tests/released/af6a8a1/kubernetes.yaml"
@@ -196,6 +197,38 @@ def test_packaged_chart_monitors_only_its_own_release(plane: ControlPlane, tmp_p
     (service,) = plane.request("GET", f"services?labelSelector={selector}")["items"]
     ports = {port["name"]: port["port"] for port in service["spec"]["ports"]}
     assert [(ports[endpoint["port"]], endpoint["path"]) for endpoint in monitor["endpoints"]] == [(15672, "/metrics"), (15692, "/metrics/detailed")]
+
+
+def sync(plane: ControlPlane, values: Object, folder: Path) -> list[dict[str, str]]:
+    """Renders and applies the chart as Argo CD does, and runs the Job with its service account. Returns the Secrets."""
+    text = plane.helm("template", values)
+    assert text == plane.helm("template", values), "rendering is deterministic"
+    assert "PodSecurity" not in run("kubectl", "apply", "-f-", stdin=text, environment=plane.environment).stderr
+    (pod,) = (item["spec"]["template"]["spec"] for item in yaml.safe_load_all(text) if item and item["kind"] == "Job")
+    (container,), account = pod["containers"], pod["serviceAccountName"]
+    eventually(lambda: plane.shell(f"kubectl auth can-i patch secret/warren-ca --as=system:serviceaccount:{plane.namespace}:{account}"), TIMEOUT_S)
+    folder.mkdir()
+    plane.shell(f"kubectl create token {account} > token; echo {plane.namespace} > namespace; cp '{plane.folder}/api.pem' ca.crt", folder)
+    variables = {each["name"]: each["value"] for each in container["env"]}
+    variables |= {"ACCOUNT_DIR": str(folder), "KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": str(plane.port)}
+    run(*container["command"], cwd=folder, environment=variables)
+    return [plane.secret(f"warren-{name}") for name in ("admin", "ca", "certificates")]
+
+
+@pytest.mark.parametrize("installed_by_helm", [False, True])
+def test_rendered_chart_keeps_its_ca_and_password(plane: ControlPlane, tmp_path: Path, installed_by_helm: bool) -> None:
+    if installed_by_helm:
+        plane.helm("install", {})
+        before = [plane.secret(f"warren-{name}") for name in ("admin", "ca", "certificates")]
+    else:
+        before = sync(plane, {}, tmp_path / "first")
+    admin, ca, certificates = sync(plane, {"replicas": 4}, tmp_path / "second")
+    assert [admin, ca] == before[:2] and before[2].items() < certificates.items()
+    assert len(admin["password"]) == 32 and "ca.key" not in certificates
+    for name, text in certificates.items():
+        (tmp_path / name).write_text(text)
+    settings = {"NODE_NAME": "warren-3", "TLS_CA": "ca.pem", "TLS_CERTIFICATE": "{node}.pem", "TLS_KEY": "{node}.key", "CLUSTER_LISTEN": "0.0.0.0:7671", "CLUSTER_PEERS": "warren-0:7671,warren-3:7671"}
+    run(WARREN, "--check", cwd=tmp_path, environment={f"WARREN_{key}": value for key, value in settings.items()})
 
 
 def test_upgrade_refuses_new_password_and_new_ca(plane: ControlPlane) -> None:

@@ -23,6 +23,25 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ .Values.tls.existingSecret | default (print (include "warren.name" .) $suffix) }}
 {{- end }}
 
+{{- define "warren.image" -}}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
+image: {{ print .Values.image.repository ":" $tag | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy | default (eq $tag "latest" | ternary "Always" "IfNotPresent") }}
+{{- end }}
+
+{{/* The Secrets that secrets-job.yaml fills. With access to a cluster, even an empty list is an object. */}}
+{{- define "warren.jobSecrets" -}}
+{{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "") }}
+{{- if not (or .Values.auth.existingSecret .Values.auth.password) }}
+ADMIN: {{ include "warren.adminSecret" . }}
+{{- end }}
+{{- if not (or .Values.tls.existingSecret .Values.tls.certManager.enabled) }}
+CA: {{ include "warren.name" . }}-ca
+CERTIFICATES: {{ include "warren.certificateSecret" . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* Empty if there are no definitions. */}}
 {{- define "warren.definitionsSecret" -}}
 {{- if .Values.definitions.content -}}

@@ -1,4 +1,4 @@
-{{- if not .Values.auth.existingSecret }}
+{{- if not (or .Values.auth.existingSecret (include "warren.jobSecrets" . | fromYaml).ADMIN) }}
 {{- $name := include "warren.adminSecret" . }}
 {{- $stored := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
 {{- $username := b64enc .Values.auth.username }}

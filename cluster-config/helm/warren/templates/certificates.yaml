@@ -1,4 +1,4 @@
-{{- if not (or .Values.tls.existingSecret .Values.tls.certManager.enabled) }}
+{{- if not (or .Values.tls.existingSecret .Values.tls.certManager.enabled (include "warren.jobSecrets" . | fromYaml).CA) }}
 {{- /* An upgrade keeps the CA and all certificates, and adds those of new nodes. */}}
 {{- $name := include "warren.name" . }}
 {{- $secret := include "warren.certificateSecret" . }}

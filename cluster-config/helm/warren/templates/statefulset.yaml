@@ -61,8 +61,7 @@ spec:
       {{- end }}
       containers:
         - name: warren
-          image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "warren.image" . | nindent 10 }}
           env:
             {{- range $variable, $key := dict "USER" "username" "PASSWORD" "password" }}
             - name: WARREN_DEFAULT_{{ $variable }}
@@ -70,7 +69,7 @@ spec:
                 secretKeyRef:
                   name: {{ include "warren.adminSecret" $ | quote }}
                   key: {{ $key }}
-                  optional: {{ $.Values.auth.optional }}
+                  optional: {{ and $.Values.auth.optional (not (include "warren.jobSecrets" $ | fromYaml).ADMIN) }}
             {{- end }}
             # Not in the ConfigMap, which pods of an older release also read during a rollout.
             - name: WARREN_CLUSTER_FIRST_THREAD_PORT
@@ -106,7 +105,8 @@ spec:
           startupProbe:
             httpGet: {path: /api/auth, port: http}
             periodSeconds: 2
-            failureThreshold: 150
+            # In effect no limit: a restart would begin a long recovery again.
+            failureThreshold: 1000000
           livenessProbe:
             httpGet: {path: /api/auth, port: http}
             periodSeconds: 10
