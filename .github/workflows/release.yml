@@ -8,6 +8,9 @@ on:
 permissions:
   contents: read
 
+env:
+  WARREN_COMMIT: ${{ github.sha }}
+
 defaults:
   run:
     shell: bash
@@ -59,7 +62,7 @@ jobs:
           cargo xtask package --version "${VERSION/-/\~}" --out dist
           apt-get install -y ./dist/*.deb
           warren --check --config /etc/warren/warren.toml
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages-${{ matrix.runner }}
           path: dist
@@ -82,10 +85,11 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - name: Build and start both targets
+      - name: Build and start each target
         run: |
-          for target in production development; do
+          for target in production drop-in development; do
             docker build -f cluster-config/container/Dockerfile --target "$target" -t "warren:$target" \
+              --build-arg WARREN_COMMIT \
               --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
               --label "org.opencontainers.image.version=$VERSION" .
             docker run --detach --name "$target" "warren:$target"
@@ -97,7 +101,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
-          for target in production development; do
+          for target in production drop-in development; do
             tag=$IMAGE:$VERSION-$target-$(dpkg --print-architecture)
             docker tag "warren:$target" "$tag"
             docker push "$tag"
@@ -117,7 +121,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           pattern: packages-*
           path: dist
@@ -133,7 +137,9 @@ jobs:
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
           docker buildx imagetools create -t "$IMAGE:$VERSION" "$IMAGE:$VERSION"-production-{amd64,arm64}
-          docker buildx imagetools create -t "$IMAGE:$VERSION-development" "$IMAGE:$VERSION"-development-{amd64,arm64}
+          for target in drop-in development; do
+            docker buildx imagetools create -t "$IMAGE:$VERSION-$target" "$IMAGE:$VERSION-$target"-{amd64,arm64}
+          done
           helm push "dist/warren-$VERSION.tgz" "oci://${IMAGE%/*}/charts"
       - name: Create the release
         working-directory: dist

@@ -15,7 +15,7 @@ x-container: &container
 
 x-node: &node
   <<: *container
-  restart: on-failure
+  restart: unless-stopped
   stop_grace_period: 60s
   ulimits:
     nofile: 1000000

@@ -21,10 +21,10 @@ NewContainer = Callable[[str, list[tuple[Path, str, str]], dict[str, str]], Cont
 
 
 @pytest.fixture(scope="module")
-def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Image]:
+def image(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Image]:
     if os.geteuid() or subprocess.run(["unshare", "--mount", "--net", "true"]).returncode:
         pytest.skip("switching to the image's user in new namespaces needs root")
-    image = Image(tmp_path_factory.mktemp("image"))
+    image = Image(tmp_path_factory.mktemp("image"), getattr(request, "param", None))
     yield image
     image.remove_programs()
 
@@ -108,10 +108,11 @@ def test_image_starts_without_arguments(image: Image, new_container: NewContaine
     assert container.execute(*image.health_check).returncode != 0
 
 
+@pytest.mark.parametrize("image", ["drop-in"], indirect=True)
 def test_install_page_service_keeps_messages_in_rabbitmq_volume(image: Image, network: Network, new_container: NewContainer, tmp_path: Path) -> None:
     (text,) = re.findall(r"^```yaml\n(.*?)^```", (REPOSITORY / "crates/docs/start/install.md").read_text(), re.M | re.S)
     (service,) = yaml.safe_load(text)["services"].values()
-    assert service["image"] == "warren"
+    assert service["image"] == "warren:drop-in"
     check = ["sh", "-c", service["healthcheck"]["test"]]
     url = "amqp://{RABBITMQ_DEFAULT_USER}:{RABBITMQ_DEFAULT_PASS}@".format(**service["environment"]) + REMOTE
     steps = {
@@ -185,6 +186,16 @@ def test_data_directory_of_a_file_in_the_arguments_stays(image: Image, new_conta
     container.start("--config", "/var/lib/rabbitmq/own.toml")
     wait_healthy(container)
     assert (tmp_path / "data/chosen/node-name").exists()
+
+
+def test_relocated_volume_is_used_and_rabbitmqs_data_is_reported(image: Image, new_container: NewContainer, tmp_path: Path) -> None:
+    (image.root / "data").mkdir(exist_ok=True)
+    mounts = [(image.create_volume(tmp_path / name, "/var/lib/warren"), target, "rw") for name, target in [("anonymous", "/var/lib/warren"), ("data", "/data")]]
+    (tmp_path / "data/rabbit@old/quorum").mkdir(parents=True)
+    container = new_container("broker", mounts, {"RABBITMQ_MNESIA_BASE": "/data", "WARREN_CLUSTER_SHARDS": "1"})
+    container.start()
+    wait_healthy(container)
+    assert (tmp_path / "data/warren/node-name").exists() and "/data/rabbit@old holds RabbitMQ's data" in container.log
 
 
 def test_development_target_serves_remote_guest_after_startup_line(network: Network, tmp_path: Path) -> None:

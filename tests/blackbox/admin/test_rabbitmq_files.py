@@ -111,6 +111,22 @@ def test_certificate_rule_that_cannot_be_enforced_is_refused(tmp_path: Path, tex
     node_with(tmp_path, {"conf.d/later.conf": relaxed}).run("--check")
 
 
+@pytest.mark.parametrize("name", ["advanced.config", "rabbitmq.config", "moved.config"])
+def test_restriction_in_erlang_format_is_refused(tmp_path: Path, name: str) -> None:
+    files = {name: "[{rabbit, [{auth_mechanisms, ['EXTERNAL']}]}]."}
+    if name == "moved.config":
+        files["rabbitmq-env.conf"] = f"ADVANCED_CONFIG_FILE='{tmp_path}/etc/{name}'"
+    assert f"{name}: auth_mechanisms.1 cannot be converted" in node_with(tmp_path, files).run("--check", status=78).stderr
+
+
+def test_env_file_and_relative_disk_limit_apply(tmp_path: Path) -> None:
+    files = {"rabbitmq-env.conf": "DEFAULT_USER=shop\nRABBITMQ_DEFAULT_PASS='a b'\nMNESIA_BASE=/elsewhere", "rabbitmq.conf": "disk_free_limit.relative = 0.01"}
+    with node_with(tmp_path, files, WARREN_LIMITS_MEMORY_WATERMARK="0.1") as node:
+        (shown,) = node.api("shop", "a b").get("nodes")
+        assert shown["disk_free_limit"] == pytest.approx(shown["queued_bytes_limit"] / 10, 1e-3)
+    assert lines_with(node, "ignor", "RABBITMQ_MNESIA_BASE")
+
+
 def test_http_backend_is_accepted_if_amqp_has_no_other(tmp_path: Path) -> None:
     node_with(tmp_path, {"rabbitmq.conf": "http_dispatch.auth_backends.1 = internal"}).run("--check")
     node = node_with(tmp_path, {"conf.d/ldap.conf": "auth_backends.1 = ldap"})

@@ -22,7 +22,7 @@ from targets import REPOSITORY
 
 CONTAINER_FILES = REPOSITORY / "cluster-config/container"
 #: The programs of the base image that the Dockerfile, the compose file and this module use.
-TOOLS = ["bash", "cp", "env", "grep", "head", "install", "ln", "setpriv", "sh", "useradd"]
+TOOLS = ["bash", "chgrp", "chmod", "chown", "cp", "env", "find", "grep", "groupadd", "head", "id", "install", "ln", "mkdir", "setpriv", "sh", "test", "useradd"]
 PATH = "/usr/sbin:/usr/bin"
 #: A client that connects to this address of the loopback interface counts as one on another host.
 REMOTE = "192.0.2.1"
@@ -103,7 +103,7 @@ class Image:
             self._apply(*line.split(" ", 1))
 
     def _create_base(self) -> None:
-        for directory in ["", "base", "dev", "etc", "proc", "usr", "usr/bin", "var", "var/lib"]:
+        for directory in ["", "base", "dev", "etc", "proc", "usr", "usr/bin", "usr/local", "usr/local/bin", "var", "var/lib"]:
             (self.root / directory).mkdir(exist_ok=True)
             (self.root / directory).chmod(0o755)
         for name in ["lib", "lib64"]:
