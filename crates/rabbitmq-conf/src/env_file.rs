@@ -4,7 +4,7 @@
 //! a file in which a command could decide one of the variables that it uses.
 
 use crate::parse::VALUE_BYTES_MAX;
-use crate::{Error, Variables, files};
+use crate::{Error, Variables, erlang, files};
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::path::Path;
@@ -12,6 +12,9 @@ use std::str::Chars;
 
 const PREFIX: &str = "RABBITMQ_";
 const ASSIGNMENTS_MAX: usize = 500;
+const INCLUDES_MAX: usize = 8;
+/// Stands for a part of a value that only a shell can compute. No variable can contain it.
+const COMPUTED: char = '\0';
 /// The variables that Warren uses. RabbitMQ accepts each with and without the prefix.
 const USED: [&str; 17] = [
     "ADVANCED_CONFIG_FILE",
@@ -34,12 +37,14 @@ const USED: [&str; 17] = [
 ];
 /// Outside the file these names need the prefix, because they usually belong to another program.
 const AMBIGUOUS: [&str; 3] = ["CONFIG_FILE", "CONFIG_FILES", "NODE_PORT"];
-/// Commands that have no effect on variables.
-const HARMLESS: [&str; 7] = [":", "echo", "mkdir", "set", "true", "ulimit", "umask"];
 
-/// The variables of `rabbitmq-env.conf`. A value is `None` if only a shell can compute it.
+/// The variables of `rabbitmq-env.conf`.
 #[derive(Debug, Default)]
-pub struct EnvFile(BTreeMap<String, Option<String>>);
+pub struct EnvFile {
+    values: BTreeMap<String, String>,
+    assignments: usize,
+    includes: usize,
+}
 
 impl EnvFile {
     /// Reads the file that `RABBITMQ_CONF_ENV_FILE` names, or else the one in `dir`, if it exists.
@@ -56,7 +61,7 @@ impl EnvFile {
     /// Whether the file is missing or assigns nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.values.is_empty()
     }
 
     /// Returns a variable of the `process`, or else of the file.
@@ -74,56 +79,130 @@ impl EnvFile {
     }
 
     fn get(&self, name: &str) -> Option<String> {
-        self.0.get(name)?.clone()
+        self.values
+            .get(name)
+            .filter(|value| is_usable(name, value))
+            .cloned()
     }
 
     pub(crate) fn parse(location: &str, text: &str, process: Variables<'_>) -> Result<Self, Error> {
-        let text = text.replace("\r\n", "\n").replace("\\\n", "");
-        let (mut file, mut rest) = (Self::default(), text.chars().peekable());
-        // After a command such as `if`, any assignment may be conditional.
-        let (mut is_plain, mut is_argument, mut assignments) = (true, false, 0);
+        let mut file = Self::default();
+        file.add_text(location, text, false, process)?;
+        file.check_values(location, process).map(|()| file)
+    }
+
+    fn add_text(
+        &mut self,
+        location: &str,
+        text: &str,
+        is_optional: bool,
+        process: Variables<'_>,
+    ) -> Result<(), Error> {
+        let text = text
+            .replace("\r\n", "\n")
+            .replace('\r', "\n")
+            .replace("\\\n", "");
+        let mut rest = text.chars().peekable();
+        // A command may be skipped if it is in a block, or if it follows `&&` or `||`.
+        let (mut depth, mut is_chained) = (usize::from(is_optional), false);
+        let (mut command, mut follows_word) = (String::new(), false);
         while let Some(&next) = rest.peek() {
             if next == '#' {
                 while rest.next_if(|c| *c != '\n').is_some() {}
                 continue;
             } else if is_separator(next) {
-                is_argument &= matches!(next, ' ' | '\t');
-                is_plain &= !"&|".contains(next);
+                if ";&|\n".contains(next) {
+                    is_chained = "&|".contains(next) || (is_chained && !follows_word);
+                    follows_word = false;
+                    command.clear();
+                }
                 rest.next();
                 continue;
             }
+            follows_word = true;
+            let is_conditional = depth > 0 || is_chained;
             let name = read_name(&mut rest);
             let is_assignment = !name.is_empty() && rest.next_if_eq(&'=').is_some();
-            let value = file.read_word(&mut rest, process);
+            let value = self.read_word(&mut rest, process);
             if is_assignment {
-                assignments += 1;
-                if assignments > ASSIGNMENTS_MAX {
+                self.assign(location, name, value, is_conditional)?;
+                continue;
+            }
+            let word = name + &value;
+            depth = depth_after(depth, &command, &word);
+            match (command.as_str(), word.as_str()) {
+                ("", "if" | "elif" | "then" | "else" | "do") => {}
+                _ if word.ends_with(['{', ')']) => command.clear(),
+                ("", _) => command = word,
+                ("." | "source", path) if path.starts_with('/') && !path.contains(COMPUTED) => {
+                    self.include(path, is_conditional, process)?;
+                    ":".clone_into(&mut command);
+                }
+                ("." | "source" | "eval", _) => {
                     return Err(Error::invalid(
                         location,
-                        format!("more than {ASSIGNMENTS_MAX} assignments"),
+                        "Warren does not run this file; replace eval by plain assignments, and include other files by their absolute paths",
                     ));
                 }
-                file.0.insert(name, value.filter(|_| is_plain));
-            } else if !is_argument {
-                let command = name + value.as_deref().unwrap_or_default();
-                if [".", "source", "eval"].contains(&command.as_str()) {
-                    return Err(Error::invalid(
-                        location,
-                        "Warren does not run this file, so it cannot include another; copy the assignments into it",
-                    ));
-                }
-                is_plain &= command == "export" || HARMLESS.contains(&command.as_str());
-                is_argument = !["then", "else", "do", "{"].contains(&command.as_str());
+                ("unset", _) => self.assign(location, word, String::new(), is_conditional)?,
+                ("read" | "for", _) => self.assign(location, word, COMPUTED.into(), false)?,
+                _ => {}
             }
         }
-        file.check_values(location, process).map(|()| file)
+        Ok(())
+    }
+
+    fn assign(
+        &mut self,
+        location: &str,
+        name: String,
+        value: String,
+        is_conditional: bool,
+    ) -> Result<(), Error> {
+        self.assignments += 1;
+        if self.assignments > ASSIGNMENTS_MAX {
+            return Err(Error::invalid(
+                location,
+                format!("more than {ASSIGNMENTS_MAX} assignments"),
+            ));
+        }
+        // The condition does not matter if both outcomes only tune the Erlang runtime.
+        let is_tuning = |text: &String| {
+            name.ends_with("_ARGS")
+                && is_usable(&name, text)
+                && !text.split_whitespace().any(is_application)
+        };
+        let is_known =
+            !is_conditional || (is_tuning(&value) && self.values.get(&name).is_none_or(is_tuning));
+        self.values
+            .insert(name, if is_known { value } else { COMPUTED.into() });
+        Ok(())
+    }
+
+    fn include(
+        &mut self,
+        path: &str,
+        is_optional: bool,
+        process: Variables<'_>,
+    ) -> Result<(), Error> {
+        self.includes += 1;
+        if self.includes > INCLUDES_MAX {
+            return Err(Error::invalid(
+                path,
+                format!("more than {INCLUDES_MAX} included files"),
+            ));
+        }
+        if is_optional && matches!(Path::new(path).try_exists(), Ok(false)) {
+            return Ok(());
+        }
+        self.add_text(path, &files::read(Path::new(path))?, is_optional, process)
     }
 
     /// Checks that each variable that Warren uses has a known value.
     fn check_values(&self, location: &str, process: Variables<'_>) -> Result<(), Error> {
-        for (name, value) in &self.0 {
+        for (name, value) in &self.values {
             let short = name.trim_start_matches(PREFIX);
-            if value.is_none()
+            if !is_usable(name, value)
                 && USED.contains(&short)
                 && process(&format!("{PREFIX}{short}")).is_none()
             {
@@ -137,8 +216,8 @@ impl EnvFile {
     }
 
     /// Consumes a word, and returns it without quotes and with its variables expanded.
-    fn read_word(&self, rest: &mut Peekable<Chars<'_>>, process: Variables<'_>) -> Option<String> {
-        let (mut word, mut quote, mut is_known) = (String::new(), None, true);
+    fn read_word(&self, rest: &mut Peekable<Chars<'_>>, process: Variables<'_>) -> String {
+        let (mut word, mut quote) = (String::new(), None);
         while let Some(next) = rest.next_if(|c| quote.is_some() || !is_separator(*c)) {
             match (quote, next) {
                 (Some(open), _) if open == next => quote = None,
@@ -149,22 +228,30 @@ impl EnvFile {
                 }
                 (None | Some('"'), '`') => {
                     rest.find(|c| *c == '`');
-                    is_known = false;
+                    word.push(COMPUTED);
                 }
                 (None | Some('"'), '$') => match self.expand(rest, process) {
                     Some(value) if word.len() <= VALUE_BYTES_MAX => word += &value,
-                    _ => is_known = false,
+                    _ => word.push(COMPUTED),
                 },
                 _ => word.push(next),
             }
         }
-        (is_known && quote.is_none() && word.len() <= VALUE_BYTES_MAX).then_some(word)
+        if quote.is_none() && word.len() <= VALUE_BYTES_MAX {
+            word
+        } else {
+            COMPUTED.into()
+        }
     }
 
     /// Consumes what follows a `$`, and returns the value of `$NAME`, `${NAME}` or `${NAME:-text}`.
     fn expand(&self, rest: &mut Peekable<Chars<'_>>, process: Variables<'_>) -> Option<String> {
         if rest.next_if_eq(&'(').is_some() {
-            rest.find(|c| *c == ')');
+            let mut depth = 1;
+            while depth > 0 {
+                let next = rest.next()?;
+                depth += i32::from(next == '(') - i32::from(next == ')');
+            }
             return None;
         }
         let has_braces = rest.next_if_eq(&'{').is_some();
@@ -174,8 +261,8 @@ impl EnvFile {
         } else if name.is_empty() {
             return Some("$".to_owned());
         }
-        let value = match self.0.get(&name) {
-            Some(value) => value.clone()?,
+        let value = match self.values.get(&name) {
+            Some(value) => value.clone(),
             None => process(&name).unwrap_or_default(),
         };
         match modifier.strip_prefix(":-") {
@@ -185,6 +272,32 @@ impl EnvFile {
             None => modifier.is_empty().then_some(value),
         }
     }
+}
+
+/// Returns the number of open blocks after a `word` of `command`, which is empty for the first word.
+/// `exit`, a subshell and a here-document count as blocks that last to the end of the file.
+fn depth_after(depth: usize, command: &str, word: &str) -> usize {
+    match (command, word) {
+        ("", "if" | "case" | "do" | "exit" | "return") => depth + 1,
+        ("", "fi" | "esac" | "done" | "}") => depth.saturating_sub(1),
+        _ => {
+            depth + usize::from(word.ends_with('{') || word.starts_with('(') || word.contains("<<"))
+        }
+    }
+}
+
+/// Whether the value is known, except for arguments of the runtime's flags, as in `+S $(nproc)`.
+fn is_usable(name: &str, value: &str) -> bool {
+    let is_runtime_flag = |word: &str| {
+        name.ends_with("_ARGS") && word.starts_with(['+', '-']) && !is_application(word)
+    };
+    let words = value.split_whitespace();
+    let mut pairs = std::iter::once("").chain(words.clone()).zip(words);
+    pairs.all(|(previous, word)| !word.contains(COMPUTED) || is_runtime_flag(previous))
+}
+
+fn is_application(flag: &str) -> bool {
+    flag.strip_prefix('-').and_then(erlang::prefix).is_some()
 }
 
 fn is_separator(character: char) -> bool {

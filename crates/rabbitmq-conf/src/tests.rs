@@ -134,6 +134,27 @@ fn env_file_yields_plain_assignments_and_refuses_computed_ones() {
         ("A=`pwd`\nMNESIA_BASE=$A", None),
         ("if true; then\nMNESIA_BASE=/a\nfi", None),
         ("[ -f other ] && . other", None),
+        ("# a\rMNESIA_BASE=/a\r", Some("/a")),
+        ("ulimit -n 9 2>&1 || true\nMNESIA_BASE=/a", Some("/a")),
+        ("if a; then B=c; fi; cd /\nMNESIA_BASE=/a", Some("/a")),
+        ("MNESIA_BASE=/a\nunset MNESIA_BASE", Some("")),
+        ("a &&\n\nMNESIA_BASE=/a", None),
+        ("a || return\nMNESIA_BASE=/a", None),
+        ("f() {\nMNESIA_BASE=/a\n}", None),
+        ("read -r MNESIA_BASE </a", None),
+        (
+            ". /dev/null 2>&1\n[ -f /no/file ] && . /no/file\nMNESIA_BASE=/a",
+            Some("/a"),
+        ),
+        (". /no/file", None),
+        (
+            "A=`erl`\nSERVER_ERL_ARGS=\"-pa $A +S $(($(nproc) * 2)) -rabbit a b\"",
+            Some(""),
+        ),
+        ("a && SERVER_ERL_ARGS='+S 1'", Some("")),
+        ("a && SERVER_ERL_ARGS='-rabbit a b'", None),
+        ("SERVER_ERL_ARGS=\"-rabbit default_pass $(a)\"", None),
+        ("SERVER_ERL_ARGS=\"+S 1 $(a)\"", None),
     ] {
         let file = EnvFile::parse("file", text, &process).ok();
         let value = file.map(|file| {
