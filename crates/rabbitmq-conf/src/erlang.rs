@@ -115,6 +115,8 @@ pub(crate) fn translate(key: &str, term: &Term, location: &str, parameters: &mut
     let lines = match (shape(key), term.list()) {
         _ if key.len() > KEY_BYTES_MAX => None,
         _ if is_unset(key, term) => return,
+        // `rabbitmq.conf` spells an empty list this way.
+        (Some(shape), _) if term.text() == Some("none") => shape(&Term::List(Vec::new())),
         (Some(shape), _) => shape(term),
         (None, Some([])) => return,
         (None, Some(options)) if options.iter().any(|option| option.pair().is_some()) => {
@@ -171,7 +173,12 @@ fn shape(key: &str) -> Option<fn(&Term) -> Option<Lines>> {
         "auth_ldap.dn_lookup_bind" | "auth_ldap.other_bind" => {
             |term| scalar(term).or_else(|| fields(term.tuple()?, &["user_dn", "password"]))
         }
-        "vm_memory_high_watermark" => |term| limit(term, "relative"),
+        "vm_memory_high_watermark" => |term| {
+            let has_unit = term
+                .text()
+                .is_some_and(|text| text.ends_with(char::is_alphabetic));
+            limit(term, if has_unit { "absolute" } else { "relative" })
+        },
         "disk_free_limit" => |term| limit(term, "absolute"),
         NODES => |term| {
             numbered(

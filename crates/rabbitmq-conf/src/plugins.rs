@@ -60,7 +60,10 @@ impl Plugins {
         const LIST: &str = "RABBITMQ_ENABLED_PLUGINS";
         match variables(LIST).as_deref() {
             Some("ALL") => return Ok(Some(Self(Self::supported().map(String::from).collect()))),
-            Some(names) => return Self::parse(LIST, &format!("[{names}]")).map(Some),
+            Some(names) => {
+                let names = names.replace(|c: char| c.is_whitespace() || "[].\"".contains(c), ",");
+                return Self::parse(LIST, &format!("[{names}]")).map(Some);
+            }
             None => {}
         }
         let named = variables("RABBITMQ_ENABLED_PLUGINS_FILE").filter(|path| !path.is_empty());

@@ -1,6 +1,6 @@
 //! Tests of the formats other than `rabbitmq.conf`.
 
-use crate::{Conversion, EnvFile, Error, Settings};
+use crate::{Conversion, EnvFile, Error, Plugins, Settings};
 use std::path::Path;
 
 fn convert(files: &[&str], variables: &[(&str, &str)]) -> Result<Conversion, Error> {
@@ -163,4 +163,24 @@ fn env_file_yields_plain_assignments_and_refuses_computed_ones() {
         });
         assert_eq!(value.as_deref(), expected, "{text}");
     }
+}
+
+#[test]
+fn variables_accept_the_spellings_of_files() -> Result<(), Error> {
+    for list in ["a,b", "a b", "[a, b]."] {
+        let plugins = Plugins::find(None, &|_| Some(list.to_owned()))?;
+        assert!(plugins.is_some_and(|plugins| plugins.has_any(&["b"])));
+    }
+    for (arguments, line) in [
+        ("-rabbit loopback_users \"none\"", "loopback_users = none"),
+        ("-rabbit listeners.tcp none", "listeners.tcp = none"),
+        (
+            "-rabbit vm_memory_high_watermark 512MB",
+            "vm_memory_high_watermark.absolute = 512MB",
+        ),
+    ] {
+        let converted = convert(&[], &[("RABBITMQ_SERVER_ERL_ARGS", arguments)])?;
+        assert_eq!(converted.to_toml(), convert(&[line], &[])?.to_toml());
+    }
+    Ok(())
 }
