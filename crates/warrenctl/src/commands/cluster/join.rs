@@ -107,7 +107,8 @@ fn untrusted_ca(options: &Join, trusted: Option<&[String]>) -> Option<PathBuf> {
     let file = options.certificates.join("ca.pem");
     let file = config_dir.map_or(file.clone(), |config_dir| config_dir.join(file));
     // A missing file may be copied in later, and the node itself reports an unreadable one.
-    let certificates = CertificateDer::pem_file_iter(&file).ok()?;
+    let text = warren_text::read_pem(&file).ok()?;
+    let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
     let certificates: Vec<_> = certificates.collect::<Result<_, _>>().ok()?;
     let is_trusted = |certificate| trusted.contains(&fingerprint(certificate));
     (!certificates.is_empty() && !certificates.iter().any(is_trusted)).then_some(file)
@@ -251,6 +252,9 @@ mod tests {
         );
         let own = fingerprint(&CertificateDer::from_pem_file(&ca).unwrap());
         assert_eq!(untrusted_ca(&options, Some(&["00".into(), own])), None);
+        let marked = format!("\u{feff}{}", std::fs::read_to_string(&ca).unwrap());
+        std::fs::write(&ca, marked).unwrap();
+        assert_eq!(untrusted_ca(&options, Some(&["00".into()])), Some(ca));
     }
 
     #[test]
