@@ -215,6 +215,16 @@ def test_edited_file_is_imported_into_another_queue(node, queue, tmp_path, encod
     assert payloads(consume_all(node, queue)) == ["größe".encode(), b"}"]
 
 
+def test_edited_header_is_imported_beside_a_binary_one(node, ch, queue):
+    ch.confirms([ch.publish("", queue, headers={"binary": b"\xff", "tenant": "acme"})])
+    row = json.loads(consume_all(node, queue))
+    row["properties"]["headers"]["tenant"] = "zeta"
+    warrenctl(node, "message", "import", "-", stdin=json.dumps(row))
+    imported = json.loads(consume_all(node, queue))
+    assert imported["properties"]["headers"]["tenant"] == "zeta"
+    assert b"\x01\xff" in base64.b64decode(imported["properties_base64"])
+
+
 def test_import_resumes_after_blank_and_indented_lines(node, queue):
     rows = [message_row("a", vhost="/", queue=queue), message_row("b", vhost="/", queue="gone")]
     text = "".join("\n" + json.dumps(row, indent=2) + "\n" for row in rows)

@@ -6,5 +6,6 @@ pub(crate) mod footprint;
 pub(crate) mod growth;
 pub(crate) mod phash;
 pub(crate) mod properties;
+pub(crate) mod property_edits;
 pub(crate) mod samples;
 pub(crate) mod stats;

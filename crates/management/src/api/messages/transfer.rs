@@ -2,13 +2,14 @@
 //!
 //! A row has the fields of a fetched message. Where JSON would change the exchange, the routing key
 //! or the properties, the row also has their exact bytes in a field that ends in `_base64`, which
-//! the import prefers. `native_base64` holds the native part of a message from an AMQP 1.0 sender.
+//! the import prefers, except for [edited properties](property_edits). `native_base64` holds the
+//! native part of a message from an AMQP 1.0 sender.
 
 use super::{optional_u64, parse_properties, publish_error, take_payload};
 use crate::api::topology::queues;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
-use crate::json::properties;
+use crate::json::{properties, property_edits};
 use crate::names::NAME_BYTES_MAX;
 use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::Extension;
@@ -134,7 +135,7 @@ impl ImportedMessage {
         Ok(Self {
             exchange: short_string(&row, "exchange")?,
             routing_key: short_string(&row, "routing_key")?,
-            properties: exact(&row, "properties")?.map_or_else(|| parse_properties(&row), Ok)?,
+            properties: property_list(&row)?,
             native: exact(&row, "native")?.unwrap_or_default(),
             due_ms: optional_u64(&row, "deliver_at_ms")?.unwrap_or(0),
             body: take_payload(&mut row)?,
@@ -150,6 +151,18 @@ impl ImportedMessage {
             native: Native::from_bytes(&self.native),
         };
         (message, self.due_ms)
+    }
+}
+
+fn property_list(row: &JsonBody) -> Result<Vec<u8>, Error> {
+    let Some(list) = exact(row, "properties")? else {
+        return parse_properties(row);
+    };
+    // The sections of an AMQP 1.0 message must stay in step with its properties.
+    let is_native = row.optional_str("native_base64")?.is_some();
+    match row.0.get("properties").and_then(Value::as_object) {
+        Some(edited) if !is_native => property_edits::apply(list, edited),
+        Some(_) | None => Ok(list),
     }
 }
 
