@@ -255,6 +255,8 @@ def test_queues_are_found_and_sorted_by_keyboard(tab):
     expect(names).to_have_text(["shipping.express", "shipping.standard"])
     expect(tab.main.get_by_role("searchbox")).to_be_focused()
     tab.page.keyboard.press("Tab")
+    expect(tab.main.get_by_role("button", name="Columns")).to_be_focused()
+    tab.page.keyboard.press("Tab")
     for order in ("ascending", "descending"):
         tab.page.keyboard.press("Enter")
         expect(tab.main.locator("th").first).to_have_attribute("aria-sort", order)
