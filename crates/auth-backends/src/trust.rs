@@ -30,7 +30,7 @@ pub(crate) fn client_config(
         // A system without CAs can still use services without TLS.
         None => Verifier::new(rustls_native_certs::load_native_certs().certs, Vec::new()),
     };
-    let config = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
+    let config = ClientConfig::builder_with_provider(crypto_provider().into())
         .with_safe_default_protocol_versions()
         .map_err(|error| InvalidKey::new("ca", error.to_string()))?
         .dangerous()
@@ -68,7 +68,7 @@ impl Verifier {
         Self {
             roots,
             pinned,
-            algorithms: crypto::ring::default_provider().signature_verification_algorithms,
+            algorithms: crypto_provider().signature_verification_algorithms,
         }
     }
 }
@@ -148,6 +148,11 @@ fn has_only_common_name(certificate: &X509Certificate<'_>, host: &ServerName<'_>
     let mut names = certificate.subject().iter_common_name();
     matches!(certificate.subject_alternative_name(), Ok(None))
         && names.any(|name| name.as_str().is_ok_and(is_host))
+}
+
+#[expect(deprecated, reason = "Warren uses ring; see the design decisions")]
+fn crypto_provider() -> crypto::CryptoProvider {
+    crypto::ring::default_provider()
 }
 
 #[cfg(test)]

@@ -78,6 +78,6 @@ pub use refusals::RefusedPeer;
 pub use round_trip::RoundTripMax;
 pub use threads::ShardThreads;
 pub use timing::Timing;
-pub use tls::{SERVER_NAME, Tls, TlsError};
+pub use tls::{SERVER_NAME, Tls, TlsError, crypto_provider};
 pub use transport::Transport;
 pub use warren_model::{Incarnation, NodeId};

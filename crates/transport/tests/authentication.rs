@@ -8,7 +8,6 @@ use common::{Ca, Node, config, until};
 use quinn::{Connecting, Endpoint, crypto::rustls::QuicClientConfig};
 use rustls::{
     RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -24,15 +23,16 @@ fn foreign_endpoint(ca: &Ca, names: &[&str], uses: &[KeyUsage]) -> Endpoint {
     roots
         .add(CertificateDer::from_pem_slice(ca.pem().as_bytes()).unwrap())
         .unwrap();
-    let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_client_auth_cert(
-            vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()],
-            PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap(),
-        )
-        .unwrap();
+    let mut tls =
+        rustls::ClientConfig::builder_with_provider(Arc::new(warren_transport::crypto_provider()))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_client_auth_cert(
+                vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()],
+                PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap(),
+            )
+            .unwrap();
     tls.alpn_protocols = vec![b"warren/1".to_vec()];
     let mut endpoint = Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
     let quic = QuicClientConfig::try_from(tls).unwrap();

@@ -131,7 +131,7 @@ impl Tls {
     }
 
     fn build(certificate: &Pem, key: &Pem, ca: &Pem) -> Result<Tls, TlsError> {
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = crypto_provider();
         // Every replicated byte is encrypted once per follower. AES-128 is faster than AES-256, and
         // as strong as the key exchange.
         provider
@@ -321,4 +321,11 @@ impl Pem {
             problem: problem.to_string(),
         }
     }
+}
+
+/// Returns the algorithms for TLS with peers and clients.
+#[must_use]
+#[expect(deprecated, reason = "Warren uses ring; see the design decisions")]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }

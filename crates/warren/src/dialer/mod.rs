@@ -5,7 +5,6 @@ pub(crate) mod private_key;
 mod verifier;
 
 use futures::future::BoxFuture;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -50,7 +49,7 @@ async fn dial(address: &Address) -> io::Result<Box<dyn Stream>> {
 }
 
 fn client_config(options: &TlsOptions) -> io::Result<ClientConfig> {
-    let provider = ring::default_provider();
+    let provider = warren_transport::crypto_provider();
     let algorithms = provider.signature_verification_algorithms;
     let builder = ClientConfig::builder_with_provider(Arc::new(provider));
     let builder = builder

@@ -122,7 +122,7 @@ mod tests {
             roots: Some(roots),
             intermediates_max: 1,
             checks_name: true,
-            algorithms: rustls::crypto::ring::default_provider().signature_verification_algorithms,
+            algorithms: warren_transport::crypto_provider().signature_verification_algorithms,
         };
         adjust(&mut verifier);
         let name = ServerName::try_from(name).unwrap();

@@ -12,7 +12,7 @@ use crate::listen::client_stream::ClientStream;
 use crate::listen::server_name::Acceptor;
 use crate::listen::subject;
 use parking_lot::RwLock;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
@@ -185,7 +185,7 @@ fn paths(section: &ClientTlsSection, config_dir: &Path) -> Vec<PathBuf> {
 }
 
 fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, ClientTlsError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(warren_transport::crypto_provider());
     let path = config_dir.join(&section.certificate);
     let chain = certificates("certificate", &path)?;
     let key = config_dir.join(&section.key);

@@ -9,7 +9,6 @@ use opentelemetry::KeyValue;
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as _};
 use opentelemetry_sdk::trace::{BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider};
-use rustls::crypto::ring;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -145,7 +144,7 @@ fn tls_config_for_ca(ca: &Path) -> Result<TlsConfig, HttpError> {
         .map(|root| Certificate::from_der(root).to_owned())
         .collect();
     Ok(TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()))
+        .unversioned_rustls_crypto_provider(Arc::new(warren_transport::crypto_provider()))
         .root_certs(RootCerts::Specific(Arc::new(roots)))
         .build())
 }

@@ -15,6 +15,7 @@ const TLS_ALERT: u8 = 21;
 
 /// Builds a TLS configuration that trusts only the CA in `ca`. An `https` URL requires one.
 pub(super) fn tls_config(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Failure> {
+    #[expect(deprecated, reason = "Warren uses ring; see the design decisions")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
     let Some(path) = ca else {

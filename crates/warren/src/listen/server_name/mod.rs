@@ -16,7 +16,7 @@ mod transcript;
 
 use crate::listen::client_stream::ClientStream;
 use records::{Content, HANDSHAKE, Records};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{HandshakeKind, ServerConfig, ServerConnection};
 use std::io::{self, ErrorKind};
@@ -42,7 +42,7 @@ impl Acceptor {
     ) -> Result<Self, E> {
         let restoring_verifier = Arc::new(transcript::RestoringVerifier(verifier.clone()));
         Ok(Self {
-            ordinary: Arc::new(configure(ring::default_provider(), verifier)?),
+            ordinary: Arc::new(configure(warren_transport::crypto_provider(), verifier)?),
             restoring: Arc::new(configure(transcript::provider(), restoring_verifier)?),
         })
     }

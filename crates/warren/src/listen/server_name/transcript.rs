@@ -4,7 +4,7 @@
 use super::hello;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::hash::{Context, Hash, HashAlgorithm, Output};
-use rustls::crypto::{CipherSuiteCommon, CryptoProvider, ring};
+use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
@@ -17,7 +17,7 @@ use std::sync::{Arc, LazyLock};
 pub fn provider() -> CryptoProvider {
     // rustls needs static suites. They are leaked once, not on each reload.
     static PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
-        let mut provider = ring::default_provider();
+        let mut provider = warren_transport::crypto_provider();
         for suite in &mut provider.cipher_suites {
             *suite = restoring_suite(*suite);
         }
