@@ -17,6 +17,7 @@ from groups import BY_HEADER, GroupedQueue
 from launcher import TIMEOUT_S, Cluster
 from load import Consumer, Producer, accounts, drained
 from own import OwnCluster
+from procedures import CURRENT, Package, consume_backlogs, restart_under_traffic, shell_blocks, three_machines, traffic
 from programs import WARREN, warrenctl
 from release import FOLDER, is_balanced, nodes_of
 from skips import not_applicable
@@ -252,3 +253,31 @@ def test_connections_are_selected_and_counted_across_releases(tmp_path: Path) ->
                 row = api.get("queues", "/", queue)
                 assert [consumer["consumer_tag"] for consumer in row["consumer_details"]] == [queue]
                 assert api.get("connections", row["owner_pid_details"]["name"])["node"] == node
+
+
+@pytest.mark.timeout(600)
+def test_upgrade_as_in_the_manual(tmp_path: Path) -> None:
+    """Runs the manual's commands for the upgrade and for both ways back, each with the warrenctl that is installed at the time."""
+    server, page = released_server("8b40c5b"), "operate/upgrade.md"
+    old = Package(server, server.with_name(f"{server.name}-warrenctl"))
+    back_up, upgrade, verify = shell_blocks(page, "Upgrade a cluster")
+    (downgrade_node,) = shell_blocks(page, "Before the last node is upgraded")
+    downgrade_all, start, restore = shell_blocks(page, "After the last node is upgraded")
+    with three_machines(tmp_path, old) as site:
+        site.packages = {"0.1.0": old, "1.0.0": CURRENT}
+        first = site.machines[1]
+        with traffic(site):
+            first.run(back_up)
+        restart_under_traffic(first, upgrade)
+        restart_under_traffic(first, downgrade_node)
+        for machine in site.machines.values():
+            assert ", level 9," in first.run(verify)
+            restart_under_traffic(machine, upgrade)
+        with traffic(site):
+            eventually(lambda: ", level 10," in first.run(verify), TIMEOUT_S, "the feature level rises")
+        consume_backlogs(first)
+        site.run_on_all(downgrade_all)
+        site.run_on_all(start)
+        first.run(restore)
+        assert ", level 9," in first.run(verify)
+        consume_backlogs(first)
