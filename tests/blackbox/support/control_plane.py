@@ -59,6 +59,8 @@ class ControlPlane:
             --controllers=statefulset,disruption,serviceaccount,garbagecollector"""
         with self._process(*etcd.split()), self._process(*server.split()):
             eventually(lambda: self.request("GET", "/api/v1/namespaces/default"), TIMEOUT_S, f"the API server starts; see {self.folder}")
+            # The controllers exit if the server is not healthy soon after their start.
+            eventually(lambda: self.shell("kubectl get --raw /readyz"), TIMEOUT_S, "the API server is ready")
             with self._process(*controllers.split()):
                 yield
 
