@@ -15,8 +15,9 @@ def hundred(nodes, queue, node=1):
     ch.confirms([ch.publish("", queue, b"%d" % number) for number in range(100)])
 
 
-def held(channel, seconds=0.4):
-    """How many deliveries each consumer of a channel holds once nothing more comes."""
+def held(channel, total, seconds=0.4):
+    """Waits for `total` deliveries, listens for any excess, and returns how many each consumer holds."""
+    eventually(lambda: len(channel.quiet(0.01, "basic.deliver")) >= total, 30, f"{total} deliveries arrive")
     events = channel.quiet(seconds, "basic.deliver")
     return Counter(event.consumer_tag for event in events)
 
@@ -32,7 +33,7 @@ def test_a17_per_consumer_prefetch(nodes, queue, node):
     ch.qos(10)
     ch.consume(queue, "a")
     ch.consume(queue, "b")
-    assert held(ch) == {"a": 10, "b": 10}
+    assert held(ch, 20) == {"a": 10, "b": 10}
     ch.close()
 
     hundred(nodes, queue + "2", node)
@@ -43,19 +44,19 @@ def test_a17_per_consumer_prefetch(nodes, queue, node):
     ch.cancel("a")
     ch.close()
     ch = nodes.channel(1)
-    eventually(lambda: ch.exists(queue + "2").message_count == 100)
+    eventually(lambda: ch.exists(queue + "2").message_count == 100, 30)
     ch.consume(queue + "2", "a")
     ch.qos(5)
     ch.consume(queue + "2", "b")
-    counts = held(ch)
+    counts = held(ch, 100)
     assert counts["a"] + counts["b"] == 100 and counts["b"] <= 5, counts
     ch.close()
 
     ch = nodes.channel(1)
-    eventually(lambda: ch.exists(queue + "2").message_count == 100)
+    eventually(lambda: ch.exists(queue + "2").message_count == 100, 30)
     ch.qos(0)
     ch.consume(queue + "2", "a")
-    assert held(ch, 1.0) == {"a": 100}
+    assert held(ch, 100, 1.0) == {"a": 100}
 
 
 def test_a17_limit_binds_the_second_consumer_alone(nodes):
@@ -67,7 +68,7 @@ def test_a17_limit_binds_the_second_consumer_alone(nodes):
     ch.consume("q1", "b")
     publisher = nodes.channel(2, confirm=True)
     publisher.confirms([publisher.publish("", "q1", b"m") for _ in range(100)])
-    assert held(ch, 1.0) == {"a": 95, "b": 5}
+    assert held(ch, 100, 1.0) == {"a": 95, "b": 5}
 
 
 @pytest.mark.parametrize("queue, node", QUEUES)
@@ -80,15 +81,15 @@ def test_a17_shared_prefetch(nodes, queue, node):
     ch.qos(15, True)
     ch.consume(queue, "a")
     ch.consume(queue, "b")
-    counts = held(ch)
+    counts = held(ch, 15)
     assert sum(counts.values()) == 15 and max(counts.values()) <= 10, counts
 
     first = ch.wait("basic.deliver")
     ch.ack(first.delivery_tag)
-    counts = held(ch)
+    counts = held(ch, 15)
     assert sum(counts.values()) == 15, "one acked, one more delivered"
     ch.qos(20, True)
-    counts = held(ch)
+    counts = held(ch, 20)
     assert sum(counts.values()) == 20, counts
 
     # qos(n, false) lifts the shared limit that was there before it.
@@ -99,7 +100,8 @@ def test_a17_shared_prefetch(nodes, queue, node):
     assert len(lifted.deliveries(10)) == 10
 
     other.consume(queue, "c")
-    assert held(other) == {"c": 100 - 1 - 20 - 10}
+    rest = 100 - 1 - 20 - 10
+    assert held(other, rest) == {"c": rest}
 
 
 @pytest.mark.parametrize("queue, node", QUEUES)
@@ -112,7 +114,7 @@ def test_shared_prefetch_holds_up_who_does_not_acknowledge(nodes, queue, node):
     ch.consume(queue, "a")
     first = ch.deliveries(3)
     ch.consume(queue + "2", "free", no_ack=True)
-    assert held(ch) == {}
+    assert held(ch, 0) == {}
     ch.cancel("a")
     ch.ack(first[0].delivery_tag)
     assert len(ch.deliveries(100, tag="free")) == 100

@@ -61,6 +61,8 @@ def test_a_queue_counts_bodies_and_each_way_out(cluster, eventually):
         assert [queue[f"message_bytes{part}"] for part in ("", "_ready", "_unacknowledged", "_persistent")] == [1110, 1000, 110, 1110]
         assert [queue["message_stats"][way] for way in ("get_empty", "get_no_ack", "get", "deliver", "deliver_no_ack")] == [1] * 5
         assert all("rate" in queue[f"messages{part}_details"] for part in ("", "_ready", "_unacknowledged"))
-        assert queue["memory"] > 0 and queue["consumer_utilisation"] == 0
+        assert queue["memory"] > 0
+        # This is a share of up to ten seconds, which still include the time before the consumer was full.
+        eventually(lambda: cluster[2].get("queues/%2F/weighed").json.get("consumer_utilisation") == 0, "the consumer has no capacity", 60)
     finally:
         channel.queue_delete("weighed")

@@ -175,7 +175,8 @@ def test_consumers_stay_through_changes_of_type_election_and_grouping(node, chan
         update(node, "shared", {"x-queue-type": kind, "x-single-active-consumer": is_single})
         publish(channel, "shared", 1, 1, 1, 1)
         assert len(set(receive(channel, received, 4))) == (1 if is_single else 2)
-        shown = node.api().get("queues", "/", "shared")
+        # The response omits the consumers of a connection that is slow to report them.
+        shown = eventually(lambda: (queue := node.api().get("queues", "/", "shared"))["consumer_details"] and queue, 30)
         assert (shown["type"], {consumer["activity_status"] for consumer in shown["consumer_details"]}) == (kind, statuses)
     update(node, "shared", {"x-group-by": "routing-key"})
     publish(channel, "shared", 1, 1)
