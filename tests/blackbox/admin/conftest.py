@@ -230,7 +230,7 @@ login_from = "common_name"
 
     def wait_for_leaders(self) -> None:
         """Nodes serve before the last shard has its leader."""
-        eventually(lambda: has_preferred_leaders(self[1].get("ring").json), "all shards have their preferred leaders")
+        eventually(lambda: has_preferred_leaders(self[1].get("ring").json), "all shards have their preferred leaders", 60)
 
     def heal(self) -> None:
         """Brings back what a test has stopped."""
