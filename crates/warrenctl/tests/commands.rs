@@ -129,6 +129,35 @@ fn missing_field_is_an_error_and_unknown_field_is_printed() {
 }
 
 #[test]
+fn cluster_status_shows_unfinished_upgrade() {
+    for (level, version, expected) in [
+        ("2", "1.0.0", None),
+        ("10", "1.0.0", Some("level 2 on node1; level 10 on node2")),
+        (
+            "2",
+            "1.0.1",
+            Some("version 1.0.0 on node1; version 1.0.1 on node2"),
+        ),
+    ] {
+        let cluster = CLUSTER
+            .replace(r#""up":false"#, r#""up":true"#)
+            .replace(r#""level":null"#, &format!(r#""level":{level}"#))
+            .leak();
+        let nodes = canned(serde_json::json!([
+            {"name": "node1", "applications": [{"version": "1.0.0"}]},
+            {"name": "node2", "applications": [{"version": version}]},
+        ]));
+        let server =
+            MockServer::start([("/api/cluster", 200, &*cluster), ("/api/nodes", 200, nodes)]);
+        let shown = text(&server.run(&["cluster", "status"]).stdout);
+        let line = shown
+            .lines()
+            .find_map(|line| line.strip_prefix("upgrade unfinished: "));
+        assert_eq!(line, expected, "{shown}");
+    }
+}
+
+#[test]
 fn cluster_status_shows_leader_and_nodes() {
     let server = MockServer::start([("/api/cluster", 200, CLUSTER)]);
     let output = server.run(&["cluster", "status", "-o", "wide"]);

@@ -199,9 +199,9 @@ def test_the_command_line_tells_what_it_would_do_and_what_has_no_effect(cluster,
     file.write_text(json.dumps({"vhosts": [{"name": "cli"}], "queues": [{"name": "q", "vhost": "cli", "durable": True, "arguments": {"x-queue-mood": "lazy", "x-queue-version": 1}}]}))
     try:
         planned = cluster.run("definitions", "import", str(file), "--dry-run").stdout
-        assert "new 1 vhosts, 1 queues; existing objects unchanged" in planned and "queue 'q' in vhost 'cli': x-queue-mood, x-queue-version" in planned
+        assert "new 1 vhost, 1 queue; existing objects unchanged" in planned and "queue 'q' in vhost 'cli': x-queue-mood, x-queue-version" in planned
         done = cluster.run("definitions", "import", str(file))
-        assert "new 1 vhosts, 1 queues" in done.stderr and "x-queue-mood, x-queue-version" in done.stderr and not done.stdout
+        assert "new 1 vhost, 1 queue" in done.stderr and "x-queue-mood, x-queue-version" in done.stderr and not done.stdout
         again = cluster.run("definitions", "import", str(file), "--dry-run", "--output", "json")
         assert json.loads(again.stdout)["creates"]["queues"] == 0
         assert not cluster.run("definitions", "import", str(file), "--quiet").stderr

@@ -458,7 +458,7 @@ def test_an_import_that_changes_what_is_there_asks(cluster, tmp_path):
         file.write_text(json.dumps({"users": [{"name": "imported", "password_hash": hashed, "tags": ["management"]}]}))
         for answer in ("n\n", ""):
             unsure = cluster.run("definitions", "import", str(file), text=answer, check=False)
-            assert unsure.returncode == USAGE and "1 users" in unsure.stderr and "--yes" in unsure.stderr, unsure
+            assert unsure.returncode == USAGE and "1 user (" in unsure.stderr and "--yes" in unsure.stderr, unsure
         cluster.run("authenticate_user", "imported", "first")
         cluster.run("definitions", "import", str(file), text="y\n")
         cluster.run("authenticate_user", "imported", "second")

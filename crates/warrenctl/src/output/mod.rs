@@ -121,6 +121,11 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
+/// Formats a count with the words that agree with it: `1 shard has`, `2 shards have`.
+pub fn count_as(number: usize, singular: &str, plural: &str) -> String {
+    format!("{number} {}", if number == 1 { singular } else { plural })
+}
+
 /// Wraps `text` into lines that start with `prefix` or are indented to match it. A command between
 /// backticks stays on one line, so that it can be copied.
 pub fn wrap(prefix: &str, text: &str) -> String {

@@ -202,8 +202,13 @@ fn drain_progress(context: &Context, node: &str) -> Result<Option<String>, Failu
         return Ok(Some(format!("draining '{node}': the node still votes")));
     }
     let (held, led) = (output::cell_of(&share.shards_held), share.shards_led);
+    let noun = if share.shards_held == Some(1) {
+        "shard"
+    } else {
+        "shards"
+    };
     Ok(Some(format!(
-        "draining '{node}': the node still holds {held} shards and leads {led}"
+        "draining '{node}': the node still holds {held} {noun} and leads {led}"
     )))
 }
 
@@ -232,10 +237,16 @@ pub fn revive(context: &Context, options: &NodeMoveArgs) -> Result<(), Failure> 
             )));
         }
         let (placed, moves) = (entry.share.shards_placed, fetch_ring(context)?.moves.len());
-        Ok((placed == 0 || moves > 0).then(|| format!(
-            "reviving '{}': {placed} shards are placed on the node, {moves} replicas and leaderships are still moving",
-            options.node
-        )))
+        let shards = output::count_as(placed, "shard is", "shards are");
+        let moving = output::count_as(
+            moves,
+            "replica or leadership is",
+            "replicas and leaderships are",
+        );
+        let node = &options.node;
+        Ok((placed == 0 || moves > 0).then(|| {
+            format!("reviving '{node}': {shards} placed on the node, {moving} still moving")
+        }))
     })?;
     print_refreshed_result(context, response.json, &options.node)
 }
@@ -324,7 +335,8 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
     let arriving =
         (ring.moves.iter()).filter(|row| row.what == MoveKind::Replica && row.to.is_some());
     if let arriving @ 1.. = arriving.count() {
-        return Ok(Some(format!("{arriving} replicas are still catching up")));
+        let replicas = output::count_as(arriving, "replica is", "replicas are");
+        return Ok(Some(format!("{replicas} still catching up")));
     }
     let degraded = (ring.placements.iter()).find(|shard| shard.state == Some(ShardState::Degraded));
     Ok(degraded.map(|shard| format!("shard {} lacks a working replica", shard.shard)))

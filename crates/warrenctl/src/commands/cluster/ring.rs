@@ -265,14 +265,16 @@ fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
     cluster::poll_until(context, options.timeout, goal, || {
         let response = cluster::fetch_ring(context)?;
         if let stuck @ 1.. = count_without_quorum(&response) {
-            return Ok(Some(format!("{stuck} shards have no quorum")));
+            let shards = output::count_as(stuck, "shard has", "shards have");
+            return Ok(Some(format!("{shards} no quorum")));
         }
         let moves = planned_moves(&response);
         let left = moves
             .iter()
             .filter(|row| row.step.what == MoveKind::Leadership);
         let left = left.count();
-        Ok((left > 0).then(|| format!("{left} leaderships are still moving")))
+        let leaderships = output::count_as(left, "leadership is", "leaderships are");
+        Ok((left > 0).then(|| format!("{leaderships} still moving")))
     })
 }
 

@@ -1,5 +1,7 @@
 //! `warrenctl cluster status`: prints the node's verdict on the cluster, then its members.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use warren_api_types::cluster::Cluster;
 use warren_api_types::doctor::Verdict;
 
@@ -39,7 +41,7 @@ pub fn run(context: &Context) -> Result<(), Failure> {
     }
     context.print_text(&json, || {
         format!(
-            "{}cluster {}, leader {}, term {}, level {}, applied index {}, this node may route: {}\n\n{}",
+            "{}cluster {}, leader {}, term {}, level {}, applied index {}, this node may route: {}\n{}\n{}",
             cluster.verdict.as_ref().map(format_verdict).unwrap_or_default(),
             cell_of(&cluster.cluster),
             cell_of(&cluster.leader.as_deref().unwrap_or("none")),
@@ -47,9 +49,50 @@ pub fn run(context: &Context) -> Result<(), Failure> {
             cluster.level,
             cluster.applied_index,
             cell_of(&cluster.lease_held),
+            upgrade_line(context, &cluster).unwrap_or_default(),
             context.table(&COLUMNS, &WIDE_ONLY, &members)
         )
     })
+}
+
+/// Returns a line if the members' feature levels differ, or else their versions.
+fn upgrade_line(context: &Context, cluster: &Cluster) -> Option<String> {
+    let levels =
+        (cluster.members.iter()).filter_map(|member| Some((member.level?, member.name.as_str())));
+    let line = format_differences("level", levels);
+    // Only `/api/nodes` has the versions, and it would wait for a member that is down.
+    if line.is_some()
+        || cluster.members.len() < 2
+        || cluster.members.iter().any(|member| !member.up)
+    {
+        return line;
+    }
+    // The status is still useful without the versions.
+    let nodes = context.client.get("/api/nodes", &[]).ok()?;
+    let versions = nodes.as_array()?.iter().filter_map(|node| {
+        let version = node.pointer("/applications/0/version")?.as_str()?;
+        Some((version, node["name"].as_str()?))
+    });
+    format_differences("version", versions)
+}
+
+/// Groups the nodes' names by value, unless all nodes have the same value.
+fn format_differences<'a, V: Ord + std::fmt::Display>(
+    label: &str,
+    nodes: impl Iterator<Item = (V, &'a str)>,
+) -> Option<String> {
+    let mut groups: BTreeMap<V, BTreeSet<&str>> = BTreeMap::new();
+    for (value, name) in nodes {
+        groups.entry(value).or_default().insert(name);
+    }
+    let parts: Vec<String> = groups
+        .into_iter()
+        .map(|(value, names)| {
+            let names: Vec<&str> = names.into_iter().collect();
+            format!("{label} {value} on {}", names.join(", "))
+        })
+        .collect();
+    (parts.len() > 1).then(|| output::wrap("upgrade unfinished: ", &cell_of(&parts.join("; "))))
 }
 
 /// Formats what is unavailable, why, and what to do.

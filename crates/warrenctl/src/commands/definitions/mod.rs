@@ -354,9 +354,16 @@ pub(super) fn change_summary(report: &ImportReport) -> Option<String> {
 fn format_counts(counts: &ObjectCounts, users: &str) -> Option<String> {
     let nonzero = counts.by_kind().into_iter().filter(|(_, count)| *count > 0);
     let texts: Vec<String> = nonzero
-        .map(|(kind, count)| match kind {
-            "users" if !users.is_empty() => format!("{count} users ({users})"),
-            kind => format!("{count} {kind}"),
+        .map(|(kind, count)| {
+            let noun = match (count, kind) {
+                (1, "policies") => "policy",
+                (1, _) => kind.trim_end_matches('s'),
+                _ => kind,
+            };
+            match kind {
+                "users" if !users.is_empty() => format!("{count} {noun} ({users})"),
+                _ => format!("{count} {noun}"),
+            }
         })
         .collect();
     (!texts.is_empty()).then(|| texts.join(", "))
@@ -401,7 +408,7 @@ mod tests {
         let older = parse_report(json!({"changes": {"users": 1}})).unwrap();
         assert_eq!(
             change_summary(&older).unwrap(),
-            "1 users",
+            "1 user",
             "an older node does not report the names"
         );
     }
