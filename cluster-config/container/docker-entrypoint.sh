@@ -40,6 +40,7 @@ has_rabbitmq_settings() {
     for file in /etc/rabbitmq/{rabbitmq.conf,rabbitmq.config,advanced.config,rabbitmq-env.conf,enabled_plugins,conf.d/*.conf}; do
         [ ! -e "$file" ] || return 0
     done
+    [[ ! "${ERL_AFLAGS-} ${ERL_FLAGS-} ${ERL_ZFLAGS-}" =~ -(rabbit|mnesia|ra\ |osiris|config|args_file) ]] || return 0
     [[ ${!RABBITMQ_*} =~ _(MNESIA_|QUORUM_DIR|STREAM_DIR|SSL_[CDFKV]|ENABLED_PLUGINS|NODE_IP_ADDRESS|ERL_ARGS|START_ARGS) ]]
 }
 

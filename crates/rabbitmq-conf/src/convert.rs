@@ -112,9 +112,10 @@ impl Conversion {
             ..Self::default()
         };
         conversion.settings.add_listener_variables(variables);
-        if !conversion.settings.add_erlang_arguments(variables) {
+        if !conversion.settings.add_erlang_arguments(variables)? {
             conversion.notes.push(ERLANG_FLAGS);
         }
+        conversion.is_empty &= conversion.settings.remaining.is_empty();
         conversion.settings.add_unsupported_variables(variables);
         conversion.data_dirs = conversion.settings.take_data_dirs(variables);
         conversion.skip_untranslated();
@@ -147,6 +148,17 @@ impl Conversion {
             }
         }
         Ok(conversion)
+    }
+
+    /// Whether the limits and log options among `settings` have valid values. They concern neither
+    /// data nor access, so an invalid Erlang term for one of them does not stop the node.
+    pub(crate) fn is_valid_tuning(settings: &[Setting]) -> bool {
+        let mut trial = Self::default();
+        trial.settings.remaining = settings.to_vec();
+        trial.convert_integers().is_ok()
+            && trial.convert_watermarks().is_ok()
+            && trial.convert_log().is_ok()
+            && trial.convert_queue_defaults().is_ok()
     }
 
     /// Checks that every `$(NAME)` had a value, as RabbitMQ does when it starts.
@@ -432,7 +444,7 @@ impl Conversion {
         let skipped = self.skipped.iter();
         let skipped = skipped.map(|(s, reason)| format!("{} ({}): {reason}", s.key, s.location));
         let plugins = self.plugins.iter().flat_map(Plugins::unsupported);
-        skipped.chain(
+        skipped.chain(self.settings.ignored.iter().cloned()).chain(
             plugins.map(|name| format!("{name} (enabled_plugins): Warren has no such plugin")),
         )
     }

@@ -1,20 +1,23 @@
 //! Reads `rabbitmq-env.conf`.
 //!
 //! RabbitMQ runs that file in a shell. Warren reads its assignments and runs nothing, so it refuses
-//! a file in which a command could decide one of the variables that it uses.
+//! a file that computes a variable about data or access. It warns about code that it cannot see.
 
+use crate::arguments::{RUNTIME_VARIABLES, has_settings};
 use crate::parse::VALUE_BYTES_MAX;
-use crate::{Error, Variables, erlang, files};
-use std::collections::BTreeMap;
+use crate::{Error, Variables, files};
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 use std::path::Path;
 use std::str::Chars;
 
 const PREFIX: &str = "RABBITMQ_";
 const ASSIGNMENTS_MAX: usize = 500;
-const INCLUDES_MAX: usize = 8;
+/// Maximum number of included files and `eval` commands. This also ends a cycle.
+const INCLUDES_MAX: usize = 32;
 /// Stands for a part of a value that only a shell can compute. No variable can contain it.
 const COMPUTED: char = '\0';
+const NOT_RUN: &str = "Warren does not run this file; use plain assignments";
 /// The variables that Warren uses. RabbitMQ accepts each with and without the prefix.
 const USED: [&str; 17] = [
     "ADVANCED_CONFIG_FILE",
@@ -44,6 +47,7 @@ pub struct EnvFile {
     values: BTreeMap<String, String>,
     assignments: usize,
     includes: usize,
+    warnings: BTreeSet<String>,
 }
 
 impl EnvFile {
@@ -62,6 +66,11 @@ impl EnvFile {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()
+    }
+
+    /// Returns a log line for each part of the file that has no effect, but may be meant to.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.warnings.iter().cloned()
     }
 
     /// Returns a variable of the `process`, or else of the file.
@@ -121,10 +130,17 @@ impl EnvFile {
             }
             follows_word = true;
             let is_conditional = depth > 0 || is_chained;
+            let defaulted = defaulted_name(rest.clone()).filter(|_| command == ":");
             let name = read_name(&mut rest);
-            let is_assignment = !name.is_empty() && rest.next_if_eq(&'=').is_some();
+            if is_used(&name) && is_spaced_assignment(rest.clone()) {
+                self.warn(location, &name, "remove the spaces around =");
+            }
+            let is_assignment = !name.is_empty()
+                && !matches!(command.as_str(), "echo" | "printf")
+                && rest.next_if_eq(&'=').is_some();
             let value = self.read_word(&mut rest, process);
-            if is_assignment {
+            if is_assignment || defaulted.is_some() {
+                let name = defaulted.unwrap_or(name);
                 self.assign(location, name, value, is_conditional)?;
                 continue;
             }
@@ -133,16 +149,11 @@ impl EnvFile {
             match (command.as_str(), word.as_str()) {
                 ("", "if" | "elif" | "then" | "else" | "do") => {}
                 _ if word.ends_with(['{', ')']) => command.clear(),
+                ("", "eval") => self.eval(location, &mut rest, is_conditional, process)?,
                 ("", _) => command = word,
-                ("." | "source", path) if path.starts_with('/') && !path.contains(COMPUTED) => {
-                    self.include(path, is_conditional, process)?;
+                ("." | "source", path) => {
+                    self.include(location, path, is_conditional, process)?;
                     ":".clone_into(&mut command);
-                }
-                ("." | "source" | "eval", _) => {
-                    return Err(Error::invalid(
-                        location,
-                        "Warren does not run this file; replace eval by plain assignments, and include other files by their absolute paths",
-                    ));
                 }
                 ("unset", _) => self.assign(location, word, String::new(), is_conditional)?,
                 ("read" | "for", _) => self.assign(location, word, COMPUTED.into(), false)?,
@@ -168,9 +179,9 @@ impl EnvFile {
         }
         // The condition does not matter if both outcomes only tune the Erlang runtime.
         let is_tuning = |text: &String| {
-            name.ends_with("_ARGS")
+            has_arguments(&name)
                 && is_usable(&name, text)
-                && !text.split_whitespace().any(is_application)
+                && !text.split_whitespace().any(has_settings)
         };
         let is_known =
             !is_conditional || (is_tuning(&value) && self.values.get(&name).is_none_or(is_tuning));
@@ -179,35 +190,83 @@ impl EnvFile {
         Ok(())
     }
 
+    /// Consumes the arguments of `eval`, and reads them as commands.
+    fn eval(
+        &mut self,
+        location: &str,
+        rest: &mut Peekable<Chars<'_>>,
+        is_conditional: bool,
+        process: Variables<'_>,
+    ) -> Result<(), Error> {
+        self.count_include(location)?;
+        let mut text = String::new();
+        while rest.next_if(|c| is_blank(*c)).is_some() && rest.peek() != Some(&'#') {
+            text += &self.read_word(rest, process);
+            text.push(' ');
+            if text.len() > VALUE_BYTES_MAX {
+                let problem = format!("eval has more than {VALUE_BYTES_MAX} bytes");
+                return Err(Error::invalid(location, problem));
+            }
+        }
+        if text.contains(COMPUTED) {
+            self.warn(location, "the computed text of eval", NOT_RUN);
+        }
+        self.add_text(location, &text, is_conditional, process)
+    }
+
     fn include(
         &mut self,
-        path: &str,
+        location: &str,
+        name: &str,
         is_optional: bool,
         process: Variables<'_>,
     ) -> Result<(), Error> {
-        self.includes += 1;
-        if self.includes > INCLUDES_MAX {
-            return Err(Error::invalid(
-                path,
-                format!("more than {INCLUDES_MAX} included files"),
-            ));
-        }
-        if is_optional && matches!(Path::new(path).try_exists(), Ok(false)) {
+        self.count_include(location)?;
+        if name.contains(COMPUTED) {
+            self.warn(location, "an included file with a computed name", NOT_RUN);
             return Ok(());
         }
-        self.add_text(path, &files::read(Path::new(path))?, is_optional, process)
+        // A shell looks in its working directory, but RabbitMQ's may have been another one.
+        let candidates = [name.into(), Path::new(location).with_file_name(name)];
+        let found = candidates
+            .iter()
+            .find(|path| !files::is_missing(path) && !path.is_dir());
+        if let Some(path) = found {
+            let text = files::read(path)?;
+            self.add_text(&path.to_string_lossy(), &text, is_optional, process)?;
+        } else if !is_optional || Path::new(name).is_relative() {
+            self.warn(location, name, "there is no such file");
+        }
+        Ok(())
     }
 
-    /// Checks that each variable that Warren uses has a known value.
-    fn check_values(&self, location: &str, process: Variables<'_>) -> Result<(), Error> {
-        for (name, value) in &self.values {
+    fn count_include(&mut self, location: &str) -> Result<(), Error> {
+        self.includes += 1;
+        if self.includes > INCLUDES_MAX {
+            let problem = format!("more than {INCLUDES_MAX} included files and eval commands");
+            return Err(Error::invalid(location, problem));
+        }
+        Ok(())
+    }
+
+    fn warn(&mut self, location: &str, subject: &str, reason: &str) {
+        self.warnings
+            .insert(format!("ignoring {subject} ({location}): {reason}"));
+    }
+
+    /// Checks that each variable about data or access has a known value.
+    fn check_values(&mut self, location: &str, process: Variables<'_>) -> Result<(), Error> {
+        let unknown =
+            (self.values.iter()).filter(|(name, value)| is_used(name) && !is_usable(name, value));
+        let unknown: Vec<String> = unknown.map(|(name, _)| name.clone()).collect();
+        for name in unknown {
             let short = name.trim_start_matches(PREFIX);
-            if !is_usable(name, value)
-                && USED.contains(&short)
-                && process(&format!("{PREFIX}{short}")).is_none()
-            {
+            let prefix = if USED.contains(&short) { PREFIX } else { "" };
+            if short == "DEFAULT_VHOST" {
+                self.warn(location, &name, NOT_RUN);
+            } else if process(&format!("{prefix}{short}")).is_none_or(|value| value.is_empty()) {
                 let problem = format!(
-                    "{name} depends on a shell, and Warren does not run this file; assign a plain value, or set {PREFIX}{short} in the environment"
+                    "{name} depends on a shell, and Warren does not run this file; assign a plain value, or set {prefix}{short} in the environment"
                 );
                 return Err(Error::invalid(location, problem));
             }
@@ -265,7 +324,7 @@ impl EnvFile {
             Some(value) => value.clone(),
             None => process(&name).unwrap_or_default(),
         };
-        match modifier.strip_prefix(":-") {
+        match modifier.strip_prefix(":-").or(modifier.strip_prefix(":=")) {
             Some(text) if text.contains(['$', '`', '"', '\'']) => None,
             Some(text) if value.is_empty() => Some(text.to_owned()),
             Some(_) => Some(value),
@@ -288,16 +347,43 @@ fn depth_after(depth: usize, command: &str, word: &str) -> usize {
 
 /// Whether the value is known, except for arguments of the runtime's flags, as in `+S $(nproc)`.
 fn is_usable(name: &str, value: &str) -> bool {
-    let is_runtime_flag = |word: &str| {
-        name.ends_with("_ARGS") && word.starts_with(['+', '-']) && !is_application(word)
-    };
+    let is_runtime_flag =
+        |word: &str| has_arguments(name) && word.starts_with(['+', '-']) && !has_settings(word);
     let words = value.split_whitespace();
     let mut pairs = std::iter::once("").chain(words.clone()).zip(words);
     pairs.all(|(previous, word)| !word.contains(COMPUTED) || is_runtime_flag(previous))
 }
 
-fn is_application(flag: &str) -> bool {
-    flag.strip_prefix('-').and_then(erlang::prefix).is_some()
+fn is_used(name: &str) -> bool {
+    USED.contains(&name.trim_start_matches(PREFIX)) || RUNTIME_VARIABLES.contains(&name)
+}
+
+fn has_arguments(name: &str) -> bool {
+    name.ends_with("_ARGS") || RUNTIME_VARIABLES.contains(&name)
+}
+
+/// Returns the variable that the next word assigns, if that word is `${NAME:=text}`.
+fn defaulted_name(mut rest: Peekable<Chars<'_>>) -> Option<String> {
+    rest.next_if_eq(&'"');
+    rest.next_if_eq(&'$')?;
+    rest.next_if_eq(&'{')?;
+    let name = read_name(&mut rest);
+    rest.next_if_eq(&':');
+    rest.next_if_eq(&'=').map(|_| name)
+}
+
+/// Whether ` = value` or `= value` follows a name. A shell assigns the value in neither case.
+fn is_spaced_assignment(mut rest: Peekable<Chars<'_>>) -> bool {
+    let has_sign = rest.next_if_eq(&'=').is_some();
+    if !rest.next().is_some_and(is_blank) {
+        return false;
+    }
+    let next = rest.find(|c| !is_blank(*c));
+    next.is_some_and(|c| c == '=' || (has_sign && c != '#' && !is_separator(c)))
+}
+
+fn is_blank(character: char) -> bool {
+    matches!(character, ' ' | '\t')
 }
 
 fn is_separator(character: char) -> bool {

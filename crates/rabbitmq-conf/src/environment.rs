@@ -10,12 +10,6 @@ pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Maximum references that are followed for one value. This also ends a cycle.
 const REFERENCES_MAX: usize = 32;
-/// The variables with arguments for the Erlang runtime. Of several for one key, the first counts.
-const ERLANG_ARGUMENTS: [&str; 3] = [
-    "RABBITMQ_SERVER_START_ARGS",
-    "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
-    "RABBITMQ_SERVER_ERL_ARGS",
-];
 /// The variables and settings that move RabbitMQ's data, starting with those that move all of it.
 /// The base comes first, because the directory within it is often named after the host.
 const DATA_DIRS: [&str; 8] = [
@@ -163,33 +157,5 @@ impl Settings {
             (!dir.is_empty()).then(|| (name, PathBuf::from(dir)))
         });
         dirs.collect()
-    }
-
-    /// Adds arguments such as `-rabbitmq_stream advertised_host localhost`, unless a file has the
-    /// same key. Returns false if there are also others, such as flags of the runtime.
-    pub(crate) fn add_erlang_arguments(&mut self, variables: Variables<'_>) -> bool {
-        let (mut parameters, mut is_complete) = (Vec::new(), true);
-        for name in ERLANG_ARGUMENTS {
-            let text = variables(name).unwrap_or_default();
-            let (mut words, mut prefix) = (text.split_whitespace(), None);
-            while let Some(word) = words.next() {
-                if let Some(flag) = word.strip_prefix(['-', '+']) {
-                    prefix = erlang::prefix(flag);
-                } else if let Some(start) = prefix {
-                    let term = words.next().and_then(|value| Term::parse(value).ok());
-                    // The words after a malformed term may be parts of a password.
-                    prefix = prefix.filter(|_| term.is_some());
-                    let term = term.unwrap_or(Term::Opaque);
-                    erlang::translate(&format!("{start}{word}"), &term, name, &mut parameters);
-                }
-                is_complete &= prefix.is_some();
-            }
-        }
-        for parameter in parameters {
-            if !self.has_under(&parameter.name.key) {
-                self.apply(parameter);
-            }
-        }
-        is_complete
     }
 }

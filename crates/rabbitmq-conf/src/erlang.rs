@@ -115,8 +115,10 @@ pub(crate) fn translate(key: &str, term: &Term, location: &str, parameters: &mut
     let lines = match (shape(key), term.list()) {
         _ if key.len() > KEY_BYTES_MAX => None,
         _ if is_unset(key, term) => return,
-        // `rabbitmq.conf` spells an empty list this way.
-        (Some(shape), _) if term.text() == Some("none") => shape(&Term::List(Vec::new())),
+        // An empty list as `rabbitmq.conf` spells it, or in quotes that no shell has removed.
+        (Some(shape), _) if matches!(term.text(), Some("none" | "[]")) => {
+            shape(&Term::List(Vec::new()))
+        }
         (Some(shape), _) => shape(term),
         (None, Some([])) => return,
         (None, Some(options)) if options.iter().any(|option| option.pair().is_some()) => {

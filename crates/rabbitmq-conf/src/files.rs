@@ -57,6 +57,19 @@ pub fn advanced_file(
     )
 }
 
+/// Returns the file in the classic format that the main file's `name` stands for. RabbitMQ prefers
+/// it to the `.conf` file, unless `name` already has an extension.
+#[must_use]
+pub fn classic_file(name: &Path) -> Option<PathBuf> {
+    let path = name.with_added_extension("config");
+    (!name.is_file() && path.is_file()).then_some(path)
+}
+
+/// Whether the file is known not to exist. One that is only inaccessible may hold restrictions.
+pub(crate) fn is_missing(path: &Path) -> bool {
+    matches!(path.try_exists(), Ok(false))
+}
+
 /// Returns the files that match `pattern`, which is relative to `dir`, sorted by name.
 pub(crate) fn matching(dir: &Path, pattern: &str) -> Result<Vec<PathBuf>, Error> {
     let failed = |error| Error::read(&dir.join(pattern), error);

@@ -9,6 +9,7 @@
 //!
 //! Within the workspace, this crate may depend only on `warren-model`.
 
+mod arguments;
 mod auth;
 mod convert;
 mod env_file;
@@ -30,6 +31,6 @@ pub use convert::Conversion;
 pub use env_file::EnvFile;
 pub use environment::Variables;
 pub use error::Error;
-pub use files::{advanced_file, conf_files};
+pub use files::{advanced_file, classic_file, conf_files};
 pub use parse::Settings;
 pub use plugins::Plugins;

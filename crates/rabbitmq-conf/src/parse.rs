@@ -1,7 +1,7 @@
 //! Parses the `key = value` lines of `rabbitmq.conf`.
 
 use crate::erlang::{self, Parameter};
-use crate::{Error, files};
+use crate::{Conversion, Error, files};
 use std::path::Path;
 
 /// Maximum number of settings and `include` lines in all files together.
@@ -9,6 +9,8 @@ const LINES_MAX: usize = 2000;
 /// Maximum number of files. This also ends a cycle of `include` lines.
 const FILES_MAX: usize = 200;
 pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
+const NO_CLUSTERING: &str =
+    "each node runs alone unless cluster.peers, cluster.peers_dns or rabbitmq.conf names its peers";
 
 /// One line of the file.
 #[derive(Clone, Debug)]
@@ -62,6 +64,9 @@ pub struct Settings {
     pub(crate) untranslated: Vec<Setting>,
     /// Whether the Prometheus plugin is enabled even if nothing mentions it.
     pub(crate) has_prometheus: bool,
+    /// Other input that has no effect, as `what (where): why`.
+    pub(crate) ignored: Vec<String>,
+    ignores_erlang_clustering: bool,
     lines_read: usize,
     files_read: usize,
 }
@@ -72,12 +77,17 @@ impl Settings {
     /// # Errors
     /// If a file is unreadable, malformed or too large.
     pub fn add_file(&mut self, path: &Path) -> Result<(), Error> {
+        self.count_file(path)?;
+        self.add_text(path, &files::read(path)?)
+    }
+
+    pub(crate) fn count_file(&mut self, path: &Path) -> Result<(), Error> {
         self.files_read += 1;
         if self.files_read > FILES_MAX {
             let problem = format!("more than {FILES_MAX} files; check whether one includes itself");
             return Err(Error::invalid(&path.to_string_lossy(), problem));
         }
-        self.add_text(path, &files::read(path)?)
+        Ok(())
     }
 
     /// Like [`Self::add_file`], for the `text` of the file at `path`.
@@ -86,19 +96,7 @@ impl Settings {
     /// If the text is malformed, or a file that it names cannot be used.
     pub fn add_text(&mut self, path: &Path, text: &str) -> Result<(), Error> {
         if text.trim_start().starts_with(['[', '%']) {
-            let parameters = erlang::parse_file(&path.to_string_lossy(), text)?;
-            let sizes = parameters
-                .iter()
-                .map(|each| each.settings.as_ref().map_or(1, Vec::len));
-            self.lines_read += sizes.sum::<usize>();
-            if self.lines_read > LINES_MAX {
-                return Err(Error::invalid(
-                    &path.to_string_lossy(),
-                    format!("more than {LINES_MAX} settings"),
-                ));
-            }
-            self.parameters.extend(parameters);
-            return Ok(());
+            return self.add_terms(&path.to_string_lossy(), text);
         }
         let lines = text.replace("\r\n", "\n");
         let mut lines = (1..).zip(lines.split(['\n', '\r']).map(str::trim));
@@ -123,6 +121,32 @@ impl Settings {
                 location,
             };
             self.add_line(setting, path.parent().unwrap_or(Path::new("")))?;
+        }
+        Ok(())
+    }
+
+    /// Adds the `text` of a file in Erlang's format.
+    pub(crate) fn add_terms(&mut self, location: &str, text: &str) -> Result<(), Error> {
+        let parameters = erlang::parse_file(location, text)?;
+        self.count_parameters(location, &parameters)?;
+        self.parameters.extend(parameters);
+        Ok(())
+    }
+
+    pub(crate) fn count_parameters(
+        &mut self,
+        location: &str,
+        parameters: &[Parameter],
+    ) -> Result<(), Error> {
+        let sizes = parameters
+            .iter()
+            .map(|each| each.settings.as_ref().map_or(1, Vec::len));
+        self.lines_read += sizes.sum::<usize>();
+        if self.lines_read > LINES_MAX {
+            return Err(Error::invalid(
+                location,
+                format!("more than {LINES_MAX} settings"),
+            ));
         }
         Ok(())
     }
@@ -159,13 +183,28 @@ impl Settings {
 
     /// Replaces the settings below the parameter's key.
     pub(crate) fn apply(&mut self, Parameter { name, settings }: Parameter) {
+        let Setting { key, location, .. } = &name;
         match settings {
+            _ if self.ignores_erlang_clustering && name.is_under("cluster_formation") => {
+                self.ignored
+                    .push(format!("{key} ({location}): {NO_CLUSTERING}"));
+            }
+            Some(settings) if !Conversion::is_valid_tuning(&settings) => {
+                self.ignored
+                    .push(format!("{key} ({location}): the value is invalid"));
+            }
             Some(settings) => {
                 self.take_under(&name.key);
                 self.remaining.extend(settings);
             }
             None => self.untranslated.push(name),
         }
+    }
+
+    /// Reports peer discovery in Erlang terms instead of converting it. Earlier releases did not
+    /// read those terms, so the node may already have data as a single broker.
+    pub fn ignore_erlang_clustering(&mut self) {
+        self.ignores_erlang_clustering = true;
     }
 
     /// Enables the Prometheus plugin in the absence of a list of plugins.

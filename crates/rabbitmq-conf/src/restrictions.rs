@@ -130,7 +130,7 @@ impl Conversion {
                     Some("client_tls.verify"),
                 )
             }
-            key if key.starts_with("RABBITMQ_") && key.contains("_SSL_") && verify.is_none() => (
+            _ if is_variable_requiring_tls(setting) && verify.is_none() => (
                 "clients would connect without TLS",
                 Some("client_tls.certificate"),
             ),
@@ -172,5 +172,18 @@ impl Conversion {
         let verify = self.settings.get(&format!("{prefix}.verify"));
         self.get(listener).is_some()
             && verify.is_some_and(|s| s.value.eq_ignore_ascii_case("verify_peer"))
+    }
+}
+
+/// Whether an obsolete variable of RabbitMQ's image turns TLS on or demands client certificates.
+/// The other TLS variables keep no client out by themselves.
+fn is_variable_requiring_tls(setting: &Setting) -> bool {
+    let name = setting.key.strip_prefix("RABBITMQ_");
+    match name.and_then(|name| name.split_once("SSL_")) {
+        Some((_, "CERTFILE" | "KEYFILE")) => true,
+        Some((_, "FAIL_IF_NO_PEER_CERT")) => {
+            !["false", "off", "no", "0"].contains(&setting.value.to_ascii_lowercase().as_str())
+        }
+        _ => false,
     }
 }

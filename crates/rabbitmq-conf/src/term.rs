@@ -12,7 +12,7 @@ pub(crate) enum Term {
     /// A list, or a map as a list of pairs.
     List(Vec<Term>),
     Tuple(Vec<Term>),
-    /// A function, or a binary that is not text.
+    /// A function, arithmetic, or a binary that is not text.
     Opaque,
 }
 
@@ -117,6 +117,8 @@ impl Parser<'_> {
             }
             self.accept("/utf8");
             Ok(Term::Text(text))
+        } else if self.accept_arithmetic() {
+            Ok(Term::Opaque)
         } else {
             self.word().map(Term::Text)
         }
@@ -135,6 +137,18 @@ impl Parser<'_> {
             items.push(item);
         }
         Ok(items)
+    }
+
+    /// Consumes an expression with spaces, such as `128 * 1024`. One without spaces is a word.
+    fn accept_arithmetic(&mut self) -> bool {
+        let rest =
+            (self.rest).trim_start_matches(|c: char| c.is_ascii_digit() || "_*+-/() ".contains(c));
+        let text = self.rest.strip_suffix(rest).unwrap_or_default().trim_end();
+        let is_arithmetic = text.contains(' ') && text.contains(['*', '+', '-', '/']);
+        if is_arithmetic {
+            self.rest = rest;
+        }
+        is_arithmetic
     }
 
     /// Reads an atom or a number.

@@ -1,6 +1,6 @@
 //! Tests of the formats other than `rabbitmq.conf`.
 
-use crate::{Conversion, EnvFile, Error, Plugins, Settings};
+use crate::{Conversion, EnvFile, Error, Plugins, Settings, classic_file};
 use std::path::Path;
 
 fn convert(files: &[&str], variables: &[(&str, &str)]) -> Result<Conversion, Error> {
@@ -93,6 +93,18 @@ fn restrictions_are_refused_in_every_format() -> Result<(), Error> {
             &[("RABBITMQ_SERVER_ERL_ARGS", "-rabbit loopback_users [a, b]")],
         )?,
         convert(&[], &[("RABBITMQ_SSL_CERTFILE", "c")])?,
+        convert(&[], &[("RABBITMQ_SSL_FAIL_IF_NO_PEER_CERT", "true")])?,
+        convert(
+            &[],
+            &[("ERL_FLAGS", "-rabbit auth_mechanisms ['EXTERNAL']")],
+        )?,
+        convert(
+            &[],
+            &[(
+                "ERL_AFLAGS",
+                "-rabbit a \"[b, c]\" auth_mechanisms \"['EXTERNAL']\"",
+            )],
+        )?,
     ] {
         assert!(
             conversion.check_restrictions(|_| false).is_err(),
@@ -133,7 +145,7 @@ fn env_file_yields_plain_assignments_and_refuses_computed_ones() {
         ),
         ("A=`pwd`\nMNESIA_BASE=$A", None),
         ("if true; then\nMNESIA_BASE=/a\nfi", None),
-        ("[ -f other ] && . other", None),
+        ("[ -f other ] && . other", Some("")),
         ("# a\rMNESIA_BASE=/a\r", Some("/a")),
         ("ulimit -n 9 2>&1 || true\nMNESIA_BASE=/a", Some("/a")),
         ("if a; then B=c; fi; cd /\nMNESIA_BASE=/a", Some("/a")),
@@ -146,7 +158,16 @@ fn env_file_yields_plain_assignments_and_refuses_computed_ones() {
             ". /dev/null 2>&1\n[ -f /no/file ] && . /no/file\nMNESIA_BASE=/a",
             Some("/a"),
         ),
-        (". /no/file", None),
+        (". /no/file", Some("")),
+        ("eval 'A=/a;' MNESIA_BASE='$A' # it's\n", Some("/a")),
+        ("eval \"MNESIA_BASE=$(a)\"", None),
+        ("a && eval MNESIA_BASE=/a", None),
+        ("A='eval $A'; eval $A", None),
+        ("echo MNESIA_BASE=/a", Some("")),
+        (": \"${MNESIA_BASE:=/a}\"", Some("/a")),
+        ("SERVER_ERL_ARGS=\"-config $(a)\"", None),
+        ("export ERL_FLAGS=$(a)", None),
+        ("export ERL_FLAGS=\"+S $(a)\"", Some("")),
         (
             "A=`erl`\nSERVER_ERL_ARGS=\"-pa $A +S $(($(nproc) * 2)) -rabbit a b\"",
             Some(""),
@@ -173,6 +194,7 @@ fn variables_accept_the_spellings_of_files() -> Result<(), Error> {
     }
     for (arguments, line) in [
         ("-rabbit loopback_users \"none\"", "loopback_users = none"),
+        ("-rabbit loopback_users \"[]\"", "loopback_users = none"),
         ("-rabbit listeners.tcp none", "listeners.tcp = none"),
         (
             "-rabbit vm_memory_high_watermark 512MB",
@@ -182,5 +204,103 @@ fn variables_accept_the_spellings_of_files() -> Result<(), Error> {
         let converted = convert(&[], &[("RABBITMQ_SERVER_ERL_ARGS", arguments)])?;
         assert_eq!(converted.to_toml(), convert(&[line], &[])?.to_toml());
     }
+    Ok(())
+}
+
+#[test]
+fn env_file_reports_what_it_ignores() -> Result<(), Error> {
+    for (text, count) in [
+        ("NODE_IP_ADDRESS = ::1", 1),
+        ("export RABBITMQ_NODE_IP_ADDRESS =::1", 1),
+        ("NODE_IP_ADDRESS= ::1", 1),
+        ("NODE_IP_ADDRESS= # none\nOTHER = 1", 0),
+        ("eval \"$(a)\"", 1),
+        (". missing; . /no/file; . $(a)/b", 3),
+        ("DEFAULT_VHOST=$(a)", 1),
+    ] {
+        let file = EnvFile::parse("file", text, &|_| None)?;
+        assert_eq!(file.warnings().count(), count, "{text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn empty_variable_does_not_replace_computed_value() {
+    assert!(EnvFile::parse("file", "MNESIA_BASE=$(a)", &|_| Some(String::new())).is_err());
+}
+
+#[test]
+fn harmless_terms_are_reported_and_change_nothing() -> Result<(), Error> {
+    for term in [
+        "{frame_max, 128*1024}",
+        "{frame_max, 128 * 1024}",
+        "{consumer_timeout, (60 * 60) * 1000}",
+        "{disk_free_limit, lots}",
+        "{cluster_nodes, {[r@a, r@b], disc}}",
+        "{cluster_formation, [{peer_discovery_backend, k8s}]}",
+    ] {
+        let mut settings = Settings::default();
+        settings.ignore_erlang_clustering();
+        settings.add_text(Path::new("a"), "frame_max = 9000")?;
+        settings.add_text(Path::new("b"), &format!("[{{rabbit, [{term}]}}]."))?;
+        let conversion = Conversion::of(settings, None, &|_| None)?;
+        conversion.check_discovery()?;
+        conversion.check_restrictions(|_| false)?;
+        assert_eq!(conversion.get("limits.frame_max"), Some(&9000.into()));
+        assert_eq!(conversion.get("cluster.peers"), None);
+        assert!(
+            conversion.warnings().any(|line| line.contains("(b)")),
+            "{term}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn harmless_variables_are_reported() -> Result<(), Error> {
+    for (name, value) in [
+        ("RABBITMQ_SSL_VERIFY", "verify_none"),
+        ("RABBITMQ_MANAGEMENT_SSL_FAIL_IF_NO_PEER_CERT", "no"),
+        ("ERL_FLAGS", "-config /no/file"),
+    ] {
+        let conversion = convert(&[], &[(name, value)])?;
+        conversion.check_restrictions(|_| false)?;
+        assert!(conversion.warnings().any(|line| line.contains(name)));
+    }
+    Ok(())
+}
+
+#[test]
+fn indirectly_named_files_are_read() -> Result<(), Box<dyn std::error::Error>> {
+    let temporary = tempfile::tempdir()?;
+    let (dir, shown) = (temporary.path(), temporary.path().display());
+    for (name, text) in [
+        (
+            "a.config",
+            "[{rabbit, [{auth_mechanisms, ['EXTERNAL']}, {heartbeat, 1}]}].",
+        ),
+        (
+            "vm.args",
+            &format!("# It's a comment.\n-config {shown}/a.config"),
+        ),
+        ("cycle", &format!("-args_file {shown}/cycle")),
+        ("rabbitmq-env.conf", ". ./included"),
+        ("included", "NODE_PORT=1"),
+    ] {
+        std::fs::write(dir.join(name), text)?;
+    }
+    let with = |flag: &str, file: &str| {
+        let text = format!("{flag} {shown}/{file} -rabbit heartbeat 2");
+        convert(&[], &[("RABBITMQ_SERVER_ERL_ARGS", &text)])
+    };
+    for conversion in [with("-config", "a")?, with("-args_file", "vm.args")?] {
+        assert!(conversion.check_restrictions(|_| false).is_err());
+        assert_eq!(conversion.get("limits.heartbeat_s"), Some(&2.into()));
+    }
+    assert!(with("-args_file", "cycle").is_err());
+    assert_eq!(classic_file(&dir.join("a")), Some(dir.join("a.config")));
+    assert_eq!(classic_file(&dir.join("a.conf")), None);
+    let port = EnvFile::find(Some(dir), &|_| None)?.variable("RABBITMQ_NODE_PORT", &|_| None);
+    assert_eq!(port.as_deref(), Some("1"));
     Ok(())
 }

@@ -7,7 +7,7 @@ use super::{ConfigError, ConfigFile, Environment};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use warren_rabbitmq_conf::{
-    Conversion, EnvFile, Error, Plugins, Settings, advanced_file, conf_files,
+    Conversion, EnvFile, Error, Plugins, Settings, advanced_file, classic_file, conf_files,
 };
 
 /// `[rabbitmq]`
@@ -37,6 +37,7 @@ impl RabbitmqFiles {
         let of_process = environment.path("RABBITMQ_CONFIG_FILE");
         let home = config_dir.or(of_process.as_deref().and_then(Path::parent));
         let env_file = EnvFile::find(home, &process)?;
+        warnings.extend(env_file.warnings());
         let variables = |name: &str| env_file.variable(name, &process);
         let path_in = |name: &str| {
             variables(name)
@@ -46,6 +47,7 @@ impl RabbitmqFiles {
         let named = path_in("RABBITMQ_CONFIG_FILE");
         let dir = home.or(named.as_deref().and_then(Path::parent));
         let main = named.clone().or_else(|| Some(dir?.join("rabbitmq")));
+        let classic = main.as_deref().and_then(classic_file);
         let main = main.as_deref().map(find_main_file).transpose()?.flatten();
         if let (Some(named), None) = (&named, &main) {
             warnings.push(format!(
@@ -60,6 +62,14 @@ impl RabbitmqFiles {
             paths.extend(conf_files(&additional)?);
         }
         paths.extend(advanced_file(dir, &variables)?);
+        // RabbitMQ would read only this file, and earlier releases read only the `.conf` file.
+        if let Some(classic) = classic.filter(|path| !paths.contains(path)) {
+            warnings.push(format!(
+                "{} overrides the .conf file beside it, which RabbitMQ would not read; remove one of them",
+                classic.display()
+            ));
+            paths.push(classic);
+        }
         let dir_in_use = dir.or_else(|| paths.first()?.parent());
         if dir_in_use.is_none() && env_file.is_empty() {
             return Ok(None);
@@ -69,6 +79,7 @@ impl RabbitmqFiles {
             return Ok(None);
         }
         let mut settings = Settings::default();
+        settings.ignore_erlang_clustering();
         paths.iter().try_for_each(|path| settings.add_file(path))?;
         settings.add_env_file(&env_file);
         if config_dir.is_some() && plugins.is_none() {

@@ -7,15 +7,15 @@ use clap::Args;
 use crate::failure::Failure;
 use crate::output;
 use warren_rabbitmq_conf::{
-    Conversion, EnvFile, Error, Plugins, Settings, advanced_file, conf_files,
+    Conversion, EnvFile, Error, Plugins, Settings, advanced_file, classic_file, conf_files,
 };
 
 /// Options of `warrenctl config from-rabbitmq`.
 #[derive(Debug, Args)]
 pub struct Options {
     /// rabbitmq.conf, a directory of .conf files, or - for standard input. Later files override
-    /// earlier ones. The advanced.config, rabbitmq-env.conf and enabled_plugins beside the first
-    /// one are read too.
+    /// earlier ones. The advanced.config, rabbitmq.config, rabbitmq-env.conf and enabled_plugins
+    /// beside the first one are read too.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }
@@ -62,7 +62,12 @@ fn convert(paths: &[PathBuf]) -> Result<Conversion, Error> {
         .and_then(|path| path.parent());
     let env_file = EnvFile::find(dir, &process)?;
     let variables = |name: &str| env_file.variable(name, &process);
-    if let Some(path) = advanced_file(dir, &variables)?.filter(|path| !paths.contains(path)) {
+    for warning in env_file.warnings() {
+        output::write_status(&warning);
+    }
+    let classic = dir.and_then(|dir| classic_file(&dir.join("rabbitmq")));
+    let others = advanced_file(dir, &variables)?.into_iter().chain(classic);
+    for path in others.filter(|path| !paths.contains(path)) {
         settings.add_file(&path)?;
     }
     settings.add_env_file(&env_file);
