@@ -68,7 +68,8 @@ pub fn deny(repository: &Repository) -> Result<()> {
     let mut deny = repository.command(&program);
     deny.args(["--workspace", "check", "licenses", "bans", "sources"]);
     if let Err(error) = run::execute(repository.command(&program).args(["fetch", "db"])) {
-        println!("advisories are not checked, because their database is unavailable: {error}");
+        let reason = format!("advisories, because their database is unavailable: {error}");
+        super::skips::record(repository, &reason)?;
     } else {
         deny.arg("advisories");
     }
