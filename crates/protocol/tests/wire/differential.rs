@@ -450,9 +450,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn every_method_matches_reference_codec(parts in common_parts(), channel: u16) {
+    fn every_method_matches_reference_codec(parts in common_parts(), channel in 1..=u16::MAX) {
         let table = parts.table.to_bytes();
         for method in every_method(&parts, &table) {
+            // The reference codec refuses to write a method on the wrong kind of channel.
+            let channel = if method.name().starts_with("connection.") { 0 } else { channel };
             let mut ours = Vec::new();
             method.write(channel, &mut ours);
             let expected = AMQPFrame::Method(channel, their_method(&method));
