@@ -276,7 +276,12 @@ fn exact_expiry_still_fires_after_permit_consumer_attaches() {
     };
     for mut rig in Rig::both(&settings) {
         rig.publish([plain(1), plain(2).with_ttl(20)]);
-        consume_with_permits(&mut rig);
+        // TTLs wait for the session's answer, which is that its channel is full.
+        let decline = ConsumerControl {
+            action: ControlAction::GrantPermits(0),
+            ..consume_with_permits(&mut rig)
+        };
+        rig.act(|leader, step| leader.handle_control(&decline, step));
         rig.advance(30);
         rig.advance(30);
         assert_eq!(rig.ready(), [1]);
