@@ -8,7 +8,7 @@ use crate::auth::proposals::into_refusal_result;
 use crate::cluster::wire::{QueueResponse, ToSession};
 use crate::tasks;
 use futures::FutureExt;
-use std::sync::Arc;
+use futures::future::BoxFuture;
 use std::time::Duration;
 use warren_consensus::{ProposeError, Proposed};
 use warren_model::change::Cause;
@@ -25,71 +25,38 @@ impl Worker {
         term: u64,
         deletion: QueueDeletion,
     ) {
-        let QueueDeletion {
-            queue,
-            definition,
-            reason: purpose,
-            awaited,
-        } = deletion;
-        let (handles, worker) = (self.handles.clone(), self.index);
-        let command = |session: Option<SessionId>| Command::DeleteQueue {
-            vhost: definition.vhost.to_string(),
-            name: definition.name.to_string(),
-            only: Some(queue),
-            session: session.unwrap_or_else(|| handles.cluster.local.own_session()),
+        let (handles, worker, queue) = (self.handles.clone(), self.index, deletion.queue);
+        let active = self.leaders.get_mut(&group);
+        let fence_guards = active.and_then(|active| active.fence_guards.remove(&queue));
+        let message_count = match deletion.reason {
+            DeletionReason::Expired | DeletionReason::Unused | DeletionReason::Inherited => None,
+            DeletionReason::Pruned { .. } => Some(0),
+            DeletionReason::Requested { messages, .. } => Some(messages),
         };
-        let propose_automatic = |cause: Cause| {
-            let metadata = handles.cluster.metadata();
-            metadata
-                .propose_as(&cause.into(), command(None), COMMAND_TIMEOUT)
-                .boxed()
-        };
-        let may_reopen = !purpose.is_sealed();
-        let (proposed, message_count, fenced) = match purpose {
-            DeletionReason::Expired => (propose_automatic(Cause::Expired), None, None),
-            DeletionReason::Unused(with) => {
-                (propose_automatic(Cause::LastConsumerGone), None, with)
-            }
-            DeletionReason::Sealed(pruned_by) => {
-                let actor = pruned_by.map_or_else(Actor::default, |(user, peer)| Actor {
-                    user,
-                    peer,
-                    via: "http",
-                });
-                let proposed = delete_sealed(handles.clone(), command(None), actor);
-                (proposed.boxed(), Some(0), None)
-            }
-            DeletionReason::Requested {
-                user,
-                peer,
-                messages,
-                is_sealed,
-            } => {
-                let actor = Actor {
-                    user,
-                    peer,
-                    via: "amqp",
-                };
-                let proposed = if is_sealed {
-                    delete_sealed(handles.clone(), command(None), actor).boxed()
-                } else {
-                    let command = command(awaited.map(|(session, _)| session));
-                    handles
-                        .proposer
-                        .propose_for(&|| actor.clone(), command, REQUEST_TIMEOUT)
-                        .boxed()
-                };
-                (proposed, Some(messages), None)
-            }
-        };
+        let proposed = propose(&handles, &deletion);
         // Flush first, so that the task's response cannot overtake the leader's earlier events.
         self.send_events();
-        let task = tasks::spawn(async move {
-            let result = proposed.await;
-            let may_still_commit = result.as_ref().is_err_and(is_transient);
+        tasks::spawn(async move {
+            let mut awaited = deletion.awaited;
+            let mut respond = |response| {
+                if let Some((session, id)) = awaited.take() {
+                    let events = vec![ToSession::Response { id, response }];
+                    handles.messenger.send_to_session(session, events);
+                }
+            };
+            let mut result = proposed.await;
+            while deletion.is_sealed && result.as_ref().is_err_and(is_transient) {
+                if message_count.is_none() {
+                    // A cancel has no timeout of its own, and its consumer is already gone.
+                    respond(QueueResponse::Done);
+                }
+                // A proposal may be audited, so make no more of them while the log is unreachable.
+                wait_for_quorum(&handles).await;
+                result = propose(&handles, &deletion).await;
+            }
+            let try_again = result.as_ref().is_err_and(is_transient) && message_count.is_none();
             let deleted = into_refusal_result(result);
-            if deleted.is_err() && may_reopen {
-                let try_again = may_still_commit && message_count.is_none();
+            if deleted.is_err() && !deletion.is_sealed {
                 // Workers live as long as the node.
                 let _ = handles.workers.send(
                     worker,
@@ -101,20 +68,9 @@ impl Worker {
                     },
                 );
             }
-            let response = deletion_response(deleted, message_count);
-            if let Some((session, id)) = awaited {
-                handles
-                    .messenger
-                    .send_to_session(session, vec![ToSession::Response { id, response }]);
-            }
+            respond(deletion_response(deleted, message_count));
+            drop(fence_guards);
         });
-        if let Some(session) = fenced {
-            self.deletions.retain(|_, tasks| {
-                tasks.retain(|task| !task.is_finished());
-                !tasks.is_empty()
-            });
-            self.deletions.entry(session).or_default().push(task);
-        }
     }
 
     /// Passes a fence once all deletions triggered by the session's releases have finished. Of the
@@ -134,37 +90,62 @@ impl Worker {
                 messenger.send_to_session(session, vec![ToSession::Response { id, response }]);
             }
         };
-        match self.deletions.remove(&session) {
+        match self.fences.remove(&session) {
             None => pass(),
-            Some(tasks) => drop(tasks::spawn(async move {
-                // Each task reports its own failure.
-                futures::future::join_all(tasks).await;
+            Some(fence) => drop(tasks::spawn(async move {
+                // The deletion of a sealed queue can last as long as an outage.
+                let _ = tokio::time::timeout(COMMAND_TIMEOUT, fence.closed()).await;
                 pass();
             })),
         }
     }
 }
 
-/// Proposes the deletion of a sealed queue until it is applied or the node stops.
-async fn delete_sealed(
-    handles: Arc<WorkerHandles>,
-    command: Command,
-    actor: Actor,
-) -> Result<Proposed, ProposeError> {
+/// Submits a deletion to the metadata log once, on behalf of whoever caused it.
+fn propose(
+    handles: &WorkerHandles,
+    deletion: &QueueDeletion,
+) -> BoxFuture<'static, Result<Proposed, ProposeError>> {
+    let command = |session: Option<SessionId>| Command::DeleteQueue {
+        vhost: deletion.definition.vhost.to_string(),
+        name: deletion.definition.name.to_string(),
+        only: Some(deletion.queue),
+        session: session.unwrap_or_else(|| handles.cluster.local.own_session()),
+    };
+    let automatic = |cause: Cause| {
+        let metadata = handles.cluster.metadata();
+        metadata
+            .propose_as(&cause.into(), command(None), COMMAND_TIMEOUT)
+            .boxed()
+    };
+    let actor = |user: &str, peer: &str, via| Actor {
+        user: user.to_owned(),
+        peer: peer.to_owned(),
+        via,
+    };
+    let actor = match &deletion.reason {
+        DeletionReason::Expired => return automatic(Cause::Expired),
+        DeletionReason::Unused => return automatic(Cause::LastConsumerGone),
+        DeletionReason::Inherited => Actor::default(),
+        DeletionReason::Pruned { user, peer } => actor(user, peer, "http"),
+        DeletionReason::Requested { user, peer, .. } => actor(user, peer, "amqp"),
+    };
+    // The deletion of a sealed queue must not be refused because of its session.
+    let requester = deletion.awaited.filter(|_| !deletion.is_sealed);
+    let command = command(requester.map(|(session, _)| session));
+    handles
+        .proposer
+        .propose_for(&|| actor.clone(), command, REQUEST_TIMEOUT)
+        .boxed()
+}
+
+/// Waits until the metadata log commits again or the node stops.
+async fn wait_for_quorum(handles: &WorkerHandles) {
     loop {
-        let proposed =
-            (handles.proposer).propose_for(&|| actor.clone(), command.clone(), COMMAND_TIMEOUT);
-        let result = proposed.await;
-        if !result.as_ref().is_err_and(is_transient) {
-            return result;
-        }
-        // Each proposal is audited, so make no more of them while the log is unreachable.
-        loop {
-            tokio::time::sleep(SEALED_RETRY_DELAY).await;
-            let barrier = handles.cluster.metadata().barrier(COMMAND_TIMEOUT).await;
-            if !barrier.as_ref().is_err_and(is_transient) {
-                break;
-            }
+        tokio::time::sleep(SEALED_RETRY_DELAY).await;
+        let barrier = handles.cluster.metadata().barrier(COMMAND_TIMEOUT).await;
+        if !barrier.as_ref().is_err_and(is_transient) {
+            return;
         }
     }
 }

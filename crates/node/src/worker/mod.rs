@@ -57,8 +57,7 @@ use statistics::PendingReport;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, SessionId, ShardId};
@@ -93,6 +92,8 @@ struct ActiveLeader {
     /// Pending leadership transfers, each waiting until the delivery state has been written to the
     /// log.
     hand_overs: Vec<oneshot::Sender<()>>,
+    /// Holds back fences for each queue whose deletion has yet to be proposed; see [`Worker::fences`].
+    fence_guards: BTreeMap<QueueId, Vec<watch::Receiver<()>>>,
     reconciliation: Reconciliation,
 }
 
@@ -114,8 +115,9 @@ pub(crate) struct Worker {
     reports: VecDeque<PendingReport>,
     /// When deleted queues were last reported, while there are any.
     deleted_queues_reported_at: Option<Duration>,
-    /// In-flight deletions of unused queues, keyed by the session whose release triggered them.
-    deletions: BTreeMap<SessionId, Vec<JoinHandle<()>>>,
+    /// A session's next fence waits until its channel here is closed. Each deletion that the session's
+    /// releases have triggered holds a receiver.
+    fences: BTreeMap<SessionId, watch::Sender<()>>,
 }
 
 impl Worker {
@@ -139,7 +141,7 @@ impl Worker {
             repairs: RepairSchedule::default(),
             reports: VecDeque::new(),
             deleted_queues_reported_at: None,
-            deletions: BTreeMap::new(),
+            fences: BTreeMap::new(),
         };
         let mut messages = Vec::with_capacity(BATCH_MAX);
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
@@ -426,6 +428,13 @@ impl Worker {
             let start =
                 || DeadLetterForwarder::start(self.handles.clone(), self.index, group, term);
             active.forwarder.get_or_insert_with(start).send(letters);
+        }
+        if !self.out.fenced_deletions.is_empty() {
+            self.fences.retain(|_, fence| !fence.is_closed());
+            for (session, queue) in self.out.fenced_deletions.drain(..) {
+                let guard = self.fences.entry(session).or_default().subscribe();
+                active.fence_guards.entry(queue).or_default().push(guard);
+            }
         }
         for deletion in std::mem::take(&mut self.out.deletions) {
             self.propose_deletion(group, term, deletion);

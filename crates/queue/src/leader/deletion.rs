@@ -3,12 +3,15 @@
 //!
 //! The leader blocks publishes to the queue, checks the conditions and emits a [`QueueDeletion`],
 //! which the queue worker proposes to the metadata log. If it is applied, the leader learns of it
-//! from the routing table, as every node does ([`QueueLeader::queue_deleted`]). If it fails, the
-//! queue is reopened ([`QueueLeader::deletion_failed`]).
+//! from the routing table, as every node does ([`QueueLeader::queue_deleted`]).
 //!
-//! A proposal can commit after its timeout, or after a change of leader. A queue that is pruned or
-//! deleted with `if-empty` must lose no message to that, so it is first *sealed* in the shard's log. No
-//! leader reopens a sealed queue, and each proposes its deletion until it is applied.
+//! A proposal can commit after its timeout, or after a change of leader, and its conditions must
+//! still hold then. Every conditional deletion therefore first *seals* its queue: no leader reopens
+//! it, and each proposes its deletion until it is applied. That costs one commit in a shard's log,
+//! and nothing for an unreplicated queue, which has no other leader.
+//!
+//! An unconditional deletion does not seal, nor does any below feature level 10. If it fails, the
+//! queue is reopened ([`QueueLeader::deletion_failed`]).
 //!
 //! Invariant: a blocked queue always has a deletion in flight that will reopen or remove it, even if
 //! the requesting session has ended.
@@ -21,7 +24,6 @@ pub(super) mod refusals;
 use super::proposals::DeferredAction;
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
-use crate::replica::index::QueueIndex;
 use warren_model::{FeatureLevel, QueueId, SessionId};
 
 /// A queue deletion to propose to the metadata log.
@@ -35,6 +37,8 @@ pub struct QueueDeletion {
     pub reason: DeletionReason,
     /// The session and id of the request that awaits the result, if any.
     pub awaited: Option<(SessionId, u64)>,
+    /// Whether the queue is sealed, so that the proposal must be repeated until it is applied.
+    pub is_sealed: bool,
 }
 
 /// Why a queue is deleted.
@@ -42,12 +46,17 @@ pub struct QueueDeletion {
 pub enum DeletionReason {
     /// The queue was unused for as long as `x-expires` allows.
     Expired,
-    /// The queue lost its last consumer. If a session is given, its next fence waits for
-    /// the deletion.
-    Unused(Option<SessionId>),
-    /// The queue was pruned by the user with this name and address, or an earlier leader has sealed
-    /// it. The proposal must be repeated until it is applied.
-    Sealed(Option<(String, String)>),
+    /// The queue lost its last consumer.
+    Unused,
+    /// The queue was pruned.
+    Pruned {
+        /// The operator's user name.
+        user: String,
+        /// The operator's address.
+        peer: String,
+    },
+    /// An earlier leader has sealed the queue. The log does not record why.
+    Inherited,
     /// A client requested the deletion.
     Requested {
         /// The client's user name.
@@ -56,18 +65,16 @@ pub enum DeletionReason {
         peer: String,
         /// The number of ready messages deleted with the queue.
         messages: u64,
-        /// Whether the queue is sealed, so that the proposal must be repeated until it is applied.
-        is_sealed: bool,
+        /// Whether `if-unused` or `if-empty` was set.
+        is_conditional: bool,
     },
 }
 
 impl DeletionReason {
-    /// Returns whether the queue stays blocked if the proposal fails.
-    pub fn is_sealed(&self) -> bool {
+    fn is_conditional(&self) -> bool {
         match self {
-            Self::Expired | Self::Unused(_) => false,
-            Self::Sealed(_) => true,
-            Self::Requested { is_sealed, .. } => *is_sealed,
+            Self::Expired | Self::Unused | Self::Pruned { .. } | Self::Inherited => true,
+            Self::Requested { is_conditional, .. } => *is_conditional,
         }
     }
 }
@@ -114,7 +121,7 @@ impl QueueLeader {
         }
         let has_pending_index = |served: &ServedQueue| {
             served.was_consumed_from
-                || served.has_logged_seal
+                || served.is_sealed
                 || served.stream.is_some()
                 || served.idle.is_in_log()
                 || served.queue.load_state().is_some()
@@ -167,46 +174,34 @@ impl QueueLeader {
                 .respond(session, id, QueueResponse::NotLeader);
         };
         // A sealed queue is deleted even if a change of leader has requeued its unacked messages.
-        let was_sealed = step.state.queue(queue).is_some_and(QueueIndex::is_sealed);
-        if !was_sealed && let Some(refusal) = served.deletion_refusal(&kind) {
+        if !served.is_sealed
+            && let Some(refusal) = served.deletion_refusal(&kind)
+        {
             step.out.outbox.respond(session, id, refusal);
             return self.reopen(queue, step);
         }
-        let reason = if let QueueRequestKind::Delete { if_empty, .. } = kind {
+        let (user, peer) = (user.clone(), peer.clone());
+        let reason = if let QueueRequestKind::Delete {
+            if_unused,
+            if_empty,
+            ..
+        } = kind
+        {
             // Send the counts now: if this node fails before the final response, no other node
             // knows them.
             (step.out.outbox).respond(session, id, served.counts_response());
             DeletionReason::Requested {
-                user: user.clone(),
-                peer: peer.clone(),
+                user,
+                peer,
                 messages: served.queue.counts().ready,
-                is_sealed: if_empty && step.now.level >= FeatureLevel::TOPOLOGY_CHANGES,
+                is_conditional: if_unused || if_empty,
             }
         } else {
-            DeletionReason::Sealed(Some((user.clone(), peer.clone())))
+            DeletionReason::Pruned { user, peer }
         };
-        if reason.is_sealed() {
-            let deletion = QueueDeletion {
-                queue,
-                definition: served.definition.clone(),
-                reason,
-                awaited: Some((session, id)),
-            };
-            return self.seal(deletion, step);
-        }
         self.propose_deletion(queue, reason, Some((session, id)), step);
+        // The deletion now blocks the queue in place of the request.
         self.reopen(queue, step);
-    }
-
-    /// Logs that a blocked queue stays blocked, and then proposes its deletion.
-    fn seal(&mut self, deletion: QueueDeletion, step: &mut StepContext<'_>) {
-        if let Some(term) = &mut self.term
-            && let Some(served) = self.queues.get_mut(&deletion.queue)
-        {
-            served.has_logged_seal = true;
-            term.proposals.urgently().sealed(deletion.queue);
-        }
-        self.defer_until_applied(DeferredAction::DeleteSealed(deletion.into()), step);
     }
 
     /// Deletes an auto-delete queue that has had consumers, if it has none now.
@@ -214,6 +209,7 @@ impl QueueLeader {
         if step.env.definition(id).is_some_and(|d| d.auto_delete)
             && self.open(id, step)
             && !self.queues[&id].has_consumers()
+            && !self.queues[&id].is_sealed
         {
             self.delete_unused(id, None, None, step);
         }
@@ -235,12 +231,8 @@ impl QueueLeader {
             && !self.absent_consumers.may_use(id)
         {
             if self.can_deliver() {
-                return self.propose_deletion(
-                    id,
-                    DeletionReason::Unused(closing_session),
-                    awaited,
-                    step,
-                );
+                (step.out.fenced_deletions).extend(closing_session.map(|session| (session, id)));
+                return self.propose_deletion(id, DeletionReason::Unused, awaited, step);
             }
             // The consumers may still be reattaching to this leader, or may have moved to a newer
             // one.
@@ -253,6 +245,7 @@ impl QueueLeader {
         }
     }
 
+    /// Blocks a queue and emits its deletion, after sealing it if the deletion is conditional.
     pub(super) fn propose_deletion(
         &mut self,
         queue: QueueId,
@@ -260,16 +253,29 @@ impl QueueLeader {
         awaited: Option<(SessionId, u64)>,
         step: &mut StepContext<'_>,
     ) {
-        if let Some(served) = self.queues.get_mut(&queue) {
-            served.deletions += 1;
-            let definition = served.definition.clone();
-            step.out.deletions.push(QueueDeletion {
-                queue,
-                definition,
-                reason,
-                awaited,
-            });
+        let Some(served) = self.queues.get_mut(&queue) else {
+            return;
+        };
+        served.deletions += 1;
+        // Only a cluster that can read seals prunes, even if this node's table has yet to show that.
+        let can_seal = step.now.level >= FeatureLevel::TOPOLOGY_CHANGES
+            || matches!(reason, DeletionReason::Pruned { .. });
+        let deletion = QueueDeletion {
+            queue,
+            definition: served.definition.clone(),
+            is_sealed: served.is_sealed || (can_seal && reason.is_conditional()),
+            reason,
+            awaited,
+        };
+        if !deletion.is_sealed {
+            return step.out.deletions.push(deletion);
         }
+        if !std::mem::replace(&mut served.is_sealed, true)
+            && let Some(term) = &mut self.term
+        {
+            term.proposals.urgently().sealed(queue);
+        }
+        self.defer_until_applied(DeferredAction::DeleteSealed(deletion.into()), step);
     }
 }
 

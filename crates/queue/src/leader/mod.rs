@@ -197,10 +197,8 @@ impl QueueLeader {
         served.settings_version = self.settings_version;
         self.queues.insert(id, Box::new(served));
         // A deleted queue is opened for its dead letters.
-        if step.state.queue(id).is_some_and(QueueIndex::is_sealed)
-            && step.env.definition(id).is_some()
-        {
-            self.propose_deletion(id, DeletionReason::Sealed(None), None, step);
+        if self.queues[&id].is_sealed && step.env.definition(id).is_some() {
+            self.propose_deletion(id, DeletionReason::Inherited, None, step);
         }
         self.log_stream_layout(id, step);
         self.update_service_mode(id, step);

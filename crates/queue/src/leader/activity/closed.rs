@@ -61,7 +61,7 @@ impl ServedQueue {
             // These are empty in a queue that can close.
             stream: _,
             deletions: _,
-            has_logged_seal: _,
+            is_sealed: _,
             waiting: _,
             consumer_options: _,
             initial_credit: _,

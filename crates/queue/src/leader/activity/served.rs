@@ -29,8 +29,8 @@ pub(in crate::leader) struct ServedQueue {
     pub(in crate::leader) stream: Option<Box<ServedStream>>,
     /// Deletions in flight. The queue is closed to publishes while there are any.
     pub(in crate::leader) deletions: u32,
-    /// Whether this leader has logged that the queue is sealed. The entry may still be in flight.
-    pub(in crate::leader) has_logged_seal: bool,
+    /// Whether the queue stays blocked until it is deleted. The log entry may still be in flight.
+    pub(in crate::leader) is_sealed: bool,
     /// Requests that wait until the queue can respond.
     pub(in crate::leader) waiting: WaitingRequests,
     /// Options of consumers that are about to be attached.
@@ -100,6 +100,7 @@ impl ServedQueue {
         let idle = IdleTimer::new(now.wall_ms, unused_ms);
         Self {
             stream,
+            is_sealed: step.state.queue(id).is_some_and(QueueIndex::is_sealed),
             last_activity: (now.wall_ms, 0),
             ..Self::with_queue(queue, definition, idle, FlowMeter::new(now.monotonic))
         }
@@ -118,7 +119,7 @@ impl ServedQueue {
             dead_letter_source: None,
             stream: None,
             deletions: 0,
-            has_logged_seal: false,
+            is_sealed: false,
             waiting: WaitingRequests::default(),
             consumer_options: BTreeMap::new(),
             initial_credit: BTreeMap::new(),

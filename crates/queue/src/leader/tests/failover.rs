@@ -316,7 +316,7 @@ fn next_leader_confirms_nothing_after_delete_if_empty() {
     rig.get().unwrap();
     rig.request(delete(true));
     rig.commit_all();
-    assert!(rig.out.deletions[0].reason.is_sealed());
+    assert!(rig.out.deletions[0].is_sealed);
     rig.fail_over();
     assert_eq!(rig.out.deletions.len(), 1);
     assert_eq!(rig.publish([plain(2)]), None);
@@ -329,7 +329,7 @@ fn delete_if_empty_logs_no_seal_that_older_nodes_cannot_read() {
     let mut rig = Rig::replicated(QueueSettings::default());
     rig.now.level = FeatureLevel(FeatureLevel::TOPOLOGY_CHANGES.0 - 1);
     rig.request(delete(true));
-    assert!(!rig.out.deletions[0].reason.is_sealed());
+    assert!(!rig.out.deletions[0].is_sealed);
 }
 
 #[test]

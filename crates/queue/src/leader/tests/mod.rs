@@ -19,6 +19,7 @@ mod prune;
 mod reconfigure;
 mod refusals;
 mod resources;
+mod seals;
 mod search;
 mod settings;
 mod settings_combined;

@@ -1,0 +1,88 @@
+//! Tests that no client can use a queue while its conditional deletion may still commit.
+
+use super::harness::{QUEUE, Rig, SESSION};
+use crate::protocol::{QueueRequestKind, QueueResponse};
+use crate::testing::plain;
+use warren_model::{FeatureLevel, QueueSettings};
+
+const DELETIONS: [fn(&mut Rig); 3] = [expire, release_last_consumer, delete_if_unused];
+
+fn expire(rig: &mut Rig) {
+    rig.set_settings(QueueSettings {
+        expires_ms: Some(100),
+        ..QueueSettings::default()
+    });
+    rig.advance(150);
+}
+
+fn release_last_consumer(rig: &mut Rig) {
+    rig.env.auto_delete = true;
+    rig.consume(1, 0, 0);
+    rig.release(1);
+}
+
+fn delete_if_unused(rig: &mut Rig) {
+    rig.request(QueueRequestKind::Delete {
+        if_unused: true,
+        if_empty: false,
+        user: String::new(),
+        peer: String::new(),
+    });
+}
+
+#[test]
+fn declare_and_publish_after_a_failover_wait_for_the_deletion() {
+    for delete in DELETIONS {
+        for mut rig in Rig::both(&QueueSettings::default()) {
+            delete(&mut rig);
+            rig.fail_over();
+            assert!(matches!(&rig.out.deletions[..], [deletion] if deletion.is_sealed));
+            assert_eq!(rig.publish([plain(1)]), None);
+            assert!(rig.request(QueueRequestKind::Count).is_none());
+
+            rig.env.is_deleted = true;
+            rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
+            assert_eq!(rig.outcomes[&1], [0]);
+            assert!(matches!(
+                rig.responses[..],
+                [QueueResponse::Refused { code: 404, .. }]
+            ));
+            assert!(rig.state.queue(QUEUE).is_none());
+        }
+    }
+}
+
+#[test]
+fn deletion_is_proposed_only_once_its_seal_has_committed() {
+    for delete in DELETIONS {
+        let mut rig = Rig::replicated(QueueSettings::default());
+        rig.is_stalled = true;
+        delete(&mut rig);
+        assert!(rig.out.deletions.is_empty());
+        rig.commit_all();
+        assert_eq!(rig.out.deletions.len(), 1);
+    }
+}
+
+#[test]
+fn closing_channel_waits_for_an_uncommitted_seal() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.is_stalled = true;
+    release_last_consumer(&mut rig);
+    assert_eq!(rig.out.fenced_deletions, [(SESSION, QUEUE)]);
+}
+
+#[test]
+fn nothing_is_sealed_while_older_nodes_read_the_log() {
+    for delete in DELETIONS {
+        let mut rig = Rig::replicated(QueueSettings::default());
+        rig.now.level = FeatureLevel(FeatureLevel::TOPOLOGY_CHANGES.0 - 1);
+        delete(&mut rig);
+        assert!(!rig.out.deletions[0].is_sealed);
+        assert!(
+            rig.state
+                .queue(QUEUE)
+                .is_none_or(|index| !index.is_sealed())
+        );
+    }
+}
