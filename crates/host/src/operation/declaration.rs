@@ -117,7 +117,7 @@ impl QueueDeclaration {
                 created: false,
                 id,
                 location,
-            } if self.mode == DeclareMode::Counted || topology.may_expire(&self.command.name) => {
+            } if self.must_ask_leader(topology) => {
                 let request = HostRequest::EarlyCount(QueueRef { id, location });
                 return Ok(Awaited::RedeclaredCounts(self).after(request));
             }
@@ -161,6 +161,13 @@ impl QueueDeclaration {
 
     pub(super) fn is_unnecessary(&self, topology: &impl Topology) -> bool {
         self.mode == DeclareMode::IfMissing && topology.describe_queue(&self.command.name).is_some()
+    }
+
+    /// Whether a redeclare needs the queue's leader, which alone knows of an automatic deletion.
+    fn must_ask_leader(&self, topology: &impl Topology) -> bool {
+        self.mode == DeclareMode::Counted
+            || self.command.auto_delete
+            || topology.may_expire(&self.command.name)
     }
 
     fn must_await_cleanup(&self, topology: &impl Topology) -> bool {

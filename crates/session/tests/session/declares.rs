@@ -83,6 +83,23 @@ fn empty_name_refers_to_last_declared_queue() {
 }
 
 #[test]
+fn no_wait_declare_recreates_auto_delete_queue_that_is_being_deleted() {
+    let mut peer = Peer::open();
+    let declare = QueueDeclare {
+        no_wait: true,
+        auto_delete: true,
+        ..declare("q1")
+    };
+    peer.method(1, declare);
+    assert_eq!(
+        peer.host.pending[0].2,
+        HostRequest::EarlyCount(queue_ref(1))
+    );
+    peer.reply(HostReply::Refused(warren_model::Refusal::queue_deleted()));
+    assert!(matches!(peer.host.pending[0].2, HostRequest::Propose(_)));
+}
+
+#[test]
 fn declare_renews_or_recreates_expiring_queue() {
     let mut peer = Peer::open();
     peer.host.queues_expire = true;
