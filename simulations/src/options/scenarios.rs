@@ -80,6 +80,13 @@ pub const SCENARIOS: &[Scenario] = &[
         },
     },
     Scenario {
+        name: "late-deletion",
+        description: "queues expire on an isolated leader, and clients use them again on the next",
+        reaches: &[Subject::Case(Case::LeaderChange)],
+        seconds: 10,
+        script: late_deletion,
+    },
+    Scenario {
         name: "lost-consumer",
         description: "a consumer's node is killed, and its message waits for a timeout",
         reaches: &[Subject::Case(Case::Silent)],
@@ -466,6 +473,15 @@ fn queue_rules(options: &mut Options, rules: &[Rule]) {
     options.habits.think = Duration::from_millis(60);
     options.time_after_recovery = Duration::from_secs(9);
     replace_leaders(options);
+}
+
+fn late_deletion(options: &mut Options) {
+    options.nodes = 3;
+    queue_rules(options, &[Rule::UsedAgain]);
+    options.habits.disconnect_probability = 0.0;
+    options.faults.clear();
+    // The partition ends before the isolated leader's proposals time out.
+    add_fault(options, FaultKind::Partition, 0, 3..6);
 }
 
 /// The timeout is checked only if the node stays down, and another one leads the queue.

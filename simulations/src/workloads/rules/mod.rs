@@ -40,13 +40,15 @@ pub(crate) enum Rule {
     ConsumerTimeout,
     DelayedRetry,
     Unused,
+    /// A variant of `Unused` whose rounds are too long for random runs.
+    UsedAgain,
     DirectReply,
     DisconnectedTimeout,
     DeletedSource,
 }
 
 impl Rule {
-    /// Returns all rules. Those that need a well-timed fault appear twice.
+    /// Returns the rules to draw from. Those that need a well-timed fault appear twice.
     pub(crate) fn weighted() -> Vec<Self> {
         use Rule::*;
         let mut rules = Case::ALL.map(Trace).to_vec();
@@ -64,7 +66,7 @@ impl Rule {
             Self::ConsumerPriority => "consumer-priority",
             Self::ConsumerTimeout => "consumer-timeout",
             Self::DelayedRetry => "delayed-retry",
-            Self::Unused => "unused",
+            Self::Unused | Self::UsedAgain => "unused",
             Self::DirectReply => "direct-reply",
             Self::DisconnectedTimeout => "disconnected-timeout",
             Self::DeletedSource => "deleted-source",
@@ -113,6 +115,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             ConsumerTimeout => consumers::timeout(&scenario, ctx).await,
             DelayedRetry => consumers::delayed_retry(&scenario, ctx).await,
             Unused => queue_expiry::run(&scenario, ctx).await,
+            UsedAgain => queue_expiry::use_again(&scenario, ctx).await,
             DeletedSource => deleted_source::run(&scenario, ctx).await,
             DirectReply => replies::run(&scenario, ctx).await,
             DisconnectedTimeout => lost_node::run(&scenario, ctx).await,

@@ -5,8 +5,10 @@
 //! been deleted.
 
 use super::{POLL_INTERVAL, Scenario, ScenarioResult, WAIT, WAIT_MS};
-use crate::invariants::Deadline;
+use crate::client::Event;
+use crate::invariants::{Breach, Deadline};
 use crate::workloads::WorkloadContext;
+use std::collections::VecDeque;
 use std::time::Duration;
 use warren_protocol::OwnedTable;
 
@@ -53,4 +55,32 @@ pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> Scena
         }
         scenario.report(deadline.check_not_late(EVENT, requested_at));
     }
+}
+
+/// Keeps declaring queues, and subscribes to each just after it should have expired. Whether the
+/// client gets the old queue or a new one, no deletion may cancel its consumer.
+pub(super) async fn use_again(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
+    let (oracle, since) = (&scenario.oracle, scenario.oracle.now());
+    let arguments = OwnedTable::from_iter([("x-expires", WAIT_MS)]);
+    let mut client = scenario.client(ctx, &arguments).await?;
+    let (mut unused, mut count) = (VecDeque::new(), 0);
+    while !oracle.is_stopping() {
+        count += 1;
+        let queue = format!("{}.{count}", scenario.queue);
+        client.declare_with(&queue, &arguments).await?;
+        unused.push_back((oracle.now() + WAIT, queue));
+        let expired = unused.partition_point(|(at, _)| *at <= oracle.now());
+        for (_, queue) in unused.drain(..expired) {
+            client.declare_with(&queue, &arguments).await?;
+            client
+                .consume_as(&queue, &queue, 1, &OwnedTable::new())
+                .await?;
+        }
+        if client.next_event(2 * POLL_INTERVAL).await? == Some(Event::Cancelled) {
+            let verdict = Breach::always("a queue expired although it had a consumer".into());
+            scenario.report_unless_faulted(&client, since, verdict);
+            break;
+        }
+    }
+    client.close().await
 }
