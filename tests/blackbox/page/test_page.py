@@ -102,7 +102,7 @@ def test_buttons_follow_permissions(cluster, api, new_tab):
     assert not {"Ring", "Users", "Permissions", "Definitions", "Log"} & set(tab.page.locator("nav a").all_inner_texts())
     for address in (["queues"], ["queues", "/", "billing"], ["exchanges"], ["exchanges", "/", "orders"], ["policies"], ["limits"], ["vhosts"]):
         tab.go(*address)
-        expect(tab.main.locator("button:not(th *)")).to_have_count(0)
+        expect(tab.main.locator("button:not(th *, :text-is('Columns'))")).to_have_count(0)
     tab.go("queues", "/", "refunds")
     expect(tab.main.locator("button.danger")).to_have_text(["Purge"])
     reader = cluster.api(1)
