@@ -107,6 +107,11 @@ fn node_down(me: &str, cluster: &Availability, member: &Member) -> Finding {
     let mut without_quorum = cluster.shards_in(ShardState::NoQuorum);
     let involves = |shard: &ShardHealth| shard.replica(member.id).is_some();
     let awaits = |shard: &ShardHealth| awaited_nodes(shard).contains(&member.id);
+    let if_lost = format!(
+        "If it is lost for good, replace it with a node that has the same name and an empty data \
+         directory, or remove it with `warrenctl cluster forget {}`.",
+        quote(name)
+    );
     let remedy = if !cluster.has_quorum {
         format!(
             "Start {name} with its data directory; it cannot be replaced without a quorum. If it \
@@ -120,14 +125,12 @@ fn node_down(me: &str, cluster: &Availability, member: &Member) -> Finding {
     } else if member.is_absent && !cluster.shards.iter().any(involves) {
         format!(
             "The replicas of {name} have been restored on other nodes. Start it to give it its \
-             share back. If it is lost for good, run `warrenctl cluster forget {}`.",
-            quote(name)
+             share back. {if_lost}"
         )
     } else {
         format!(
             "Start {name}, and stop no other node until it is back. If it is running, read its log \
-             and check the network. If it is lost for good, run `warrenctl cluster forget {}`.",
-            quote(name)
+             and check the network. {if_lost}"
         )
     };
     let summary = format!("{name} is down, or unreachable from {me}.");
