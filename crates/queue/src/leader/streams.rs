@@ -261,8 +261,11 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
     ) {
         let messages = step.state.stream(id).map_or(0, StreamIndex::messages);
+        let is_restoring = step.state.queue(id).is_some_and(QueueIndex::is_restoring);
         self.with_queue(id, step, |served, _| {
-            served.queue.flow.publish += appended;
+            if !is_restoring {
+                served.queue.flow.publish += appended;
+            }
             if let Some(stream) = &mut served.stream {
                 stream.messages = messages;
             }

@@ -216,7 +216,8 @@ impl Queue {
         if !self.release_reservation(&info) {
             return;
         }
-        self.flow.publish += 1;
+        // A restore must not look like the traffic of publishers.
+        self.flow.publish += u64::from(!self.is_restored(position));
         // Before feature level 3, replicas do not track TTLs or delays, so the leader ignores them
         // too.
         let is_timed = record.arrived_ms > 0;
