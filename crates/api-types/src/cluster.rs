@@ -3,6 +3,7 @@
 use crate::doctor::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// One node's view of the metadata group, from `GET /api/cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -29,6 +30,10 @@ pub struct Cluster {
     /// SHA-256 fingerprints of the CAs that the node trusts for peers. Older releases omit them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub authorities: Option<Vec<String>>,
+    /// The node's values of the configuration keys that all members should share, unless they are the
+    /// defaults. `cluster.name` is always present. Older releases omit the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shared_settings: Option<BTreeMap<String, serde_json::Value>>,
     /// The members, in no particular order.
     pub members: Vec<ClusterMember>,
 }
@@ -60,6 +65,9 @@ pub struct ClusterMember {
     pub voter: bool,
     /// The highest feature level that the node supports.
     pub level: Option<u8>,
+    /// The node's version, if it responded. Older releases omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     /// A number that changes when the node restarts.
     pub incarnation: Option<u64>,
     /// The time since the responding node last heard from it.

@@ -131,24 +131,28 @@ fn missing_field_is_an_error_and_unknown_field_is_printed() {
 #[test]
 fn cluster_status_shows_unfinished_upgrade() {
     for (level, version, expected) in [
-        ("2", "1.0.0", None),
-        ("10", "1.0.0", Some("level 2 on node1; level 10 on node2")),
+        (2, "1.0.0", None),
+        (10, "1.0.0", Some("level 2 on node1; level 10 on node2")),
         (
-            "2",
+            2,
             "1.0.1",
             Some("version 1.0.0 on node1; version 1.0.1 on node2"),
         ),
     ] {
-        let cluster = CLUSTER
-            .replace(r#""up":false"#, r#""up":true"#)
-            .replace(r#""level":null"#, &format!(r#""level":{level}"#))
-            .leak();
-        let nodes = canned(serde_json::json!([
-            {"name": "node1", "applications": [{"version": "1.0.0"}]},
-            {"name": "node2", "applications": [{"version": version}]},
-        ]));
-        let server =
-            MockServer::start([("/api/cluster", 200, &*cluster), ("/api/nodes", 200, nodes)]);
+        let running = |name: &str, level: u8, version: &str| ClusterMember {
+            level: Some(level),
+            version: Some(version.to_owned()),
+            ..member(name, "127.0.0.1:1")
+        };
+        let cluster = Cluster {
+            members: vec![
+                running("node1", 2, "1.0.0"),
+                running("node2", level, version),
+                ClusterMember::default(),
+            ],
+            ..Cluster::default()
+        };
+        let server = MockServer::start([("/api/cluster", 200, canned(cluster))]);
         let shown = text(&server.run(&["cluster", "status"]).stdout);
         let line = shown
             .lines()

@@ -7,9 +7,11 @@ use crate::api::health::quorum;
 use crate::server::extract::{NodeState, QueryParams};
 use axum::Json;
 use axum::extract::State;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use warren_api_types::cluster::{Cluster, ClusterMember, MemberHealth};
-use warren_node::NodeInfo;
+use warren_node::{Config, NodeInfo, Settings};
 
 /// Returns this node's view of the metadata group, with a verdict on the cluster's availability.
 pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> Json<Cluster> {
@@ -51,6 +53,7 @@ pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> 
             linked: member.linked,
             voter: member.voter,
             level: member.max_level.map(|level| level.0),
+            version: process.map(|process| process.version.clone()),
             incarnation: record.map(|record| record.incarnation.0),
             last_seen_ms: member
                 .last_seen
@@ -73,8 +76,58 @@ pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> 
         level: status.level.0,
         lease_held: status.has_lease,
         authorities: Some(node.peer_tls().authorities().to_vec()),
+        shared_settings: Some(shared_settings(node.config())),
         members: members.collect(),
     })
+}
+
+/// Returns [`Cluster::shared_settings`], which `warrenctl cluster prepare-join` gives to a new node.
+fn shared_settings(config: &Config) -> BTreeMap<String, Value> {
+    let defaults = shared_values(&Settings::default());
+    let mut values = Vec::from(shared_values(&config.settings));
+    values.retain(|value| !defaults.contains(value));
+    values.push(("cluster.name", json!(config.cluster_name)));
+    if config.first_vhost != "/" {
+        values.push(("default.vhost", json!(config.first_vhost)));
+    }
+    if let Some(vhost) = &config.event_vhost {
+        values.push(("default.event_vhost", json!(vhost)));
+    }
+    values
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect()
+}
+
+fn shared_values(settings: &Settings) -> [(&'static str, Value); 8] {
+    let grace_period_ms = settings.grace_period.as_millis() as u64;
+    let round_trip_ms = settings.round_trip_max.duration().as_millis() as u64;
+    let restore_after_s = settings
+        .restore_replicas_after
+        .unwrap_or_default()
+        .as_secs();
+    [
+        (
+            "authorization.open_event_exchange",
+            json!(settings.open_event_exchange),
+        ),
+        (
+            "authorization.queue_write_checks",
+            json!(settings.queue_write_checks),
+        ),
+        ("cluster.grace_period_ms", json!(grace_period_ms)),
+        (
+            "cluster.keep_non_durable_exchanges",
+            json!(settings.keep_non_durable_exchanges),
+        ),
+        ("cluster.restore_replicas_after_s", json!(restore_after_s)),
+        ("cluster.round_trip_max_ms", json!(round_trip_ms)),
+        (
+            "limits.default_queue_type",
+            json!(settings.default_queue_type),
+        ),
+        ("links.max_per_vhost", json!(settings.links.max_per_vhost)),
+    ]
 }
 
 /// Returns a member's self-reported health, for clients that can reach only this node. `reason`

@@ -5,10 +5,12 @@
 //! the names and addresses of some members, and a certificate signed by the cluster's CA. The
 //! command therefore only writes the configuration file and prints the remaining steps.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use warren_api_types::cluster::ClusterMember;
 
@@ -51,9 +53,15 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
             "the cluster has no leader and cannot accept a new node until it has one; see `warrenctl cluster status`".to_owned(),
         ));
     }
-    let name = context.client.get("/api/cluster-name", &[])?;
-    let name = name["name"].as_str().unwrap_or_default();
-    let text = render_config(options, members, name, cluster::fetch_ring(context)?.shards);
+    let mut settings = match response.shared_settings.clone() {
+        Some(settings) => settings,
+        None => settings_of_older_release(context)?,
+    };
+    settings.insert(
+        "cluster.shards".to_owned(),
+        cluster::fetch_ring(context)?.shards.into(),
+    );
+    let text = render_config(options, members, &settings);
     match &options.out {
         None => output::write(&text)?,
         Some(file) => {
@@ -85,6 +93,15 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
     let nodes = members.len() + usize::from(!replaces);
     context.print_status(&next_steps(options, &file, nodes));
     Ok(())
+}
+
+/// Returns the only shared setting that an older release reports.
+fn settings_of_older_release(context: &Context) -> Result<BTreeMap<String, Value>, Failure> {
+    let response = context.client.get("/api/cluster-name", &[])?;
+    context.print_status(
+        "the node runs an older release that does not report its settings; if it sets cluster.round_trip_max_ms, copy that to the new node",
+    );
+    Ok([("cluster.name".to_owned(), response["name"].clone())].into())
 }
 
 /// Returns the remaining steps, one per line. `nodes` is the cluster's size after the join.
@@ -142,8 +159,7 @@ fn validate_join(options: &Join, members: &[ClusterMember]) -> Result<bool, Fail
 fn render_config(
     options: &Join,
     members: &[ClusterMember],
-    cluster: &str,
-    shards: usize,
+    settings: &BTreeMap<String, Value>,
 ) -> String {
     let quoted = |text: &str| toml::Value::String(text.to_owned()).to_string();
     let path = |path: &std::path::Path| quoted(&path.to_string_lossy());
@@ -169,20 +185,42 @@ fn render_config(
         .chain([peer(node, &address.to_string())])
         .collect();
     let file = |name: &str| path(&options.certificates.join(name));
+    let mut sections = group_by_section(settings);
+    let cluster = sections.remove("cluster").unwrap_or_default();
+    let others: Vec<String> = sections
+        .iter()
+        .map(|(name, keys)| format!("[{name}]\n{keys}\n"))
+        .collect();
     format!(
         "# Configuration of node {node}, which joins the cluster of the peers below.\n\n\
          [node]\nname = {}\ndata_dir = {}\n\n\
          [amqp]\nlisten = \"{amqp}\"\n\n\
          [http]\nlisten = \"{http}\"\n\n\
-         [cluster]\nname = {}\nlisten = \"{address}\"\npeers = [\n{peers}]\nshards = {shards}\n\n\
-         [tls]\nca = {}\ncertificate = {}\nkey = {}\n",
+         [cluster]\n{cluster}listen = \"{address}\"\npeers = [\n{peers}]\n\n\
+         {}[tls]\nca = {}\ncertificate = {}\nkey = {}\n",
         quoted(node),
         path(&options.data_dir),
-        quoted(cluster),
+        others.concat(),
         file("ca.pem"),
         file(&format!("{node}.pem")),
         file(&format!("{node}.key")),
     )
+}
+
+/// Turns keys of the form `section.name` into a table for each section.
+fn group_by_section(settings: &BTreeMap<String, Value>) -> BTreeMap<&str, toml::Table> {
+    let mut sections: BTreeMap<&str, toml::Table> = BTreeMap::new();
+    for (key, value) in settings {
+        if let Some((section, name)) = key.split_once('.')
+            && let Ok(value) = serde_json::from_value::<toml::Value>(value.clone())
+        {
+            sections
+                .entry(section)
+                .or_default()
+                .insert(name.to_owned(), value);
+        }
+    }
+    sections
 }
 
 #[cfg(test)]
@@ -271,8 +309,13 @@ mod tests {
 
     #[test]
     fn config_is_valid_toml_and_lists_running_peers() {
-        let text = render_config(&options("node4", 7674), &members(), "c", 12);
+        let settings = BTreeMap::from([
+            ("cluster.shards".to_owned(), Value::from(12)),
+            ("default.vhost".to_owned(), Value::from("a \"b\"")),
+        ]);
+        let text = render_config(&options("node4", 7674), &members(), &settings);
         let file: toml::Table = text.parse().unwrap();
+        assert_eq!(file["default"]["vhost"].as_str(), Some("a \"b\""));
         assert_eq!(file["node"]["data_dir"].as_str(), Some("data \"4\""));
         assert_eq!(file["cluster"]["shards"].as_integer(), Some(12));
         let peers = file["cluster"]["peers"].as_array().unwrap();

@@ -49,31 +49,19 @@ pub fn run(context: &Context) -> Result<(), Failure> {
             cluster.level,
             cluster.applied_index,
             cell_of(&cluster.lease_held),
-            upgrade_line(context, &cluster).unwrap_or_default(),
+            upgrade_line(&cluster).unwrap_or_default(),
             context.table(&COLUMNS, &WIDE_ONLY, &members)
         )
     })
 }
 
 /// Returns a line if the members' feature levels differ, or else their versions.
-fn upgrade_line(context: &Context, cluster: &Cluster) -> Option<String> {
+fn upgrade_line(cluster: &Cluster) -> Option<String> {
     let levels =
         (cluster.members.iter()).filter_map(|member| Some((member.level?, member.name.as_str())));
-    let line = format_differences("level", levels);
-    // Only `/api/nodes` has the versions, and it would wait for a member that is down.
-    if line.is_some()
-        || cluster.members.len() < 2
-        || cluster.members.iter().any(|member| !member.up)
-    {
-        return line;
-    }
-    // The status is still useful without the versions.
-    let nodes = context.client.get("/api/nodes", &[]).ok()?;
-    let versions = nodes.as_array()?.iter().filter_map(|node| {
-        let version = node.pointer("/applications/0/version")?.as_str()?;
-        Some((version, node["name"].as_str()?))
-    });
-    format_differences("version", versions)
+    let versions = (cluster.members.iter())
+        .filter_map(|member| Some((member.version.as_deref()?, member.name.as_str())));
+    format_differences("level", levels).or_else(|| format_differences("version", versions))
 }
 
 /// Groups the nodes' names by value, unless all nodes have the same value.
