@@ -10,6 +10,7 @@ use crate::cli::Format;
 use crate::client::{Method, Request};
 use crate::failure::Failure;
 use crate::output;
+use crate::units::{self, UnitError};
 
 pub(super) const PATH: &str = "/api/routing/history";
 /// The largest page that a node returns.
@@ -51,6 +52,14 @@ pub struct Options {
 
 /// Runs `routing history`.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
+    // Other durations refuse this unit, but a released version accepted it here.
+    for age in options.since.iter().chain(&options.until) {
+        if units::duration(age) == Err(UnitError::AmbiguousUnit) {
+            output::write_status(&format!(
+                "the M in '{age}' means minutes, not months; use m for minutes or d for days"
+            ));
+        }
+    }
     let last_page = match options.diff {
         true => print_difference(context, options)?,
         false => print_changes(context, options)?,
