@@ -142,7 +142,7 @@ def test_imports(cluster):
     users = [{"name": "imported", "tags": "", "password": "imported-secret"}]
     api.post("definitions", body={"queues": queues, "bindings": [binding], "users": users})
     record = recorded(cluster, action="definitions.import", outcome="ok")
-    assert (record["user"], record["via"], record["detail"]) == ("guest", "http", "1 bindings, 3 queues, 1 users")
+    assert (record["user"], record["via"], record["detail"]) == ("guest", "http", "1 binding, 3 queues, 1 user")
     with pytest.raises(ApiError):
         api.post("definitions", body={"queues": [*queues, {"name": "stray", "vhost": "none"}]})
     assert "vhost 'none'" in recorded(cluster, action="definitions.import", outcome="refused")["reason"]

@@ -212,7 +212,7 @@ def test_selection_needs_read_permission_and_is_audited(node, ch):
         assert post(user, queue, route, body_contains="private")["messages"]
     [line] = eventually(lambda: [line for line in node.read_log("audit").split("\n")[:-1] if "message.delete" in line and queue in line], TIMEOUT_S)
     record = json.loads(line)
-    assert (record["user"], record["detail"]) == ("reader", "1 messages selected by text in the body")
+    assert (record["user"], record["detail"]) == ("reader", "1 message selected by text in the body")
 
 
 def test_scan_resumes_reports_progress_and_stops_on_interrupt(node, ch):

@@ -527,25 +527,34 @@ fn summarize_import(definitions: &[Definition]) -> String {
     let mut counts = BTreeMap::new();
     for definition in definitions {
         let kind = match definition {
-            Definition::Vhost { .. } => "vhosts",
-            Definition::VhostDetails { .. } => "vhost details",
-            Definition::User(_) => "users",
-            Definition::Permission(_) => "permissions",
-            Definition::TopicPermission(_) => "topic permissions",
-            Definition::Exchange(_) => "exchanges",
-            Definition::Queue(_) => "queues",
-            Definition::Binding(_) => "bindings",
-            Definition::Policy(_) => "policies",
-            Definition::GlobalParameter { .. } => "global parameters",
-            Definition::Parameter { .. } => "parameters",
-            Definition::VhostLimit { .. } | Definition::UserLimit { .. } => "limits",
-            Definition::Arguments(_) => "argument updates",
-            Definition::Author(_) => "link authors",
+            Definition::Vhost { .. } => "vhost",
+            Definition::VhostDetails { .. } => "vhost detail",
+            Definition::User(_) => "user",
+            Definition::Permission(_) => "permission",
+            Definition::TopicPermission(_) => "topic permission",
+            Definition::Exchange(_) => "exchange",
+            Definition::Queue(_) => "queue",
+            Definition::Binding(_) => "binding",
+            Definition::Policy(_) => "policy",
+            Definition::GlobalParameter { .. } => "global parameter",
+            Definition::Parameter { .. } => "parameter",
+            Definition::VhostLimit { .. } | Definition::UserLimit { .. } => "limit",
+            Definition::Arguments(_) => "argument update",
+            Definition::Author(_) => "link author",
         };
-        *counts.entry(kind).or_insert(0_usize) += 1;
+        *counts.entry(kind).or_insert(0_u64) += 1;
     }
-    let counts = counts.iter().map(|(kind, count)| format!("{count} {kind}"));
+    let counts = counts.iter().map(|(kind, number)| count(*number, kind));
     counts.collect::<Vec<_>>().join(", ")
+}
+
+/// Formats a count for the detail of a record: `1 user`, `2 users`, `2 policies`.
+pub fn count(number: u64, noun: &str) -> String {
+    match (number, noun) {
+        (1, _) => format!("1 {noun}"),
+        (_, "policy") => format!("{number} policies"),
+        _ => format!("{number} {noun}s"),
+    }
 }
 
 fn policy_action(operator: bool, users: &'static str, operators: &'static str) -> &'static str {

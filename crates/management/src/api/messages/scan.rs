@@ -90,9 +90,10 @@ pub(super) struct QueueScan {
 impl Drop for QueueScan {
     fn drop(&mut self) {
         let Some(action) = self.action else { return };
+        let messages = audit::count(self.messages, "message");
         let detail = match selection::describe(&self.selection).join(", ").as_str() {
-            "" => format!("{} messages", self.messages),
-            conditions => format!("{} messages selected by {conditions}", self.messages),
+            "" => messages,
+            conditions => format!("{messages} selected by {conditions}"),
         };
         let actor = self.login.audit_actor();
         audit::queue_changed(&actor, action, &self.vhost, &self.name, &detail);

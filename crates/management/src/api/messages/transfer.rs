@@ -112,7 +112,10 @@ pub(crate) async fn import(
     let messages: Vec<_> = rows.iter().map(ImportedMessage::borrow).collect();
     let imported = node.admin().import_messages(queue, &messages).await;
     imported.map_err(publish_error)?;
-    let (actor, detail) = (login.audit_actor(), format!("{} messages", rows.len()));
+    let (actor, detail) = (
+        login.audit_actor(),
+        audit::count(rows.len() as u64, "message"),
+    );
     audit::queue_changed(&actor, "message.import", &vhost, &name, &detail);
     Ok(StatusCode::NO_CONTENT)
 }

@@ -80,7 +80,11 @@ async fn finish(
             record(
                 "restore.finish",
                 queue,
-                &format!("{}, {messages} messages", describe(options)),
+                &format!(
+                    "{}, {}",
+                    describe(options),
+                    audit::count(messages, "message")
+                ),
             );
         }
     }

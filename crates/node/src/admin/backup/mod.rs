@@ -143,7 +143,7 @@ impl Backup {
         let (actor, names) = (&self.actor, self.scope.names());
         match sent {
             Ok(()) => {
-                audit::backup(actor, names, &format!("{messages} messages"), ("ok", ""));
+                audit::backup(actor, names, &audit::count(messages, "message"), ("ok", ""));
                 Frame::End { messages }
             }
             Err(error) => {
