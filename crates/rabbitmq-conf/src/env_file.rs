@@ -1,7 +1,7 @@
 //! Reads `rabbitmq-env.conf`.
 //!
 //! RabbitMQ runs that file in a shell. Warren reads its assignments and runs nothing, so it refuses
-//! a file that computes a variable about data or access. It warns about code that it cannot see.
+//! a file that computes a variable about data or access, or computes code that could assign one.
 
 use crate::arguments::{RUNTIME_VARIABLES, has_settings};
 use crate::parse::VALUE_BYTES_MAX;
@@ -18,6 +18,8 @@ const INCLUDES_MAX: usize = 32;
 /// Stands for a part of a value that only a shell can compute. No variable can contain it.
 const COMPUTED: char = '\0';
 const NOT_RUN: &str = "Warren does not run this file; use plain assignments";
+/// The commands whose arguments are assignments.
+const DECLARATIONS: [&str; 4] = ["declare", "export", "readonly", "typeset"];
 /// The variables that Warren uses. RabbitMQ accepts each with and without the prefix.
 const USED: [&str; 17] = [
     "ADVANCED_CONFIG_FILE",
@@ -107,10 +109,7 @@ impl EnvFile {
         is_optional: bool,
         process: Variables<'_>,
     ) -> Result<(), Error> {
-        let text = text
-            .replace("\r\n", "\n")
-            .replace('\r', "\n")
-            .replace("\\\n", "");
+        let text = join_lines(text);
         let mut rest = text.chars().peekable();
         // A command may be skipped if it is in a block, or if it follows `&&` or `||`.
         let (mut depth, mut is_chained) = (usize::from(is_optional), false);
@@ -145,9 +144,21 @@ impl EnvFile {
                 continue;
             }
             let word = name + &value;
+            if let Some(code) = computed_code(&command, &word) {
+                return Err(needs_shell(location, code));
+            }
             depth = depth_after(depth, &command, &word);
             match (command.as_str(), word.as_str()) {
                 ("", "if" | "elif" | "then" | "else" | "do") => {}
+                ("", _) if value.starts_with("+=") => {
+                    self.declare(location, &word, is_conditional, process)?
+                }
+                _ if DECLARATIONS.contains(&command.as_str()) => {
+                    // A shell splits the value of an unquoted variable into words.
+                    for part in word.split(|c: char| next == '$' && c.is_whitespace()) {
+                        self.declare(location, part, is_conditional, process)?;
+                    }
+                }
                 _ if word.ends_with(['{', ')']) => command.clear(),
                 ("", "eval") => self.eval(location, &mut rest, is_conditional, process)?,
                 ("", _) => command = word,
@@ -161,6 +172,34 @@ impl EnvFile {
             }
         }
         Ok(())
+    }
+
+    /// Applies an expanded word of the form `NAME=value` or `NAME+=value`.
+    fn declare(
+        &mut self,
+        location: &str,
+        word: &str,
+        is_conditional: bool,
+        process: Variables<'_>,
+    ) -> Result<(), Error> {
+        let Some((name, value)) = word.split_once('=') else {
+            return Ok(());
+        };
+        let (name, start) = match name.strip_suffix('+') {
+            Some(name) => (
+                name,
+                self.values.get(name).cloned().or_else(|| process(name)),
+            ),
+            None => (name, None),
+        };
+        let value =
+            Some(start.unwrap_or_default() + value).filter(|value| value.len() <= VALUE_BYTES_MAX);
+        self.assign(
+            location,
+            name.to_owned(),
+            value.unwrap_or_else(|| COMPUTED.into()),
+            is_conditional,
+        )
     }
 
     fn assign(
@@ -209,7 +248,7 @@ impl EnvFile {
             }
         }
         if text.contains(COMPUTED) {
-            self.warn(location, "the computed text of eval", NOT_RUN);
+            return Err(needs_shell(location, "the text of eval"));
         }
         self.add_text(location, &text, is_conditional, process)
     }
@@ -222,10 +261,6 @@ impl EnvFile {
         process: Variables<'_>,
     ) -> Result<(), Error> {
         self.count_include(location)?;
-        if name.contains(COMPUTED) {
-            self.warn(location, "an included file with a computed name", NOT_RUN);
-            return Ok(());
-        }
         // A shell looks in its working directory, but RabbitMQ's may have been another one.
         let candidates = [name.into(), Path::new(location).with_file_name(name)];
         let found = candidates
@@ -281,6 +316,8 @@ impl EnvFile {
             match (quote, next) {
                 (Some(open), _) if open == next => quote = None,
                 (None, '"' | '\'') => quote = Some(next),
+                // RabbitMQ's user had another home directory.
+                (None, '~') if word.is_empty() && names_home(rest.clone()) => word.push(COMPUTED),
                 (None, '\\') => word.extend(rest.next()),
                 (Some('"'), '\\') => {
                     word.push(rest.next_if(|c| "$`\"\\".contains(*c)).unwrap_or(next))
@@ -333,6 +370,39 @@ impl EnvFile {
     }
 }
 
+/// Normalizes line endings, and joins continued lines. A backslash does not continue a comment.
+fn join_lines(text: &str) -> String {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let lines = text.split_inclusive('\n').map(|line| {
+        let continued = line.strip_suffix("\\\n");
+        continued
+            .filter(|_| !line.trim_start().starts_with('#'))
+            .unwrap_or(line)
+    });
+    lines.collect()
+}
+
+/// Describes a `word` of `command` if only a shell can tell which variables it assigns.
+fn computed_code(command: &str, word: &str) -> Option<&'static str> {
+    match command {
+        "" => word.chars().eq([COMPUTED]).then_some("a command"),
+        "." | "source" => (word.contains([COMPUTED, '*', '?', '<']) || word == "/dev/stdin")
+            .then_some("an included file"),
+        _ => {
+            let name = word.split_once('=').map_or(word, |(name, _)| name);
+            (DECLARATIONS.contains(&command) && name.contains(COMPUTED))
+                .then_some("the name of a variable")
+        }
+    }
+}
+
+fn needs_shell(location: &str, code: &str) -> Error {
+    let problem = format!(
+        "{code} depends on a shell, and could move the data or restrict access; {NOT_RUN}, or put the variables in the environment and set RABBITMQ_CONF_ENV_FILE=/dev/null"
+    );
+    Error::invalid(location, problem)
+}
+
 /// Returns the number of open blocks after a `word` of `command`, which is empty for the first word.
 /// `exit`, a subshell and a here-document count as blocks that last to the end of the file.
 fn depth_after(depth: usize, command: &str, word: &str) -> usize {
@@ -380,6 +450,12 @@ fn is_spaced_assignment(mut rest: Peekable<Chars<'_>>) -> bool {
     }
     let next = rest.find(|c| !is_blank(*c));
     next.is_some_and(|c| c == '=' || (has_sign && c != '#' && !is_separator(c)))
+}
+
+/// Whether a `~` before `rest` stands for a home directory. A password may start with one too.
+fn names_home(mut rest: Peekable<Chars<'_>>) -> bool {
+    let user = read_name(&mut rest);
+    user == "rabbitmq" || (user.is_empty() && rest.peek() == Some(&'/'))
 }
 
 fn is_blank(character: char) -> bool {

@@ -7,7 +7,7 @@
 //! dropped silently. Values appear only in the converted keys, because the others may hold the
 //! secrets of plugins.
 //!
-//! Within the workspace, this crate may depend only on `warren-model`.
+//! Within the workspace, this crate may depend only on `warren-model` and `warren-text`.
 
 mod arguments;
 mod auth;

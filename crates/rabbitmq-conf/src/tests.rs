@@ -163,6 +163,8 @@ fn env_file_yields_plain_assignments_and_refuses_computed_ones() {
         ("eval \"MNESIA_BASE=$(a)\"", None),
         ("a && eval MNESIA_BASE=/a", None),
         ("A='eval $A'; eval $A", None),
+        ("MNESIA_BASE=~rabbitmq/a", None),
+        ("DEFAULT_PASS=~x9; . old~", Some("")),
         ("echo MNESIA_BASE=/a", Some("")),
         (": \"${MNESIA_BASE:=/a}\"", Some("/a")),
         ("SERVER_ERL_ARGS=\"-config $(a)\"", None),
@@ -214,12 +216,47 @@ fn env_file_reports_what_it_ignores() -> Result<(), Error> {
         ("export RABBITMQ_NODE_IP_ADDRESS =::1", 1),
         ("NODE_IP_ADDRESS= ::1", 1),
         ("NODE_IP_ADDRESS= # none\nOTHER = 1", 0),
-        ("eval \"$(a)\"", 1),
-        (". missing; . /no/file; . $(a)/b", 3),
+        (". missing; . /no/file", 2),
         ("DEFAULT_VHOST=$(a)", 1),
     ] {
         let file = EnvFile::parse("file", text, &|_| None)?;
         assert_eq!(file.warnings().count(), count, "{text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn env_file_with_computed_code_is_refused() {
+    for text in [
+        "eval \"$(a)\"",
+        "a && eval `b`",
+        ". $(a)/b",
+        ". ~/a",
+        ". /a/*.sh",
+        "source <(a)",
+        "for f in /a/*; do . \"$f\"; done",
+        "export $(xargs <a)",
+        "$(a)",
+    ] {
+        let file = EnvFile::parse("file", text, &|_| None);
+        assert!(
+            file.is_err_and(|error| error.to_string().contains("RABBITMQ_CONF_ENV_FILE")),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn env_file_yields_every_form_of_assignment() -> Result<(), Error> {
+    for text in [
+        "export \"MNESIA_BASE=/a\" \"B=$(c)\"",
+        "A='B=c MNESIA_BASE=/a'; export $A",
+        "MNESIA_BASE=/; MNESIA_BASE+=a",
+        "# A=b \\\nMNESIA_BASE=\\\n/a",
+    ] {
+        let value =
+            EnvFile::parse("file", text, &|_| None)?.variable("RABBITMQ_MNESIA_BASE", &|_| None);
+        assert_eq!(value.as_deref(), Some("/a"), "{text}");
     }
     Ok(())
 }
