@@ -23,7 +23,8 @@ pytestmark = [pytest.mark.suite("browser"), pytest.mark.alone("a browser needs a
 NODES = (1, 2, 3)
 #: What one client causes per second. The message rates of a client all differ, so that a mix-up shows.
 QUEUE_RATES = {"publish": 4, "deliver": 5, "ack": 4, "redeliver": 1}
-CLIENT_RATES = QUEUE_RATES | {"publish": 14, "confirm": 2, "return_unroutable": 3, "drop_unroutable": 7}
+VHOST_RATES = QUEUE_RATES | {"confirm": 2, "return_unroutable": 3, "drop_unroutable": 7}
+CLIENT_RATES = VHOST_RATES | {"publish": 14}
 CHURN = {
     "connection_created": 1, "connection_closed": 1, "channel_created": 2, "channel_closed": 2,
     "queue_declared": 3, "queue_created": 1, "queue_deleted": 1,
@@ -126,7 +127,7 @@ def test_rates_and_churn_match_the_traffic(cluster: Cluster, api: Api, vhost: st
             expect_recorded(cluster.api(node), "", of_all_clients(CLIENT_RATES | CHURN))
             expect_recorded(api, f"node=node{node}", CLIENT_RATES | {"channel_created": 2})
             expect_recorded(api, f"vhost={vhost}&queue=jobs{node}", QUEUE_RATES)
-        expect_recorded(api, f"vhost={vhost}", of_all_clients(QUEUE_RATES))
+        expect_recorded(api, f"vhost={vhost}", of_all_clients(VHOST_RATES))
 
         channel = next(row for row in api.get("vhosts", vhost, "channels") if row["node"] == "node3" and row["consumer_count"])
         for address, rates in (
@@ -147,9 +148,7 @@ def test_rates_and_churn_match_the_traffic(cluster: Cluster, api: Api, vhost: st
 
         tab.go("")
         tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
-        expect_shown(tab, of_all_clients(QUEUE_RATES))
-        # Queues cannot count confirms, so a zero would be false.
-        expect(tab.main.locator(".confirm")).to_have_count(0)
+        expect_shown(tab, of_all_clients(VHOST_RATES))
 
 
 def test_consumer_capacity_is_a_share_of_time_on_every_node(cluster: Cluster, api: Api, vhost: str, tab: Tab) -> None:

@@ -25,7 +25,7 @@ pub(crate) fn message_stats_json(stats: &MessageStats) -> Value {
     grouped_stats_json(stats, &[CONSUMING])
 }
 
-/// Formats counters that were measured at channels.
+/// Formats counters that include those measured at channels.
 pub(crate) fn channel_stats_json(stats: &MessageStats) -> Value {
     grouped_stats_json(stats, &[CONSUMING, PUBLISHING])
 }

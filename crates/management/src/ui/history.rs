@@ -85,7 +85,9 @@ impl HistoryScope {
             }
         };
         let mut rates = vec![("ack", figures.ack), ("redeliver", figures.redeliver)];
-        if !nodes.is_empty() {
+        if matches!(self, Self::Vhosts(_)) {
+            rates.extend(QueueMetrics::OUTCOMES.into_iter().zip(figures.outcomes));
+        } else if !nodes.is_empty() {
             let sum = |name: &str| nodes.iter().map(|node| node.rate(name)).sum::<f32>();
             rates.extend(NodeMetrics::RATES.map(|name| (name, sum(name))));
         }

@@ -15,7 +15,7 @@ import { openDialog } from "../parts/dialog.js";
 import { input } from "../parts/fields.js";
 import { Findings, problemOf } from "../parts/findings.js";
 import { table, vhostColumn } from "../parts/table.js";
-import { CLIENT_RATES, QUEUE_RATES, traffic } from "../parts/traffic.js";
+import { CLIENT_RATES, traffic } from "../parts/traffic.js";
 import { badge, button, card, heading, link, notice, state } from "../parts/widgets.js";
 
 /**
@@ -60,7 +60,6 @@ export class OverviewView extends View {
     const counts = kinds.map((kind) => badge(pluralize(overview.object_totals[`${kind}s`], kind)));
     const about = `Cluster ${session.cluster_name} · Warren ${overview.product_version}`;
     const sums = totals ?? overview;
-    // The rates of virtual hosts are measured at their queues.
     const isWholeCluster = has("monitoring") && !totals;
     return [
       heading(
@@ -72,7 +71,7 @@ export class OverviewView extends View {
       h("div", "stack", this.#problems()),
       traffic(
         this,
-        isWholeCluster ? CLIENT_RATES : QUEUE_RATES,
+        CLIENT_RATES,
         { ...sums.queue_totals, message_stats: sums.message_stats },
         history,
         sums,

@@ -17,7 +17,7 @@ pub struct VhostTotals {
     pub ready: u64,
     /// Messages delivered but not yet acknowledged.
     pub unacked: u64,
-    /// Message statistics of the virtual host's queues.
+    /// Message statistics of the virtual host's queues, and the outcomes of its clients' publishes.
     pub stats: MessageStats,
     /// Bytes received on open connections.
     pub received: CountAndRate,
@@ -85,7 +85,18 @@ impl Admin {
             let totals = sums.entry(vhost).or_default();
             (totals.received, totals.sent) = (received, sent);
         }
+        for (vhost, outcomes) in self.local_vhost_outcomes() {
+            add_stats(&mut sums.entry(vhost).or_default().stats, &outcomes);
+        }
         sums
+    }
+
+    /// Returns the confirmed and the unroutable publishes of this node's clients.
+    pub(crate) fn local_vhost_outcomes(&self) -> BTreeMap<String, MessageStats> {
+        let table = self.cluster.metadata().table().read();
+        self.counters
+            .vhost_outcomes
+            .stats(|vhost| table.vhost_exists(vhost))
     }
 }
 

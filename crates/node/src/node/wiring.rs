@@ -61,6 +61,7 @@ impl MetadataHooks for NodeCallbacks {
                     node.revoke(&filter, || InboxMessage::UserDeleted(name.clone()));
                 }
                 TableEvent::VhostDeleted { name } => {
+                    node.counters.vhost_outcomes.remove(name);
                     let filter = ConnectionFilter::of_vhost(name);
                     node.revoke(&filter, || InboxMessage::VhostDeleted(name.clone()));
                 }

@@ -89,7 +89,7 @@ pub(crate) async fn publish(
     };
     handles
         .counters
-        .count_messages(COUNTED_AS, counts, Instant::now());
+        .count_messages(COUNTED_AS, Some(vhost), counts, Instant::now());
     match outcome {
         Ok(Ok(true)) => Ok(queues > 0),
         Ok(Ok(false)) => Err(PublishError::Nacked),

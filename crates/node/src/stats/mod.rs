@@ -15,6 +15,7 @@ pub(crate) mod repairs;
 pub(crate) mod sessions;
 pub(crate) mod traffic;
 pub(crate) mod unroutable;
+pub(crate) mod vhost_outcomes;
 
 use churn::Churn;
 use deleted_queues::DeletedQueueStats;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use traffic::ExchangeTraffic;
 use unroutable::UnroutableLog;
+use vhost_outcomes::VhostOutcomes;
 use warren_host::MessageCounts;
 use warren_stream_protocol::ErrorCounts;
 
@@ -44,6 +46,7 @@ pub struct Counters {
     /// Publish counts per exchange.
     pub(crate) traffic: ExchangeTraffic,
     pub(crate) unroutable: UnroutableLog,
+    pub(crate) vhost_outcomes: VhostOutcomes,
     messages: Mutex<Messages>,
     publish_totals: Mutex<ByProtocol<PublishTotals>>,
     stream_errors: Mutex<ErrorCounts>,
@@ -68,6 +71,7 @@ impl Counters {
             repairs: RepairStats::default(),
             traffic: ExchangeTraffic::default(),
             unroutable: UnroutableLog::default(),
+            vhost_outcomes: VhostOutcomes::default(),
             messages: Mutex::new(Messages {
                 all: Meter::new(now),
                 by_protocol: Default::default(),
@@ -114,9 +118,13 @@ impl Counters {
     pub(crate) fn count_messages(
         &self,
         protocol: ClientProtocol,
+        vhost: Option<&str>,
         counts: MessageCounts,
         at: Instant,
     ) {
+        if let Some(vhost) = vhost {
+            self.vhost_outcomes.add(vhost, counts, at);
+        }
         let mut messages = self.messages.lock();
         messages.all.tick(at);
         messages.all.total += counts;

@@ -76,7 +76,7 @@ pub(crate) async fn overview(
         "cluster_tags": {},
         "node_tags": {},
         "exchange_types": nodes::exchange_types(),
-        "message_stats": stats::message_stats_json(&stats),
+        "message_stats": stats::channel_stats_json(&stats),
         "churn_rates": stats::message_stats_json(&churn),
         "object_totals": {
             "connections": clients.connections,
@@ -95,7 +95,6 @@ pub(crate) async fn overview(
     }
     if access.is_monitor() {
         let (listeners, contexts) = addresses(&table, &reports);
-        overview["message_stats"] = stats::channel_stats_json(&stats);
         overview["failed_link_count"] = failed_links.len().into();
         overview["failed_links"] = json!(failures::list(&failed_links));
         overview["listeners"] = listeners.into();

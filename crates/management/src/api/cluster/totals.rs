@@ -24,7 +24,7 @@ pub(crate) async fn of_vhost(
             "messages_ready": totals.ready,
             "messages_unacknowledged": totals.unacked,
         },
-        "message_stats": stats::message_stats_json(&totals.stats),
+        "message_stats": stats::channel_stats_json(&totals.stats),
     });
     totals.add_coverage(&mut response, &node.metadata().table().read());
     Json(response)

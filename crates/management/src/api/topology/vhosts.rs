@@ -159,7 +159,7 @@ impl VhostStats {
             }
             row.insert(
                 "message_stats".into(),
-                stats::message_stats_json(&totals.stats),
+                stats::channel_stats_json(&totals.stats),
             );
             stats::put_counter(row, "recv_oct", totals.received);
             stats::put_counter(row, "send_oct", totals.sent);

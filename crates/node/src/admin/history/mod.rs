@@ -44,6 +44,8 @@ pub struct QueueMetrics {
     pub ack: f32,
     /// Redeliveries per second.
     pub redeliver: f32,
+    /// The rates of [`Self::OUTCOMES`]. Only virtual hosts have them.
+    pub outcomes: [f32; 3],
     /// Messages ready for delivery.
     pub ready: u64,
     /// Messages delivered but not yet acknowledged.
@@ -53,10 +55,13 @@ pub struct QueueMetrics {
 }
 
 impl QueueMetrics {
+    /// RabbitMQ's names of the outcomes of a publish.
+    pub const OUTCOMES: [&str; 3] = ["confirm", "return_unroutable", "drop_unroutable"];
+
     /// Returns a measure of activity: the messages in the queue plus those that passed through it
     /// in one period.
     pub fn weight(&self) -> f32 {
-        let rate = self.publish + self.deliver.max(self.ack);
+        let rate = self.publish.max(self.outcomes.iter().sum()) + self.deliver.max(self.ack);
         (self.ready + self.unacked) as f32 + rate * PERIOD.as_secs_f32()
     }
 }
@@ -67,6 +72,7 @@ impl AddAssign for QueueMetrics {
         self.deliver += more.deliver;
         self.ack += more.ack;
         self.redeliver += more.redeliver;
+        self.outcomes = std::array::from_fn(|at| self.outcomes[at] + more.outcomes[at]);
         self.ready += more.ready;
         self.unacked += more.unacked;
     }

@@ -56,6 +56,7 @@ pub(super) struct LastReading {
     reading: NodeReading,
     /// The message and churn counters of the node's clients.
     clients: MessageStats,
+    vhost_outcomes: BTreeMap<String, MessageStats>,
     /// The queues that were active.
     queues: BTreeMap<QueueId, FlowTotals>,
     cpu_ticks: u64,
@@ -90,6 +91,11 @@ impl Admin {
                 *vhosts.entry(vhost.to_owned()).or_default() += metrics;
             }
         };
+        let vhost_outcomes = self.local_vhost_outcomes();
+        for (vhost, now) in &vhost_outcomes {
+            let before = last.vhost_outcomes.get(vhost);
+            add_to_vhost(vhost, outcome_rates(now, before, seconds));
+        }
         for group in &groups {
             for (vhost, sums) in &group.idle.vhosts {
                 let metrics = QueueMetrics {
@@ -131,6 +137,7 @@ impl Admin {
                 },
             },
             clients,
+            vhost_outcomes,
             queues: totals,
             cpu_ticks,
         }
@@ -158,10 +165,8 @@ fn with_counts(rates: QueueMetrics, counts: &MessageCounts) -> QueueMetrics {
 }
 
 fn rates(now: FlowTotals, before: FlowTotals, seconds: f32) -> QueueMetrics {
-    // A queue's counters restart at zero when its leadership moves away and returns.
-    let rate = |now: u64, before| now.checked_sub(before).unwrap_or(now) as f32 / seconds;
     let [publish, deliver, ack, redeliver] =
-        [0, 1, 2, 3].map(|at: usize| rate(now[at], before[at]));
+        [0, 1, 2, 3].map(|at: usize| rate(now[at], before[at], seconds));
     QueueMetrics {
         publish,
         deliver,
@@ -169,6 +174,22 @@ fn rates(now: FlowTotals, before: FlowTotals, seconds: f32) -> QueueMetrics {
         redeliver,
         ..QueueMetrics::default()
     }
+}
+
+fn outcome_rates(now: &MessageStats, before: Option<&MessageStats>, seconds: f32) -> QueueMetrics {
+    let outcomes = QueueMetrics::OUTCOMES.map(|name| {
+        let total = |stats: &MessageStats| stats.get(name).map_or(0, |counter| counter.total);
+        rate(total(now), before.map_or(0, total), seconds)
+    });
+    QueueMetrics {
+        outcomes,
+        ..QueueMetrics::default()
+    }
+}
+
+fn rate(now: u64, before: u64, seconds: f32) -> f32 {
+    // A queue's counters restart at zero when its leadership moves away and returns.
+    now.checked_sub(before).unwrap_or(now) as f32 / seconds
 }
 
 /// Returns this process's CPU time in user and kernel mode: fields 14 and 15 of proc_pid_stat(5).

@@ -5,7 +5,7 @@
 //! backlog stays visible.
 //!
 //! Cost: 471 samples. A summary has at most [`BUSIEST`](super::BUSIEST) queues and as many virtual
-//! hosts, so all summaries together take about 8 MB in a cluster that is that busy.
+//! hosts, so all summaries together take about 9 MB in a cluster that is that busy.
 
 use super::{HistorySample, HistorySeries, NodeMetrics, PERIOD, QueueMetrics, TopObjects};
 use std::collections::{BTreeSet, VecDeque};
@@ -152,6 +152,7 @@ fn merge(all: impl Iterator<Item = QueueMetrics>) -> QueueMetrics {
         merged.deliver += metrics.deliver;
         merged.ack += metrics.ack;
         merged.redeliver += metrics.redeliver;
+        merged.outcomes = std::array::from_fn(|at| merged.outcomes[at] + metrics.outcomes[at]);
         merged.ready = merged.ready.max(metrics.ready);
         merged.unacked = merged.unacked.max(metrics.unacked);
         merged.consumers = metrics.consumers;
@@ -160,6 +161,7 @@ fn merge(all: impl Iterator<Item = QueueMetrics>) -> QueueMetrics {
     merged.deliver /= count.max(1.0);
     merged.ack /= count.max(1.0);
     merged.redeliver /= count.max(1.0);
+    merged.outcomes = merged.outcomes.map(|sum| sum / count.max(1.0));
     merged
 }
 

@@ -2,6 +2,7 @@
 //! queues, because each leader has the totals of its idle ones ready.
 
 use crate::admin::Admin;
+use crate::stats::meter::add_stats;
 use crate::stats::queue_rows::{GroupReport, QueueStatsEntry, QueueStatsReport};
 use crate::stats::queue_totals::{MessageTotals, NodeQueueTotals};
 use crate::worker::queue_reports;
@@ -69,6 +70,14 @@ impl Admin {
             report.led_shards.extend(group.led_shard());
             report.totals.push((group.shard, totals));
         }
+        // Like unreplicated queues, these counters belong to the node and to no shard.
+        let mut outcomes = MessageTotals::default();
+        for (vhost, stats) in self.local_vhost_outcomes() {
+            if vhosts.contains(&vhost) {
+                add_stats(&mut outcomes.stats, &stats);
+            }
+        }
+        report.totals.push((None, outcomes));
         report
     }
 

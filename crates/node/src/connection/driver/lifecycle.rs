@@ -245,9 +245,13 @@ impl Lifecycle {
     pub(crate) fn report_counts(&mut self, counts: MessageCounts, now: Instant) -> bool {
         let before = std::mem::replace(&mut self.reported_counts, counts);
         if counts != before {
-            self.handles
-                .counters
-                .count_messages(self.profile.protocol, counts - before, now);
+            let vhost = self.registration.as_ref().map(Registration::vhost);
+            self.handles.counters.count_messages(
+                self.profile.protocol,
+                vhost,
+                counts - before,
+                now,
+            );
         }
         counts != before
     }

@@ -48,6 +48,10 @@ impl Registration {
         }
     }
 
+    pub(crate) fn vhost(&self) -> &str {
+        &self.entry.info.vhost
+    }
+
     /// Reports the bytes received and sent since the connection was accepted.
     pub(crate) fn report_bytes(&mut self, bytes: (u64, u64)) {
         let before = std::mem::replace(&mut self.bytes, bytes);
