@@ -119,6 +119,12 @@ def test_restriction_in_erlang_format_is_refused(tmp_path: Path, name: str) -> N
     assert f"{name}: auth_mechanisms.1 cannot be converted" in node_with(tmp_path, files).run("--check", status=78).stderr
 
 
+def test_env_file_with_computed_code_is_refused_unless_skipped(tmp_path: Path) -> None:
+    files = {"rabbitmq-env.conf": 'eval "$(print-settings)"'}
+    assert "RABBITMQ_CONF_ENV_FILE=/dev/null" in node_with(tmp_path, files).run("--check", status=78).stderr
+    node_with(tmp_path, files, RABBITMQ_CONF_ENV_FILE="/dev/null").run("--check")
+
+
 def test_env_file_and_relative_disk_limit_apply(tmp_path: Path) -> None:
     files = {"rabbitmq-env.conf": "DEFAULT_USER=shop\nRABBITMQ_DEFAULT_PASS='a b'\nMNESIA_BASE=/elsewhere", "rabbitmq.conf": "disk_free_limit.relative = 0.01"}
     with node_with(tmp_path, files, WARREN_LIMITS_MEMORY_WATERMARK="0.1") as node:

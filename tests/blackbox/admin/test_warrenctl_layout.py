@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import tomllib
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, Iterator
 
 import pytest
@@ -78,6 +80,7 @@ def test_ring_show_lists_each_shard(cluster: Cluster, vhost: str, eventually: Ca
     eventually(lambda: all(row[1] == "degraded" and row[2] != "node3" and "node3(down)" in row[3] for row in shards()), "every shard lacks node3")
     status = warrenctl(cluster[1], "cluster", "status").stdout
     assert status.startswith("DEGRADED: ") and "`warrenctl cluster forget node3`" in status
+    assert "same name and an empty data directory" in " ".join(status.split())
 
 
 def test_join_names_the_command_that_says_what_it_does(cluster: Cluster) -> None:
@@ -85,6 +88,54 @@ def test_join_names_the_command_that_says_what_it_does(cluster: Cluster) -> None
     old = warrenctl(cluster[1], "cluster", "join", "node9", "--address", "127.0.0.1:9")
     assert 'name = "node9"' in new.stdout and old.stdout == new.stdout
     assert "cluster prepare-join" in old.stderr and "cluster prepare-join" not in new.stderr
+
+
+def test_prepare_join_omits_default_settings(cluster: Cluster) -> None:
+    view = cluster[1].get("cluster").json
+    assert view["shared_settings"] == {"cluster.name": "admin"}
+    assert cluster[1].get("overview").json["product_version"] in [member.get("version") for member in view["members"]]
+
+
+def test_prepare_join_copies_shared_settings(new_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch) -> None:
+    shared = {
+        ("authorization", "open_event_exchange"): True, ("authorization", "queue_write_checks"): True,
+        ("cluster", "grace_period_ms"): 20_000, ("cluster", "keep_non_durable_exchanges"): True, ("cluster", "name"): "configured",
+        ("cluster", "restore_replicas_after_s"): 0, ("cluster", "round_trip_max_ms"): 60, ("cluster", "shards"): 1,
+        ("default", "event_vhost"): "events", ("default", "vhost"): "shop",
+        ("limits", "default_queue_type"): "quorum", ("links", "max_per_vhost"): 7,
+    }
+    own = new_cluster(1)
+    try:
+        with monkeypatch.context() as patch:
+            for (section, key), value in shared.items():
+                patch.setenv(f"WARREN_{section}_{key}".upper(), str(value).lower())
+            own.start()
+        assert own[1].put("cluster-name", {"name": "displayed"}) < 300
+        written = tomllib.loads(warrenctl(own[1], "cluster", "prepare-join", "node9", "--address", "127.0.0.1:9").stdout)
+    finally:
+        own.stop()
+    assert {(section, key): written.get(section, {}).get(key) for section, key in shared} == shared
+
+
+def test_history_warns_that_capital_m_means_minutes(cluster: Cluster) -> None:
+    for option, age, warns in (("--since", "1M", True), ("--until", "1M", True), ("--since", "1m", False)):
+        assert ("minutes, not months" in warrenctl(cluster[1], "routing", "history", option, age).stderr) == warns
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize("kind", ["quorum", "stream"])
+def test_doctor_does_not_call_restored_queue_growing(cluster: Cluster, vhost: str, tmp_path: Path, kind: str) -> None:
+    channel = cluster[1].connect(vhost=vhost).channel()
+    channel.confirm_delivery()
+    channel.queue_declare("saved", durable=True, arguments={"x-queue-type": kind})
+    for _ in range(100):
+        channel.basic_publish("", "saved", b"")
+    warrenctl(cluster[1], "backup", "create", tmp_path / "backup", "--vhost", vhost)
+    warrenctl(cluster[1], "backup", "restore", tmp_path / "backup", "--vhost", vhost, "--queue", "saved", "--as", "restored", "--yes")
+    findings = json.loads(warrenctl(cluster[1], "doctor", "-p", vhost, "-o", "json", status=None).stdout)["findings"]
+    assert [finding for finding in findings if finding.get("queue") == "restored"] == []
+    queue = cluster[1].get(f"queues/{vhost}/restored").json
+    assert (queue["messages"], queue.get("message_stats", {}).get("publish", 0)) == (100, 0)
 
 
 def test_doctor_reports_backlog_and_redelivery_loop(cluster: Cluster, vhost: str, eventually: Callable[..., Any]) -> None:

@@ -250,6 +250,12 @@ def test_ages_and_expiration_take_units(node, queue):
     assert row["properties"]["expiration"] == "3600000"
 
 
+def test_plain_max_age_is_in_seconds(node):
+    warrenctl(node, "stream", "declare", "hourly", "--set", "max-age=3600")
+    assert json.loads(warrenctl(node, "queue", "show", "hourly", "-o", "json").stdout)["arguments"]["x-max-age"] == "3600s"
+    warrenctl(node, "stream", "delete", "hourly", "--yes")
+
+
 def test_stream_commands_declare_and_delete_only_streams(node, ch, queue):
     warrenctl(node, "stream", "declare", "audit", "--argument", "x-max-age=7D", "--set", "max-length-bytes=2MB")
     shown = json.loads(warrenctl(node, "queue", "show", "audit", "-o", "json").stdout)
