@@ -107,6 +107,9 @@ pub trait Host: Send + Sync {
     /// node cannot spare one.
     fn reserve_socket(&self, authority: &Authority) -> Option<Box<dyn Send>>;
 
+    /// Returns a [`crate::DRAIN_TICKET`] for the link with this short id, whose source is on `node`.
+    fn issue_drain_ticket(&self, link: u32, node: NodeId) -> Option<String>;
+
     /// Opens an AMQP connection to this node that accepts the EXTERNAL mechanism and has the
     /// rights of `authority` at one end of a link.
     ///

@@ -60,5 +60,5 @@ pub use supervisor::Supervisor;
 
 /// The client property `product` of a link's connections, by which Warren nodes recognize them.
 pub const PRODUCT: &str = "Warren";
-/// The client property `CLUSTER_ID/NODE_ID` of a link that empties an in-memory queue of that node.
-pub const DRAINED_NODE: &str = "warren_drained_node";
+/// The client property with which a link proves that it empties an in-memory queue of some node.
+pub const DRAIN_TICKET: &str = "warren_drain_ticket";

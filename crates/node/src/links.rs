@@ -138,6 +138,11 @@ impl Host for LinkHost {
         Some(Box::new(sockets.admit_link(authority.is_limited)?))
     }
 
+    fn issue_drain_ticket(&self, link: u32, node: NodeId) -> Option<String> {
+        let ticket = self.connections.access.issue_drain_ticket(link, node)?;
+        Some(ticket.encode())
+    }
+
     fn connect_locally(
         &self,
         authority: &Authority,

@@ -73,7 +73,8 @@ impl ResolveSource {
                 name,
             ),
             Some(Address::ExchangeV1 { name, key }) if !name.is_empty() => {
-                Self::subscription(name, key.unwrap_or_default(), link, host)
+                let key = key.unwrap_or_default();
+                Self::subscription(name, key, terminus.is_durable, link, host)
             }
             None | Some(Address::Exchange { .. } | Address::ExchangeV1 { .. }) => {
                 let description = "invalid source address: expected /queues/QUEUE";
@@ -135,16 +136,21 @@ impl ResolveSource {
         })
     }
 
-    /// Consumes from a new queue that is bound to `exchange`.
+    /// Consumes from a new queue that is bound to `exchange`. A durable source's backlog is on disk.
     fn subscription(
         exchange: String,
         key: String,
+        is_durable: bool,
         link: LinkContext<'_>,
         host: &mut impl Host,
     ) -> Self {
         let name = format!("amq.gen-{}", host.unique_name_suffix());
         let mut declaration = link.own_queue(&name, host);
         declaration.command.auto_delete = true;
+        if is_durable {
+            let mut arguments = warren_protocol::OwnedTable::new();
+            declaration.command.arguments = arguments.put("x-queue-mode", "lazy").to_bytes();
+        }
         let binding = Binding {
             vhost: link.vhost.to_owned(),
             source: exchange.clone(),

@@ -129,8 +129,8 @@ impl Connection {
             ("version", env!("CARGO_PKG_VERSION")),
             ("connection_name", name),
         ];
-        let drained_node = uri.drained_node.as_deref();
-        properties.extend(drained_node.map(|id| (crate::DRAINED_NODE, id)));
+        let drain_ticket = uri.drain_ticket.as_deref();
+        properties.extend(drain_ticket.map(|ticket| (crate::DRAIN_TICKET, ticket)));
         if uri.address.is_none() {
             self.is_local = true;
             self.keep_bodies();

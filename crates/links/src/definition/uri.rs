@@ -92,8 +92,8 @@ pub struct Uri {
     /// Only a definition's keys can set this and the protocol, not the text of a URI.
     pub(crate) routing: LocalRouting,
     pub(crate) protocol: Protocol,
-    /// See [`crate::DRAINED_NODE`]. Set for each connection to a destination.
-    pub(crate) drained_node: Option<String>,
+    /// See [`crate::DRAIN_TICKET`]. Set for each connection to a destination.
+    pub(crate) drain_ticket: Option<String>,
 }
 
 /// The network address of a broker.
@@ -153,7 +153,7 @@ impl Uri {
             options: query.options,
             has_login: authority.contains('@'),
             routing: LocalRouting::default(),
-            drained_node: None,
+            drain_ticket: None,
             protocol: Protocol::default(),
         })
     }

@@ -267,15 +267,19 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         connected_source: Option<&Connection>,
     ) -> impl Future<Output = Result<Connection, Failure>> + Send + use<'a, T> {
         let (task, (name, [source, mut uri])) = (self.task, self.pick_uris());
-        if source.address.is_none() || connected_source.is_some_and(|end| task.is_own_cluster(end))
-        {
-            let (_, cluster) = task.host.announced_identity();
-            let node = self.node_with_backlog(&source, &uri);
-            uri.drained_node = node.map(|node| format!("{cluster}/{}", node.0));
-        }
+        let is_own_source = source.address.is_none()
+            || connected_source.is_some_and(|end| task.is_own_cluster(end));
+        let drained = self.node_with_backlog(&source).filter(|_| is_own_source);
         let (target, ack_mode) = (self.transfer.target(), self.transfer.options().ack_mode);
         async move {
             let mut destination = task.connect(End::Destination, &uri, &name).await?;
+            // Another broker must not see the ticket, and other links must not share its effect.
+            if let Some(node) = drained.filter(|_| task.is_own_cluster(&destination)) {
+                destination.close().await;
+                uri.drain_ticket = task.host.issue_drain_ticket(task.id.short(), node);
+                uri.options.shared_connection = None;
+                destination = task.connect(End::Destination, &uri, &name).await?;
+            }
             match target.prepare(&mut destination, ack_mode).await {
                 Ok(()) => Ok(destination),
                 Err(failure) => {
@@ -287,18 +291,10 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     }
 
     /// Returns the node that keeps the backlog of a source in this cluster, if that is in memory.
-    fn node_with_backlog(&self, source: &Uri, destination: &Uri) -> Option<NodeId> {
-        let is_local = source.address.is_none() && destination.address.is_none();
-        let (host, (_, vhost)) = (&self.task.host, self.task.endpoint(source));
-        let Some((queue, _)) = self.transfer.source_queue() else {
-            // A shovel from an exchange has an exclusive queue, which is lazy unless both ends are local.
-            return (is_local && self.task.id.kind == crate::LinkKind::Shovel).then(|| host.node());
-        };
-        match host.table().queue(vhost, queue)?.place {
-            // The other links of a shared connection may have other sources.
-            QueueLocation::Node(node, _) => {
-                (is_local || destination.options.shared_connection.is_none()).then_some(node)
-            }
+    fn node_with_backlog(&self, source: &Uri) -> Option<NodeId> {
+        let ((queue, _), (_, vhost)) = (self.transfer.source_queue()?, self.task.endpoint(source));
+        match self.task.host.table().queue(vhost, queue)?.place {
+            QueueLocation::Node(node, _) => Some(node),
             QueueLocation::Shard(_) => None,
         }
     }
@@ -314,10 +310,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         let is_own_cluster = task.is_own_cluster(&destination);
         self.pump.turns = is_own_cluster.then(|| task.turns.clone());
         self.pump.destination = Some(destination);
-        (self.transfer).connected(
-            uris.each_ref().map(|uri| task.endpoint(uri)),
-            is_own_cluster,
-        );
+        (self.transfer).connected(uris.each_ref().map(|uri| task.endpoint(uri)));
     }
 
     /// Serves the ends that are connected, until `work` completes.

@@ -100,8 +100,8 @@ trait Transfer: Send + Sync {
     /// Returns the object that the link publishes to.
     fn target(&self) -> Target;
 
-    /// Receives the URIs in use whenever an end has connected, and whether the destination is this cluster.
-    fn connected(&mut self, _ends: [Endpoint<'_>; 2], _is_own_cluster: bool) {}
+    /// Receives the URIs in use whenever an end has connected.
+    fn connected(&mut self, _ends: [Endpoint<'_>; 2]) {}
 
     /// Declares the link's objects at the source, and starts consuming.
     fn prepare(

@@ -58,7 +58,6 @@ pub(super) async fn run(task: &Task, shovel: &Shovel) {
             tag => tag.to_owned(),
         },
         consumer_arguments: Vec::new(),
-        is_blocked_by_own_alarms: false,
         forward_entry: OwnedTable::new(),
         deadline: shovel.lifetime.map(|lifetime| Instant::now() + lifetime),
         stored,
@@ -111,8 +110,6 @@ struct ShovelTransfer<'a> {
     queue: String,
     tag: String,
     consumer_arguments: Vec<u8>,
-    /// Whether a memory alarm of this cluster stops the shovel, even one that it would relieve.
-    is_blocked_by_own_alarms: bool,
     forward_entry: OwnedTable,
     deadline: Option<Instant>,
     /// The remaining count that was last proposed.
@@ -148,9 +145,7 @@ impl ShovelTransfer<'_> {
             // The broker creates the temporary queue.
             Source::Exchange { .. } if source.is_amqp10() => Ok(0),
             Source::Exchange { name, key } => {
-                // A backlog in memory could raise an alarm that only this shovel can end.
-                let is_lazy = self.is_blocked_by_own_alarms && self.task.is_own_cluster(source);
-                self.queue = temporary_queue::declare(source, is_lazy).await?;
+                self.queue = temporary_queue::declare(source).await?;
                 let bind = QueueBind {
                     queue: short(&self.queue),
                     exchange: short(name),
@@ -262,9 +257,7 @@ impl Transfer for ShovelTransfer<'_> {
         Target::Shovel(self.shovel.destination.clone())
     }
 
-    fn connected(&mut self, ends: [Endpoint<'_>; 2], is_own_cluster: bool) {
-        self.is_blocked_by_own_alarms =
-            is_own_cluster && ends.iter().any(|(uri, _)| uri.address.is_some());
+    fn connected(&mut self, ends: [Endpoint<'_>; 2]) {
         self.forward_entry = self.describe(ends);
     }
 

@@ -14,9 +14,10 @@ use warren_protocol::{Method, OwnedTable, PRECONDITION_FAILED, QueueDeclare, Val
 const TIMEOUT_MS: i64 = 365 * 24 * 60 * 60 * 1000;
 
 /// Declares the queue, and returns its name.
-pub(super) async fn declare(source: &mut Connection, is_lazy: bool) -> Result<String, Failure> {
+pub(super) async fn declare(source: &mut Connection) -> Result<String, Failure> {
     let mut arguments = OwnedTable::new();
-    if is_lazy {
+    // A backlog in memory could raise an alarm that only this shovel can end.
+    if source.is_warren() {
         arguments.put("x-queue-mode", "lazy");
     }
     let arguments = arguments.to_bytes();

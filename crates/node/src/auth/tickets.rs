@@ -26,6 +26,9 @@ use warren_model::{FeatureLevel, NodeId};
 
 /// Maximum tickets per user on one node. Issuing another evicts the one that expires first.
 const TICKETS_PER_USER_MAX: usize = 64;
+/// The user in a link's ticket. No login has this name, which has a colon and is not UTF-8.
+const DRAIN_USER: &[u8] = b":\xff";
+const DRAIN_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A secret that a client presents instead of a password.
 #[derive(Clone)]
@@ -216,6 +219,19 @@ impl AccessControl {
         timeout: Duration,
     ) -> Result<(), TicketError> {
         self.request_stub(ticket, true, timeout).await.map(drop)
+    }
+
+    /// Issues a [`warren_links::DRAIN_TICKET`] to a link that empties a queue of `node`.
+    pub(crate) fn issue_drain_ticket(&self, link: u32, node: NodeId) -> Option<Ticket> {
+        let owner = Principal::without_rights(&format!("(link {link})"));
+        (self.issue_ticket(&owner, DRAIN_USER, &node.0.to_be_bytes(), DRAIN_LIFETIME)).ok()
+    }
+
+    /// Returns the node in a link's ticket. It works once, because listings show client properties.
+    pub(crate) async fn redeem_drain_ticket(&self, ticket: &Ticket) -> Option<NodeId> {
+        let stub = self.request_stub(ticket, true, DRAIN_LIFETIME).await.ok()?;
+        let (_, node) = ticket.open(stub).filter(|(user, _)| user == DRAIN_USER)?;
+        Some(NodeId(u64::from_be_bytes(node.try_into().ok()?)))
     }
 
     async fn request_stub(

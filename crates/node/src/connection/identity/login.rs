@@ -163,7 +163,10 @@ impl ClientIdentity {
     }
 
     /// Runs `work` until it has a message for the inbox or the client disconnects.
-    fn spawn_for_inbox(&self, work: impl Future<Output = InboxMessage> + Send + 'static) {
+    pub(crate) fn spawn_for_inbox(
+        &self,
+        work: impl Future<Output = InboxMessage> + Send + 'static,
+    ) {
         let inbox = self.inbox.clone();
         tasks::spawn(async move {
             tokio::select! {

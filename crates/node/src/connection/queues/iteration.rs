@@ -2,19 +2,18 @@
 //! connection.
 
 use super::QueueClient;
+use crate::auth::tickets::Ticket;
 use crate::cluster::inbox::{DirectReply, InboxMessage};
 use crate::cluster::wire::ToSession;
 use crate::connection::driver::socket::ClientSocket;
 use crate::publish::{Publisher, replies};
 use tokio::time::Instant;
 use warren_host::{Consuming as _, QueueSession};
-use warren_model::NodeId;
 use warren_model::message::Message;
 use warren_protocol::{Table, Value};
 
 impl QueueClient {
-    /// Applies the client properties of a link. Only a local link or an administrator, who could also
-    /// change the watermark, may claim to relieve an alarm.
+    /// Applies the client properties of a link.
     pub(crate) fn recognize_link(&mut self, properties: &[u8]) {
         let properties = Table::parse(properties).unwrap_or_default();
         let text = |key: &str| match properties.get(key) {
@@ -22,14 +21,14 @@ impl QueueClient {
             _ => None,
         };
         self.credit_awaits_acks = text("product") == Some(warren_links::PRODUCT);
-        let (cluster, user) = (&self.handles.cluster, self.identity.principal());
-        if let Some((id, node)) =
-            text(warren_links::DRAINED_NODE).and_then(|id| id.rsplit_once('/'))
-            && id == cluster.identity().cluster_id
-            && (self.link_routing.is_some()
-                || user.is_administrator(&cluster.metadata().table().read()))
-        {
-            self.drained_node = node.parse().ok().map(NodeId);
+        if let Some(ticket) = text(warren_links::DRAIN_TICKET).and_then(Ticket::parse) {
+            let (access, drained) = (self.handles.access.clone(), self.drained_node.clone());
+            self.identity.spawn_for_inbox(async move {
+                if let Some(node) = access.redeem_drain_ticket(&ticket).await {
+                    drained.get_or_init(|| node);
+                }
+                InboxMessage::AlarmsChanged
+            });
         }
     }
 

@@ -48,7 +48,7 @@ use hashbrown::HashMap;
 use log::ClientLog;
 use retries::Retries;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -135,7 +135,7 @@ pub(super) struct QueueClient {
     /// own deliveries; see [`credit`].
     pub(super) credit_awaits_acks: bool,
     /// The node whose in-memory queue a trusted link empties into this session.
-    pub(super) drained_node: Option<NodeId>,
+    pub(super) drained_node: Arc<OnceLock<NodeId>>,
     replay_wait_since: Option<Instant>,
     pub(super) publisher: Publisher,
     /// Set if the client is a shovel or federation link of this node.
@@ -193,7 +193,7 @@ impl QueueClient {
             awaits_window: false,
             awaits_turn: false,
             credit_awaits_acks: false,
-            drained_node: None,
+            drained_node: Arc::default(),
             replay_wait_since: None,
             link_routing: None,
             transactions: Transactions::default(),

@@ -76,7 +76,7 @@ impl QueueClient {
         if alarms.is_active() {
             let may_finish = alarms.is_buffer_alarm() && publish.was_buffered;
             if !may_finish && (self.is_blocked_by_alarm() || self.multiplies_memory(publish)) {
-                self.awaits_turn |= self.drained_node.is_some();
+                self.awaits_turn |= self.drained_node.get().is_some();
                 return PublishStatus::Busy;
             }
             alarms.end_turn(self.id);
@@ -161,8 +161,7 @@ impl QueueClient {
     /// Returns whether this session's publishes take messages out of the memory of a node with an alarm.
     fn relieves_alarm(&self) -> bool {
         let alarms = &self.handles.alarms;
-        self.drained_node
-            .is_some_and(|node| alarms.is_low_on_memory(node))
+        (self.drained_node.get()).is_some_and(|node| alarms.is_low_on_memory(*node))
             && !alarms.low_on_any_node().disk
             && alarms.memory.alarm_threshold() > 0
     }
