@@ -62,3 +62,5 @@ pub use supervisor::Supervisor;
 pub const PRODUCT: &str = "Warren";
 /// The client property with which a link proves that it empties an in-memory queue of some node.
 pub const DRAIN_TICKET: &str = "warren_drain_ticket";
+/// The start of the name of the durable queue through which a shovel consumes from an exchange.
+pub const SHOVEL_QUEUE_PREFIX: &str = "shovel: ";

@@ -13,7 +13,7 @@
 use crate::definition::DefinitionError;
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
-use crate::run::{Allowance, Batches, DRAIN_TIMEOUT, PublishTurns, Stop, Task};
+use crate::run::{Allowance, Batches, DRAIN_TIMEOUT, PublishTurns, QueueCleanup, Stop, Task};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -85,10 +85,12 @@ impl Supervisor {
     pub async fn run(self: Arc<Self>) {
         let (mut plan, mut planned_version) = (Plan::default(), None);
         let (mut next_plan, mut last_leased) = (Instant::now(), Instant::now());
+        let mut cleanup = QueueCleanup::default();
         while !self.is_stopping.load(Ordering::Acquire) {
             let has_states = self.host.table().has_link_states();
             if !has_states && self.running.lock().is_empty() {
                 (plan, planned_version) = (Plan::default(), None);
+                cleanup.update(&self.host, &plan);
                 self.wake.notified().await;
                 continue;
             }
@@ -100,6 +102,7 @@ impl Supervisor {
                     let Some(new) = self.plan_while_leased(&mut last_leased).await else {
                         continue;
                     };
+                    cleanup.update(&self.host, &new);
                     let by_cost = PAUSE_PER_OBJECT * u32::try_from(new.cost).unwrap_or(u32::MAX);
                     next_plan = Instant::now() + by_cost.max(started.elapsed());
                     (plan, planned_version) = (new, version);

@@ -1,5 +1,6 @@
-//! The workload that publishes through a shovel. Each client has its own shovel from a durable queue
-//! or a stream to a durable queue. When the run stops, the destination must have every confirmed message.
+//! The workload that publishes through a shovel. Each client has its own shovel from a durable queue,
+//! a stream or an exchange to a durable queue. When the run stops, the destination must have every
+//! confirmed message.
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError, Event};
@@ -42,10 +43,12 @@ pub(crate) enum ShovelScenario {
     Policymaker,
     /// Both ends are AMQP 1.0 connections to any node.
     Amqp10,
+    /// The source is an exchange, whose messages must collect while no node runs the shovel.
+    ExchangeSource,
 }
 
 impl ShovelScenario {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Plain,
         Self::FullDestination,
         Self::KeptRoute,
@@ -54,6 +57,7 @@ impl ShovelScenario {
         Self::SharedConnection,
         Self::Policymaker,
         Self::Amqp10,
+        Self::ExchangeSource,
     ];
 
     fn uses_network(self) -> bool {
@@ -67,6 +71,7 @@ impl ShovelScenario {
             | Self::FullDestination
             | Self::KeptRoute
             | Self::StreamSource
+            | Self::ExchangeSource
             | Self::Policymaker => ("dest-queue", "1"),
             Self::SharedConnection => ("dest-queue", "0.1"),
             Self::Amqp10 => ("dest-address", "0.1"),
@@ -97,8 +102,13 @@ impl ShovelScenario {
         } else {
             ""
         };
+        let from = if self == Self::ExchangeSource {
+            r#""src-exchange": "amq.direct", "src-exchange-key""#
+        } else {
+            r#""src-queue""#
+        };
         format!(
-            r#"{{"src-uri": {uris}, "src-queue": "{source}", "dest-uri": {uris}, "{key}": "{destination}", "reconnect-delay": {delay}{route}}}"#
+            r#"{{"src-uri": {uris}, {from}: "{source}", "dest-uri": {uris}, "{key}": "{destination}", "reconnect-delay": {delay}{route}}}"#
         )
     }
 }
@@ -242,6 +252,7 @@ async fn start(
         ShovelScenario::Plain
         | ShovelScenario::SharedConnection
         | ShovelScenario::Policymaker
+        | ShovelScenario::ExchangeSource
         | ShovelScenario::Amqp10 => {}
         ShovelScenario::FullDestination | ShovelScenario::KeptRoute => {
             of_destination.put("x-max-length", 150_i64);
@@ -261,8 +272,8 @@ async fn start(
     }
     let action = OperatorAction::StartShovel(scenario);
     operate(&ctx.cluster, client.node(), source, action).await?;
-    // A shovel owes a stream only the messages that are published once it runs.
-    while scenario == ShovelScenario::StreamSource
+    // A shovel owes these sources only the messages that are published once it runs.
+    while [ShovelScenario::StreamSource, ShovelScenario::ExchangeSource].contains(&scenario)
         && !has_status(ctx, source, |status| status.phase == Phase::Running)
         && !ctx.oracle.is_stopping()
     {
@@ -317,6 +328,10 @@ async fn publish(
     confirmed: &mut BTreeSet<MessageId>,
 ) -> Result<(), ClientError> {
     client.confirm().await?;
+    let exchange = match ctx.shovel_scenario == ShovelScenario::ExchangeSource {
+        true => "amq.direct",
+        false => "",
+    };
     let mut next_change = ctx.oracle.now();
     while !ctx.oracle.is_stopping() {
         if ctx.shovel_scenario == ShovelScenario::FailingDestination
@@ -348,7 +363,7 @@ async fn publish(
             next_change = ctx.oracle.now() + Duration::from_millis(ctx.rng.random_range(200..4000));
         }
         if client.unconfirmed() < 20 {
-            client.publish("", source, false).await?;
+            client.publish(exchange, source, false).await?;
         }
         while let Some(event) = client.next_event(ctx.habits.think).await? {
             if let Event::Confirmed(ids, true) = event {

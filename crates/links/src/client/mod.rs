@@ -159,6 +159,11 @@ impl Connection {
         self.amqp10.is_some()
     }
 
+    /// Returns whether the broker has requests that declare, bind and delete queues.
+    pub(crate) fn manages_queues(&self) -> bool {
+        (self.amqp10.as_ref()).is_none_or(|adapter| adapter.follows_rabbitmq())
+    }
+
     /// Returns whether the broker has reported the queue's counts and type. AMQP 1.0 has no
     /// standard request for them.
     pub(crate) fn describes_queues(&self) -> bool {

@@ -60,7 +60,7 @@ pub enum Source {
         /// The arguments with which a missing queue is declared, or `None` if it is not declared.
         declare: Option<Vec<u8>>,
     },
-    /// An exchange, through an exclusive queue.
+    /// An exchange, through a queue that belongs to the shovel.
     Exchange {
         /// Name.
         name: String,

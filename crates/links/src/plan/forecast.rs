@@ -1,8 +1,9 @@
 //! Predicts which links a set of changes would stop or remove, for previews.
 
 use super::definitions::Definitions;
-use super::link::{Link, LinkId, LinkKind};
+use super::link::{self, Link, LinkId, LinkKind};
 use super::objects::Object;
+use super::shovel_queue::queue_name;
 use crate::host::Host;
 use std::collections::BTreeSet;
 use warren_model::Definition;
@@ -14,7 +15,7 @@ pub enum Fate {
     Unchanged,
     /// It is paused or restarted.
     Stopped,
-    /// It no longer exists.
+    /// It no longer exists, or gives up its queue at the source.
     Removed,
 }
 
@@ -81,8 +82,13 @@ impl Forecast {
             queue: queue.filter(|_| id.kind == LinkKind::Queue),
             can_federate: true,
         };
+        let own_queue = |found: &Link| match &found.definition {
+            Ok(link::Definition::Shovel(shovel)) => queue_name("", id, shovel),
+            Ok(link::Definition::Federated(_)) | Err(_) => None,
+        };
         match [&self.before, &self.after].map(|definitions| find(definitions, id, &object)) {
             [before, after] if before == after => Fate::Unchanged,
+            [Some(before), Some(after)] if own_queue(&before) != own_queue(&after) => Fate::Removed,
             [_, Some(_)] => Fate::Stopped,
             [_, None] => Fate::Removed,
         }

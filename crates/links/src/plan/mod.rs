@@ -16,6 +16,7 @@ mod definitions;
 mod forecast;
 mod link;
 mod objects;
+pub(crate) mod shovel_queue;
 #[cfg(test)]
 mod tests;
 

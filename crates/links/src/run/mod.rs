@@ -6,6 +6,7 @@ mod delivery_limit;
 mod destination;
 mod downstream_name;
 mod exchange;
+mod exchange_source;
 mod failure_store;
 mod halt;
 mod headers;
@@ -14,17 +15,18 @@ mod permissions;
 mod publish_turns;
 mod pump;
 mod queue;
+mod queue_cleanup;
 mod queue_room;
 mod shovel;
 mod stream_position;
 mod subscription;
-mod temporary_queue;
 mod throttle;
 mod upstream_queues;
 
 pub(crate) use held_bytes::Allowance;
 pub(crate) use publish_turns::PublishTurns;
 pub(crate) use pump::DRAIN_TIMEOUT;
+pub(crate) use queue_cleanup::QueueCleanup;
 pub(crate) use queue_room::Batches;
 
 use crate::authority::Authority;

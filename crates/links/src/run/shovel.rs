@@ -4,10 +4,11 @@
 //! After a crash, its successor may therefore move up to a second's worth of messages too many.
 
 use super::destination::Target;
+use super::exchange_source::{ExchangeSource, with_long_timeout};
 use super::pump::Pump;
 use super::stream_position::PositionTracker;
-use super::subscription::{Consumer, Retention, Subscription};
-use super::{Endpoint, Flow, Task, Transfer, destination, headers, temporary_queue};
+use super::subscription::{Consumer, Subscription};
+use super::{Endpoint, Flow, Task, Transfer, destination, headers};
 use crate::client::{Connection, amqp10, passive_queue, short};
 use crate::definition::TransferOptions;
 use crate::definition::amqp10::Protocol;
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use warren_client::{CHANNEL, Delivery, Message};
 use warren_model::Refusal;
 use warren_model::link::LinkAction;
-use warren_protocol::{OwnedTable, OwnedValue, QueueBind, Table};
+use warren_protocol::{OwnedTable, OwnedValue, Table};
 
 const TICK: Duration = Duration::from_secs(1);
 const FORWARD_HEADER: &str = "x-shovelled";
@@ -52,6 +53,7 @@ pub(super) async fn run(task: &Task, shovel: &Shovel) {
         shovel,
         exchange,
         key,
+        exchange_source: ExchangeSource::new(task, shovel),
         queue: String::new(),
         tag: match shovel.consumer_tag.as_str() {
             "" => format!("shovel-{}", task.id.name),
@@ -106,6 +108,7 @@ struct ShovelTransfer<'a> {
     /// The exchange and routing key that replace those of each message.
     exchange: Option<Bytes>,
     key: Option<Bytes>,
+    exchange_source: Option<ExchangeSource<'a>>,
     /// The queue that is being consumed.
     queue: String,
     tag: String,
@@ -134,7 +137,7 @@ impl ShovelTransfer<'_> {
         }))
     }
 
-    /// Declares the source, and returns its number of ready messages.
+    /// Declares a source queue, and returns its number of ready messages.
     async fn declare_source(&mut self, source: &mut Connection) -> Result<u32, Failure> {
         match &self.shovel.source {
             Source::Queue { name, declare } => {
@@ -142,18 +145,7 @@ impl ShovelTransfer<'_> {
                 let declare = destination::durable_queue(name, declare.as_deref());
                 Ok(source.ensure_queue(declare).await?.ready)
             }
-            // The broker creates the temporary queue.
-            Source::Exchange { .. } if source.is_amqp10() => Ok(0),
-            Source::Exchange { name, key } => {
-                self.queue = temporary_queue::declare(source).await?;
-                let bind = QueueBind {
-                    queue: short(&self.queue),
-                    exchange: short(name),
-                    routing_key: short(key),
-                    ..QueueBind::default()
-                };
-                source.call(CHANNEL, bind).await.map(|_| 0)
-            }
+            Source::Exchange { .. } => Ok(0),
         }
     }
 
@@ -294,7 +286,7 @@ impl Transfer for ShovelTransfer<'_> {
         };
         self.consumer_arguments = match shovel.source {
             Source::Exchange { .. } if source.is_warren() => {
-                temporary_queue::with_long_timeout(&shovel.consumer_arguments)
+                with_long_timeout(&shovel.consumer_arguments)
             }
             Source::Exchange { .. } | Source::Queue { .. } => shovel.consumer_arguments.clone(),
         };
@@ -305,18 +297,16 @@ impl Transfer for ShovelTransfer<'_> {
             prefetch,
             ack_mode: shovel.transfer.ack_mode,
         };
-        let subscription = match shovel.source {
-            Source::Queue { .. } => {
-                let origin = (endpoint, &shovel.source_uris);
-                (self.position.consume(source, origin, consumer, ready)).await?
-            }
-            Source::Exchange { .. } => Subscription {
-                retention: Retention::Lost,
-                own_queue: Some(self.queue.clone()),
-                is_exclusive: true,
-                ..consumer.start(source).await?
-            },
+        let subscription = if let Some(exchange) = &mut self.exchange_source {
+            // Boxed, because every shovel's task would otherwise have room for another connection.
+            Box::pin(exchange.consume(source, endpoint.0, consumer)).await?
+        } else {
+            let origin = (endpoint, &shovel.source_uris);
+            (self.position.consume(source, origin, consumer, ready)).await?
         };
+        if let Some(queue) = &subscription.own_queue {
+            self.queue.clone_from(queue);
+        }
         Ok(Subscription {
             quota,
             watched_queue: Some(self.queue.clone()),

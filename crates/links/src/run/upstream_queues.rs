@@ -203,7 +203,7 @@ impl UpstreamQueues {
     }
 }
 
-fn deletion(queue: ShortStr<'_>) -> QueueDelete<'_> {
+pub(super) fn deletion(queue: ShortStr<'_>) -> QueueDelete<'_> {
     QueueDelete {
         queue,
         ..QueueDelete::default()

@@ -445,12 +445,13 @@ impl Principal {
                 });
                 Verdict::from(text.is_some_and(|text| patterns.matches(access, text, name)))
             }
-            // A shovel consumes from an exchange through a temporary queue. A queue that a link's
+            // A shovel consumes from an exchange through its own queue. A queue that a link's
             // definition names is one of its requirements, and is checked without this exception.
             Rights::Link(link)
                 if link.end == End::Source
                     && kind == "queue"
-                    && name.starts_with(GENERATED_PREFIX) =>
+                    && (name.starts_with(GENERATED_PREFIX)
+                        || name.starts_with(warren_links::SHOVEL_QUEUE_PREFIX)) =>
             {
                 Verdict::Allowed
             }

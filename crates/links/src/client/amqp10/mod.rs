@@ -5,7 +5,7 @@
 //!
 //! | Method | AMQP 1.0 |
 //! |---|---|
-//! | `queue.declare` | A [`management`] request, if the broker has those |
+//! | `queue.declare`, `queue.bind`, `queue.delete` | A [`management`] request, if the broker has those |
 //! | `basic.qos`, `basic.consume`, `basic.cancel` | A [`receiver`] and its credit |
 //! | `basic.ack`, `basic.nack` | `accepted`, `released` |
 //! | `confirm.select` | A [`sender`] |
@@ -138,7 +138,7 @@ impl Adapter {
     }
 
     /// Returns whether the broker maps AMQP 1.0 to queues and exchanges as RabbitMQ 4 does.
-    fn follows_rabbitmq(&self) -> bool {
+    pub(super) fn follows_rabbitmq(&self) -> bool {
         self.client.broker().has_link_pairs && !self.property("cluster_name").is_empty()
     }
 

@@ -68,10 +68,7 @@ impl Adapter {
                 Request::Reply(Method::BasicQosOk)
             }
             Method::BasicConsume(consume) => Request::Consume(Consume {
-                address: self
-                    .address
-                    .clone()
-                    .unwrap_or_else(|| queue_address(&consume.queue.to_string())),
+                address: self.source_address(&consume.queue.to_string()),
                 tag: consume.consumer_tag.to_string(),
                 arguments: consume.arguments.as_bytes().to_vec(),
                 no_ack: consume.no_ack,
@@ -79,7 +76,15 @@ impl Adapter {
             Method::BasicCancel(_) => Request::Cancel,
             Method::QueueDeclare(declare) => Request::Manage {
                 queue: declare.queue.to_string(),
-                message: management::request(declare),
+                message: management::declare(declare),
+            },
+            Method::QueueBind(bind) => Request::Manage {
+                queue: bind.queue.to_string(),
+                message: management::bind(bind),
+            },
+            Method::QueueDelete(delete) => Request::Manage {
+                queue: delete.queue.to_string(),
+                message: management::delete(&delete.queue.to_string()),
             },
             Method::ChannelOpen => Request::Reply(Method::ChannelOpenOk),
             Method::ConfirmSelect(_) => Request::AttachSender,
@@ -211,6 +216,13 @@ impl Adapter {
             && self.terminus() != Some(Terminus::Opaque)
     }
 
+    /// A queue that the link has bound to an exchange replaces the address of that exchange.
+    fn source_address(&self, queue: &str) -> String {
+        let is_exchange = matches!(self.terminus(), Some(Terminus::Exchange { .. }));
+        let defined = (self.address.clone()).filter(|_| !is_exchange || queue.is_empty());
+        defined.unwrap_or_else(|| queue_address(queue))
+    }
+
     fn terminus(&self) -> Option<Terminus> {
         self.address.as_deref().map(Terminus::of)
     }
@@ -239,7 +251,8 @@ impl Adapter {
             return self.abort("the broker sent an unexpected response");
         };
         match management::parse_response(payload) {
-            Ok(info) => {
+            Ok(None) => self.reply(Method::QueueBindOk),
+            Ok(Some(info)) => {
                 self.is_stream = Some(info.is_stream);
                 self.delivery_limit = info.delivery_limit;
                 self.reply_with_counts(&queue, info.counts);

@@ -51,10 +51,12 @@ pub(in crate::api) async fn forecast(
         let forecast = forecasts
             .entry(id.vhost.clone())
             .or_insert_with(|| Forecast::new(host, &id.vhost, put, remove));
+        // A link's durable queue at its source outlasts a restart.
+        let outlasts_stop =
+            id.kind == LinkKind::Exchange || link.is_paused || backlog.lost_on_delete > 0;
         let deleted = match forecast.fate(host, id) {
             Fate::Unchanged => continue,
-            // The upstream queue outlasts a restart.
-            Fate::Stopped if backlog.lost_on_stop == 0 && id.kind == LinkKind::Exchange => continue,
+            Fate::Stopped if backlog.lost_on_stop == 0 && outlasts_stop => continue,
             Fate::Stopped => backlog.lost_on_stop,
             Fate::Removed => backlog.lost_on_delete,
         };
@@ -91,12 +93,12 @@ fn backlog_of(link: &Observed) -> Backlog {
         Err(_) => false,
     };
     let mut backlog = link.status.backlog;
-    backlog.is_lower_bound |= has_own_queue && !link.is_paused && link.status.since == 0;
-    // An upstream queue also fills while its link is halted or disconnected.
-    backlog.is_lower_bound |= link.id.kind == LinkKind::Exchange
-        && has_own_queue
-        && !link.is_paused
-        && link.status.phase != Phase::Running;
+    // The queue also fills while its link is not running. Deleting a paused upstream leaves its queues.
+    backlog.is_lower_bound |= has_own_queue
+        && match link.is_paused {
+            true => link.id.kind == LinkKind::Shovel,
+            false => link.status.phase != Phase::Running,
+        };
     backlog
 }
 

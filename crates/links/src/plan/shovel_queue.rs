@@ -1,0 +1,51 @@
+//! Names the durable queue of a shovel from an exchange. The name is a stored format: a release that
+//! changed it would abandon the queues of the previous one.
+
+use super::link::LinkId;
+use crate::definition::shovel::{Shovel, Source};
+use crate::definition::uri::Uri;
+use std::collections::BTreeSet;
+
+/// Returns the name, or `None` for a shovel from a queue. Each source has its own name,
+/// so a queue has one binding, and the cleanup of an old source never meets the current queue.
+pub(crate) fn queue_name(cluster_id: &str, id: &LinkId, shovel: &Shovel) -> Option<String> {
+    let Source::Exchange { name, key } = &shovel.source else {
+        return None;
+    };
+    // A local source does not depend on the cluster's id, which a restore from a backup changes.
+    let place = |uri: &Uri| {
+        let address = uri.address.as_ref();
+        let remote = address.map(|address| (cluster_id, address.host.clone(), address.port));
+        (remote, uri.vhost_or("/").to_owned())
+    };
+    let places: BTreeSet<_> = shovel.source_uris.iter().map(place).collect();
+    let identity = serde_json::json!([id.vhost, id.name, name, key, places]);
+    let hash = blake3::hash(identity.to_string().as_bytes()).to_hex();
+    let label = id.name[..id.name.floor_char_boundary(200)].replace(char::is_control, "");
+    let prefix = crate::SHOVEL_QUEUE_PREFIX;
+    Some(format!("{prefix}{label} {}", &hash[..24]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn name(cluster: &str, shovel: &str, uri: &str, key: &str) -> String {
+        let value = json!({"src-uri": uri, "src-exchange": "x", "src-exchange-key": key, "dest-uri": "amqp://"});
+        let id = LinkId::shovel("/", shovel);
+        queue_name(cluster, &id, &Shovel::parse(&value).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn queue_name_depends_on_the_source_but_not_on_the_login() {
+        let first = name("a", "s", "amqp://h", "k");
+        assert_eq!(first, name("a", "s", "amqp://u:p@h:5672/%2F", "k"));
+        assert_ne!(first, name("b", "s", "amqp://h", "k"));
+        assert_ne!(first, name("a", "s\n", "amqp://h", "k"));
+        assert_ne!(first, name("a", "s", "amqp://other", "k"));
+        assert_ne!(first, name("a", "s", "amqp://h", "other"));
+        assert_eq!(name("a", "s", "amqp://", ""), name("b", "s", "amqp://", ""));
+        assert!(name("a", &"é".repeat(300), "amqp://", "").len() <= 255);
+    }
+}

@@ -1,0 +1,195 @@
+//! The queue through which a shovel consumes from an exchange.
+//!
+//! The queue is durable, so it collects messages while the shovel is paused, disconnected or moving
+//! to another node. [`super::queue_cleanup`] deletes it. If the source does not permit that queue, the
+//! shovel uses a temporary one, which ends with its connection.
+//!
+//! The shovel leaves its deliveries unacknowledged while its destination is down, so it raises the
+//! consumer timeout. Warren lets a consumer override that, whereas RabbitMQ 4.2 reads it only from
+//! the queue.
+
+use super::destination::durable_queue;
+use super::subscription::{Consumer, Retention, Subscription};
+use super::upstream_queues::deletion;
+use super::{Task, headers};
+use crate::client::{CONSUMER_TIMEOUT, Connection, short, table};
+use crate::definition::shovel::{Shovel, Source};
+use crate::definition::uri::Uri;
+use crate::plan::shovel_queue::queue_name;
+use crate::status::{End, Failure};
+use warren_client::CHANNEL;
+use warren_protocol::{
+    ACCESS_REFUSED, Method, OwnedTable, PRECONDITION_FAILED, QueueBind, QueueDeclare, Value,
+};
+
+const DAY_MS: i64 = 24 * 60 * 60 * 1000;
+/// No value means "unlimited".
+const TIMEOUT_MS: i64 = 365 * DAY_MS;
+/// Removes a queue that no node was able to delete.
+const EXPIRES_MS: i64 = 7 * DAY_MS;
+
+pub(super) struct ExchangeSource<'a> {
+    task: &'a Task,
+    exchange: &'a str,
+    key: &'a str,
+    /// The name of the durable queue.
+    queue: String,
+    /// Whether that queue may have been declared without its binding.
+    needs_binding: bool,
+}
+
+impl<'a> ExchangeSource<'a> {
+    /// Returns `None` for a shovel from a queue.
+    pub(super) fn new(task: &'a Task, shovel: &'a Shovel) -> Option<Self> {
+        let Source::Exchange { name, key } = &shovel.source else {
+            return None;
+        };
+        Some(Self {
+            task,
+            exchange: name,
+            key,
+            queue: queue_name(&task.host.announced_identity().1, &task.id, shovel)?,
+            needs_binding: false,
+        })
+    }
+
+    /// Declares and binds a queue, and starts `consumer` on it. May replace the connection.
+    pub(super) async fn consume(
+        &mut self,
+        source: &mut Connection,
+        uri: &Uri,
+        consumer: Consumer<'_>,
+    ) -> Result<Subscription, Failure> {
+        if source.manages_queues() {
+            let refusal = match self.consume_durable(source, consumer).await {
+                Err(failure) if failure.reply_code == Some(ACCESS_REFUSED) => failure,
+                result => return result,
+            };
+            match source.usage.counts {
+                // The backlog waits until the permission returns.
+                Some(counts) if counts.ready > 0 => return Err(refusal),
+                Some(_) => {
+                    self.reconnect(source, uri).await?;
+                    // If this is refused too, the queue expires.
+                    let _ = source.call(CHANNEL, deletion(short(&self.queue))).await;
+                }
+                None => {}
+            }
+            self.reconnect(source, uri).await?;
+        }
+        let subscription = self.consume_temporary(source, consumer).await?;
+        tracing::warn!(
+            vhost = self.task.id.vhost,
+            name = self.task.id.name,
+            queue = self.queue,
+            "shovel uses a temporary queue, and loses messages when it disconnects; let its source's login configure, write and read the durable queue, then restart the shovel"
+        );
+        Ok(subscription)
+    }
+
+    async fn consume_durable(
+        &mut self,
+        source: &mut Connection,
+        consumer: Consumer<'_>,
+    ) -> Result<Subscription, Failure> {
+        let queue = self.queue.as_str();
+        if source.queue_counts(short(queue)).await?.is_none() {
+            let mut arguments = OwnedTable::new();
+            arguments
+                .put("x-internal-purpose", "shovel")
+                .put("x-queue-type", "classic")
+                .put("x-expires", EXPIRES_MS);
+            let arguments = arguments.to_bytes();
+            declare(source, durable_queue(queue, Some(&arguments))).await?;
+            self.needs_binding = true;
+        }
+        // An AMQP 1.0 connection skips requests during an alarm, so that it can still consume.
+        let reply = source.call(CHANNEL, self.binding(queue)).await?;
+        self.needs_binding &= Method::decode(&reply) != Ok(Method::QueueBindOk);
+        if self.needs_binding {
+            return Err(source.failure("failed to bind a queue: the broker accepts no requests"));
+        }
+        Ok(Subscription {
+            own_queue: Some(queue.to_owned()),
+            ..Consumer { queue, ..consumer }.start(source).await?
+        })
+    }
+
+    async fn consume_temporary(
+        &self,
+        source: &mut Connection,
+        consumer: Consumer<'_>,
+    ) -> Result<Subscription, Failure> {
+        let mut name = String::new();
+        // In AMQP 1.0, the broker creates the queue.
+        if !source.is_amqp10() {
+            let mut arguments = OwnedTable::new();
+            // A backlog in memory could raise an alarm that only this shovel can end.
+            if source.is_warren() {
+                arguments.put("x-queue-mode", "lazy");
+            }
+            let arguments = arguments.to_bytes();
+            let exclusive = QueueDeclare {
+                arguments: table(&arguments),
+                exclusive: true,
+                ..QueueDeclare::default()
+            };
+            name = declare(source, exclusive).await?;
+            source.call(CHANNEL, self.binding(&name)).await?;
+        }
+        let queue = name.as_str();
+        Ok(Subscription {
+            retention: Retention::Lost,
+            own_queue: Some(queue.to_owned()),
+            is_exclusive: true,
+            ..Consumer { queue, ..consumer }.start(source).await?
+        })
+    }
+
+    fn binding<'b>(&'b self, queue: &'b str) -> QueueBind<'b> {
+        QueueBind {
+            queue: short(queue),
+            exchange: short(self.exchange),
+            routing_key: short(self.key),
+            ..QueueBind::default()
+        }
+    }
+
+    /// Makes the source usable after a refusal, which ends a channel or an AMQP 1.0 session.
+    async fn reconnect(&self, source: &mut Connection, uri: &Uri) -> Result<(), Failure> {
+        // Closed first, because the login may be limited to one connection.
+        let closed = Connection::new(End::Source, Box::new(tokio::io::empty()), 0);
+        std::mem::replace(source, closed).close().await;
+        let name = format!("Shovel {}", self.task.id.name);
+        *source = self.task.connect(End::Source, uri, &name).await?;
+        Ok(())
+    }
+}
+
+/// Declares a queue, and returns its name.
+async fn declare(source: &mut Connection, queue: QueueDeclare<'_>) -> Result<String, Failure> {
+    if !source.is_warren() {
+        let extended = with_long_timeout(queue.arguments.as_bytes());
+        let arguments = table(&extended);
+        match source
+            .declare_queue(QueueDeclare { arguments, ..queue })
+            .await
+        {
+            // A broker may support the argument only on quorum queues.
+            Err(failure) if failure.reply_code == Some(PRECONDITION_FAILED) && source.is_open() => {
+                source.call(CHANNEL, Method::ChannelOpen).await?;
+            }
+            declared => return Ok(declared?.0),
+        }
+    }
+    Ok(source.declare_queue(queue).await?.0)
+}
+
+/// Adds the timeout to the arguments of a queue or a consumer, unless they have one.
+pub(super) fn with_long_timeout(arguments: &[u8]) -> Vec<u8> {
+    let mut extended = headers::copy_without(table(arguments), &[]);
+    if table(arguments).get(CONSUMER_TIMEOUT).is_none() {
+        extended.put_value(CONSUMER_TIMEOUT.as_bytes(), &Value::I64(TIMEOUT_MS));
+    }
+    extended.as_table().as_bytes().to_vec()
+}

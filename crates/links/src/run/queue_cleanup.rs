@@ -1,0 +1,134 @@
+//! Deletes the durable queue of a shovel from an exchange, once the shovel is gone or has another
+//! source.
+//!
+//! Every node's supervisor does this, because a paused shovel has no task, and the node of a running
+//! one may have failed. Cost: one short connection from each node for each deleted queue.
+
+use super::upstream_queues::deletion;
+use crate::authority::Authority;
+use crate::client::{Connection, short};
+use crate::definition::shovel::Shovel;
+use crate::host::Host;
+use crate::plan::shovel_queue::queue_name;
+use crate::plan::{Definition, LinkId, Plan};
+use crate::status::{End, Failure};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use warren_client::CHANNEL;
+
+/// Lets the shovel stop first. The delay doubles after each attempt, to 17 minutes in total.
+const FIRST_DELAY: Duration = Duration::from_millis(500);
+const ATTEMPTS: u32 = 11;
+/// Limits the memory for sources that cannot be reached.
+const DELETIONS_MAX: usize = 1024;
+
+#[derive(Default)]
+pub(crate) struct QueueCleanup {
+    queues: BTreeMap<String, ShovelQueue>,
+    deletions: JoinSet<()>,
+}
+
+impl QueueCleanup {
+    /// Records the queues of a new plan, and starts to delete those that no shovel needs any more.
+    pub(crate) fn update(&mut self, host: &Arc<dyn Host>, plan: &Plan) {
+        if plan.links.is_empty() && self.queues.is_empty() {
+            return;
+        }
+        let (_, cluster_id) = host.announced_identity();
+        // Nobody has authorized the connections of a definition that was never started.
+        for (id, link) in plan.links.iter().filter(|(_, link)| link.revision > 0) {
+            if let Ok(Definition::Shovel(shovel)) = &link.definition
+                && let Some(name) = queue_name(&cluster_id, id, shovel)
+            {
+                let queue = ShovelQueue {
+                    host: host.clone(),
+                    name: name.clone(),
+                    id: id.clone(),
+                    shovel: shovel.clone(),
+                    authority: link.authority.clone(),
+                };
+                self.queues.insert(name, queue);
+            }
+        }
+        while self.deletions.try_join_next().is_some() {}
+        for (_, queue) in self.queues.extract_if(.., |_, queue| !queue.is_needed()) {
+            if self.deletions.len() < DELETIONS_MAX {
+                self.deletions.spawn(queue.delete());
+            } else {
+                queue.warn("too many deletions are pending");
+            }
+        }
+    }
+}
+
+struct ShovelQueue {
+    host: Arc<dyn Host>,
+    name: String,
+    id: LinkId,
+    shovel: Arc<Shovel>,
+    authority: Arc<Authority>,
+}
+
+impl ShovelQueue {
+    /// Reads the table, because a plan can be outdated, and leaves out the links beyond a limit.
+    fn is_needed(&self) -> bool {
+        let (key, (_, cluster_id)) = (self.id.parameter(), self.host.announced_identity());
+        let text = self.host.table().parameter(&key).map(str::to_owned);
+        text.and_then(|text| Shovel::parse(&serde_json::from_str(&text).ok()?).ok())
+            .and_then(|shovel| queue_name(&cluster_id, &self.id, &shovel))
+            .is_some_and(|name| name == self.name)
+    }
+
+    async fn delete(self) {
+        for attempt in 0..ATTEMPTS {
+            sleep(FIRST_DELAY * 2_u32.pow(attempt)).await;
+            match Box::pin(self.connect_and_delete(attempt)).await {
+                Ok(()) => return,
+                Err(failure) if attempt + 1 == ATTEMPTS => self.warn(&failure.reason),
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn connect_and_delete(&self, attempt: u32) -> Result<(), Failure> {
+        let (host, uri) = (&*self.host, self.shovel.source_uris.pick(attempt.into()));
+        let (vhost, name) = (uri.vhost_or("/"), format!("Shovel {}", self.id.name));
+        if uri.address.is_none() && !host.table().vhost_exists(vhost) {
+            return Ok(());
+        }
+        let mut source =
+            Connection::open(host, &self.authority, End::Source, (uri, vhost), &name).await?;
+        let deleted = self.delete_at(&mut source).await;
+        source.close().await;
+        deleted
+    }
+
+    async fn delete_at(&self, source: &mut Connection) -> Result<(), Failure> {
+        let counts = source.queue_counts(short(&self.name)).await?;
+        // The shovel may have been set again, which only a node with a lease is sure to know.
+        if !self.host.has_lease() {
+            return Err(source.failure("this node has no lease"));
+        }
+        match counts.filter(|_| source.manages_queues() && !self.is_needed()) {
+            None => Ok(()),
+            Some(counts) if counts.consumers > 0 => Err(source.failure("the queue has a consumer")),
+            Some(_) if !source.describes_queues() => {
+                Err(source.failure("the broker accepts no requests"))
+            }
+            Some(_) => (source.call(CHANNEL, deletion(short(&self.name))).await).map(drop),
+        }
+    }
+
+    fn warn(&self, reason: &str) {
+        tracing::warn!(
+            vhost = self.id.vhost,
+            name = self.id.name,
+            queue = self.name,
+            reason,
+            "failed to delete a shovel's former queue; if the source has it, delete it there, or it collects messages until it expires"
+        );
+    }
+}
