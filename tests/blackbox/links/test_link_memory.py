@@ -3,9 +3,10 @@
 import time
 
 import pytest
-from launcher import TIMEOUT_S, Node
-from links import EVERYTHING, Site, amqp10_end, shovel, until
-from targets import eventually
+from amqp import Connection
+from launcher import TIMEOUT_S, Cluster, Node
+from links import EVERYTHING, FROM_FANOUT, TEMPORARY_QUEUES, Site, amqp10_end, shovel, until
+from targets import HOST, eventually
 
 #: 17 messages leave room in the pool for the unread deliveries of links, which count up to 1 MiB each.
 SIZE = 29 << 19
@@ -134,15 +135,15 @@ def test_link_is_throttled_after_its_unread_source_closes(tmp_path):
 
 
 @pytest.mark.suite("scenarios")
-@pytest.mark.parametrize(("source", "destination"), [("local_uri", "uri"), ("uri", "local_uri")])
-def test_backlog_of_an_exchange_shovel_does_not_block_it(tmp_path, source, destination):
+@pytest.mark.parametrize("rights", [EVERYTHING, TEMPORARY_QUEUES], ids=["durable", "temporary"])
+@pytest.mark.parametrize("protocol", FROM_FANOUT)
+def test_backlog_of_an_exchange_shovel_does_not_block_it(tmp_path, protocol, rights):
     count = 24
     with Node(tmp_path, {"limits.memory_watermark": "16MiB"}) as node:
         site = Site(node.api(), node.amqp)
         site.channel.queue_declare("q", arguments={"x-max-length": count, "x-overflow": "reject-publish"})
         site.fill("q", [b"full"] * count)
-        uris = getattr(site, source), getattr(site, destination)
-        site.put("shovel", "s", shovel(*uris, src_queue=None, src_exchange="amq.fanout", src_prefetch_count=1))
+        site.put("shovel", "s", shovel(site.uri_with(rights), site.uri, src_prefetch_count=1, **FROM_FANOUT[protocol]))
         site.await_shovel(state="running")
         for _ in range(count):
             assert site.channel.routed("amq.fanout", "", bytes(1 << 20))
@@ -151,20 +152,31 @@ def test_backlog_of_an_exchange_shovel_does_not_block_it(tmp_path, source, desti
 
 
 @pytest.mark.suite("scenarios")
-@pytest.mark.parametrize("keys", [{}, amqp10_end("dest", "/queues/q")], ids=["amqp091", "amqp10"])
-def test_only_an_administrators_link_relieves_an_alarm_over_the_network(tmp_path, keys):
-    with Node(tmp_path, {}) as node:
-        site = Site(node.api(), node.amqp)
+@pytest.mark.parametrize(("query", "keys"), [("", {}), ("?shared_connection=all", {}), ("", amqp10_end("dest", "/queues/q"))], ids=["amqp091", "shared", "amqp10"])
+def test_link_relieves_an_alarm_with_any_login_and_no_client_can_imitate_it(tmp_path, query, keys):
+    with Cluster(tmp_path, 2, {}, shards=1) as cluster:
+        cluster.settle()
+        site = Site(cluster.api(1), cluster.nodes[0].amqp)
         site.api.put("users", "app", body={"password": "p", "tags": ""})
         site.api.put("permissions", site.vhost, "app", body=EVERYTHING)
         site.channel.queue_declare("q")
-        site.channel.queue_declare("memory", durable=False)
-        site.fill("memory", [bytes(100 << 10)] * 300)
-        site.api.put("nodes", site.api.get("nodes")[0]["name"], "watermarks", body={"memory": {"bytes": 20 << 20}})
-        site.put("shovel", "s", shovel(site.uri, site.uri.replace("guest:guest", "app:p"), src_queue="memory", src_prefetch_count=1, **keys))
-        site.await_shovel(blocked_status="blocked", forwarded=0)
-        site.put("shovel", "s", shovel(site.uri, site.uri, src_queue="memory", **keys))
-        until(lambda: site.counts("q")[0] >= 300)
+        for queue in "memory", "ballast":
+            site.channel.queue_declare(queue, durable=False)
+        site.fill("memory", [bytes(100 << 10)] * 20)
+        site.fill("ballast", [bytes(100 << 10)] * 300)
+        site.api.put("nodes", site.api.get("queues", site.vhost, "memory")["node"], "watermarks", body={"memory": {"bytes": 20 << 20}})
+        # One of the destinations is not the node that runs the shovel.
+        for node, limit in zip(cluster.nodes, [10, None], strict=True):
+            until(lambda: not site.shovels())
+            destination = f"amqp://app:p@{HOST}:{node.amqp}/{site.vhost}{query}"
+            site.put("shovel", "s", shovel(site.uri, destination, src_queue="memory", src_delete_after=limit, **keys))
+        until(lambda: site.counts("q")[0] == 20)
+        [properties] = [row["client_properties"] for row in site.api.get("connections") if "warren_drain_ticket" in row["client_properties"]]
+        imitator = Connection((HOST, site.port), properties=properties | {"capabilities": {"connection.blocked": True}}, vhost=site.vhost)
+        imitator.channel().publish("", "q")
+        imitator.wait(0, "connection.blocked")
+        assert site.counts("q")[0] == 20
+        imitator.drop()
 
 
 @pytest.mark.suite("scenarios")
@@ -177,9 +189,7 @@ def test_stalled_exchange_shovels_outlast_frozen_consumers(tmp_path):
         site, others = Site(node.api(), node.amqp), Site(node.api(), node.amqp)
         stall_links(others, 18, 1)
         until(lambda: [link.get("pending") for link in others.shovels()] == [1] * 18)
-        site.api.put("users", "app", body={"password": "p", "tags": ""})
-        site.api.put("permissions", site.vhost, "app", body=EVERYTHING)
-        uri = site.uri.replace("guest:guest", "app:p")
+        uri = site.uri_with(TEMPORARY_QUEUES)
         sources = {"amqp091": (uri, exchange), "amqp10": (uri, amqp10_end("src", "/exchange/amq.fanout/k")), "local": (site.local_uri, exchange)}
         site.api.put("policies", site.vhost, "full", body={"pattern": "^to-", "definition": {"max-length": 0, "overflow": "reject-publish"}})
         for name, (source, keys) in sources.items():

@@ -13,6 +13,8 @@ from launcher import TIMEOUT_S
 from targets import HOST, Api, eventually
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
+#: Permits the predeclared exchanges, and queues that the broker names.
+TEMPORARY_QUEUES = dict.fromkeys(EVERYTHING, r"^amq\.")
 
 
 def until(check: Callable[[], Any]) -> Any:
@@ -36,6 +38,10 @@ def amqp10_end(end: str, address: str) -> dict[str, Any]:
     return {f"{end}-protocol": "amqp10", f"{end}-address": address, f"{end}-queue": None}
 
 
+#: The keys for `shovel` that make `amq.fanout` the source, by protocol.
+FROM_FANOUT = {"amqp091": {"src_queue": None, "src_exchange": "amq.fanout"}, "amqp10": amqp10_end("src", "/exchange/amq.fanout/k")}
+
+
 def rich_message(body: bytes) -> Message:
     """Returns a message that a conversion to AMQP 0-9-1 would change in every section."""
     properties = {"message_id": Ulong(7), "correlation_id": b"\1\2", "subject": "created", "creation_time": Timestamp(1125), "group_sequence": 3}
@@ -54,6 +60,12 @@ class Site:
         self.uri = f"amqp://guest:guest@{HOST}:{port}/{self.vhost}"
         self.connections: list[Connection | Client] = []
         self.channel = self.open_channel()
+
+    def uri_with(self, rights: dict[str, str]) -> str:
+        """Returns the URI of a user who has no tags and these permissions."""
+        self.api.put("users", "limited", body={"password": "p", "tags": ""})
+        self.api.put("permissions", self.vhost, "limited", body=rights)
+        return self.uri.replace("guest:guest", "limited:p")
 
     def open_channel(self) -> Channel:
         self.connections.append(Connection((HOST, self.port), vhost=self.vhost, timeout=TIMEOUT_S))
