@@ -128,6 +128,9 @@ def test_shovel_from_exchange_needs_no_rights_on_its_temporary_queue(site):
     start(site.maker, site, {"src-queue": None, "src-exchange": "amq.fanout"})
     until(lambda: site.channel.routed("amq.fanout", "", b"x", properties={"user_id": "guest"}))
     assert site.take("b", 1)[0].properties["user_id"] == "guest"
+    [queue] = [name for name in site.names("queues") if name.startswith("shovel: ")]
+    with pytest.raises(ApiError, match="shovel: "):
+        start(site.maker, site, {"src-queue": queue, "src-predeclared": True})
 
 
 def test_user_id_from_another_broker_needs_the_impersonator_tag(site):

@@ -13,9 +13,12 @@ import pytest
 from launcher import Node
 from links import (
     EVERYTHING,
+    FROM_FANOUT,
     Site,
     amqp10_end,
+    check_exchange_shovel_keeps_backlog,
     check_exchange_shovel_outlasts_timeout,
+    check_exchange_shovel_without_rights,
     check_halt_keeps_messages,
     check_shovel_from_stream,
     check_upstream_edit,
@@ -135,6 +138,32 @@ def test_exchange_shovel_outlasts_the_consumer_timeout(new_site, protocol):
     keys = amqp10_end("src", "/exchange/amq.fanout/k") if protocol == "amqp10" else {"src_queue": None, "src_exchange": "amq.fanout"}
     uri = source.local_uri if protocol == "local" else source.uri
     check_exchange_shovel_outlasts_timeout(source, destination, shovel(uri, destination.local_uri, **keys))
+
+
+@pytest.mark.parametrize("protocol", FROM_FANOUT)
+def test_exchange_shovel_keeps_its_backlog(new_site, protocol):
+    source, destination = new_site(), new_site()
+    check_exchange_shovel_keeps_backlog(source, destination, shovel(source.uri, destination.local_uri, **FROM_FANOUT[protocol]))
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize("missing", EVERYTHING)
+@pytest.mark.parametrize("protocol", FROM_FANOUT)
+def test_exchange_shovel_falls_back_to_a_temporary_queue(new_site, protocol, missing):
+    check_exchange_shovel_without_rights(new_site(), new_site(), protocol, missing)
+
+
+@pytest.mark.suite("scenarios")
+def test_exchange_shovel_leaves_no_queue_after_a_new_source_or_its_limit(new_site):
+    source, destination = new_site(), new_site()
+    value = shovel(source.local_uri, destination.local_uri, src_queue=None, src_exchange="amq.direct", src_delete_after=1)
+    destination.put("shovel", "s", value)
+    [first] = until(lambda: source.names("queues"))
+    destination.put("shovel", "s", value | {"src-exchange-key": "new"})
+    until(lambda: first not in source.names("queues"))
+    until(lambda: source.channel.routed("amq.direct", "new", b"x"))
+    assert destination.take_bodies("q", 1) == [b"x"]
+    until(lambda: not source.names("queues"))
 
 
 def test_held_messages_are_forwarded_although_the_source_has_dropped_them(new_site):

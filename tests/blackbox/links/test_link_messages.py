@@ -8,7 +8,7 @@ from amqp import Closed, Connection
 from launcher import Node
 from links import (
     EVERYTHING,
-    Site,
+    TEMPORARY_QUEUES, Site,
     amqp10_end,
     check_amqp10_queue_federation,
     check_amqp10_shovel,
@@ -252,19 +252,22 @@ def await_backlog(site, on_stop, on_delete):
     until(lambda: [(row["lost_on_stop"], row["lost_on_delete"]) for row in site.api.get("link-backlogs", site.vhost)] == [(on_stop, on_delete)])
 
 
-def test_commands_count_the_messages_that_a_shovel_would_discard(tmp_path, server, source):
+@pytest.mark.parametrize("is_temporary", [False, True], ids=["durable", "temporary"])
+def test_commands_count_the_messages_that_a_shovel_would_discard(tmp_path, server, source, is_temporary):
+    uri = source.uri_with(TEMPORARY_QUEUES) if is_temporary else source.uri
     source.channel.queue_declare("q", arguments=FULL)
-    source.put("shovel", "s", shovel(source.uri, source.local_uri, src_queue=None, src_exchange="amq.fanout", src_prefetch_count=5))
+    source.put("shovel", "s", shovel(uri, source.local_uri, src_queue=None, src_exchange="amq.fanout", src_prefetch_count=5))
     source.await_shovel(state="running")
     for body in numbered(0, 21):
         assert source.channel.routed("amq.fanout", "", body)
-    await_backlog(source, 20, 20)
+    await_backlog(source, 20 if is_temporary else 0, 20)
     changed = {"component": "shovel", "vhost": source.vhost, "name": "s", "value": shovel(source.uri, source.uri)}
     file = tmp_path / "definitions.json"
     file.write_text(json.dumps({"parameters": [changed]}))
     assert "loses 20 of 20" in warrenctl(server, "definitions", "import", str(file), "--dry-run").stdout
     for command, status in [(["pause", "s", "--dry-run"], 0), (["delete", "s"], 64), (["declare", "s", "{}"], 65), (["pause", "s"], 0)]:
-        assert "would discard 20 messages" in warrenctl(server, "shovel", *command, "--vhost", source.vhost, status=status).stderr
+        warnings = warrenctl(server, "shovel", *command, "--vhost", source.vhost, status=status).stderr
+        assert ("would discard 20 messages" in warnings) == (is_temporary or command[0] == "delete")
     source.await_shovel(state="paused")
 
 

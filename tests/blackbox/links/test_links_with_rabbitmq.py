@@ -5,12 +5,15 @@ from __future__ import annotations
 import pytest
 from launcher import Node
 from links import (
+    FROM_FANOUT,
     Site,
     amqp10_end,
     check_amqp10_queue_federation,
     check_amqp10_shovel,
     check_exchange_federation,
+    check_exchange_shovel_keeps_backlog,
     check_exchange_shovel_outlasts_timeout,
+    check_exchange_shovel_without_rights,
     check_halt_keeps_messages,
     check_queue_federation,
     check_shovel_from_stream,
@@ -127,3 +130,15 @@ def test_exchange_shovel_outlasts_the_consumer_timeout(tmp_path, sites):
         value = shovel(source.uri, destination.local_uri, src_queue=None, src_exchange="amq.fanout")
         check_exchange_shovel_outlasts_timeout(source, destination, value)
         source.close()
+
+
+@pytest.mark.parametrize("protocol", FROM_FANOUT)
+def test_exchange_shovel_keeps_its_backlog(sites, protocol):
+    source, destination = sites["rabbitmq"], sites["warren"]
+    check_exchange_shovel_keeps_backlog(source, destination, shovel(source.uri, destination.local_uri, **FROM_FANOUT[protocol]))
+
+
+@pytest.mark.parametrize("missing", ["configure", "write", "read"])
+@pytest.mark.parametrize("protocol", FROM_FANOUT)
+def test_exchange_shovel_falls_back_to_a_temporary_queue(sites, protocol, missing):
+    check_exchange_shovel_without_rights(sites["rabbitmq"], sites["warren"], protocol, missing)

@@ -229,6 +229,26 @@ def test_another_node_takes_over_and_nothing_is_lost(cluster, site, stop):
     until(lambda: site.counts("a") == (0, 1))
 
 
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL], ids=["stop", "kill"])
+def test_exchange_shovel_loses_nothing_when_its_node_stops(cluster, site, stop):
+    site.channel.queue_declare("small", arguments={"x-max-length": 10, "x-overflow": "reject-publish"})
+    site.put("shovel", "s", a_to_b(site, src_queue=None, src_exchange="amq.fanout", dest_queue="small", src_prefetch_count=5))
+    number = cluster.number_of(site.await_shovel(state="running")["node"])
+    site.api, site.port = cluster.api(number % 3 + 1), cluster.nodes[number % 3].amqp
+    site.channel = site.open_channel()
+    for body in numbered(0, 40):
+        if body == b"30":
+            cluster.nodes[number - 1].stop(stop)
+        assert site.channel.routed("amq.fanout", "", body)
+    site.channel.consume("small", no_ack=True)
+    missing = set(numbered(0, 40))
+    while missing:
+        missing.discard(site.channel.deliveries(1)[0].body)
+    cluster.start(number)
+    cluster.settle()
+
+
 def test_tls_verifies_the_server_and_presents_a_certificate(tmp_path):
     authority = Authority(tmp_path / "keys")
     broker = authority.issue("broker")

@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 
 from browser import MARKUP, Tab
 from launcher import Cluster
-from links import EVERYTHING, Site, shovel, until
+from links import EVERYTHING, TEMPORARY_QUEUES, Site, shovel, until
 from targets import Api, ApiError
 
 pytestmark = pytest.mark.suite("browser")
@@ -140,7 +140,7 @@ def test_edit_does_not_inherit_the_rights_of_the_author(cluster: Cluster, site: 
 
 def test_dialogs_count_the_messages_that_would_be_discarded(site: Site, tab: Tab) -> None:
     site.channel.queue_declare("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
-    site.put("shovel", MARKUP, shovel(site.uri, site.uri, src_queue=None, src_exchange="amq.fanout", dest_queue="full"))
+    site.put("shovel", MARKUP, shovel(site.uri_with(TEMPORARY_QUEUES), site.uri, src_queue=None, src_exchange="amq.fanout", dest_queue="full"))
     site.await_shovel(state="running")
     for _ in range(4):
         assert site.channel.routed("amq.fanout", "")

@@ -314,3 +314,33 @@ def check_exchange_shovel_outlasts_timeout(source: Site, destination: Site, valu
     witness.expect_close(406)
     destination.api.delete("policies", destination.vhost, "full")
     assert destination.take_bodies("q", 5) == numbered(0, 5)
+
+
+def check_exchange_shovel_keeps_backlog(source: Site, destination: Site, value: dict[str, Any]) -> None:
+    """Checks that a paused shovel from `amq.fanout` misses nothing, and that deleting a paused one removes its queue."""
+    destination.put("shovel", "s", value)
+    destination.await_shovel(state="running")
+    [queue] = until(lambda: source.names("queues"))
+
+    def pause() -> None:
+        destination.api.put("shovels", destination.vhost, "s", "pause")
+        until(lambda: source.counts(queue)[1] == 0)
+
+    pause()
+    for body in numbered(0, 5):
+        assert source.channel.routed("amq.fanout", "", body)
+    destination.put("shovel", "s", value | {"src-prefetch-count": 2})
+    assert destination.take_bodies("q", 5) == numbered(0, 5)
+    pause()
+    destination.api.delete("parameters", "shovel", destination.vhost, "s")
+    until(lambda: not source.names("queues"))
+
+
+def check_exchange_shovel_without_rights(source: Site, destination: Site, protocol: str, missing: str) -> None:
+    """Checks that a login that lacks one permission on the durable queue gets a temporary queue, and leaves no other."""
+    uri = source.uri_with(EVERYTHING | {missing: TEMPORARY_QUEUES[missing]})
+    destination.put("shovel", "s", shovel(uri, destination.local_uri, reconnect_delay=0, **FROM_FANOUT[protocol]))
+    destination.await_shovel(state="running")
+    assert source.channel.routed("amq.fanout", "", b"x")
+    assert destination.take_bodies("q", 1) == [b"x"]
+    until(lambda: [name[:7] for name in source.names("queues")] == ["amq.gen"])
