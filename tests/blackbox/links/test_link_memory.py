@@ -154,7 +154,7 @@ def test_backlog_of_an_exchange_shovel_does_not_block_it(tmp_path, protocol, rig
 @pytest.mark.suite("scenarios")
 @pytest.mark.parametrize(("query", "keys"), [("", {}), ("?shared_connection=all", {}), ("", amqp10_end("dest", "/queues/q"))], ids=["amqp091", "shared", "amqp10"])
 def test_link_relieves_an_alarm_with_any_login_and_no_client_can_imitate_it(tmp_path, query, keys):
-    with Cluster(tmp_path, 2, {}, shards=1) as cluster:
+    with Cluster(tmp_path, 3, {}, shards=1) as cluster:
         cluster.settle()
         site = Site(cluster.api(1), cluster.nodes[0].amqp)
         site.api.put("users", "app", body={"password": "p", "tags": ""})
@@ -166,7 +166,7 @@ def test_link_relieves_an_alarm_with_any_login_and_no_client_can_imitate_it(tmp_
         site.fill("ballast", [bytes(100 << 10)] * 300)
         site.api.put("nodes", site.api.get("queues", site.vhost, "memory")["node"], "watermarks", body={"memory": {"bytes": 20 << 20}})
         # One of the destinations is not the node that runs the shovel.
-        for node, limit in zip(cluster.nodes, [10, None], strict=True):
+        for node, limit in zip(cluster.nodes[:2], [10, None], strict=True):
             until(lambda: not site.shovels())
             destination = f"amqp://app:p@{HOST}:{node.amqp}/{site.vhost}{query}"
             site.put("shovel", "s", shovel(site.uri, destination, src_queue="memory", src_delete_after=limit, **keys))

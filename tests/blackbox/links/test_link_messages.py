@@ -268,6 +268,7 @@ def test_commands_count_the_messages_that_a_shovel_would_discard(tmp_path, serve
     for command, status in [(["pause", "s", "--dry-run"], 0), (["delete", "s"], 64), (["declare", "s", "{}"], 65), (["pause", "s"], 0)]:
         warnings = warrenctl(server, "shovel", *command, "--vhost", source.vhost, status=status).stderr
         assert ("would discard 20 messages" in warnings) == (is_temporary or command[0] == "delete")
+        assert ("backlog of 20 messages" in warnings) == (not is_temporary and command[0] == "declare")
     source.await_shovel(state="paused")
 
 

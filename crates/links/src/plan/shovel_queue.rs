@@ -13,9 +13,9 @@ pub(crate) fn queue_name(cluster_id: &str, id: &LinkId, shovel: &Shovel) -> Opti
         return None;
     };
     // A local source does not depend on the cluster's id, which a restore from a backup changes.
+    // Hosts are left out, because another address may lead to the same broker.
     let place = |uri: &Uri| {
-        let address = uri.address.as_ref();
-        let remote = address.map(|address| (cluster_id, address.host.clone(), address.port));
+        let remote = uri.address.is_some().then_some(cluster_id);
         (remote, uri.vhost_or("/").to_owned())
     };
     let places: BTreeSet<_> = shovel.source_uris.iter().map(place).collect();
@@ -38,12 +38,12 @@ mod tests {
     }
 
     #[test]
-    fn queue_name_depends_on_the_source_but_not_on_the_login() {
+    fn queue_name_depends_on_the_source_but_not_on_its_address() {
         let first = name("a", "s", "amqp://h", "k");
-        assert_eq!(first, name("a", "s", "amqp://u:p@h:5672/%2F", "k"));
+        assert_eq!(first, name("a", "s", "amqp://u:p@other:1/%2F", "k"));
         assert_ne!(first, name("b", "s", "amqp://h", "k"));
         assert_ne!(first, name("a", "s\n", "amqp://h", "k"));
-        assert_ne!(first, name("a", "s", "amqp://other", "k"));
+        assert_ne!(first, name("a", "s", "amqp://h/other", "k"));
         assert_ne!(first, name("a", "s", "amqp://h", "other"));
         assert_eq!(name("a", "s", "amqp://", ""), name("b", "s", "amqp://", ""));
         assert!(name("a", &"é".repeat(300), "amqp://", "").len() <= 255);

@@ -243,6 +243,13 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         let Some(reason) = self.pump.throttle.take_halt_reason(source.usage.counts) else {
             return Ok(());
         };
+        // The queue of a shovel from an exchange has no delivery limit, and would expire in a halt.
+        if self.task.id.kind == crate::LinkKind::Shovel
+            && self.transfer.source_queue().is_none()
+            && cause != Some(RequeueCause::InternalError)
+        {
+            return Ok(());
+        }
         let advice = match cause == Some(RequeueCause::InternalError) && !source.is_amqp10() {
             true => {
                 "; if a message was published over AMQP 1.0, use the protocol amqp10 or `warrenctl migrate start --amqp10`"

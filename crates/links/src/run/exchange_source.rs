@@ -36,6 +36,8 @@ pub(super) struct ExchangeSource<'a> {
     queue: String,
     /// Whether that queue may have been declared without its binding.
     needs_binding: bool,
+    /// Whether this task has consumed that queue, so that a later refusal must not abandon it.
+    has_consumed: bool,
 }
 
 impl<'a> ExchangeSource<'a> {
@@ -50,6 +52,7 @@ impl<'a> ExchangeSource<'a> {
             key,
             queue: queue_name(&task.host.announced_identity().1, &task.id, shovel)?,
             needs_binding: false,
+            has_consumed: false,
         })
     }
 
@@ -62,12 +65,16 @@ impl<'a> ExchangeSource<'a> {
     ) -> Result<Subscription, Failure> {
         if source.manages_queues() {
             let refusal = match self.consume_durable(source, consumer).await {
-                Err(failure) if failure.reply_code == Some(ACCESS_REFUSED) => failure,
-                result => return result,
+                Err(failure)
+                    if failure.reply_code == Some(ACCESS_REFUSED) && !self.has_consumed =>
+                {
+                    failure
+                }
+                result => return result.inspect(|_| self.has_consumed = true),
             };
             match source.usage.counts {
                 // The backlog waits until the permission returns.
-                Some(counts) if counts.ready > 0 => return Err(refusal),
+                Some(counts) if counts.ready > 0 || counts.consumers > 0 => return Err(refusal),
                 Some(_) => {
                     self.reconnect(source, uri).await?;
                     // If this is refused too, the queue expires.

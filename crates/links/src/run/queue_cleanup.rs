@@ -2,17 +2,18 @@
 //! source.
 //!
 //! Every node's supervisor does this, because a paused shovel has no task, and the node of a running
-//! one may have failed. Cost: one short connection from each node for each deleted queue.
+//! one may have failed. Cost: one short connection from each node to each URI of the source.
 
 use super::upstream_queues::deletion;
 use crate::authority::Authority;
 use crate::client::{Connection, short};
 use crate::definition::shovel::Shovel;
+use crate::definition::uri::Uri;
 use crate::host::Host;
 use crate::plan::shovel_queue::queue_name;
 use crate::plan::{Definition, LinkId, Plan};
 use crate::status::{End, Failure};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -50,7 +51,13 @@ impl QueueCleanup {
                     shovel: shovel.clone(),
                     authority: link.authority.clone(),
                 };
-                self.queues.insert(name, queue);
+                if let Some(old) = self.queues.insert(name, queue)
+                    && !old.shares_address_with(shovel)
+                {
+                    old.warn(
+                        "the source has another address; ignore this if it is the same broker",
+                    );
+                }
             }
         }
         while self.deletions.try_join_next().is_some() {}
@@ -73,6 +80,12 @@ struct ShovelQueue {
 }
 
 impl ShovelQueue {
+    fn shares_address_with(&self, other: &Shovel) -> bool {
+        let address = |uri: &Uri| uri.address.as_ref().map(ToString::to_string);
+        let own: BTreeSet<_> = self.shovel.source_uris.iter().map(address).collect();
+        (other.source_uris.iter()).any(|uri| own.contains(&address(uri)))
+    }
+
     /// Reads the table, because a plan can be outdated, and leaves out the links beyond a limit.
     fn is_needed(&self) -> bool {
         let (key, (_, cluster_id)) = (self.id.parameter(), self.host.announced_identity());
@@ -82,19 +95,26 @@ impl ShovelQueue {
             .is_some_and(|name| name == self.name)
     }
 
+    /// Visits every URI, because they may lead to independent brokers.
     async fn delete(self) {
+        let mut remaining: Vec<&Uri> = self.shovel.source_uris.iter().collect();
         for attempt in 0..ATTEMPTS {
             sleep(FIRST_DELAY * 2_u32.pow(attempt)).await;
-            match Box::pin(self.connect_and_delete(attempt)).await {
-                Ok(()) => return,
-                Err(failure) if attempt + 1 == ATTEMPTS => self.warn(&failure.reason),
-                Err(_) => {}
+            for uri in std::mem::take(&mut remaining) {
+                match Box::pin(self.connect_and_delete(uri)).await {
+                    Ok(()) => {}
+                    Err(failure) if attempt + 1 == ATTEMPTS => self.warn(&failure.reason),
+                    Err(_) => remaining.push(uri),
+                }
+            }
+            if remaining.is_empty() {
+                return;
             }
         }
     }
 
-    async fn connect_and_delete(&self, attempt: u32) -> Result<(), Failure> {
-        let (host, uri) = (&*self.host, self.shovel.source_uris.pick(attempt.into()));
+    async fn connect_and_delete(&self, uri: &Uri) -> Result<(), Failure> {
+        let host = &*self.host;
         let (vhost, name) = (uri.vhost_or("/"), format!("Shovel {}", self.id.name));
         if uri.address.is_none() && !host.table().vhost_exists(vhost) {
             return Ok(());
@@ -128,7 +148,7 @@ impl ShovelQueue {
             name = self.id.name,
             queue = self.name,
             reason,
-            "failed to delete a shovel's former queue; if the source has it, delete it there, or it collects messages until it expires"
+            "a shovel may have left its queue at its former source; delete it there, or it collects messages until it expires"
         );
     }
 }

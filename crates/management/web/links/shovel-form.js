@@ -50,6 +50,8 @@ export async function editShovel(shovel) {
   const effects = [
     `Leave ${MASK} in place to keep a password. `,
     "Saving restarts the shovel, unless it is paused. It then runs with your permissions. ",
+    shovel.src_exchange !== undefined &&
+      "Another source exchange, key or virtual host discards its backlog. ",
     typeof remaining === "number" && "Its count of messages to move starts again.",
   ];
   const warning = await discardWarning("shovel", shovel, "lost_on_stop");

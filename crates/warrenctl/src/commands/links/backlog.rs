@@ -5,7 +5,7 @@ use crate::commands::Context;
 use crate::failure::Failure;
 use crate::output;
 use warren_api_types::links::LinkBacklog;
-use warren_model::link::is_startable;
+use warren_model::link::{SHOVEL, is_startable};
 
 /// The links that a command affects.
 #[derive(Clone, Copy, Debug)]
@@ -22,19 +22,32 @@ pub enum Links<'a> {
     All,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Stop,
+    Edit,
+    Deletion,
+}
+
 impl Links<'_> {
     /// Warns if stopping the links would discard messages. There is no prompt, because scripts do
     /// not expect one.
     pub fn warn_of_stop(self, context: &Context, vhost: &str) -> Result<(), Failure> {
-        self.warn(context, vhost, false)
+        self.warn(context, vhost, Change::Stop)
+    }
+
+    /// Like [`Self::warn_of_stop`], and also warns of the backlog that a new source would discard.
+    pub fn warn_of_edit(self, context: &Context, vhost: &str) -> Result<(), Failure> {
+        self.warn(context, vhost, Change::Edit)
     }
 
     /// Warns if deleting the links would discard messages.
     pub fn warn_of_deletion(self, context: &Context, vhost: &str) -> Result<(), Failure> {
-        self.warn(context, vhost, true)
+        self.warn(context, vhost, Change::Deletion)
     }
 
-    fn warn(self, context: &Context, vhost: &str, is_deletion: bool) -> Result<(), Failure> {
+    fn warn(self, context: &Context, vhost: &str, change: Change) -> Result<(), Failure> {
+        let is_deletion = change == Change::Deletion;
         let (action, lost): (_, fn(&LinkBacklog) -> u64) = match is_deletion {
             true => ("deleting", |link| link.lost_on_delete),
             false => ("stopping", |link| link.lost_on_stop),
@@ -55,6 +68,15 @@ impl Links<'_> {
                 .any(|link| link.is_lower_bound && link.lost_on_delete == 0)
         {
             output::write_status("warning: the pending messages of a link could not be counted");
+        }
+        if let (Change::Edit, [link]) = (change, &links[..])
+            && link.component == SHOVEL
+            && link.lost_on_delete > link.lost_on_stop
+        {
+            output::write_status(&format!(
+                "warning: another source exchange, key or virtual host discards the shovel's backlog of {}",
+                output::count(link.lost_on_delete as usize, "message"),
+            ));
         }
         links.retain(|link| lost(link) > 0);
         if !links.is_empty() {

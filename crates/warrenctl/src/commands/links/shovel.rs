@@ -68,7 +68,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => list(context, options),
         Verb::Declare(Declare { shovel, definition }) => {
-            shovel.links(SHOVEL).warn_of_stop(context, &shovel.vhost)?;
+            shovel.links(SHOVEL).warn_of_edit(context, &shovel.vhost)?;
             let (path, body) = (
                 shovel.path("parameters/shovel"),
                 json!({"value": definition}),

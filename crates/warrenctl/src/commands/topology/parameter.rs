@@ -171,7 +171,7 @@ pub fn set(
 ) -> Result<(), Failure> {
     if let ParameterScope::Component(component, vhost) = scope {
         policy::warn_about_parameter(context, [component, vhost, name], Some(value))?;
-        Links::OfParameter(component, name).warn_of_stop(context, vhost)?;
+        Links::OfParameter(component, name).warn_of_edit(context, vhost)?;
     }
     let done = format!("{} set", scope.describe(name));
     let body = json!({"value": value});
