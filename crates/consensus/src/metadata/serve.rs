@@ -74,6 +74,9 @@ impl MetadataCore {
 
     pub(crate) fn handle_message(&self, from: NodeId, class: TrafficClass, frame: &Frame) {
         match Notification::decode(&frame.head) {
+            // A node still applies entries while its state store hangs, and each report would count as
+            // a sign of life. Unless the node withdraws, its lease requests carry the same index.
+            Ok(Notification::Applied { .. }) if self.config.health.is_peer_disk_hung(from) => {}
             Ok(Notification::Applied {
                 incarnation,
                 applied,

@@ -56,6 +56,23 @@ async fn hung_disk_of_leader_or_follower_blocks_no_declares() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn withdrawn_node_that_still_applies_entries_is_marked_down() {
+    let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
+    let (leader, names) = (world.leader().await, world.names());
+    names.iter().for_each(|name| set_hung(&world, name, false));
+    let hung = names.iter().find(|name| **name != leader).unwrap();
+    set_hung(&world, hung, true);
+    // Only the state store hangs.
+    world.nodes[hung].disk.set_sync_delay(Duration::ZERO);
+    world.nodes[hung].health.set_hung(false, true);
+    for second in 0..HANG.as_secs() {
+        declare_ok(world.at(&leader), &format!("q{second}")).await;
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert!(world.at(hung).is_marked_down());
+}
+
+#[tokio::test(start_paused = true)]
 async fn nodes_keep_their_leases_while_all_disks_hang() {
     let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     sleep(Duration::from_secs(1)).await;
