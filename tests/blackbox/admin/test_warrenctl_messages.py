@@ -250,10 +250,8 @@ def test_ages_and_expiration_take_units(node, queue):
     assert row["properties"]["expiration"] == "3600000"
 
 
-def test_plain_max_age_is_in_seconds(node):
-    warrenctl(node, "stream", "declare", "hourly", "--set", "max-age=3600")
-    assert json.loads(warrenctl(node, "queue", "show", "hourly", "-o", "json").stdout)["arguments"]["x-max-age"] == "3600s"
-    warrenctl(node, "stream", "delete", "hourly", "--yes")
+def test_plain_max_age_is_refused_with_examples(node):
+    assert "with a unit, such as 3600s" in warrenctl(node, "stream", "declare", "hourly", "--set", "max-age=3600", status=64).stderr
 
 
 def test_stream_commands_declare_and_delete_only_streams(node, ch, queue):

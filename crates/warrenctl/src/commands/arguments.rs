@@ -20,10 +20,11 @@ pub fn pair(text: &str) -> Result<(String, Value), String> {
 /// Parses a key of a policy or super stream, whose value may have a unit.
 pub fn setting(text: &str) -> Result<(String, Value), String> {
     let (name, value) = pair_with_unit(text, |name| Some(name.strip_prefix("x-").unwrap_or(name)))?;
-    // The broker's refusal of an age is RabbitMQ's, which does not say what is valid.
+    // The broker's refusal of an age is RabbitMQ's, which does not say what is valid. A plain
+    // number is refused too: with a forgotten `D`, seconds would delete most of a stream.
     let age_ms = value.as_str().and_then(|age| parse_age_ms(age.as_bytes()));
     if matches!(name.as_str(), "max-age" | "x-max-age") && age_ms.is_none() && !value.is_null() {
-        return Err("expected an age in whole seconds, such as 3600, 12h or 7D".to_owned());
+        return Err("expected an age with a unit, such as 3600s, 12h or 7D".to_owned());
     }
     Ok((name, value))
 }
@@ -49,7 +50,7 @@ fn pair_with_unit(text: &str, key_of: fn(&str) -> Option<&str>) -> Result<(Strin
     let (name, value) = pair(text)?;
     let typed = &text[name.len() + 1..];
     let converted = match key_of(&name)
-        .filter(|key| has_unit(typed) || *key == "max-age")
+        .filter(|_| has_unit(typed))
         .unwrap_or_default()
     {
         "cache-ttl"
@@ -101,9 +102,7 @@ mod tests {
             (setting("message-ttl=60"), json!(60)),
             (setting("max-age=1M"), json!("1M")),
             (setting("max-age=1d"), json!("86400s")),
-            (setting("max-age=3600"), json!("3600s")),
             (setting("max-age=\"7D\""), json!("7D")),
-            (argument("x-max-age=3600"), json!("3600s")),
             (setting("dead-letter-exchange=1m"), json!("1m")),
             (argument("x-max-length-bytes=2kB"), json!(2000)),
             (argument("expires=1m"), json!("1m")),
@@ -117,7 +116,7 @@ mod tests {
 
     #[test]
     fn invalid_age_is_refused_with_examples() {
-        for text in ["max-age=soon", "x-max-age=1500ms", "max-age=-1"] {
+        for text in ["max-age=soon", "x-max-age=1500ms", "max-age=3600"] {
             assert!(
                 setting(text).is_err_and(|error| error.contains("7D")),
                 "{text}"
