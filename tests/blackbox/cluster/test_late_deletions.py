@@ -70,16 +70,19 @@ def test_queue_that_is_used_again_survives_the_former_leader(cluster: Cluster) -
 
 def test_subscribers_leave_without_a_quorum_and_get_new_queues_later(cluster: Cluster) -> None:
     assert cluster.relay
-    cancelling, closing = channel(cluster, FAR), channel(cluster, FAR)
+    cancelling, closing, replicated = (channel(cluster, FAR) for _ in range(3))
+    replicated.consume(declare_on_far_node(cluster, replicated, "replicated", auto_delete=True), "tag")
     for queue, subscriber in {"cancelled": cancelling, "closed": closing}.items():
         subscriber.queue_declare(queue, durable=False, auto_delete=True)
         subscriber.consume(queue, "tag")
         assert subscriber.routed("", queue, b"old")
 
     cluster.relay.drops = True
+    replicated.send("basic.cancel", consumer_tag="tag")
     cancelling.send("basic.cancel", consumer_tag="tag")
     closing.close()
     cancelling.wait("basic.cancel-ok")
+    replicated.wait("basic.cancel-ok")
 
     cluster.relay.drops = False
     eventually(lambda: cluster.api(FAR).request("GET", "health")[0] == 200, TIMEOUT, "the node serves again")

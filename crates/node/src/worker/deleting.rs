@@ -10,10 +10,11 @@ use crate::tasks;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::time::Duration;
+use tokio::sync::watch;
 use warren_consensus::{ProposeError, Proposed};
 use warren_model::change::Cause;
-use warren_model::{Command, Refusal, SessionId};
-use warren_queue::leader::{DeletionReason, QueueDeletion, REQUEST_TIMEOUT};
+use warren_model::{Command, QueueId, Refusal, SessionId};
+use warren_queue::leader::{DeletionReason, DeletionWaiter, QueueDeletion, REQUEST_TIMEOUT};
 
 /// The pause between two proposals to delete a sealed queue.
 const SEALED_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -27,7 +28,7 @@ impl Worker {
     ) {
         let (handles, worker, queue) = (self.handles.clone(), self.index, deletion.queue);
         let active = self.leaders.get_mut(&group);
-        let fence_guards = active.and_then(|active| active.fence_guards.remove(&queue));
+        let guards = active.and_then(|active| active.deletion_guards.remove(&queue));
         let message_count = match deletion.reason {
             DeletionReason::Expired | DeletionReason::Unused | DeletionReason::Inherited => None,
             DeletionReason::Pruned { .. } => Some(0),
@@ -37,21 +38,15 @@ impl Worker {
         // Flush first, so that the task's response cannot overtake the leader's earlier events.
         self.send_events();
         tasks::spawn(async move {
-            let mut awaited = deletion.awaited;
-            let mut respond = |response| {
-                if let Some((session, id)) = awaited.take() {
-                    let events = vec![ToSession::Response { id, response }];
-                    handles.messenger.send_to_session(session, events);
-                }
-            };
             let mut result = proposed.await;
             while deletion.is_sealed && result.as_ref().is_err_and(is_transient) {
-                if message_count.is_none() {
-                    // A cancel has no timeout of its own, and its consumer is already gone.
-                    respond(QueueResponse::Done);
+                // Make no more audited proposals while the log is unreachable.
+                if !matches!(
+                    deletion.reason,
+                    DeletionReason::Expired | DeletionReason::Unused
+                ) {
+                    wait_for_quorum(&handles).await;
                 }
-                // A proposal may be audited, so make no more of them while the log is unreachable.
-                wait_for_quorum(&handles).await;
                 result = propose(&handles, &deletion).await;
             }
             let try_again = result.as_ref().is_err_and(is_transient) && message_count.is_none();
@@ -68,15 +63,58 @@ impl Worker {
                     },
                 );
             }
-            respond(deletion_response(deleted, message_count));
-            drop(fence_guards);
+            let response = deletion_response(deleted, message_count);
+            if let Some((session, id)) = deletion.awaited {
+                let events = vec![ToSession::Response { id, response }];
+                handles.messenger.send_to_session(session, events);
+            }
+            drop(guards);
         });
+    }
+
+    /// Makes a fence or a cancel wait for the deletion of an auto-delete queue.
+    pub(super) fn await_deletion(
+        &mut self,
+        group: QueueGroup,
+        queue: QueueId,
+        waiter: DeletionWaiter,
+    ) {
+        let guard = match waiter {
+            DeletionWaiter::Fence(session) => {
+                // A session that has lost its connection sends no fence.
+                if self.fences.len() > 2 * self.fences_kept {
+                    self.fences.retain(|_, fence| !fence.is_closed());
+                    self.fences_kept = self.fences.len();
+                }
+                self.fences.entry(session).or_default().subscribe()
+            }
+            DeletionWaiter::Cancel(session, id) => {
+                let (deletion, guard) = watch::channel(());
+                self.respond_after(Some(deletion), session, id, || true);
+                guard
+            }
+        };
+        if let Some(active) = self.leaders.get_mut(&group) {
+            active.deletion_guards.entry(queue).or_default().push(guard);
+        }
     }
 
     /// Passes a fence once all deletions triggered by the session's releases have finished. Of the
     /// workers that received the fence, the one for which `is_last` returns true responds.
     pub(super) fn fence(
         &mut self,
+        session: SessionId,
+        id: u64,
+        is_last: impl FnOnce() -> bool + Send + 'static,
+    ) {
+        let deletions = self.fences.remove(&session);
+        self.respond_after(deletions, session, id, is_last);
+    }
+
+    /// Responds to a request once all guards of `deletions` are dropped, or after a timeout.
+    fn respond_after(
+        &mut self,
+        deletions: Option<watch::Sender<()>>,
         session: SessionId,
         id: u64,
         is_last: impl FnOnce() -> bool + Send + 'static,
@@ -90,11 +128,11 @@ impl Worker {
                 messenger.send_to_session(session, vec![ToSession::Response { id, response }]);
             }
         };
-        match self.fences.remove(&session) {
+        match deletions {
             None => pass(),
-            Some(fence) => drop(tasks::spawn(async move {
+            Some(deletions) => drop(tasks::spawn(async move {
                 // The deletion of a sealed queue can last as long as an outage.
-                let _ = tokio::time::timeout(COMMAND_TIMEOUT, fence.closed()).await;
+                let _ = tokio::time::timeout(COMMAND_TIMEOUT, deletions.closed()).await;
                 pass();
             })),
         }

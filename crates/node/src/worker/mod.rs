@@ -92,8 +92,8 @@ struct ActiveLeader {
     /// Pending leadership transfers, each waiting until the delivery state has been written to the
     /// log.
     hand_overs: Vec<oneshot::Sender<()>>,
-    /// Holds back fences for each queue whose deletion has yet to be proposed; see [`Worker::fences`].
-    fence_guards: BTreeMap<QueueId, Vec<watch::Receiver<()>>>,
+    /// The waits for each queue whose deletion has yet to be proposed. Dropping a guard ends its wait.
+    deletion_guards: BTreeMap<QueueId, Vec<watch::Receiver<()>>>,
     reconciliation: Reconciliation,
 }
 
@@ -118,6 +118,8 @@ pub(crate) struct Worker {
     /// A session's next fence waits until its channel here is closed. Each deletion that the session's
     /// releases have triggered holds a receiver.
     fences: BTreeMap<SessionId, watch::Sender<()>>,
+    /// The number of `fences` after the closed ones were last removed.
+    fences_kept: usize,
 }
 
 impl Worker {
@@ -142,6 +144,7 @@ impl Worker {
             reports: VecDeque::new(),
             deleted_queues_reported_at: None,
             fences: BTreeMap::new(),
+            fences_kept: 0,
         };
         let mut messages = Vec::with_capacity(BATCH_MAX);
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
@@ -429,12 +432,8 @@ impl Worker {
                 || DeadLetterForwarder::start(self.handles.clone(), self.index, group, term);
             active.forwarder.get_or_insert_with(start).send(letters);
         }
-        if !self.out.fenced_deletions.is_empty() {
-            self.fences.retain(|_, fence| !fence.is_closed());
-            for (session, queue) in self.out.fenced_deletions.drain(..) {
-                let guard = self.fences.entry(session).or_default().subscribe();
-                active.fence_guards.entry(queue).or_default().push(guard);
-            }
+        for (queue, waiter) in std::mem::take(&mut self.out.deletion_waiters) {
+            self.await_deletion(group, queue, waiter);
         }
         for deletion in std::mem::take(&mut self.out.deletions) {
             self.propose_deletion(group, term, deletion);

@@ -41,6 +41,15 @@ pub struct QueueDeletion {
     pub is_sealed: bool,
 }
 
+/// A client that has removed an auto-delete queue's last consumer, and expects the queue to be gone.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DeletionWaiter {
+    /// The session's next fence.
+    Fence(SessionId),
+    /// The session's cancel request with this id.
+    Cancel(SessionId, u64),
+}
+
 /// Why a queue is deleted.
 #[derive(Debug)]
 pub enum DeletionReason {
@@ -211,17 +220,15 @@ impl QueueLeader {
             && !self.queues[&id].has_consumers()
             && !self.queues[&id].is_sealed
         {
-            self.delete_unused(id, None, None, step);
+            self.delete_unused(id, None, step);
         }
     }
 
-    /// Handles the loss of a queue's last consumer, caused by the session `closing_session` or by
-    /// the cancel request `awaited`.
+    /// Handles the loss of a queue's last consumer.
     pub(super) fn delete_unused(
         &mut self,
         id: QueueId,
-        closing_session: Option<SessionId>,
-        awaited: Option<(SessionId, u64)>,
+        waiter: Option<DeletionWaiter>,
         step: &mut StepContext<'_>,
     ) {
         if self
@@ -231,8 +238,8 @@ impl QueueLeader {
             && !self.absent_consumers.may_use(id)
         {
             if self.can_deliver() {
-                (step.out.fenced_deletions).extend(closing_session.map(|session| (session, id)));
-                return self.propose_deletion(id, DeletionReason::Unused, awaited, step);
+                (step.out.deletion_waiters).extend(waiter.map(|waiter| (id, waiter)));
+                return self.propose_deletion(id, DeletionReason::Unused, None, step);
             }
             // The consumers may still be reattaching to this leader, or may have moved to a newer
             // one.
@@ -240,7 +247,7 @@ impl QueueLeader {
                 term.auto_delete_candidates.insert(id);
             }
         }
-        if let Some((session, id)) = awaited {
+        if let Some(DeletionWaiter::Cancel(session, id)) = waiter {
             step.out.outbox.respond(session, id, QueueResponse::Done);
         }
     }

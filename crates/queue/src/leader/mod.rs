@@ -43,7 +43,7 @@ mod term;
 mod tests;
 
 pub use deletion::deleted::{LossCause, LostDeadLetters};
-pub use deletion::{DeletionReason, QueueDeletion};
+pub use deletion::{DeletionReason, DeletionWaiter, QueueDeletion};
 pub use reads::{DiskRead, DiskReadResult, RecordSource, RecordStorage};
 pub use sessions::consumer_recovery::ConsumerRecovery;
 pub use sessions::outbox::Outbox;
@@ -377,7 +377,7 @@ impl QueueLeader {
             return;
         };
         if lost_last_consumer {
-            self.delete_unused(id, None, None, step);
+            self.delete_unused(id, None, step);
         }
         let wake_ms = queue_wake_ms
             .into_iter()

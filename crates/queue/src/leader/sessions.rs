@@ -9,7 +9,7 @@ pub(super) mod waiting;
 
 use super::activity::served::ServedQueue;
 use super::context::QueueContext;
-use super::{QueueLeader, StepContext};
+use super::{DeletionWaiter, QueueLeader, StepContext};
 use crate::protocol::{ConsumerControl, ControlAction};
 use crate::queue::consumers_of;
 use crate::types::cause::ChangeCause;
@@ -51,7 +51,7 @@ impl QueueLeader {
             false
         });
         if was_last == Some(true) {
-            self.delete_unused(call.queue, Some(id.session), None, step);
+            self.delete_unused(call.queue, Some(DeletionWaiter::Fence(id.session)), step);
         }
     }
 
@@ -156,7 +156,7 @@ impl QueueLeader {
     ) {
         for id in self.sessions.get(&session).cloned().unwrap_or_default() {
             if self.with_queue(id, step, &act) == Some(true) {
-                self.delete_unused(id, Some(session), None, step);
+                self.delete_unused(id, Some(DeletionWaiter::Fence(session)), step);
             }
         }
     }

@@ -1,13 +1,13 @@
 //! The interface between a leader and the queue worker that drives it: the context passed to each
 //! call, and the output that the worker must process afterwards.
 
-use super::{LostDeadLetters, Outbox, QueueDeletion, RecordSource};
+use super::{DeletionWaiter, LostDeadLetters, Outbox, QueueDeletion, RecordSource};
 use crate::queue::DeadLetter;
 use crate::replica::shard::ShardState;
 use crate::stream_read::{RecentEntries, StreamRead};
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings, SessionId};
+use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
 
 /// The inputs and output buffer for one call into a leader.
 pub struct StepContext<'a> {
@@ -104,9 +104,9 @@ pub struct LeaderOutput {
     pub dead_letters: Vec<DeadLetterBatch>,
     /// Deletions to propose; see [`super::QueueLeader::deletion_failed`].
     pub deletions: Vec<QueueDeletion>,
-    /// Auto-delete queues whose deletion a session's next fence must await. Each appears in
-    /// `deletions` now or once it is sealed, unless the term ends first.
-    pub fenced_deletions: Vec<(SessionId, QueueId)>,
+    /// The waits for deletions of auto-delete queues. Each queue appears in `deletions` now or once
+    /// it is sealed, unless the term ends first.
+    pub deletion_waiters: Vec<(QueueId, DeletionWaiter)>,
     /// Set once all entries needed before a handover have been applied.
     pub may_hand_over: bool,
     /// Bytes of log entries that were read for only a small part of their messages. If this grows,

@@ -18,7 +18,7 @@ use crate::leader::context::QueueContext;
 use crate::leader::proposals::DeferredAction;
 use crate::leader::streams::survey_stream;
 use crate::leader::term::ShardTerm;
-use crate::leader::{QueueLeader, StepContext};
+use crate::leader::{DeletionWaiter, QueueLeader, StepContext};
 use crate::protocol::link::LinkEvent;
 use crate::protocol::survey::Survey;
 use crate::protocol::{QueueOperation, QueueRequest, QueueRequestKind, QueueResponse, ToSession};
@@ -187,7 +187,9 @@ impl QueueLeader {
             Disposition::WhenApplied(response) => {
                 self.defer_until_applied(DeferredAction::Respond(session, id, response), step)
             }
-            Disposition::WhenUnused => self.delete_unused(queue, None, Some((session, id)), step),
+            Disposition::WhenUnused => {
+                self.delete_unused(queue, Some(DeletionWaiter::Cancel(session, id)), step)
+            }
             // Messages that are still in flight in the log also count for `if-empty`.
             Disposition::WhenDeleted => {
                 self.defer_until_applied(DeferredAction::Delete(request), step)

@@ -1,6 +1,7 @@
 //! Tests that no client can use a queue while its conditional deletion may still commit.
 
 use super::harness::{QUEUE, Rig, SESSION};
+use crate::leader::DeletionWaiter;
 use crate::protocol::{QueueRequestKind, QueueResponse};
 use crate::testing::plain;
 use warren_model::{FeatureLevel, QueueSettings};
@@ -69,7 +70,10 @@ fn closing_channel_waits_for_an_uncommitted_seal() {
     let mut rig = Rig::replicated(QueueSettings::default());
     rig.is_stalled = true;
     release_last_consumer(&mut rig);
-    assert_eq!(rig.out.fenced_deletions, [(SESSION, QUEUE)]);
+    assert_eq!(
+        rig.out.deletion_waiters,
+        [(QUEUE, DeletionWaiter::Fence(SESSION))]
+    );
 }
 
 #[test]
