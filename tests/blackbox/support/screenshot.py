@@ -14,7 +14,7 @@ from launcher import Cluster
 from targets import REPOSITORY
 
 IMAGE = REPOSITORY / "crates/docs/images/management-ui.png"
-VIEWPORT = {"width": 1300, "height": 820}
+VIEWPORT = {"width": 1300, "height": 856}
 BINDINGS = [binding for binding in shop.BINDINGS if MARKUP not in binding]
 
 
