@@ -91,6 +91,12 @@ def test_followers_continue_on_another_node(tmp_path):
                 assert next_row(consume)["payload"] == next_row(tail)["payload"] == payload
                 eventually(lambda: survivor.api().get("queues", "/", "quorum").get("messages") == 0, TIMEOUT_S)
 
+            def empty_gets():
+                return cluster.nodes[0].api().get("overview")["message_stats"].get("get_empty", 0)
+
             expect("before")
+            # Only an idle `consume` continues. The request that acknowledges can make one more empty get.
+            earlier = empty_gets()
+            eventually(lambda: empty_gets() >= earlier + 2, TIMEOUT_S)
             cluster.nodes[0].stop()
             expect("after")
