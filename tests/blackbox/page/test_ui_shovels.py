@@ -140,7 +140,8 @@ def test_edit_does_not_inherit_the_rights_of_the_author(cluster: Cluster, site: 
 
 def test_dialogs_count_the_messages_that_would_be_discarded(site: Site, tab: Tab) -> None:
     site.channel.queue_declare("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
-    site.put("shovel", MARKUP, shovel(site.uri_with(TEMPORARY_QUEUES), site.uri, src_queue=None, src_exchange="amq.fanout", dest_queue="full"))
+    site.api.put("permissions", site.vhost, "mover", body=TEMPORARY_QUEUES)
+    site.put("shovel", MARKUP, shovel(site.uri, site.local_uri, src_queue=None, src_exchange="amq.fanout", dest_queue="full"))
     site.await_shovel(state="running")
     for _ in range(4):
         assert site.channel.routed("amq.fanout", "")
