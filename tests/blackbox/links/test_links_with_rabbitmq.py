@@ -138,6 +138,15 @@ def test_exchange_shovel_keeps_its_backlog(sites, protocol):
     check_exchange_shovel_keeps_backlog(source, destination, shovel(source.uri, destination.local_uri, **FROM_FANOUT[protocol]))
 
 
+@pytest.mark.parametrize("protocol", FROM_FANOUT)
+def test_exchange_shovel_has_a_replicated_queue_without_a_low_delivery_limit(sites, protocol):
+    source, destination = sites["rabbitmq"], sites["warren"]
+    destination.put("shovel", "s", shovel(source.uri, destination.local_uri, **FROM_FANOUT[protocol]))
+    destination.await_shovel(state="running")
+    [queue] = until(lambda: source.api.get("queues", source.vhost))
+    assert (queue["type"], queue["arguments"].get("x-delivery-limit")) == ("quorum", 2**31 - 1)
+
+
 @pytest.mark.parametrize("missing", ["configure", "write", "read"])
 @pytest.mark.parametrize("protocol", FROM_FANOUT)
 def test_exchange_shovel_falls_back_to_a_temporary_queue(sites, protocol, missing):

@@ -176,13 +176,16 @@ impl<'a> ExchangeSource<'a> {
 /// Declares a queue, and returns its name.
 async fn declare(source: &mut Connection, queue: QueueDeclare<'_>) -> Result<String, Failure> {
     if !source.is_warren() {
-        let extended = with_long_timeout(queue.arguments.as_bytes());
+        let mut extended = with_long_timeout(queue.arguments.as_bytes());
+        if queue.durable {
+            extended = as_quorum_queue(&extended);
+        }
         let arguments = table(&extended);
         match source
             .declare_queue(QueueDeclare { arguments, ..queue })
             .await
         {
-            // A broker may support the argument only on quorum queues.
+            // A broker may not support these arguments.
             Err(failure) if failure.reply_code == Some(PRECONDITION_FAILED) && source.is_open() => {
                 source.call(CHANNEL, Method::ChannelOpen).await?;
             }
@@ -190,6 +193,15 @@ async fn declare(source: &mut Connection, queue: QueueDeclare<'_>) -> Result<Str
         }
     }
     Ok(source.declare_queue(queue).await?.0)
+}
+
+/// RabbitMQ does not replicate a classic queue, which would miss messages while its node is down.
+fn as_quorum_queue(arguments: &[u8]) -> Vec<u8> {
+    let mut changed = headers::copy_without(table(arguments), &["x-queue-type"]);
+    changed.put_value(b"x-queue-type", &Value::LongStr(b"quorum"));
+    // RabbitMQ 4 has a default limit, and RabbitMQ 3 refuses the value -1.
+    changed.put_value(b"x-delivery-limit", &Value::I64(i32::MAX.into()));
+    changed.as_table().as_bytes().to_vec()
 }
 
 /// Adds the timeout to the arguments of a queue or a consumer, unless they have one.
