@@ -129,7 +129,7 @@ def test_alarm_closes_frozen_consumers_but_no_worker_or_slow_reader(tmp_path, al
 
 
 @pytest.mark.suite("scenarios")
-def test_only_an_administrators_exchange_shovel_is_never_closed(tmp_path):
+def test_frozen_client_that_claims_to_be_a_shovel_is_closed(tmp_path):
     with start(tmp_path) as driver:
         api = driver.cluster.api(1)
         assert driver.flood("", "q", LARGE, 16 * LARGE)
@@ -144,6 +144,4 @@ def test_only_an_administrators_exchange_shovel_is_never_closed(tmp_path):
             channel.send("basic.consume", queue="q")
         eventually(lambda: driver.control.exists("q").message_count == 14, 60)
         driver.stall("q", 16, prefetch=1)
-        eventually(lambda: "claimant" in "".join(log_lines(driver, CLOSED)), 120)
-        driver.await_quiet()
-        assert "trusted" not in "".join(log_lines(driver, CLOSED))
+        eventually(lambda: all(user in "".join(log_lines(driver, CLOSED)) for user in ("trusted", "claimant")), 120)
