@@ -243,7 +243,8 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         let Some(reason) = self.pump.throttle.take_halt_reason(source.usage.counts) else {
             return Ok(());
         };
-        // The queue of a shovel from an exchange has no delivery limit, and would expire in a halt.
+        // The queue of a shovel from an exchange would expire in a halt, and only a policy in RabbitMQ
+        // can give it a delivery limit.
         if self.task.id.kind == crate::LinkKind::Shovel
             && self.transfer.source_queue().is_none()
             && cause != Some(RequeueCause::InternalError)
