@@ -118,7 +118,13 @@ async fn history_is_limited_to_accessible_vhosts() {
     assert_eq!(visible["samples"][0]["ready"], 0);
     assert_eq!(
         visible["samples"][0]["rates"],
-        json!({"ack": 0.0, "redeliver": 0.0})
+        json!({
+            "ack": 0.0,
+            "confirm": 0.0,
+            "drop_unroutable": 0.0,
+            "redeliver": 0.0,
+            "return_unroutable": 0.0,
+        })
     );
     assert_eq!(
         (&visible["busiest"], &visible["loads"]),
