@@ -121,6 +121,36 @@ async fn removed_node_rejoins_after_leader_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removed_replacement_rejoins_although_its_table_lists_its_predecessor() {
+    let names = ["a", "b", "c"];
+    let mut world = MetadataCluster::cluster(&names).await;
+    let leader = world.leader().await;
+    let name = if leader == "c" { "b" } else { "c" };
+    world.kill(name).await;
+    world.create(name, 11, &seeds(&names));
+    world.start(name).await;
+    let replacement_at = |world: &MetadataCluster, at: &str| {
+        let mut members = world.at(at).status().members.into_iter();
+        members.find(|member| member.node == NodeId(11))
+    };
+    // The replacement fails once it has the table, but before it is marked up.
+    let has_joined = async {
+        while world.at(name).status().cluster.is_none() || replacement_at(&world, name).is_none() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, has_joined).await.unwrap();
+    assert!(!replacement_at(&world, name).unwrap().up);
+    world.kill(name).await;
+    eventually("the replacement is removed", || {
+        replacement_at(&world, &leader).is_none().then_some(())
+    })
+    .await;
+    world.start(name).await;
+    assert!(world.at(name).wait_routable(TIMEOUT).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn forgotten_node_with_failed_disk_does_not_rejoin() {
     let world = MetadataCluster::cluster(&["a", "b", "c"]).await;
     let leader = world.leader().await;

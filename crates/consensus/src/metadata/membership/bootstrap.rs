@@ -14,7 +14,8 @@
 //!   removes the old id when the new node has caught up.
 //! - A node that is no longer a member receives no Raft traffic: it was removed, or the entry that
 //!   added it was overwritten. It learns this from the last leader it knew, or probes its peers for
-//!   another leader, and joins again.
+//!   another leader, and joins again. Only the leader decides whether its name is free, because its
+//!   own table may still list the node that it replaced.
 //!
 //! Once a node has joined, only the stored membership counts. The configured nodes are then merely
 //! addresses at which to look for the cluster.
@@ -78,7 +79,7 @@ impl MetadataCore {
                 // joined a cluster.
             } else if self.is_fresh() {
                 self.join_or_bootstrap().await;
-            } else if self.not_a_member.swap(false, Ordering::AcqRel) && self.may_rejoin() {
+            } else if self.not_a_member.swap(false, Ordering::AcqRel) {
                 let leader = *self.leader.borrow();
                 if let Some(leader) = leader {
                     self.join(leader).await;
@@ -89,24 +90,6 @@ impl MetadataCore {
             }
             self.wait_for_wakeup(BOOTSTRAP).await;
         }
-    }
-
-    /// Whether this node may join again after being removed in its absence.
-    ///
-    /// It may not if another node with its name is up. (A namesake that is down has itself been
-    /// replaced.) A new node may always try: it may have been partitioned or restarted before it
-    /// learned that its predecessor is down, and the leader decides.
-    fn may_rejoin(&self) -> bool {
-        let is_listed = {
-            let metrics = self.raft.metrics();
-            let latest = metrics.borrow_watched();
-            latest.membership_config.get_node(&self.me()).is_some()
-        };
-        let is_new = self.opened_fresh.load(Ordering::Acquire) || !is_listed;
-        is_new
-            || !self.machine.table().read().nodes().any(|record| {
-                record.name == self.config.name && record.id != self.me() && record.is_alive()
-            })
     }
 
     /// Probes the peers for a leader of this cluster other than the one this node knows, and joins
@@ -129,7 +112,6 @@ impl MetadataCore {
                 // A link opened before this node became a member may lead to a different cluster.
                 && (own_cluster.is_none() || cluster == own_cluster)
                 && Some(leader.node) != *self.leader.borrow()
-                && self.may_rejoin()
             {
                 self.join_through(peer, Some(leader)).await;
             }
