@@ -34,6 +34,11 @@ pub(crate) fn step_all(by_ms: i64) {
     STEP_MS.set(by_ms);
 }
 
+/// Returns whether all clocks have been stepped in this run.
+pub(crate) fn has_stepped() -> bool {
+    STEP_MS.get() != 0
+}
+
 /// Returns the function that reads a node's clock, in milliseconds.
 pub(crate) fn of_node(node: usize) -> fn() -> u64 {
     let clocks: [fn() -> u64; HOSTS_MAX] = [

@@ -5,11 +5,15 @@
 //! is therefore measured from the request, and lateness from the response.
 
 use super::{Breach, Verdict};
+use crate::cluster::wall_clock;
 use std::fmt::Display;
 use std::time::Duration;
 
 /// Tolerance for early events, because the hosts' clocks can be a tick apart.
 const EARLY_MAX: Duration = Duration::from_millis(2);
+/// The nodes measure a step of all wall clocks against their monotonic clocks, which drift by up to
+/// 1% in the second between two readings.
+const STEP_ERROR_MAX: Duration = Duration::from_millis(10);
 
 /// An event that is due `delay` after a client's request.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +31,8 @@ impl Deadline {
     /// Checks that an event that was observed at `now` is not early.
     pub(crate) fn check_not_early(&self, event: impl Display, now: Duration) -> Verdict {
         let (took, delay) = (now - self.requested_at, self.delay);
-        if took + EARLY_MAX < delay {
+        let step_error = STEP_ERROR_MAX * u32::from(wall_clock::has_stepped());
+        if took + EARLY_MAX + step_error < delay {
             return Breach::always(format!(
                 "{event} arrived after {took:?}, but was not due until {delay:?}"
             ));
@@ -57,6 +62,19 @@ impl Deadline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn drift_is_tolerated_only_after_a_step_of_all_clocks() {
+        let deadline = Deadline {
+            requested_at: Duration::ZERO,
+            responded_at: None,
+            delay: Duration::from_millis(1500),
+        };
+        let is_early = |ms| (deadline.check_not_early("it", Duration::from_millis(ms))).is_err();
+        assert!(is_early(1497));
+        wall_clock::step_all(-3_600_000);
+        assert_eq!([is_early(1497), is_early(1487)], [false, true]);
+    }
 
     #[test]
     fn early_is_measured_from_request_and_late_from_response() {
