@@ -14,8 +14,8 @@
 //!   removes the old id when the new node has caught up.
 //! - A node that is no longer a member receives no Raft traffic: it was removed, or the entry that
 //!   added it was overwritten. It learns this from the last leader it knew, or probes its peers for
-//!   another leader, and joins again. Only the leader decides whether its name is free, because its
-//!   own table may still list the node that it replaced.
+//!   another leader, and joins again. The leader decides whether the name is free, because the
+//!   node's own table may still list its predecessor.
 //!
 //! Once a node has joined, only the stored membership counts. The configured nodes are then merely
 //! addresses at which to look for the cluster.
