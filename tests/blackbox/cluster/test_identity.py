@@ -85,6 +85,29 @@ def test_renamed_member_and_duplicate_are_refused(tmp_path: Path) -> None:
         assert contents(third) == bodies(1, 10)
 
 
+def test_replaced_node_does_not_keep_its_successor_out(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        first, second, former = cluster.nodes
+        publish(first, 1, 10)
+        former.stop()
+        successor = cluster.stranger(former.name)
+        cluster.configure(successor)
+        with successor:
+            warrenctl(first, "cluster", "await-ready", "--nodes", "3")
+        former.start()
+        assert "was replaced by the member" in await_finding(first, "node-refused")["summary"]
+        assert not findings(first, "link-refused")
+        # Without a quorum, the first node has only its stored table to tell the two apart.
+        second.stop()
+        first.stop()
+        log_length = len(first.log)
+        first.start()
+        eventually(lambda: "was replaced by the member" in first.log[log_length:], TIMEOUT_S, "the restarted node refuses the link")
+        with successor:
+            assert contents(successor) == bodies(1, 10)
+            assert not former.healthy()
+
+
 def test_other_cluster_name_refuses_new_node_but_not_member(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, shards=1) as cluster:
         new = cluster.stranger("node2")

@@ -323,7 +323,10 @@ impl MetadataCore {
     }
 
     fn handle_node_up_check(&self, from: NodeId) -> Reply {
-        if self.is_continuity_known(from) {
+        // `NodeUp` displaces a namesake, which only a node that `admit_member` accepted may do.
+        if !self.is_raft_member(from) {
+            Reply::NotMember
+        } else if self.is_continuity_known(from) {
             Reply::Done
         } else {
             Reply::Refused("not yet known whether the whole cluster restarted".into())

@@ -196,6 +196,8 @@ mod tests {
         fn set_peers(&self, _: Vec<PeerAddress>) {}
 
         fn set_cluster(&self, _: u128) {}
+
+        fn close_link(&self, _: NodeId, _: &str) {}
     }
 
     /// Starts an append of one entry of `bytes` in its own group, or a heartbeat if `bytes` is 0.

@@ -54,6 +54,8 @@ pub(crate) trait Wire: Send + Sync + 'static {
     fn set_peers(&self, peers: Vec<PeerAddress>);
     /// Sets the id of the cluster that this node belongs to.
     fn set_cluster(&self, cluster: u128);
+    /// Closes the link to a node, if there is one.
+    fn close_link(&self, to: NodeId, reason: &str);
 }
 
 /// Holds the transport while a group runs. It is empty before the start and after the stop, which
@@ -199,6 +201,10 @@ impl Wire for Transport {
 
     fn set_cluster(&self, cluster: u128) {
         Transport::set_cluster(self, cluster);
+    }
+
+    fn close_link(&self, to: NodeId, reason: &str) {
+        Transport::close_link(self, to, reason);
     }
 }
 

@@ -13,6 +13,7 @@ mod leases;
 mod levels;
 pub(crate) mod net;
 mod proposals;
+mod replaced;
 mod restarts;
 mod rollback;
 mod voters;

@@ -340,6 +340,10 @@ impl<G: Groups> Net<G> {
         Some(self.state.lock().nodes.get(&node)?.groups.clone())
     }
 
+    pub(crate) fn is_linked(&self, a: NodeId, b: NodeId) -> bool {
+        self.link(a, b).is_some()
+    }
+
     fn link(&self, a: NodeId, b: NodeId) -> Option<Arc<Link>> {
         self.state.lock().links.get(&pair(a, b)).cloned()
     }
@@ -419,7 +423,7 @@ impl<G: Groups> Wire for Endpoint<G> {
     }
 
     fn is_linked(&self, to: NodeId) -> bool {
-        self.net.link(self.me, to).is_some()
+        self.net.is_linked(self.me, to)
     }
 
     fn is_stalled(&self, node: NodeId) -> bool {
@@ -432,6 +436,17 @@ impl<G: Groups> Wire for Endpoint<G> {
         }
         let net = Arc::clone(&self.net);
         tokio::spawn(async move { net.relink() });
+    }
+
+    fn close_link(&self, to: NodeId, _: &str) {
+        if let Some(link) = self.net.link(self.me, to) {
+            self.net.drop_link(&link);
+        }
+        let net = Arc::clone(&self.net);
+        tokio::spawn(async move {
+            sleep(G::IDLE_TIMEOUT).await;
+            net.relink();
+        });
     }
 
     fn set_cluster(&self, cluster: u128) {

@@ -102,6 +102,12 @@ impl Node {
         let evidence = metadata.generations().evidence_for(peer.node);
         let histories = metadata.generations().peer_histories();
         let is_peer_member = metadata.first_address(peer.node).is_some();
+        let (namesake_address, table_epoch) = {
+            let table = metadata.table().read();
+            let namesake =
+                (table.nodes()).find(|node| node.name == peer.name && node.id != peer.node);
+            (namesake.map(|node| node.address.clone()), table.epoch())
+        };
         Statement {
             cluster_name: shorten(&self.config().cluster_name),
             cluster_aliases: self.cluster_aliases(),
@@ -118,6 +124,8 @@ impl Node {
             is_peer_configured: self.is_configured(peer),
             is_peer_member,
             is_peer_former: evidence.is_peer_former && !is_peer_member,
+            namesake_address,
+            table_epoch,
             recovered_shards: self.shards_recovered_without(peer.node),
         }
     }

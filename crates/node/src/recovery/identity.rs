@@ -6,6 +6,7 @@
 //! nodes whose histories conflict is therefore accepted only if the conflict is a rollback of one
 //! member in its own place. Any other is refused, which changes nothing on either node.
 
+use crate::admin::nodes::identity::describe_replaced;
 use crate::cluster::DEFAULT_CLUSTER_NAME;
 use serde::{Deserialize, Serialize};
 use warren_consensus::{DataHistory, PeerHistories};
@@ -47,6 +48,10 @@ pub(crate) struct Statement {
     pub(crate) is_peer_member: bool,
     /// Whether the node has seen the peer be removed or replaced.
     pub(crate) is_peer_former: bool,
+    /// The address of another member that has the peer's name.
+    pub(crate) namesake_address: Option<String>,
+    /// The epoch of the node's routing table, which rises with each change of members.
+    pub(crate) table_epoch: u64,
     /// If the peer is no member, the number and the epoch of each shard that has been recovered.
     pub(crate) recovered_shards: Vec<(u16, u16)>,
 }
@@ -94,6 +99,15 @@ pub(crate) enum IdentityConflict {
     )]
     FormerMember(String, String),
     #[error(
+        "{} at {successor:?}; stop the old node at {address:?}, or run `warrenctl cluster forget {name}` if its replacement will not return",
+        describe_replaced(.name)
+    )]
+    Replaced {
+        name: String,
+        address: String,
+        successor: String,
+    },
+    #[error(
         "{0} and {1} have replicated with different copies of a rolled-back member, and each may have confirmed messages that the other lacks; keep their data directories, and run `warrenctl doctor` on both for the remedy"
     )]
     Fork(String, String),
@@ -112,7 +126,33 @@ pub(crate) fn verify(one: &Party<'_>, other: &Party<'_>) -> Result<(), IdentityC
             check_witness(node, peer)?;
         }
     }
-    check_fork(one, other)
+    check_fork(one, other)?;
+    check_not_replaced(one, other)?;
+    check_not_replaced(other, one)
+}
+
+/// Checks that `peer` is not a former member whose name another node has taken. With a link, it would
+/// take the name back when its successor restarts.
+///
+/// It may return at its successor's address. An operator has then put back the old data directory,
+/// for example after a start on an empty volume.
+fn check_not_replaced(node: &Party<'_>, peer: &Party<'_>) -> Result<(), IdentityConflict> {
+    let (ours, theirs) = (&node.statement, &peer.statement);
+    // A replacement that is still joining has no record of itself. Once it has one, its table is newer
+    // than any that lists its predecessor.
+    let was_removed = theirs.own_record.is_some()
+        && ours.table_epoch > theirs.table_epoch
+        && !ours.is_peer_member;
+    match &ours.namesake_address {
+        Some(successor) if was_removed && successor != peer.address => {
+            Err(IdentityConflict::Replaced {
+                name: peer.name.to_owned(),
+                address: peer.address.to_owned(),
+                successor: successor.clone(),
+            })
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Checks that two nodes have not replicated with different copies of a third. Neither was rolled back
@@ -324,6 +364,27 @@ mod tests {
         let found =
             conflict(|a, b| (a.statement.is_peer_former, b.statement.peer_generation) = (true, 11));
         assert!(matches!(found, Some(FormerMember(..))));
+    }
+
+    #[test]
+    fn replaced_node_is_refused_unless_it_has_its_successors_address() {
+        let with_namesake = |change: fn(&mut Party<'_>, &mut Party<'_>)| {
+            conflict(|a, b| {
+                (a.statement.peer_record, a.statement.is_serving) = (None, false);
+                a.statement.namesake_address = Some("other".into());
+                (a.statement.table_epoch, b.statement.table_epoch) = (9, 5);
+                change(a, b);
+            })
+        };
+        assert!(matches!(with_namesake(|_, _| {}), Some(Replaced { .. })));
+        let put_back = with_namesake(|_, b| b.address = "other");
+        let joining = with_namesake(|_, b| b.statement.own_record = None);
+        let successor = with_namesake(|_, b| b.statement.table_epoch = 10);
+        let still_votes = with_namesake(|a, _| a.statement.is_peer_member = true);
+        assert_eq!(
+            [put_back, joining, successor, still_votes],
+            [const { None }; 4]
+        );
     }
 
     #[test]

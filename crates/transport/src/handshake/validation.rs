@@ -19,7 +19,7 @@ pub(crate) enum LinkRefusal {
         identity: CertificateIdentity,
     },
     #[error(
-        "two nodes are named {name:?} (at {:?} and {:?}); names must be unique in a cluster, so rename one",
+        "two nodes are named {name:?} (at {:?} and {:?}); names must be unique in a cluster, so stop the old node if it was replaced, and otherwise rename one",
         .addresses[0], .addresses[1]
     )]
     DuplicateName {

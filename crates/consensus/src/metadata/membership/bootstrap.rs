@@ -61,6 +61,13 @@ impl MetadataCore {
             && membership.nodes().all(|(node, _)| *node == self.me())
     }
 
+    /// Whether `node` is a voter or learner in the latest membership, which may be uncommitted.
+    pub(crate) fn is_raft_member(&self, node: NodeId) -> bool {
+        let metrics = self.raft.metrics();
+        let latest = metrics.borrow_watched();
+        latest.membership_config.get_node(&node).is_some()
+    }
+
     /// Whether this node may bootstrap a cluster or be a bootstrap member.
     pub(crate) fn may_bootstrap(&self) -> bool {
         self.is_fresh() && !self.config.rejoins
@@ -282,12 +289,7 @@ impl MetadataCore {
         // is not mistaken for an unresponsive one.
         self.lease_table
             .with(|ledger| ledger.admit(node, Instant::now()));
-        let is_member = {
-            let metrics = self.raft.metrics();
-            let latest = metrics.borrow_watched();
-            latest.membership_config.get_node(&node).is_some()
-        };
-        if is_member {
+        if self.is_raft_member(node) {
             return Reply::Joined;
         }
         tracing::info!(%name, id = node.to_string(), "adding a node to the cluster");

@@ -72,7 +72,7 @@ impl MetadataCore {
             }
         };
         if !allowed {
-            tracing::debug!(node = %self.config.name, "waiting for the leader to determine whether the whole cluster restarted");
+            tracing::debug!(node = %self.config.name, "waiting for the leader's permission to mark this node up");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         allowed

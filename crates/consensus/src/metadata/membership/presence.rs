@@ -13,8 +13,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use warren_model::change::Origin;
 use warren_model::command::NodeUp;
-use warren_model::{Backoff, Command, CommandOutcome, Incarnation};
-use warren_transport::PeerAddress;
+use warren_model::{Backoff, Command, CommandOutcome, Incarnation, NodeId};
+use warren_transport::{Hello, PeerAddress};
 
 use crate::metadata::{MetadataCore, PRESENCE};
 use crate::raft::messages::Request;
@@ -34,6 +34,7 @@ impl MetadataCore {
     pub(crate) async fn maintain_presence(self: Arc<Self>) {
         let mut known_peers = Vec::new();
         let mut known_cluster = None;
+        let mut rechecked = BTreeMap::new();
         let mut recent_ups: VecDeque<Instant> = VecDeque::new();
         while !self.leaving.load(Ordering::Acquire) {
             let peers = self.peers();
@@ -55,6 +56,7 @@ impl MetadataCore {
                 }
                 known_cluster = Some(cluster);
             }
+            self.recheck_namesakes(&mut rechecked);
             if !self.record_exchange_setting().await {
                 continue;
             }
@@ -72,6 +74,30 @@ impl MetadataCore {
                 }
             }
             self.wait_for_wakeup(PRESENCE).await;
+        }
+    }
+
+    /// Closes the link of a non-member that has a member's name, so that the next handshake checks it
+    /// against a current table. The transport has one link per name, so a replaced node would keep its
+    /// successor out. A node that may join must keep its next link, so `rechecked` maps each member to
+    /// the namesake whose link was closed.
+    fn recheck_namesakes(&self, rechecked: &mut BTreeMap<NodeId, NodeId>) {
+        let Some(wire) = self.wire.get().filter(|_| self.lease.is_valid()) else {
+            return;
+        };
+        let namesakes: Vec<(NodeId, NodeId)> = {
+            let table = self.machine.table().read();
+            rechecked.retain(|member, _| table.node(*member).is_some());
+            let with_member = |peer: &Hello| {
+                let member = table.nodes().find(|record| record.name == peer.name)?;
+                (peer.cluster.is_some() && member.id != peer.node).then_some((member.id, peer.node))
+            };
+            self.links.lock().values().filter_map(with_member).collect()
+        };
+        for (member, peer) in namesakes {
+            if !self.is_raft_member(peer) && rechecked.insert(member, peer) != Some(peer) {
+                wire.close_link(peer, "the name belongs to another member");
+            }
         }
     }
 

@@ -31,6 +31,12 @@ pub struct RefusedLink {
     pub is_wanted: bool,
 }
 
+/// Returns the text that identifies a refusal of the replaced node `name`. A peer's refusal arrives
+/// only as text, so it must stay the same across releases.
+pub(crate) fn describe_replaced(name: &str) -> String {
+    format!("node {name:?} was replaced by the member")
+}
+
 impl Admin {
     pub(in crate::admin) fn identity(&self) -> IdentityReport {
         let status = self.cluster.metadata().rollback_status();
@@ -45,10 +51,11 @@ impl Admin {
     pub fn refused_links(&self) -> Vec<RefusedLink> {
         let refused = (self.cluster.transport()).map_or_else(Vec::new, Transport::refused_peers);
         let links = refused.into_iter().map(|peer| RefusedLink {
+            // `cluster.peers` may still list the address of a replaced node.
+            is_wanted: peer.is_wanted && !peer.reason.contains(&describe_replaced(&peer.name)),
             peer: peer.name,
             address: peer.address,
             reason: peer.reason,
-            is_wanted: peer.is_wanted,
         });
         links.collect()
     }
