@@ -108,6 +108,22 @@ def test_replaced_node_does_not_keep_its_successor_out(tmp_path: Path) -> None:
             assert not former.healthy()
 
 
+def test_node_returns_after_a_start_on_an_empty_volume(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        first, _, third = cluster.nodes
+        publish(first, 1, 10)
+        for volume, number in ((tmp_path / "empty", 11), (data(third), 21)):
+            third.stop()
+            third.config["node.data_dir"] = volume
+            cluster.start(3)
+            warrenctl(first, "cluster", "await-ready", "--nodes", "3")
+            publish(third, number, number + 9)
+        assert len(cluster.view(1)["members"]) == 3
+        # The quorum now depends on the returned node.
+        first.stop()
+        assert contents(third) == bodies(1, 30)
+
+
 def test_other_cluster_name_refuses_new_node_but_not_member(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, shards=1) as cluster:
         new = cluster.stranger("node2")
