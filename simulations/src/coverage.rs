@@ -62,11 +62,13 @@ pub enum Case {
     Fence,
     /// A node closed a connection that did not read.
     FrozenClose,
+    /// A shard's leader handed over because of a broken or lossy link.
+    LinkHandover,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 16] = [
+    const ALL: [(Self, &'static str, &'static str); 17] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -99,6 +101,7 @@ impl Case {
         ),
         (Self::Fence, "fence", "this node is fenced"),
         (Self::FrozenClose, "frozen-close", "has read nothing"),
+        (Self::LinkHandover, "link-handover", "is broken or lossy"),
     ];
 
     /// Returns the case that a timeline event shows, if any.

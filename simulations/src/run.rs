@@ -282,9 +282,10 @@ impl<'a> Run<'a> {
                             format_args!("{:?} after the last fault: {mismatch}", now - healed),
                         );
                     }
-                    Some(_) => {}
+                    Some(_) => self.end_jitter_if_lossy(),
                 }
                 if leaders_restored_at.is_some() {
+                    self.sim.set_max_message_latency(self.options.latency.1);
                     self.oracle.record(
                         "run",
                         format_args!("preferred leaders restored after {:?}", now - healed),
@@ -384,6 +385,15 @@ impl<'a> Run<'a> {
             .iter()
             .find_map(mismatch_on)
             .map(|mismatch| mismatch.to_string())
+    }
+
+    /// QUIC counts a few percent of the packets as lost under wide jitter. That keeps a lossy link from
+    /// recovering, so the jitter pauses until the leaders have returned.
+    fn end_jitter_if_lossy(&self) {
+        let running = self.oracle.running();
+        if running.iter().any(|(_, node)| node.health().is_lossy()) {
+            self.sim.set_max_message_latency(self.options.latency.0);
+        }
     }
 
     /// Records every node's status of every shard in the timeline.

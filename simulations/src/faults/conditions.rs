@@ -21,6 +21,8 @@ pub(crate) struct Conditions {
     needs_reports: bool,
     /// The nodes that cannot take part in a quorum.
     failed: BTreeSet<usize>,
+    /// Those of them that are more than slow.
+    unresponsive: BTreeSet<usize>,
     /// The nodes that exchange no packet with any peer.
     isolated: BTreeSet<usize>,
     /// The node that receives its packets slowly.
@@ -67,6 +69,9 @@ impl Conditions {
                 | FaultKind::Lag
                 | FaultKind::MissedRead => {
                     let affected = (0..hosts).filter(|node| fault.affects(*node));
+                    if fault.kind != FaultKind::Lag {
+                        conditions.unresponsive.extend(affected.clone());
+                    }
                     conditions.failed.extend(affected);
                 }
                 // Only one broken link is guaranteed to be tolerated.
@@ -109,6 +114,13 @@ impl Conditions {
         self.slow == Some(node)
     }
 
+    /// Returns whether `node` works and reaches a slow node. The two may then form a quorum that
+    /// acknowledges heartbeats, but commits too slowly for either to route.
+    pub(crate) fn may_have_slow_quorum(&self, node: usize) -> bool {
+        let reaches = |slow| !self.unresponsive.contains(&slow) && !self.is_cut(node, slow);
+        !self.failed.contains(&node) && self.slow.is_some_and(reaches)
+    }
+
     /// Returns a time since which a node has been cut off from all peers, if it is now.
     pub(crate) fn isolated_since(&self, node: usize) -> Option<Duration> {
         self.isolated.contains(&node).then_some(self.since)
@@ -116,7 +128,10 @@ impl Conditions {
 
     /// Returns whether two nodes both work and reach each other. They may be the same node.
     pub(crate) fn connects(&self, a: usize, b: usize) -> bool {
-        let is_cut = self.cut == Some((a, b)) || self.cut == Some((b, a));
-        !is_cut && !self.failed.contains(&a) && !self.failed.contains(&b)
+        !self.is_cut(a, b) && !self.failed.contains(&a) && !self.failed.contains(&b)
+    }
+
+    fn is_cut(&self, a: usize, b: usize) -> bool {
+        self.cut == Some((a, b)) || self.cut == Some((b, a))
     }
 }

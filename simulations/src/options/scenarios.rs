@@ -188,6 +188,20 @@ pub const SCENARIOS: &[Scenario] = &[
         script: |options| lasting_fault(options, FaultKind::Lag),
     },
     Scenario {
+        name: "slow-quorum",
+        description: "the metadata leader's disk hangs, and its successor depends on a lagging node",
+        reaches: &[Subject::Case(Case::NewIncarnation)],
+        seconds: 20,
+        script: slow_quorum,
+    },
+    Scenario {
+        name: "lossy-link",
+        description: "a link loses packets until its nodes hand over, on a network with wide jitter",
+        reaches: &[Subject::Case(Case::LinkHandover)],
+        seconds: 16,
+        script: lossy_link,
+    },
+    Scenario {
         name: "paused-node",
         description: "a machine with subscribers pauses for less or more than its grace period",
         reaches: &[Subject::Case(Case::Silent)],
@@ -388,6 +402,11 @@ fn add_fault(options: &mut Options, kind: FaultKind, node: usize, seconds: Range
             .draws()
             .within("first faulty node", 0..options.nodes))
         % options.nodes;
+    add_fault_of(options, kind, node, seconds);
+}
+
+/// Like [`add_fault`], but the seed does not rotate the nodes.
+fn add_fault_of(options: &mut Options, kind: FaultKind, node: usize, seconds: Range<u64>) {
     let fault = Fault {
         at: Duration::from_secs(seconds.start),
         duration: Duration::from_secs(seconds.end - seconds.start),
@@ -722,6 +741,26 @@ fn lost_quorum(options: &mut Options) {
         ..*fault
     };
     options.faults = faults.iter().flat_map(|f| [*f, second(f)]).collect();
+}
+
+/// No node routes while the grace period of the first one passes.
+fn slow_quorum(options: &mut Options) {
+    options.nodes = 3;
+    options.tuning.grace_period = Duration::from_secs(5);
+    publish_and_consume(options, 1, 1);
+    add_fault_of(options, FaultKind::Lag, 1, 3..17);
+    add_fault_of(options, FaultKind::HungDisk, 0, 4..19);
+}
+
+fn lossy_link(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 3);
+    options.latency = (Duration::from_millis(1), Duration::from_millis(11));
+    publish_and_consume(options, 3, 2);
+    options.habits.think = Duration::from_millis(20);
+    add_fault_of(options, FaultKind::Loss, 0, 3..15);
+    for fault in &mut options.faults {
+        fault.other = 1;
+    }
 }
 
 fn shovel_takeover(options: &mut Options) {

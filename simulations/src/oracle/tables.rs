@@ -56,10 +56,12 @@ impl Oracle {
             };
             (seen.routes, seen.epoch, seen.index) = (routes, table.epoch(), Some(table.index()));
             // Starting nodes can form a quorum before any of them routes.
-            let may_vote =
-                |seen: &ObservedNode| seen.routes || seen.node.is_some() && !seen.has_routed;
+            let may_vote = |(other, seen): (usize, &ObservedNode)| {
+                let awaits_lease = !seen.has_routed || state.conditions.may_have_slow_quorum(other);
+                seen.routes || seen.node.is_some() && awaits_lease
+            };
             let incarnations = &mut state.deletions.incarnations;
-            incarnations.advance(now, state.nodes.iter().any(may_vote));
+            incarnations.advance(now, state.nodes.iter().enumerate().any(may_vote));
             verdicts.push((
                 Deletions::NAME,
                 incarnations.observe(number, node, routes, &table),
