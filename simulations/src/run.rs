@@ -282,7 +282,7 @@ impl<'a> Run<'a> {
                             format_args!("{:?} after the last fault: {mismatch}", now - healed),
                         );
                     }
-                    Some(_) => self.end_jitter_if_lossy(),
+                    Some(_) => self.pause_jitter_if_lossy(),
                 }
                 if leaders_restored_at.is_some() {
                     self.sim.set_max_message_latency(self.options.latency.1);
@@ -389,7 +389,7 @@ impl<'a> Run<'a> {
 
     /// QUIC counts a few percent of the packets as lost under wide jitter. That keeps a lossy link from
     /// recovering, so the jitter pauses until the leaders have returned.
-    fn end_jitter_if_lossy(&self) {
+    fn pause_jitter_if_lossy(&self) {
         let running = self.oracle.running();
         if running.iter().any(|(_, node)| node.health().is_lossy()) {
             self.sim.set_max_message_latency(self.options.latency.0);

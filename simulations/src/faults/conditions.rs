@@ -21,7 +21,7 @@ pub(crate) struct Conditions {
     needs_reports: bool,
     /// The nodes that cannot take part in a quorum.
     failed: BTreeSet<usize>,
-    /// Those of them that are more than slow.
+    /// The nodes that have failed for another reason than lag.
     unresponsive: BTreeSet<usize>,
     /// The nodes that exchange no packet with any peer.
     isolated: BTreeSet<usize>,

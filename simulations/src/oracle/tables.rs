@@ -55,7 +55,7 @@ impl Oracle {
                 false => moved,
             };
             (seen.routes, seen.epoch, seen.index) = (routes, table.epoch(), Some(table.index()));
-            // Starting nodes can form a quorum before any of them routes.
+            // Starting or lagging nodes can form a quorum before any of them routes.
             let may_vote = |(other, seen): (usize, &ObservedNode)| {
                 let awaits_lease = !seen.has_routed || state.conditions.may_have_slow_quorum(other);
                 seen.routes || seen.node.is_some() && awaits_lease
