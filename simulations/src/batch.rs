@@ -72,7 +72,9 @@ impl Batch {
                 batch.runs += 1;
                 batch.simulated_ms += result.simulated_ms;
                 batch.coverage.add(&result.coverage);
-                (batch.failed).extend(result.violated.map(|name| format!("{spec} ({name})")));
+                batch
+                    .failed
+                    .extend(result.violated.map(|name| format!("{spec} ({name})")));
             }
         })
     }
@@ -92,20 +94,28 @@ impl Batch {
         script: Script,
         seeds: impl Iterator<Item = u64>,
     ) -> anyhow::Result<()> {
-        let required = (script.scenario).map_or_else(Subject::drawable, |s| s.reaches.to_vec());
-        let mut candidates = (seeds.take(EXTRA_CANDIDATES_MAX)).map(|seed| script.with_seed(seed));
+        let required = script
+            .scenario
+            .map_or_else(Subject::drawable, |s| s.reaches.to_vec());
+        let mut candidates = seeds
+            .take(EXTRA_CANDIDATES_MAX)
+            .map(|seed| script.with_seed(seed));
         for _ in 0..EXTRA_RUNS_MAX / EXTRA_ROUND {
             let missing = self.coverage.missing(&required);
             if missing.is_empty() || !self.has_time() {
                 break;
             }
             println!("running further seeds for {}", join(&missing));
-            let round: Vec<RunSpec> = (missing.iter().cycle().take(EXTRA_ROUND))
+            let round: Vec<RunSpec> = missing
+                .iter()
+                .cycle()
+                .take(EXTRA_ROUND)
                 .filter_map(|subject| {
                     let suitable = candidates
                         .by_ref()
                         .filter(|spec| may_cover(*spec, *subject));
-                    (suitable.take(EXTRA_CHOICES))
+                    suitable
+                        .take(EXTRA_CHOICES)
                         .max_by_key(|spec| promise(*spec, *subject, &missing))
                 })
                 .collect();
@@ -127,7 +137,7 @@ impl Batch {
         });
         let mut results: Vec<(&str, Coverage)> = Vec::new();
         self.run_with(specs, |spec, coverage| {
-            results.extend((spec.script.scenario).map(|s| (s.name, coverage.clone())));
+            results.extend(spec.script.scenario.map(|s| (s.name, coverage.clone())));
         })?;
         for scenario in SCENARIOS {
             let own = results.iter().filter(|(name, _)| *name == scenario.name);
@@ -137,7 +147,8 @@ impl Batch {
             }
             let reached: Coverage = own.flat_map(|(_, coverage)| coverage.subjects()).collect();
             let missing = reached.missing(scenario.reaches).into_iter();
-            (self.missed).extend(missing.map(|subject| format!("{subject} in {}", scenario.name)));
+            self.missed
+                .extend(missing.map(|subject| format!("{subject} in {}", scenario.name)));
         }
         Ok(())
     }
@@ -174,7 +185,8 @@ impl Batch {
     }
 
     fn has_time(&self) -> bool {
-        (self.limit).is_none_or(|limit| self.began.elapsed() < from_minutes(limit))
+        self.limit
+            .is_none_or(|limit| self.began.elapsed() < from_minutes(limit))
     }
 }
 

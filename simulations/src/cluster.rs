@@ -343,7 +343,11 @@ impl Cluster {
         node: usize,
         oracle: &Oracle,
     ) -> Result<(), Box<dyn std::error::Error>> {
-        let requested = (self.inner.founder.borrow_mut()).take_if(|(founder, _)| *founder == node);
+        let requested = self
+            .inner
+            .founder
+            .borrow_mut()
+            .take_if(|(founder, _)| *founder == node);
         let Some((_, others)) = requested else {
             return Ok(());
         };

@@ -169,7 +169,9 @@ impl Coverage {
         let operations = options.operations().iter().copied();
         let damage = operations.clone().flat_map(Operation::destructive_faults);
         let faults = options.fault_kinds().into_iter().chain(damage.copied());
-        let others = (faults.map(Subject::Fault)).chain(operations.map(Subject::Operation));
+        let others = faults
+            .map(Subject::Fault)
+            .chain(operations.map(Subject::Operation));
         let has_rules = options.workloads.contains(&Workload::Rules);
         let rules = options.habits.rules.iter().filter(|_| has_rules);
         let rules = rules.map(|rule| Subject::Rule(rule.name()));

@@ -47,7 +47,9 @@ pub(crate) fn numbers(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
 fn specs(id: &str) -> impl Iterator<Item = RunSpec> + Send + use<> {
     let scenarios = SCENARIOS.iter().cycle();
     let scenarios = scenarios.flat_map(|scenario| [None, None, None, Some(scenario)]);
-    (scenarios.zip(numbers(id))).map(|(scenario, seed)| Script::of(scenario).with_seed(seed))
+    scenarios
+        .zip(numbers(id))
+        .map(|(scenario, seed)| Script::of(scenario).with_seed(seed))
 }
 
 /// Runs a commit's seeds until `limit` minutes have passed or `count` seeds have run.

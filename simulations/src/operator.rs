@@ -115,7 +115,11 @@ impl OperatorRequest {
     }
 
     async fn start_shovel(&self, node: &Node, scenario: ShovelScenario) -> Option<()> {
-        let hosts: Vec<_> = (node.metadata().table().read().nodes())
+        let hosts: Vec<_> = node
+            .metadata()
+            .table()
+            .read()
+            .nodes()
             .map(|member| member.name.clone())
             .collect();
         let value = scenario.definition(&self.queue, &hosts);

@@ -34,6 +34,9 @@ async fn try_pin(node: &Node, shard: ShardId, name: &str) -> bool {
         node: target,
     }));
     target.is_some()
-        && (node.metadata().propose(pin, Duration::from_secs(5)).await)
+        && node
+            .metadata()
+            .propose(pin, Duration::from_secs(5))
+            .await
             .is_ok_and(|proposed| proposed.outcome == CommandOutcome::Done)
 }

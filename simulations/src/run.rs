@@ -124,7 +124,9 @@ pub fn run(
         bare_messages: state.bare_messages.compared(),
         operations: 0,
     };
-    let performed = (state.performed.iter())
+    let performed = state
+        .performed
+        .iter()
         .map(|operation| operation.name())
         .collect();
     drop(state);
@@ -293,8 +295,11 @@ impl<'a> Run<'a> {
                 }
             }
             if leaders_restored_at.is_some() && self.all_serve() {
-                end =
-                    end.min((self.sim.elapsed()).saturating_add(self.options.time_after_recovery));
+                end = end.min(
+                    self.sim
+                        .elapsed()
+                        .saturating_add(self.options.time_after_recovery),
+                );
             }
         }
         self.oracle.enter(Phase::Stopping);
@@ -514,7 +519,11 @@ impl<'a> Run<'a> {
         // A forced recovery may replace committed entries.
         for (number, node) in running.iter().filter(|_| !self.options.is_disaster) {
             let disk = self.cluster.disk(*number);
-            let verdict = (self.oracle.state().committed_entries).observe(*number, node, &disk);
+            let verdict = self
+                .oracle
+                .state()
+                .committed_entries
+                .observe(*number, node, &disk);
             self.oracle
                 .report_if_failed(CommittedEntries::NAME, verdict);
         }
@@ -524,7 +533,11 @@ impl<'a> Run<'a> {
             // The fault may have struck the node with the only intact copy.
             conditions.may_stall |=
                 conditions.has_faults && self.oracle.state().has_scattered_damage;
-            let verdict = (self.oracle.state().availability).check(&running, &conditions, now);
+            let verdict = self
+                .oracle
+                .state()
+                .availability
+                .check(&running, &conditions, now);
             self.oracle.report_if_failed(Availability::NAME, verdict);
         }
     }

@@ -22,9 +22,16 @@ const STUCK_CHECKS: u32 = 3000;
 pub(crate) fn run_for_batch(spec: RunSpec) -> anyhow::Result<bool> {
     let began = Instant::now();
     let report = run_on_thread(spec.options(), Detail::Last, &spec.replay_command())?;
-    let violated = (report.violation.as_ref()).map_or(PASSED, |violation| violation.invariant);
+    let violated = report
+        .violation
+        .as_ref()
+        .map_or(PASSED, |violation| violation.invariant);
     print!("{} {violated}", report.simulated.as_millis());
-    (report.timeline.coverage().subjects()).for_each(|subject| print!(" {subject}"));
+    report
+        .timeline
+        .coverage()
+        .subjects()
+        .for_each(|subject| print!(" {subject}"));
     println!("\n{spec}: {}", summary(&report, began.elapsed()));
     print_failure(&report, &spec.to_string(), &spec.replay_command());
     Ok(report.violation.is_none())
@@ -166,7 +173,11 @@ fn cpu_time() -> Option<Duration> {
 /// Prints the last events of a failed run, the violation, and the command that reproduces it.
 fn print_failure(report: &Report, run: &str, command: &str) {
     if report.violation.is_some() {
-        (report.timeline.last().iter()).for_each(|event| println!("  {event}"));
+        report
+            .timeline
+            .last()
+            .iter()
+            .for_each(|event| println!("  {event}"));
         print_violation(report, run);
         println!("reproduce with: {command}");
     }

@@ -66,7 +66,9 @@ impl RunSpec {
 impl fmt::Display for RunSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}", self.seed)?;
-        (self.script.scenario).map_or(Ok(()), |scenario| write!(f, " of {}", scenario.name))
+        self.script
+            .scenario
+            .map_or(Ok(()), |scenario| write!(f, " of {}", scenario.name))
     }
 }
 

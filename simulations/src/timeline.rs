@@ -235,7 +235,9 @@ impl Subscriber for Timeline {
         }
         let is_routine = || match *event.metadata().level() > Level::INFO {
             true => Case::shown_by(&text.0).is_none(),
-            false => (ROUTINE_EVENTS.iter()).any(|prefix| text.0.starts_with(prefix)),
+            false => ROUTINE_EVENTS
+                .iter()
+                .any(|prefix| text.0.starts_with(prefix)),
         };
         if self.inner.detail == Detail::Last && is_routine() {
             return;

@@ -93,7 +93,9 @@ impl Link {
 
     pub(crate) fn use_credit(&mut self, deliveries: u32) {
         self.credit = self.credit.saturating_sub(deliveries);
-        self.delivery_count = (self.delivery_count).map(|count| count.wrapping_add(deliveries));
+        self.delivery_count = self
+            .delivery_count
+            .map(|count| count.wrapping_add(deliveries));
     }
 
     pub(crate) fn handle_flow(&mut self, flow: &Flow<'_>) -> Result<(), Violation> {
@@ -150,7 +152,10 @@ impl Link {
     }
 
     fn begin_delivery(&mut self, transfer: &Transfer<'_>) -> Result<Delivery<'static>, Violation> {
-        self.tolerated = (self.tolerated.checked_sub(1)).ok_or(Violation::CreditExceeded)?;
+        self.tolerated = self
+            .tolerated
+            .checked_sub(1)
+            .ok_or(Violation::CreditExceeded)?;
         self.use_credit(1);
         Ok(Delivery {
             link: self.id,

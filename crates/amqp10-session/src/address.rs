@@ -97,7 +97,9 @@ pub(crate) fn parse_v2(to: &[u8]) -> Result<Route<'_>, AddressError> {
         let (exchange, key) = (Cow::Borrowed(""), decode_segment(queue)?);
         return Ok(Route { exchange, key });
     }
-    let path = (to.strip_prefix(EXCHANGES.as_bytes())).ok_or(AddressError::UnknownFormat)?;
+    let path = to
+        .strip_prefix(EXCHANGES.as_bytes())
+        .ok_or(AddressError::UnknownFormat)?;
     let mut segments = path.splitn(2, |byte| *byte == b'/');
     let mut next = || decode_segment(segments.next().unwrap_or_default());
     let (exchange, key) = (next()?, next()?);

@@ -67,10 +67,14 @@ fn evaluate(condition: &Condition, subject: &str) -> Verdict {
     properties[11] = Uint(3);
     let mut message = Vec::new();
     let mut encoder = Encoder::new(&mut message);
-    (encoder.descriptor(SectionKind::Properties.descriptor())).fields(&properties);
+    encoder
+        .descriptor(SectionKind::Properties.descriptor())
+        .fields(&properties);
     encoder.descriptor(SectionKind::ApplicationProperties.descriptor());
     encoder.value(Value::Map(application.elements()));
-    (encoder.descriptor(SectionKind::Value.descriptor())).value(Null);
+    encoder
+        .descriptor(SectionKind::Value.descriptor())
+        .value(Null);
     condition.evaluate(&Sections::parse(&message).unwrap(), NOW_MS)
 }
 
@@ -320,8 +324,12 @@ fn passing_nested_descriptors_counts_as_work() {
     let application = map(&[(text("tree"), fields[0])]);
     let mut message = Vec::new();
     let mut encoder = Encoder::new(&mut message);
-    (encoder.descriptor(SectionKind::Header.descriptor())).fields(&fields);
-    (encoder.descriptor(SectionKind::Properties.descriptor())).fields(&fields);
+    encoder
+        .descriptor(SectionKind::Header.descriptor())
+        .fields(&fields);
+    encoder
+        .descriptor(SectionKind::Properties.descriptor())
+        .fields(&fields);
     encoder.descriptor(SectionKind::ApplicationProperties.descriptor());
     encoder.value(Value::Map(application.elements()));
     for sql in ["h.priority = 2", "p.subject = 'a'", "n = 1"] {
@@ -382,7 +390,11 @@ fn echo_of_a_mutated_filter_set_is_accepted_unchanged() {
         if let Ok((Value::Map(mutated), _)) = Value::decode(&rng.mutate(&encoded)) {
             let (applied, selection) = negotiate(&OwnedMap::copy(mutated));
             assert_eq!(negotiate(&applied).0, applied);
-            assert!((selection.condition).is_none_or(|c| evaluate(&c, "aü").steps < STEPS_MAX));
+            assert!(
+                selection
+                    .condition
+                    .is_none_or(|c| evaluate(&c, "aü").steps < STEPS_MAX)
+            );
         }
     }
 }

@@ -83,7 +83,9 @@ impl DefinitionsPlan {
             .queues
             .iter()
             .filter(|loss| loss.needs_consent());
-        (self.pruned.iter().filter_map(PrunedStore::loss))
+        self.pruned
+            .iter()
+            .filter_map(PrunedStore::loss)
             .chain(restricted.map(ToString::to_string))
     }
 }

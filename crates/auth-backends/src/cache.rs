@@ -86,7 +86,10 @@ impl<V: Clone> Cache<V> {
             };
             is_reusable && since.elapsed() < self.lifetime
         };
-        if let Some(entry) = (entries.get(&fingerprint)).filter(|entry| is_usable(entry, reuse)) {
+        if let Some(entry) = entries
+            .get(&fingerprint)
+            .filter(|entry| is_usable(entry, reuse))
+        {
             return entry.clone();
         }
         if entries.len() >= ENTRIES_MAX {

@@ -277,7 +277,9 @@ mod tests {
     /// Logs a user in at a service that responds to `vhost=STATUS-BODY` accordingly.
     async fn user() -> (TestService, Arc<dyn Authorizer>) {
         let service = TestService::start(|request, _| {
-            let vhost = (request.split('&')).find_map(|pair| pair.strip_prefix("vhost="));
+            let vhost = request
+                .split('&')
+                .find_map(|pair| pair.strip_prefix("vhost="));
             let (status, body) = vhost.unwrap_or("200-allow").split_once('-')?;
             Some(response(status.parse().unwrap(), body))
         });

@@ -168,7 +168,9 @@ mod tests {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(2030, 1, 1);
-        (params.distinguished_name).push(DnType::CommonName, "subject.test");
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "subject.test");
         let certificate = params.self_signed(&KeyPair::generate().unwrap());
         certificate.unwrap().der().clone()
     }

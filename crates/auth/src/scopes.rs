@@ -150,14 +150,20 @@ impl Scopes {
     /// Returns whether the user may use `key` with a topic exchange. As in RabbitMQ, a scope
     /// without a key pattern allows no key.
     pub fn allows_topic(&self, vhost: &str, access: Access, exchange: &str, key: &str) -> bool {
-        (self.on_resource(vhost, access, exchange)).any(|(scope, value)| {
-            (scope.key.as_ref()).is_some_and(|pattern| pattern.matches(key, value))
-        })
+        self.on_resource(vhost, access, exchange)
+            .any(|(scope, value)| {
+                scope
+                    .key
+                    .as_ref()
+                    .is_some_and(|pattern| pattern.matches(key, value))
+            })
     }
 
     /// Returns the permissions as scopes, with the values of their variables.
     pub fn permissions(&self) -> impl Iterator<Item = String> {
-        (self.permissions.iter()).map(|scope| scope.to_scope(scope.vhost_value.as_deref()))
+        self.permissions
+            .iter()
+            .map(|scope| scope.to_scope(scope.vhost_value.as_deref()))
     }
 
     /// Returns scopes that grant the same in `vhosts` when they are parsed again. A scope's text
@@ -179,7 +185,9 @@ impl Scopes {
 
     /// Returns the permissions in the virtual host, each with its value of `{vhost}`.
     fn in_vhost<'a>(&'a self, vhost: &'a str) -> impl Iterator<Item = (&'a Permission, &'a str)> {
-        (self.permissions.iter()).filter_map(move |scope| Some((scope, scope.applies_to(vhost)?)))
+        self.permissions
+            .iter()
+            .filter_map(move |scope| Some((scope, scope.applies_to(vhost)?)))
     }
 
     fn on_resource<'a>(

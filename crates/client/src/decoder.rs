@@ -174,7 +174,10 @@ impl Decoder {
 
     fn header(&mut self, payload: &Bytes) -> Result<Option<Event>, Violation> {
         let header = parse_content_header(payload).map_err(Violation::Header)?;
-        let partial = (self.partial.as_mut()).filter(|partial| partial.missing.is_none());
+        let partial = self
+            .partial
+            .as_mut()
+            .filter(|partial| partial.missing.is_none());
         let partial = partial.ok_or(Violation::UnexpectedHeader)?;
         let (size, limit) = (header.body_size, self.message_max);
         partial.missing = Some(size);
@@ -192,7 +195,9 @@ impl Decoder {
 
     fn body(&mut self, payload: Bytes) -> Result<Option<Event>, Violation> {
         let partial = self.partial.as_mut().ok_or(Violation::UnexpectedBody)?;
-        let missing = (partial.missing).and_then(|rest| rest.checked_sub(payload.len() as u64));
+        let missing = partial
+            .missing
+            .and_then(|rest| rest.checked_sub(payload.len() as u64));
         let missing = missing.ok_or(Violation::UnexpectedBody)?;
         partial.missing = Some(missing);
         if !partial.is_skipped {

@@ -79,7 +79,10 @@ impl Login<'_> {
     fn tune(&self, offer: &ConnectionTune) -> ConnectionTuneOk {
         ConnectionTuneOk {
             channel_max: self.channel_max.negotiate(offer.channel_max),
-            frame_max: (self.frame_max.negotiate(offer.frame_max)).max(FRAME_MIN_SIZE),
+            frame_max: self
+                .frame_max
+                .negotiate(offer.frame_max)
+                .max(FRAME_MIN_SIZE),
             heartbeat: self.heartbeat_s.negotiate(offer.heartbeat),
         }
     }

@@ -74,7 +74,9 @@ impl Nodes {
     fn configuration(&self, node: usize) -> Result<String> {
         let own = name(node);
         let at = self.network.addresses(node);
-        let peers: Vec<String> = (self.members.iter())
+        let peers: Vec<String> = self
+            .members
+            .iter()
             .map(|&peer| {
                 let address = self.network.addresses(peer).cluster;
                 format!("{{ name = \"{}\", address = \"{address}\" }}", name(peer))

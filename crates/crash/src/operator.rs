@@ -165,7 +165,10 @@ impl OperatorPlan {
             each(&drained, Operation::Revive),
             each(&drained, Operation::Remove),
             other_counts.map(Operation::SetReplicas).collect(),
-            (active.iter().map(|node| Operation::Pin(shard, *node))).collect(),
+            active
+                .iter()
+                .map(|node| Operation::Pin(shard, *node))
+                .collect(),
             vec![Operation::Unpin(shard)],
             fitting.map(Operation::AddShards).collect(),
         ];

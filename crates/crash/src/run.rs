@@ -68,7 +68,9 @@ pub fn run(cli: &Cli, loopback_reason: Option<String>) -> Result<Report> {
         }
     );
     prepare(&cli.data_dir)?;
-    let members = (operator.as_ref()).map_or_else(|| (0..NODES).collect(), OperatorPlan::members);
+    let members = operator
+        .as_ref()
+        .map_or_else(|| (0..NODES).collect(), OperatorPlan::members);
     let nodes = Nodes::prepare(
         network,
         members,

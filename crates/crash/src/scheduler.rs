@@ -262,7 +262,11 @@ impl FaultScheduler {
         let begin = Instant::now();
         while !self.all_ready() {
             if begin.elapsed() > self.hang_limit {
-                let late: Vec<usize> = (self.nodes.members.iter().copied())
+                let late: Vec<usize> = self
+                    .nodes
+                    .members
+                    .iter()
+                    .copied()
                     .filter(|node| !self.nodes.is_ready(*node))
                     .collect();
                 for node in late {
@@ -280,14 +284,21 @@ impl FaultScheduler {
         let now = self.now();
         // The outage of a node with clients lasts until it has joined again.
         let has_returned = |node: usize| node >= NODES || self.nodes.members.contains(&node);
-        for fault in (self.faults.iter_mut()).filter(|fault| has_returned(fault.node)) {
+        for fault in self
+            .faults
+            .iter_mut()
+            .filter(|fault| has_returned(fault.node))
+        {
             fault.recovered.get_or_insert(now);
         }
         Ok(true)
     }
 
     fn all_ready(&self) -> bool {
-        (self.nodes.members.iter()).all(|node| self.nodes.is_ready(*node))
+        self.nodes
+            .members
+            .iter()
+            .all(|node| self.nodes.is_ready(*node))
     }
 
     /// Waits until publishers have received their confirms and consumers have emptied the queues.

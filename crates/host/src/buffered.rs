@@ -44,7 +44,8 @@ impl BufferedBytes {
     pub fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes as u64);
         // A decrease relies on wrapping addition.
-        (self.total).fetch_add(self.bytes.wrapping_sub(before), Relaxed);
+        self.total
+            .fetch_add(self.bytes.wrapping_sub(before), Relaxed);
     }
 }
 

@@ -145,7 +145,11 @@ impl UnackedTags {
             return self.take_through(Some(*tags.end()), each);
         }
         let start = self.list.partition_point(|u| u.tag < *tags.start());
-        for entry in (self.list.range_mut(start..)).take_while(|u| u.tag <= *tags.end()) {
+        for entry in self
+            .list
+            .range_mut(start..)
+            .take_while(|u| u.tag <= *tags.end())
+        {
             if std::mem::replace(&mut entry.settled, true) {
                 self.skipped += 1;
             } else {

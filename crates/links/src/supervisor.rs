@@ -135,7 +135,9 @@ impl Supervisor {
         let runs_here = |link: &Link| link.runner.node(&*self.host) == Some(self.host.node());
         let mut running = self.running.lock();
         running.retain(|_, link| !link.handle.is_finished());
-        (self.allowances.lock()).retain(|_, allowance| allowance.is_shared());
+        self.allowances
+            .lock()
+            .retain(|_, allowance| allowance.is_shared());
         for (
             id,
             Running {

@@ -66,8 +66,16 @@ impl LocalApi {
     pub async fn has_default_login(&self) -> bool {
         let auth = &self.node.settings().auth;
         let accepts_internal_users = !auth.disable_basic_auth
-            && (auth.backends.iter()).any(|entry| matches!(entry.backend, Backend::Internal));
-        let is_administrator = (self.node.metadata().table().read().user("guest"))
+            && auth
+                .backends
+                .iter()
+                .any(|entry| matches!(entry.backend, Backend::Internal));
+        let is_administrator = self
+            .node
+            .metadata()
+            .table()
+            .read()
+            .user("guest")
             .is_some_and(|user| user.tags.iter().any(|tag| tag == "administrator"));
         accepts_internal_users
             && is_administrator

@@ -47,7 +47,10 @@ impl Charge {
     pub fn try_set(&mut self, bytes: u64) -> bool {
         let (ledger, growth) = (self.ledger.clone(), bytes.saturating_sub(self.bytes));
         let _admission = ledger.admission.lock();
-        let fits = growth <= (ledger.limit(self.pool)).saturating_sub(ledger.used(self.pool));
+        let fits = growth
+            <= ledger
+                .limit(self.pool)
+                .saturating_sub(ledger.used(self.pool));
         if fits {
             self.set(bytes);
         }

@@ -173,7 +173,9 @@ impl Ledger {
     /// Returns the limit on the pools that count towards the alarm. It is the watermark, unless the
     /// other pools leave less of the ceiling.
     pub fn message_limit(&self) -> u64 {
-        let left = (self.shared_bytes()).saturating_sub(self.total(Kind::Limited));
+        let left = self
+            .shared_bytes()
+            .saturating_sub(self.total(Kind::Limited));
         let watermark = self.watermark();
         left.clamp(watermark / 4, watermark)
     }

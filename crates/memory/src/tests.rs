@@ -20,7 +20,8 @@ fn fill(ledger: &Arc<Ledger>, pool: Pool) -> Charge {
 
 /// Returns the pools that the node cannot shrink.
 fn held_pools() -> Vec<Pool> {
-    let held = (POOLS.iter())
+    let held = POOLS
+        .iter()
         .filter(|(.., kind)| ![Kind::Cache, Kind::Measured, Kind::Fixed].contains(kind));
     held.map(|(pool, ..)| *pool).collect()
 }

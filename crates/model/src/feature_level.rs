@@ -275,9 +275,15 @@ impl Command {
             | Command::SetUserLimit { .. } => FeatureLevel::FIRST,
             Command::Ring(command) => command.level(),
             Command::Import { definitions } => {
-                if (definitions.iter()).any(|d| matches!(d, Definition::Arguments(_))) {
+                if definitions
+                    .iter()
+                    .any(|d| matches!(d, Definition::Arguments(_)))
+                {
                     FeatureLevel::ARGUMENT_UPDATES
-                } else if (definitions.iter()).any(|d| matches!(d, Definition::Author(_))) {
+                } else if definitions
+                    .iter()
+                    .any(|d| matches!(d, Definition::Author(_)))
+                {
                     FeatureLevel::LINK_AUTHORS
                 } else {
                     FeatureLevel::IMPORTS

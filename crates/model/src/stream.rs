@@ -109,8 +109,9 @@ pub struct StreamEntry<'a> {
 impl<'a> Amqp10Entry<'a> {
     /// Appends the entry's record to `out`. A reference of an invalid length is omitted.
     pub fn append(&self, out: &mut Vec<u8>) {
-        let publisher =
-            (self.publisher).filter(|(reference, _)| (1..=255).contains(&reference.len()));
+        let publisher = self
+            .publisher
+            .filter(|(reference, _)| (1..=255).contains(&reference.len()));
         let filter_value = self.filter_value.unwrap_or_default();
         let (mut fixed, mut len) = ([0; 18], 3);
         if let Some(batch) = self.sub_batch {
@@ -185,7 +186,9 @@ impl<'a> StreamPayload<'a> {
     pub fn records(&self) -> u64 {
         match self {
             Self::Amqp091(_) => 1,
-            Self::Amqp10(entry) => (entry.sub_batch).map_or(1, |batch| batch.records.max(1).into()),
+            Self::Amqp10(entry) => entry
+                .sub_batch
+                .map_or(1, |batch| batch.records.max(1).into()),
         }
     }
 

@@ -277,7 +277,10 @@ impl Node {
     /// Marks the start or the end of the import of definitions at startup. The node is not ready
     /// in between.
     pub fn set_importing_definitions(&self, is_importing: bool) {
-        (self.cluster.local.importing_definitions).send_replace(is_importing);
+        self.cluster
+            .local
+            .importing_definitions
+            .send_replace(is_importing);
     }
 
     /// Returns whether definitions are being imported at startup.
@@ -413,7 +416,9 @@ impl Node {
     /// # Errors
     /// Fails if the transport cannot use them.
     pub fn set_peer_tls(&self, tls: Tls) -> Result<(), StartError> {
-        (self.cluster.transport()).map_or(Ok(()), |transport| transport.set_tls(tls))
+        self.cluster
+            .transport()
+            .map_or(Ok(()), |transport| transport.set_tls(tls))
     }
 
     /// Returns the node's counters since startup.

@@ -159,7 +159,9 @@ impl Balancer<'_> {
             first: None,
         });
         let (mut visited, mut source) = (vec![false; all.len()], None);
-        while let Some((.., member)) = (all.clone().filter(|member| !visited[*member]))
+        while let Some((.., member)) = all
+            .clone()
+            .filter(|member| !visited[*member])
             .filter_map(|member| {
                 let (cost, moves, rank) = chains[member]?.length;
                 Some((cost, moves, !is_fullest(member), rank, member))

@@ -46,7 +46,10 @@ impl Ring {
         let shards: Vec<Shard> = demands.iter().map(resolve).collect();
         let slots = shards.iter().map(|shard| shard.leader_slot(&members));
         let leaders = balance(&members, slots.collect());
-        let slots = (shards.iter().zip(leaders)).map(|(shard, leader)| shard.replica_slots(leader));
+        let slots = shards
+            .iter()
+            .zip(leaders)
+            .map(|(shard, leader)| shard.replica_slots(leader));
         let mut replicas = balance(&members, slots.collect());
         order_followers(&shards, &mut replicas, members.len());
         let nodes = |held: Vec<MemberIndex>| held.iter().map(|at| self.node_at(*at)).collect();

@@ -163,7 +163,9 @@ impl RejectLimits {
 }
 
 fn ttl_ms(settings: &QueueSettings) -> Option<u64> {
-    (settings.stream).map_or(settings.message_ttl_ms, |stream| stream.age_max_ms)
+    settings
+        .stream
+        .map_or(settings.message_ttl_ms, |stream| stream.age_max_ms)
 }
 
 fn keeps_dead_letters(settings: &QueueSettings) -> bool {
@@ -200,7 +202,10 @@ impl Forecast {
         let (after, count) = match self.queue_survey() {
             None => (None, 0),
             Some(survey) => {
-                let left = (self.counts.ready.min(SURVEYED_MAX))
+                let left = self
+                    .counts
+                    .ready
+                    .min(SURVEYED_MAX)
                     .saturating_sub(survey.messages.len() as u64);
                 (survey.last, (left > 0).then_some(left as u32)?)
             }
@@ -334,7 +339,7 @@ impl Forecast {
             .bytes_max
             .and_then(|max| max.checked_div(average));
         let capacity = fitting.into_iter().chain(restriction.length_max).min();
-        (capacity.filter(|_| coming > 0)).map_or(0, |max| {
+        capacity.filter(|_| coming > 0).map_or(0, |max| {
             (counts.ready + coming)
                 .saturating_sub(lost)
                 .saturating_sub(max)
@@ -342,7 +347,9 @@ impl Forecast {
     }
 
     fn excess_by_length(&self) -> u64 {
-        (self.restriction.length_max).map_or(0, |max| self.counts.ready.saturating_sub(max))
+        self.restriction
+            .length_max
+            .map_or(0, |max| self.counts.ready.saturating_sub(max))
     }
 
     fn excess_by_bytes(&self) -> u64 {

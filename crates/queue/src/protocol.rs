@@ -122,7 +122,10 @@ impl ShardBatch {
     pub fn is_urgent(&self) -> bool {
         !self.items.is_empty()
             || self.settled.is_empty()
-            || (self.settled.iter()).any(|item| item.settlement == Settlement::AutoAckGet)
+            || self
+                .settled
+                .iter()
+                .any(|item| item.settlement == Settlement::AutoAckGet)
     }
 }
 

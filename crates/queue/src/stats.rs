@@ -446,7 +446,8 @@ impl FlowMeter {
     /// Whether no counter has changed recently, as of the last tick.
     #[inline]
     pub(crate) fn is_still(&self, now: Duration) -> bool {
-        (self.changed_at).is_none_or(|at| now.saturating_sub(at) >= STILL_TIME)
+        self.changed_at
+            .is_none_or(|at| now.saturating_sub(at) >= STILL_TIME)
     }
 
     pub(crate) fn stats(

@@ -294,10 +294,10 @@ impl Conversion {
         }
         let other_account = self.apply("auth_ldap.other_bind", LDAP_ACCOUNT)?;
         let lookup_account = self.apply("auth_ldap.dn_lookup_bind", LDAP_ACCOUNT)?;
-        if (lookup_account
+        if lookup_account
             .get("bind_dn")
-            .zip(other_account.get("bind_dn")))
-        .is_some_and(|(one, other)| one != other)
+            .zip(other_account.get("bind_dn"))
+            .is_some_and(|(one, other)| one != other)
         {
             self.notes.push(ONE_ACCOUNT);
         }

@@ -120,7 +120,9 @@ impl Conversion {
         conversion.data_dirs = conversion.settings.take_data_dirs(variables);
         conversion.skip_untranslated();
         conversion.skip_unknown_values(unresolved, "refers to a variable that is not set");
-        let encrypted = (conversion.settings).take_if(|s| s.value.starts_with("encrypted:"));
+        let encrypted = conversion
+            .settings
+            .take_if(|s| s.value.starts_with("encrypted:"));
         conversion.skip_unknown_values(encrypted, "is encrypted");
         conversion.convert_default_user()?;
         conversion.convert_network()?;
@@ -261,7 +263,10 @@ impl Conversion {
             let Some(setting) = self.settings.take(from) else {
                 continue;
             };
-            let number: i64 = (setting.value.parse()).map_err(|_| setting.invalid("an integer"))?;
+            let number: i64 = setting
+                .value
+                .parse()
+                .map_err(|_| setting.invalid("an integer"))?;
             if range.contains(&number) || (accepts_zero && number == 0) {
                 self.set(to, number);
             } else {
@@ -379,7 +384,9 @@ impl Conversion {
     fn exposes_default_password(&self, loopback_users: &[Setting]) -> bool {
         let user = self.get("default.user").and_then(Value::as_str);
         let is_of_other_user = |setting: &Setting| {
-            (setting.key.split_once('.'))
+            setting
+                .key
+                .split_once('.')
                 .is_some_and(|(_, name)| name != "guest" && Some(name) != user)
         };
         self.get("default.password").is_none()

@@ -291,8 +291,10 @@ impl EnvFile {
 
     /// Checks that each variable about data or access has a known value.
     fn check_values(&mut self, location: &str, process: Variables<'_>) -> Result<(), Error> {
-        let unknown =
-            (self.values.iter()).filter(|(name, value)| is_used(name) && !is_usable(name, value));
+        let unknown = self
+            .values
+            .iter()
+            .filter(|(name, value)| is_used(name) && !is_usable(name, value));
         let unknown: Vec<String> = unknown.map(|(name, _)| name.clone()).collect();
         for name in unknown {
             let short = name.trim_start_matches(PREFIX);

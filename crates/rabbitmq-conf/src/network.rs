@@ -93,7 +93,8 @@ impl Conversion {
         };
         self.set("client_tls.verify", mode);
         if mode != "none" && self.get("client_tls.ca").is_none() {
-            (self.notes).push("Set client_tls.ca to the CAs that sign the clients' certificates.");
+            self.notes
+                .push("Set client_tls.ca to the CAs that sign the clients' certificates.");
         }
         Ok(())
     }
@@ -130,7 +131,9 @@ impl Conversion {
         match listen_addresses(&tls)? {
             addresses if addresses.is_empty() => {}
             addresses if has_tls => self.set("amqp.tls_listen", addresses),
-            _ => (tls.into_iter()).for_each(|setting| self.skip(setting, NO_CERTIFICATE)),
+            _ => tls
+                .into_iter()
+                .for_each(|setting| self.skip(setting, NO_CERTIFICATE)),
         }
         Ok(())
     }
@@ -158,7 +161,9 @@ impl Conversion {
         match listen_addresses(&tls)? {
             addresses if addresses.is_empty() => {}
             addresses if has_tls => self.set("stream.tls_listen", addresses),
-            _ => (tls.into_iter()).for_each(|setting| self.skip(setting, NO_CERTIFICATE)),
+            _ => tls
+                .into_iter()
+                .for_each(|setting| self.skip(setting, NO_CERTIFICATE)),
         }
         for key in ["stream.advertised_host", "stream.advertised_tls_host"] {
             if let Some(setting) = self.settings.take(key) {
@@ -210,7 +215,7 @@ impl Conversion {
         if !tls.is_empty() {
             self.set("http.tls_listen", tls);
             if self.get("client_tls.verify").and_then(|mode| mode.as_str()) == Some("required") {
-                (self.notes)
+                self.notes
                     .push("client_tls.verify also requires certificates from HTTPS clients.");
             }
         }
@@ -249,7 +254,9 @@ impl Conversion {
     ) -> Result<Option<String>, Error> {
         let [ip, port] = ["ip", "port"].map(|key| self.settings.take(&format!("{prefix}.{key}")));
         if !is_usable || (ip.is_none() && port.is_none()) {
-            (ip.into_iter().chain(port)).for_each(|setting| self.skip(setting, NO_CERTIFICATE));
+            ip.into_iter()
+                .chain(port)
+                .for_each(|setting| self.skip(setting, NO_CERTIFICATE));
             return Ok(None);
         }
         let port = port.map_or(Ok(default_port), |setting| setting.port())?;
@@ -316,8 +323,10 @@ impl Conversion {
 fn listen_addresses(settings: &[Setting]) -> Result<Vec<String>, Error> {
     let (mut addresses, mut bare_ports) = (Vec::new(), Vec::new());
     for setting in settings.iter().filter(|setting| setting.value != "none") {
-        let (host, port) =
-            (setting.value.rsplit_once(':')).unwrap_or((ANY_ADDRESS, setting.value.as_str()));
+        let (host, port) = setting
+            .value
+            .rsplit_once(':')
+            .unwrap_or((ANY_ADDRESS, setting.value.as_str()));
         let port = port.parse::<u16>().ok().filter(|_| !host.is_empty());
         let port = port.ok_or_else(|| setting.invalid("a port or address:port"))?;
         if !setting.value.contains(':') {

@@ -134,6 +134,8 @@ impl Plugins {
     }
 
     pub(crate) fn unsupported(&self) -> impl Iterator<Item = &String> {
-        (self.0.iter()).filter(|name| !Self::supported().any(|known| known == *name))
+        self.0
+            .iter()
+            .filter(|name| !Self::supported().any(|known| known == *name))
     }
 }

@@ -83,7 +83,10 @@ impl Conversion {
     /// Turns anonymous logins off if RabbitMQ does not offer them, or if their credentials are
     /// unusable. Call this before any of `auth_mechanisms` is converted.
     pub(crate) fn restrict_anonymous_login(&mut self) {
-        let is_listed = (self.settings.remaining.iter())
+        let is_listed = self
+            .settings
+            .remaining
+            .iter()
             .any(|s| s.is_under("auth_mechanisms") && s.value == "ANONYMOUS");
         if (self.settings.has_under("auth_mechanisms") && !is_listed)
             || self.is_skipped("anonymous_login_user")

@@ -84,7 +84,10 @@ impl Parser<'_> {
         let term = self.term(0)?;
         self.accept(".");
         self.skip_space();
-        (self.rest.is_empty().then_some(term)).ok_or_else(|| "expected only one Erlang term".into())
+        self.rest
+            .is_empty()
+            .then_some(term)
+            .ok_or_else(|| "expected only one Erlang term".into())
     }
 
     fn term(&mut self, depth: usize) -> Result<Term, String> {
@@ -141,8 +144,9 @@ impl Parser<'_> {
 
     /// Consumes an expression with spaces, such as `128 * 1024`. One without spaces is a word.
     fn accept_arithmetic(&mut self) -> bool {
-        let rest =
-            (self.rest).trim_start_matches(|c: char| c.is_ascii_digit() || "_*+-/() ".contains(c));
+        let rest = self
+            .rest
+            .trim_start_matches(|c: char| c.is_ascii_digit() || "_*+-/() ".contains(c));
         let text = self.rest.strip_suffix(rest).unwrap_or_default().trim_end();
         let is_arithmetic = text.contains(' ') && text.contains(['*', '+', '-', '/']);
         if is_arithmetic {
@@ -153,7 +157,9 @@ impl Parser<'_> {
 
     /// Reads an atom or a number.
     fn word(&mut self) -> Result<String, String> {
-        let end = (self.rest).find(|c: char| c.is_whitespace() || "[]{}<>,=%\"'".contains(c));
+        let end = self
+            .rest
+            .find(|c: char| c.is_whitespace() || "[]{}<>,=%\"'".contains(c));
         let (word, rest) = self.rest.split_at(end.unwrap_or(self.rest.len()));
         self.rest = rest;
         if word.is_empty() {

@@ -288,7 +288,9 @@ impl ConsumerSession for Session {
                 m.body,
             );
         }
-        (entry.progress).record_written(d.consumer, m.record_len(), d.credit_batch, host);
+        entry
+            .progress
+            .record_written(d.consumer, m.record_len(), d.credit_batch, host);
         if frees_permits {
             core.grant_permits(&mut channel.global_prefetch, host);
         }

@@ -117,7 +117,9 @@ pub fn load_verified(
     let stored = state_keys::read_checkpoint(&*store, shard)?;
     let position = stored.as_ref().map(|stored| &stored.position[..]);
     // Earlier releases could purge an entry whose messages were removed after the checkpoint.
-    let oldest_needed = (stored.as_ref().filter(|stored| stored.has_checksum))
+    let oldest_needed = stored
+        .as_ref()
+        .filter(|stored| stored.has_checksum)
         .and_then(|stored| stored.state.oldest_entry());
     verify_checkpoint(&*storage.log(), shard, position, oldest_needed)?;
     let generation = Generation {
@@ -158,7 +160,10 @@ fn restore(
     let mut position = None;
     if let Some(stored) = stored {
         // A new chunk's number is also its order, so it must exceed those of inherited chunks too.
-        let numbers = (stored.chunks.iter()).flat_map(|(order, summary)| [*order, summary.number]);
+        let numbers = stored
+            .chunks
+            .iter()
+            .flat_map(|(order, summary)| [*order, summary.number]);
         let numbers = numbers.filter(|number| Generation::is_own(*number));
         replica.store.next_chunk = numbers.max().map_or(0, |last| last + 1);
         replica.store.catalog = Arc::new(RwLock::new(Catalog::restore(stored.chunks)));

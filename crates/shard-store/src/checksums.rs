@@ -56,13 +56,18 @@ impl ChecksumHistory {
 
     /// Returns the current checksum and the recorded ones, newest first.
     pub fn samples(&self, state: &ShardState) -> Vec<StateSample> {
-        let earlier = (self.recorded.iter()).filter(|sample| sample.index < state.applied());
+        let earlier = self
+            .recorded
+            .iter()
+            .filter(|sample| sample.index < state.applied());
         let samples = self.current(state).into_iter().chain(earlier.copied());
         samples.collect()
     }
 
     fn current(&self, state: &ShardState) -> Option<StateSample> {
-        let (index, term) = (self.last_entry).filter(|(index, _)| *index == state.applied())?;
+        let (index, term) = self
+            .last_entry
+            .filter(|(index, _)| *index == state.applied())?;
         // A pruned state is ahead of its index in some respects.
         (!state.is_pruned()).then(|| StateSample {
             index,

@@ -103,7 +103,10 @@ impl ChunkSummary {
                 runs: first_run..first_run.checked_add(runs)?,
                 cursors: has_list.then(ListCursors::default),
             };
-            let is_sorted = (summary.sections.last()).is_none_or(|last| last.queue < section.queue);
+            let is_sorted = summary
+                .sections
+                .last()
+                .is_none_or(|last| last.queue < section.queue);
             if !is_sorted || section.positions.is_empty() {
                 return None;
             }
@@ -113,7 +116,9 @@ impl ChunkSummary {
     }
 
     pub(crate) fn has_lists(&self) -> bool {
-        (self.sections.iter()).any(|section| section.cursors.is_some())
+        self.sections
+            .iter()
+            .any(|section| section.cursors.is_some())
     }
 
     fn version(&self) -> u8 {
@@ -145,7 +150,9 @@ impl ChunkSummary {
     }
 
     pub(crate) fn section(&self, queue: QueueId) -> Option<&Section> {
-        let at = (self.sections).binary_search_by_key(&queue, |section| section.queue);
+        let at = self
+            .sections
+            .binary_search_by_key(&queue, |section| section.queue);
         self.sections.get(at.ok()?)
     }
 

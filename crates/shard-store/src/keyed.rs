@@ -55,7 +55,8 @@ impl StoredRanges {
     ) -> Vec<Range<u64>> {
         let before = std::mem::take(self);
         let mut gone = Vec::new();
-        for extent in (index.into_iter())
+        for extent in index
+            .into_iter()
             .flat_map(|index| index.extents_from(0))
             .take_while(|extent| extent.location == ExtentLocation::Stored)
             .take_while(|extent| extent.span().start < until)

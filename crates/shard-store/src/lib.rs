@@ -145,7 +145,8 @@ impl ShardStore {
         catalog.sweep(state.take_changed_queues(), state);
         self.keyed.retain(|id, ranges| {
             let deletable = ranges.take_deletable(state.queue(*id), catalog.first_position(*id));
-            (self.keyed_deletes).extend(deletable.into_iter().map(|run| (*id, run)));
+            self.keyed_deletes
+                .extend(deletable.into_iter().map(|run| (*id, run)));
             !ranges.is_empty()
         });
     }

@@ -181,7 +181,10 @@ impl MessageReader {
                 .read_used_chunk(chunk, chunk.runs_of(section))?;
             self.runs = Some((key, Run::decode_all(&runs)));
         }
-        Ok((self.runs.as_ref()).and_then(|(_, runs)| Run::values_from(runs, position)))
+        Ok(self
+            .runs
+            .as_ref()
+            .and_then(|(_, runs)| Run::values_from(runs, position)))
     }
 }
 

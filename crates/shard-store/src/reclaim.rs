@@ -144,7 +144,8 @@ impl ShardReplica {
         let oldest = self.state.oldest_entry();
         if let Some(oldest) = oldest.filter(|oldest| self.recent.get(*oldest).is_none()) {
             let mut entries = oldest..=self.state.applied();
-            let through = (self.entry_after_bytes(oldest, bytes))
+            let through = self
+                .entry_after_bytes(oldest, bytes)
                 .or_else(|| entries.rfind(|entry| self.recent.get(*entry).is_none()))
                 .unwrap_or(oldest);
             self.plan_moves(through, limits, level);
@@ -214,7 +215,8 @@ impl ShardReplica {
         if self.store.plan.running.is_some() || self.is_paused() {
             return None;
         }
-        let (kind, running, claim) = (self.next_move(limits, level, &mut claim))
+        let (kind, running, claim) = self
+            .next_move(limits, level, &mut claim)
             .or_else(|| self.next_rewrite(limits, &mut claim))?;
         self.store.plan.running = Some(running);
         let number = self.store.next_chunk;
@@ -266,8 +268,11 @@ impl ShardReplica {
         }
         let unused = oldest.map_or(self.state.applied(), |oldest| oldest.saturating_sub(1));
         // A lagging replica cannot get past a damaged or refused entry, so it needs a snapshot anyway.
-        let impassable =
-            (self.store.damage.last_unreadable_entry()).max(self.store.plan.refused_entry);
+        let impassable = self
+            .store
+            .damage
+            .last_unreadable_entry()
+            .max(self.store.plan.refused_entry);
         let unused =
             needed_by_peers(self).map_or(unused, |matched| unused.min(matched.max(impassable)));
         let pinned = self.pins.oldest_entry();
@@ -313,7 +318,11 @@ impl ShardReplica {
     /// Returns false while moves are making progress. Otherwise drops those that could not start.
     pub(crate) fn try_end_moves(&mut self) -> bool {
         let plan = &mut self.store.plan;
-        if (plan.running.as_ref()).is_some_and(|job| job.is_move || !plan.moves.is_empty()) {
+        if plan
+            .running
+            .as_ref()
+            .is_some_and(|job| job.is_move || !plan.moves.is_empty())
+        {
             return false;
         }
         plan.moves.clear();
@@ -341,7 +350,10 @@ impl ShardReplica {
         let mut step_extents = 0;
         for size in sizes {
             let takes_extents = extents_left.min(step_extents) < extents_max;
-            match (moves.back_mut()).filter(|step| takes_extents && step.1 < limits.chunk_bytes()) {
+            match moves
+                .back_mut()
+                .filter(|step| takes_extents && step.1 < limits.chunk_bytes())
+            {
                 Some(step) => *step = (size.entry, step.1 + size.bytes),
                 None => {
                     moves.push_back((size.entry, size.bytes));
@@ -388,8 +400,12 @@ impl ShardReplica {
         claim: &mut impl FnMut(SpaceRequest) -> Option<C>,
     ) -> Option<(JobKind, RunningJob, C)> {
         loop {
-            let &(through, bytes) =
-                (self.store.plan.moves.front()).filter(|_| !self.incoming.holds_moves())?;
+            let &(through, bytes) = self
+                .store
+                .plan
+                .moves
+                .front()
+                .filter(|_| !self.incoming.holds_moves())?;
             let uses_chunks = self.store.uses_chunks(level);
             // Without chunks, each queue gets its own copy of a message.
             let (space, purpose) = if uses_chunks {
@@ -467,7 +483,10 @@ impl ShardReplica {
                 .filter_map(|order| Some((order, catalog.get(order)?)));
             let chunks: Vec<_> = present.collect();
             // A pinned chunk would stay beside its copy.
-            if (chunks.iter()).any(|(_, summary)| self.pins.holds_chunk(summary.number)) {
+            if chunks
+                .iter()
+                .any(|(_, summary)| self.pins.holds_chunk(summary.number))
+            {
                 continue;
             }
             let total: u64 = chunks.iter().map(|(_, summary)| summary.bytes).sum();

@@ -137,7 +137,10 @@ impl SnapshotReader {
     /// this node's routing table does not say so yet.
     pub fn wants_base(&self) -> bool {
         self.level >= FeatureLevel::STREAMS
-            || (self.state.queues()).any(|(_, index)| index.stream().is_some())
+            || self
+                .state
+                .queues()
+                .any(|(_, index)| index.stream().is_some())
     }
 
     /// Returns the encoded set of the messages that the receiver may free before the transfer.
@@ -165,13 +168,15 @@ impl SnapshotReader {
                 | Step::Packed(_) => true,
             });
             drop(pin);
-            (self.ready).push_back(record(state_keys::BASE, &[], base.encode()));
+            self.ready
+                .push_back(record(state_keys::BASE, &[], base.encode()));
             (self.next_chunk, self.base) = (base.next_order, base);
         }
         if self.level >= FeatureLevel::SNAPSHOT_OFFERS {
             let bytes = self.steps.iter().map(|step| self.estimate(step)).sum();
             let size = SnapshotSize { bytes, is_urgent };
-            (self.ready).push_back(record(state_keys::SIZE, &[], size.encode()));
+            self.ready
+                .push_back(record(state_keys::SIZE, &[], size.encode()));
         }
         self
     }
@@ -179,14 +184,15 @@ impl SnapshotReader {
     /// Estimates the disk space for the records of a step, without reading any message.
     fn estimate(&self, step: &Step) -> u64 {
         match step {
-            Step::Index(queue) => (self.state.queue(*queue)).map_or(0, |index| {
+            Step::Index(queue) => self.state.queue(*queue).map_or(0, |index| {
                 DiskSpace::state(index.keys_and_states_bytes()).bytes
             }),
             Step::Packed(_) => 0,
             Step::Messages { queue, until, .. } => {
                 let extents = self.state.queue(*queue).into_iter();
-                let keyed =
-                    (extents.flat_map(|index| index.extents_from(0))).take_while(|extent| {
+                let keyed = extents
+                    .flat_map(|index| index.extents_from(0))
+                    .take_while(|extent| {
                         extent.location == ExtentLocation::Stored && extent.span().end <= *until
                     });
                 keyed.map(Extent::live_bytes).sum()
@@ -201,12 +207,15 @@ impl SnapshotReader {
                 // The dead messages may be the small ones, so an average could be far too low.
                 let directory = chunk.offsets().end.div_ceil(chunk.messages().max(1));
                 let message_bytes_max = u64::from(chunk.largest_value) + directory;
-                (chunk.bytes).min(lacking.sum::<u64>().saturating_mul(message_bytes_max))
+                chunk
+                    .bytes
+                    .min(lacking.sum::<u64>().saturating_mul(message_bytes_max))
             }
             Step::Log(_) => {
                 let (mut shared, mut copies) = (0, 0);
                 for (queue, index) in self.state.queues() {
-                    let lacking = (index.extents_from(self.base.first_lacking(queue)))
+                    let lacking = index
+                        .extents_from(self.base.first_lacking(queue))
                         .filter(|extent| extent.location != ExtentLocation::Stored);
                     let bytes: u64 = lacking.map(Extent::live_bytes).sum();
                     match self.streams.binary_search(&queue) {
@@ -227,7 +236,7 @@ impl SnapshotReader {
                     .state
                     .queue(queue)
                     .map(|index| index.all_stored().encode(self.level));
-                (self.ready)
+                self.ready
                     .extend(index.map(|index| record(state_keys::QUEUE, &[queue.0], index)));
             }
             Step::Messages { queue, from, until } => {

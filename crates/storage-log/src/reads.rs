@@ -113,7 +113,11 @@ impl SharedLog {
     /// Like [`Self::read_stored`], for the writer. No other thread frees segments, so the writer
     /// need not take the file together with the location.
     pub(crate) fn open_and_read(&self, location: RecordLocation) -> Result<Bytes, StorageError> {
-        let file = (self.state.lock().segments).get(&self.disk, location.segment)?;
+        let file = self
+            .state
+            .lock()
+            .segments
+            .get(&self.disk, location.segment)?;
         self.read_stored(&file, location)
     }
 

@@ -144,7 +144,11 @@ pub(crate) fn recover(disk: &LogDirectory, synced: u64) -> Result<RecoveredLog, 
 #[must_use]
 pub fn peek_record(dir: &Path, group: u64, name: &str) -> Option<Bytes> {
     let disk = LogDirectory::open_read_only(dir).ok()?;
-    let (id, _) = (disk.list().ok()?.into_iter()).rfind(|(_, kind)| *kind == FileKind::Segment)?;
+    let (id, _) = disk
+        .list()
+        .ok()?
+        .into_iter()
+        .rfind(|(_, kind)| *kind == FileKind::Segment)?;
     let file = disk.open_for_reading(id).ok()?;
     let reader = SegmentReader::from_file(&disk, id, file, false).ok()??;
     let mut index = LogIndex::default();

@@ -232,7 +232,8 @@ impl LogWriter {
     /// Whether the active segment has room for a frame with `bytes` bytes of items.
     fn fits(&self, bytes: usize) -> bool {
         let needed = (FRAME_HEADER_BYTES + bytes) as u64;
-        (self.active.as_ref())
+        self.active
+            .as_ref()
             .is_some_and(|active| active.segment_index.end + needed <= active.bytes)
     }
 
@@ -261,7 +262,11 @@ impl LogWriter {
             .disk
             .write(&active.file, &mut self.builder.slices())
             .and_then(|()| shared.disk.sync(&active.file))
-            .and_then(|()| (shared.disk).check_present(active.header.segment, &active.file))
+            .and_then(|()| {
+                shared
+                    .disk
+                    .check_present(active.header.segment, &active.file)
+            })
             .and_then(|()| match new_segment {
                 Some(_) => shared.disk.sync_dir(),
                 None => Ok(()),
@@ -333,7 +338,11 @@ impl LogWriter {
         segment: u32,
         bytes: u64,
     ) -> Result<ActiveSegment, StorageError> {
-        let _reservation = (self.shared.disk.budget).reserve_essential(DiskSpace::file(bytes));
+        let _reservation = self
+            .shared
+            .disk
+            .budget
+            .reserve_essential(DiskSpace::file(bytes));
         let created = self.create_segment(segment, bytes);
         if matches!(created, Err(StorageError::Full { .. })) {
             self.shared.disk.budget.report_full();

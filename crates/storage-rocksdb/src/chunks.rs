@@ -119,7 +119,9 @@ fn write(root: &Path, id: ChunkId, contents: &[u8]) -> io::Result<()> {
     file.sync_data()?;
     // The parents may have been created by a process that ended before it synced them. Syncing an
     // unchanged directory is cheap.
-    (dir.ancestors().take(3)).try_for_each(|dir| File::open(dir.join("."))?.sync_all())
+    dir.ancestors()
+        .take(3)
+        .try_for_each(|dir| File::open(dir.join("."))?.sync_all())
 }
 
 /// Writes `contents` as blocks numbered from `first`, without copying it.

@@ -148,7 +148,9 @@ impl CompactionGate {
         files.sort_unstable_by(|a, b| (a.level, &a.start_key).cmp(&(b.level, &b.start_key)));
         for (family, tables) in Family::ALL.into_iter().zip(&mut self.tables) {
             let base_level = database.property(family, "rocksdb.base-level")?;
-            let own = (files.iter()).filter(|file| file.column_family_name == family.name());
+            let own = files
+                .iter()
+                .filter(|file| file.column_family_name == family.name());
             *tables = TableSizes::of(&own.collect::<Vec<_>>(), base_level);
         }
         self.version = version;
@@ -172,7 +174,8 @@ impl TableSizes {
                 let next = file.level + 1;
                 let first =
                     files.partition_point(|f| (f.level, &f.end_key) < (next, &file.start_key));
-                let overlapping = (files[first..].iter())
+                let overlapping = files[first..]
+                    .iter()
                     .take_while(|f| f.level == next && f.start_key <= file.end_key);
                 let overlap: u64 = overlapping.map(|f| f.size as u64).sum();
                 // A file without overlap moves to the next level without being copied.
@@ -207,7 +210,7 @@ mod tests {
     fn add_table_file(database: &Database, number: u8) {
         let mut state = u64::from(number) + 1;
         let mut random_word = || {
-            state = (state.wrapping_mul(0x9e37_79b9_7f4a_7c15)).rotate_left(29) ^ 1;
+            state = state.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29) ^ 1;
             state.to_le_bytes()
         };
         for key in 0..8 {
@@ -266,7 +269,8 @@ mod tests {
         let mut gate = CompactionGate::new(budget.clone(), &settings, true);
         let mut update = |free_bytes: u64| {
             free.store(free_bytes, Ordering::SeqCst);
-            (gate.update(&database, ManualCompaction::Idle, true)).unwrap();
+            gate.update(&database, ManualCompaction::Idle, true)
+                .unwrap();
             (gate.is_open(), budget.status().unwrap().reserved().bytes)
         };
         assert_eq!(update(0), (false, 0));

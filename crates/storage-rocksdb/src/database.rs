@@ -276,7 +276,9 @@ impl Database {
 
     /// Fails if RocksDB's recovery has dropped synced writes.
     fn check_watermark(&self) -> Result<(), StorageError> {
-        let synced = (self.watermark.get())
+        let synced = self
+            .watermark
+            .get()
             .map_err(|error| io_error(&self.path, "read the sync watermark file", &error))?;
         let stored = self.get(Family::Layout, SYNC_NUMBER_KEY)?;
         let stored = stored.and_then(|stored| <[u8; 8]>::try_from(&stored[..]).ok());

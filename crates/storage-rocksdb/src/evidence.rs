@@ -33,7 +33,9 @@ pub(crate) fn keep(
     file.write_all(note)?;
     file.sync_data()?;
     fs::rename(path("part"), path(NOTE_EXTENSION))?;
-    (dir.ancestors().take(3)).try_for_each(|dir| File::open(dir.join("."))?.sync_all())
+    dir.ancestors()
+        .take(3)
+        .try_for_each(|dir| File::open(dir.join("."))?.sync_all())
 }
 
 /// Returns all notes, ordered by name.
@@ -46,7 +48,10 @@ pub(crate) fn notes(chunks: &Path) -> io::Result<Vec<Bytes>> {
     let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| path.extension() == Some(NOTE_EXTENSION.as_ref()));
     paths.sort_unstable();
-    (paths.iter().map(|path| fs::read(path).map(Bytes::from))).collect()
+    paths
+        .iter()
+        .map(|path| fs::read(path).map(Bytes::from))
+        .collect()
 }
 
 fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {

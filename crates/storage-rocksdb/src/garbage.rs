@@ -103,13 +103,19 @@ pub(crate) fn deleted_queue_bytes(database: &Database, batches: &[(Space, Vec<Wr
         Write::Delete(key) => {
             let mut options = ReadOptions::default();
             options.fill_cache(false);
-            let value = (database.raw()).get_pinned_cf_opt(family, stored(key), &options);
-            (value.ok().flatten()).map_or(0, |value| (key.len() + value.len()) as u64)
+            let value = database
+                .raw()
+                .get_pinned_cf_opt(family, stored(key), &options);
+            value
+                .ok()
+                .flatten()
+                .map_or(0, |value| (key.len() + value.len()) as u64)
         }
         Write::DeleteRange(from, until) if from < until => {
             let (from, until) = (stored(from), stored(until));
-            let sizes =
-                (database.raw()).get_approximate_sizes_cf(family, &[Range::new(&from, &until)]);
+            let sizes = database
+                .raw()
+                .get_approximate_sizes_cf(family, &[Range::new(&from, &until)]);
             sizes.into_iter().sum()
         }
         Write::Put(..) | Write::DeleteRange(..) => 0,
@@ -119,7 +125,8 @@ pub(crate) fn deleted_queue_bytes(database: &Database, batches: &[(Space, Vec<Wr
 }
 
 fn writes_to(batches: &[(Space, Vec<Write>)], family: Family) -> impl Iterator<Item = &Write> {
-    (batches.iter())
+    batches
+        .iter()
         .filter(move |(space, _)| family_of(*space) == family)
         .flat_map(|(_, writes)| writes)
 }

@@ -123,7 +123,11 @@ fn run(
                 next_pass = now + interval;
                 engine.log.compact();
             }
-            let is_idle = || (engine.writable()).and_then(|database| gate.is_idle(&database));
+            let is_idle = || {
+                engine
+                    .writable()
+                    .and_then(|database| gate.is_idle(&database))
+            };
             if is_short
                 && now >= next_probe
                 && compaction.is_none()
@@ -152,7 +156,9 @@ fn adjust_reserve(
         return engine.reserve.release();
     }
     if let Some(status) = status {
-        (engine.reserve).release_if_needed(status.volume.free, shortfall);
+        engine
+            .reserve
+            .release_if_needed(status.volume.free, shortfall);
     }
     if may_restore {
         engine.reserve.restore(&engine.budget);
@@ -200,8 +206,9 @@ impl Work {
 /// Reclaims space and returns the earliest time for the next attempt.
 fn reclaim_and_pause(engine: &SharedEngine, work: Work, is_reserved: bool) -> Instant {
     let started = Instant::now();
-    let reclaimed =
-        (engine.writable()).and_then(|database| reclaim(engine, &database, work, is_reserved));
+    let reclaimed = engine
+        .writable()
+        .and_then(|database| reclaim(engine, &database, work, is_reserved));
     if let Err(error) = reclaimed
         && engine.writable().is_ok()
     {
@@ -219,7 +226,11 @@ fn reclaim(
 ) -> Result<(), StorageError> {
     // Other writers leave the room for a flush, but another program may have taken it.
     let needed = DiskSpace::bytes(database.buffered_bytes()?) + FLUSH_MARGIN;
-    if (engine.budget.status()).is_some_and(|status| !status.volume.free.covers(needed)) {
+    if engine
+        .budget
+        .status()
+        .is_some_and(|status| !status.volume.free.covers(needed))
+    {
         return Ok(());
     }
     let compacts_queues = work.compacts_queues && is_reserved;
@@ -237,7 +248,9 @@ fn reclaim(
     }
     if compacts_queues {
         let (family, all) = (database.family(Family::Queue)?, None::<&[u8]>);
-        (database.raw()).compact_range_cf_opt(family, all, all, &compact_options());
+        database
+            .raw()
+            .compact_range_cf_opt(family, all, all, &compact_options());
     }
     if deleted.is_empty() {
         return Ok(());
@@ -254,11 +267,17 @@ fn compact_messages(
 ) -> Result<(), StorageError> {
     let (raw, family) = (database.raw(), database.family(Family::Message)?);
     let property = |name| database.property(Family::Message, name);
-    let reserve = |bytes| (engine.budget).try_reserve(DiskSpace::file(bytes), Purpose::Reclaim);
+    let reserve = |bytes| {
+        engine
+            .budget
+            .try_reserve(DiskSpace::file(bytes), Purpose::Reclaim)
+    };
     let mut options = compact_options();
     for (from, until) in ranges {
         let deleted = raw.get_approximate_sizes_cf(family, &[rocksdb::Range::new(&from, &until)]);
-        let kept = (database.table_bytes(Family::Message)?).saturating_sub(deleted.iter().sum());
+        let kept = database
+            .table_bytes(Family::Message)?
+            .saturating_sub(deleted.iter().sum());
         let reservation = if is_reserved { None } else { reserve(kept) };
         if is_reserved || reservation.is_some() {
             raw.compact_range_cf_opt(family, Some(&from), Some(&until), &options);

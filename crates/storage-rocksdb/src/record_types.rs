@@ -26,7 +26,9 @@ pub(crate) fn normalize(dir: &Path) -> io::Result<()> {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        let is_wal = (name.strip_suffix(".log")).is_some_and(|stem| stem.parse::<u64>().is_ok());
+        let is_wal = name
+            .strip_suffix(".log")
+            .is_some_and(|stem| stem.parse::<u64>().is_ok());
         if is_wal || name.starts_with("MANIFEST-") {
             match normalize_file(&entry.path(), is_wal) {
                 // Another process uses the directory, which opening the database will report.

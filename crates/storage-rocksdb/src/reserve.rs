@@ -89,7 +89,8 @@ impl Reserve {
     /// Recreates a released reserve if the budget has room for it.
     pub(crate) fn restore(&self, budget: &DiskBudget) {
         let has_room = || {
-            (budget.status())
+            budget
+                .status()
                 .is_none_or(|status| self.should_hold(false, status.available(Purpose::Essential)))
         };
         if self.is_enabled() && !self.is_held.load(Ordering::SeqCst) && has_room() {

@@ -58,7 +58,10 @@ fn has_table_files(dir: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         let name = name.to_string_lossy();
-        if (name.strip_suffix(".sst")).is_some_and(|stem| stem.parse::<u64>().is_ok()) {
+        if name
+            .strip_suffix(".sst")
+            .is_some_and(|stem| stem.parse::<u64>().is_ok())
+        {
             return Ok(true);
         }
     }

@@ -184,7 +184,9 @@ mod tests {
         assert!(hidden() > 0);
         volume.probe_hidden(4096, || true);
         assert_eq!(hidden(), 0);
-        (volume.hidden_bytes).store(PROBE_MARGIN_BYTES, Ordering::Relaxed);
+        volume
+            .hidden_bytes
+            .store(PROBE_MARGIN_BYTES, Ordering::Relaxed);
         volume.probe_hidden(1 << 60, || true);
         assert_eq!(hidden(), 0, "too little is hidden for a probe");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

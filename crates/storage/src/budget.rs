@@ -335,7 +335,7 @@ impl BudgetStatus {
         };
         let available = self.available(Purpose::Reclaim);
         let below_watermark = (available.files > 0).then(|| available.bytes.saturating_sub(kept));
-        (below_watermark.max(self.publisher_headroom())).unwrap_or(0)
+        below_watermark.max(self.publisher_headroom()).unwrap_or(0)
     }
 
     /// Returns whether the accepted messages fit on the disk. They leave half of the reserve, so that
@@ -420,14 +420,22 @@ mod tests {
             (Purpose::Streams, 600),
         ];
         for (purpose, bytes) in largest {
-            let fits = |bytes| (budget.try_reserve(DiskSpace::bytes(bytes), purpose)).is_some();
+            let fits = |bytes| {
+                budget
+                    .try_reserve(DiskSpace::bytes(bytes), purpose)
+                    .is_some()
+            };
             assert!(fits(bytes) && !fits(bytes + 1), "{purpose:?}");
             assert_eq!(budget.status().unwrap().available(purpose).bytes, bytes);
         }
         assert_eq!(budget.take_shortfall(), Some(DiskSpace::bytes(1)));
         assert_eq!(budget.take_shortfall(), None);
         let _log = budget.reserve_essential(DiskSpace::bytes(u64::MAX));
-        assert!((budget.try_reserve(DiskSpace::bytes(1), Purpose::Reclaim)).is_none());
+        assert!(
+            budget
+                .try_reserve(DiskSpace::bytes(1), Purpose::Reclaim)
+                .is_none()
+        );
     }
 
     #[test]
@@ -436,7 +444,10 @@ mod tests {
         let reserve = || budget.try_reserve(DiskSpace::bytes(300), Purpose::Reclaim);
         let mut granted: Vec<Reservation> = std::thread::scope(|scope| {
             let writers: Vec<_> = (0..16).map(|_| scope.spawn(reserve)).collect();
-            (writers.into_iter().filter_map(|w| w.join().unwrap())).collect()
+            writers
+                .into_iter()
+                .filter_map(|w| w.join().unwrap())
+                .collect()
         });
         granted.extend(std::iter::from_fn(reserve));
         assert_eq!(granted.len(), 3);
@@ -463,8 +474,11 @@ mod tests {
             held_reserve: DiskSpace::bytes(50),
             ..VolumeState::with_free_bytes(100)
         });
-        let fits =
-            |bytes| (budget.try_reserve(DiskSpace::bytes(bytes), Purpose::Replication)).is_some();
+        let fits = |bytes| {
+            budget
+                .try_reserve(DiskSpace::bytes(bytes), Purpose::Replication)
+                .is_some()
+        };
         assert!(fits(90) && budget.take_shortfall().is_none());
         assert!(fits(140) && budget.take_shortfall() == Some(DiskSpace::bytes(50)));
         assert!(!fits(141));
@@ -524,7 +538,9 @@ mod tests {
             let proceeds = [
                 status.stream_headroom().is_some(),
                 status.publisher_headroom().is_some(),
-                (budget.try_reserve(DiskSpace::file(1), Purpose::Reclaim)).is_some(),
+                budget
+                    .try_reserve(DiskSpace::file(1), Purpose::Reclaim)
+                    .is_some(),
             ];
             assert_eq!(proceeds, expected, "{files} free inodes");
         }

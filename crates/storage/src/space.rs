@@ -52,7 +52,11 @@ impl DiskSpace {
     /// Returns the space that `bytes` bytes take in the state store until they are compacted.
     #[must_use]
     pub const fn state(bytes: u64) -> Self {
-        Self::bytes((bytes.saturating_add(VALUE_OVERHEAD_BYTES)).saturating_mul(VALUE_COPIES))
+        Self::bytes(
+            bytes
+                .saturating_add(VALUE_OVERHEAD_BYTES)
+                .saturating_mul(VALUE_COPIES),
+        )
     }
 
     /// Returns whether `other` fits into this amount in both dimensions.

@@ -271,10 +271,10 @@ fn budget_follows_the_capacity_and_a_chunk_beyond_it_stops_nothing() {
     disk.set_capacity(Some(1000));
     let storage = disk.open();
     let fits = |bytes| {
-        (storage
+        storage
             .budget()
-            .try_reserve(DiskSpace::bytes(bytes), Purpose::Reclaim))
-        .is_some()
+            .try_reserve(DiskSpace::bytes(bytes), Purpose::Reclaim)
+            .is_some()
     };
     let put = |number, bytes| {
         let (shard, generation) = (0, 0);

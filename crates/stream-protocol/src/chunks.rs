@@ -112,11 +112,13 @@ impl ChunkBuilder {
             }) => {
                 if let Some(batch) = sub_batch {
                     self.open.has_sub_batches = true;
-                    (self.buffer).put_u8(SUB_BATCH_FLAG | batch.compression << COMPRESSION_SHIFT);
+                    self.buffer
+                        .put_u8(SUB_BATCH_FLAG | batch.compression << COMPRESSION_SHIFT);
                     self.buffer.put_u16(batch.records.max(1));
                     self.buffer.put_u32(batch.uncompressed_bytes);
                 }
-                (self.buffer).extend_from_slice(&(data.len() as u32).to_be_bytes());
+                self.buffer
+                    .extend_from_slice(&(data.len() as u32).to_be_bytes());
                 self.buffer.extend_from_slice(data);
             }
             StreamPayload::Amqp091(message) => {

@@ -34,7 +34,10 @@ pub(crate) fn decompress(mut data: &[u8], size: usize) -> io::Result<Vec<u8>> {
     // The legacy format has no end mark.
     while let Ok(length) = fixed(&mut data).map(u32::from_le_bytes) {
         if length == 0 {
-            if (header.content_size).is_some_and(|declared| declared != len as u64) {
+            if header
+                .content_size
+                .is_some_and(|declared| declared != len as u64)
+            {
                 return Err(io::Error::other("content size mismatch"));
             }
             if header.has(CONTENT_CHECKSUM) {
@@ -99,7 +102,9 @@ impl Header {
 }
 
 fn fixed<const N: usize>(data: &mut &[u8]) -> io::Result<[u8; N]> {
-    let (head, rest) = (data.split_first_chunk()).ok_or(io::ErrorKind::UnexpectedEof)?;
+    let (head, rest) = data
+        .split_first_chunk()
+        .ok_or(io::ErrorKind::UnexpectedEof)?;
     *data = rest;
     Ok(*head)
 }
@@ -123,10 +128,10 @@ fn xxh32(data: &[u8]) -> u32 {
     ];
     let [p1, p2, p3, p4, p5] = PRIMES;
     let mix = |state: u32, input: u32, (before, bits, after): (u32, u32, u32)| {
-        (state
+        state
             .wrapping_add(input.wrapping_mul(before))
-            .rotate_left(bits))
-        .wrapping_mul(after)
+            .rotate_left(bits)
+            .wrapping_mul(after)
     };
     let (stripes, rest) = data.as_chunks::<16>();
     let mut hash = p5;
@@ -137,7 +142,10 @@ fn xxh32(data: &[u8]) -> u32 {
                 *lane = mix(*lane, u32::from_le_bytes(*word), (p2, 13, p1));
             }
         }
-        let rotated = (lanes.iter().zip([1, 7, 12, 18])).map(|(lane, bits)| lane.rotate_left(bits));
+        let rotated = lanes
+            .iter()
+            .zip([1, 7, 12, 18])
+            .map(|(lane, bits)| lane.rotate_left(bits));
         hash = rotated.fold(0, u32::wrapping_add);
     }
     hash = hash.wrapping_add(data.len() as u32);

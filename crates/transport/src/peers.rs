@@ -226,7 +226,10 @@ fn report_dial_failure(
         Disconnect::Refused(problem) => (problem, true),
         lost @ (Disconnect::Lost(_) | Disconnect::DialBackAccepted) => (lost.into_message(), false),
     };
-    (inner.refusals.lock()).set(name, address, refused.then(|| problem.clone()));
+    inner
+        .refusals
+        .lock()
+        .set(name, address, refused.then(|| problem.clone()));
     let first = inner.record_error(&format!("to {name}"), &problem);
     match (first, refused) {
         (true, true) => tracing::warn!("link to node {name:?} at {address} was refused: {problem}"),

@@ -56,7 +56,10 @@ impl Refusals {
 
     /// Returns the refusals that have not expired, none of them marked as wanted.
     pub(crate) fn recent(&self) -> Vec<RefusedPeer> {
-        let recent = (self.entries.iter()).filter(|(_, (at, _))| at.elapsed() < self.lifetime);
+        let recent = self
+            .entries
+            .iter()
+            .filter(|(_, (at, _))| at.elapsed() < self.lifetime);
         let peers = recent.map(|((name, address), (_, reason))| RefusedPeer {
             name: name.clone(),
             address: address.clone(),

@@ -19,7 +19,9 @@ impl RoundTripMax {
     /// Returns `None` unless the value is within [`Self::MILLISECONDS`].
     pub fn from_millis(milliseconds: u64) -> Option<Self> {
         let milliseconds = u16::try_from(milliseconds).ok()?;
-        (Self::MILLISECONDS.contains(&milliseconds)).then_some(Self(milliseconds))
+        Self::MILLISECONDS
+            .contains(&milliseconds)
+            .then_some(Self(milliseconds))
     }
 
     /// Returns the value.

@@ -47,7 +47,9 @@ impl StallNotices {
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
-        (self.last.lock()).is_some_and(|(at, validity)| at.elapsed() < validity)
+        self.last
+            .lock()
+            .is_some_and(|(at, validity)| at.elapsed() < validity)
     }
 
     pub(crate) fn age(&self) -> Option<Duration> {
@@ -99,10 +101,13 @@ pub(crate) async fn bind_endpoint(
     let bind = async move {
         quic::bind(&config, &*network, &offload, address, EndpointRole::Standby).await
     };
-    let endpoint = (runtime.spawn(bind).await).map_err(|error| StartError::Bind {
-        address,
-        source: error.into(),
-    })??;
+    let endpoint = runtime
+        .spawn(bind)
+        .await
+        .map_err(|error| StartError::Bind {
+            address,
+            source: error.into(),
+        })??;
     Ok(Some(endpoint))
 }
 

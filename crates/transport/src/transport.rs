@@ -342,7 +342,9 @@ impl Transport {
         if node == self.inner.node_id {
             return self.inner.own_stalls.is_stalled();
         }
-        (self.inner.link(node)).is_some_and(|link| link.stalls.is_stalled())
+        self.inner
+            .link(node)
+            .is_some_and(|link| link.stalls.is_stalled())
     }
 
     /// Returns the number of bytes queued for a node and class. It grows when the node reads more
@@ -473,8 +475,12 @@ impl TransportState {
             // thread can delay that, and must not keep other peers from linking.
             drop(shut_down);
             other.close(CloseCode::Replaced, REPLACED);
-            let is_gone =
-                |_: &u64| (self.links.read().get(&hello.node)).is_none_or(|l| l.id != other.id);
+            let is_gone = |_: &u64| {
+                self.links
+                    .read()
+                    .get(&hello.node)
+                    .is_none_or(|l| l.id != other.id)
+            };
             // This cannot fail, because `self` owns the sender.
             let _ = self.changes.subscribe().wait_for(is_gone).await;
         };

@@ -56,7 +56,9 @@ impl Watchdog {
             deprecated,
             reason = "a borrowed descriptor cannot be closed or replaced"
         )]
-        let timer = (self.timer.as_ref())
+        let timer = self
+            .timer
+            .as_ref()
             .and_then(|timer| AsyncFd::with_interest(timer.as_fd(), Interest::READABLE).ok());
         while !self.is_overdue() {
             if let Some(timer) = &timer

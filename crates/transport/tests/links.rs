@@ -424,7 +424,9 @@ async fn link_that_waits_for_blocked_handler_does_not_delay_other_peers() {
     let b = start("b", 2, vec![a.peer()]).await;
     until("b is linked", || a.is_linked(&b) && b.is_linked(&a)).await;
     let closed_gate = a.log.gate.lock();
-    (b.transport.send(a.id, TrafficClass::Publish, text("x"))).unwrap();
+    b.transport
+        .send(a.id, TrafficClass::Publish, text("x"))
+        .unwrap();
     let has_blocked = || a.log.has_blocked.load(Ordering::Relaxed);
     until("the handler blocks", has_blocked).await;
     b.transport.close_link(a.id, "test");

@@ -336,7 +336,8 @@ impl StripingPair {
 fn growing_network_delay_resends_no_striped_message() {
     let mut pair = StripingPair::start();
     for delay in [30, 60, 120] {
-        (pair.sim).set_link_latency("a", "b", Duration::from_millis(delay));
+        pair.sim
+            .set_link_latency("a", "b", Duration::from_millis(delay));
         pair.run(500);
     }
     let link = pair.link();
@@ -350,7 +351,9 @@ fn sizes_of_stripe_buffers_are_reported_until_they_are_empty() {
     // The second message takes the other thread link, and has to wait for the longer first one.
     for bytes in [5 << 20, 3 << 20] {
         let (sender, frame) = (pair.sender.get().unwrap(), Frame::new("x", vec![0; bytes]));
-        (sender.send_striped(NodeId(1), TrafficClass::Publish, frame, Affinity::Any)).unwrap();
+        sender
+            .send_striped(NodeId(1), TrafficClass::Publish, frame, Affinity::Any)
+            .unwrap();
     }
     let mut sizes = [vec![], vec![]];
     for _ in 0..1_000 {
@@ -408,7 +411,9 @@ fn packets_reordered_by_jitter_are_rarely_declared_lost() {
         // Plain datagrams at the same pace show how much the network reorders.
         let probe = UdpSocket::bind(PROBE).await?;
         for number in 0..PACKETS {
-            (transport.send(NodeId(1), TrafficClass::Publish, text("x"))).unwrap();
+            transport
+                .send(NodeId(1), TrafficClass::Publish, text("x"))
+                .unwrap();
             probe.send_to(&number.to_be_bytes(), ("a", PROBE.1)).await?;
             sleep(Duration::from_millis(1)).await;
         }

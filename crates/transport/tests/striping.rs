@@ -156,7 +156,11 @@ async fn each_main_link_delivers_a_run_without_gaps() {
     }
     pair.send_until_striped().await;
     let (log, last) = (&pair.receiver.log, pair.sent.get() - 1);
-    let has_last = || (log.messages().last()).is_some_and(|(.., f)| number_of(f) == last);
+    let has_last = || {
+        log.messages()
+            .last()
+            .is_some_and(|(.., f)| number_of(f) == last)
+    };
     until("the last message arrives", has_last).await;
     let (mut is_up, mut previous) = (false, None);
     for event in log.events.lock().iter() {

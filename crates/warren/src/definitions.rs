@@ -22,7 +22,12 @@ impl StartupDefinitions {
         let unreadable = |path: &Path, error: std::io::Error| {
             sources.key_error(KEY, format!("failed to read {}: {error}", path.display()))
         };
-        let paths = match (file.definitions.file.as_ref()).map(|path| sources.dir().join(path)) {
+        let paths = match file
+            .definitions
+            .file
+            .as_ref()
+            .map(|path| sources.dir().join(path))
+        {
             Some(dir) if dir.is_dir() => json_files(&dir).map_err(|e| unreadable(&dir, e))?,
             path => path.into_iter().collect(),
         };

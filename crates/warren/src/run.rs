@@ -77,8 +77,10 @@ pub(crate) async fn run(
     }
     if let Some(name) = &file.cluster.peers_dns {
         // Unreadable data counts as none here; starting the node reports the error.
-        let is_member =
-            (storage.state().scan(Space::Table)).is_ok_and(|mut table| table.next().is_some());
+        let is_member = storage
+            .state()
+            .scan(Space::Table)
+            .is_ok_and(|mut table| table.next().is_some());
         let lookup = discovery::find_peers(name, &file, is_member);
         file.cluster.peers = tokio::select! {
             peers = readiness::while_waiting_for_peers("waiting for peers in DNS", lookup) => peers,

@@ -211,7 +211,11 @@ pub(crate) fn reserve_bytes(file: &ConfigFile) -> u64 {
         return 0;
     }
     // The data directory does not exist before the first start.
-    let disk = (file.node.data_dir.ancestors()).find_map(|dir| disk_bytes(&dir.join(".")));
+    let disk = file
+        .node
+        .data_dir
+        .ancestors()
+        .find_map(|dir| disk_bytes(&dir.join(".")));
     disk.map_or(BYTES_MAX, |bytes| BYTES_MAX.min(bytes / 8))
 }
 

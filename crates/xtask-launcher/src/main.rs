@@ -28,10 +28,15 @@ fn main() -> ExitCode {
 /// Replaces this process with xtask, and so returns only after an error.
 fn launch() -> io::Result<io::Error> {
     let (here, launcher) = (std::env::current_dir()?, std::env::current_exe()?);
-    let root = (here.ancestors().find(|path| is_root(path)))
+    let root = here
+        .ancestors()
+        .find(|path| is_root(path))
         .ok_or_else(|| io::Error::other("run `cargo xtask` inside a Warren checkout"))?;
     // The launcher is in `target/debug`, so its own path accounts for `CARGO_TARGET_DIR`.
-    let target = (launcher.ancestors().nth(2)).map_or_else(|| root.join("target"), Path::to_owned);
+    let target = launcher
+        .ancestors()
+        .nth(2)
+        .map_or_else(|| root.join("target"), Path::to_owned);
     let (xtask, server) = (target.join("release/xtask"), target.join("release/warren"));
 
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();

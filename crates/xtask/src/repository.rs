@@ -152,7 +152,11 @@ impl Repository {
     /// Builds only the server and `warrenctl`.
     pub fn build_server(&self) -> Result<()> {
         let mut cargo = self.fast_compiler("build")?;
-        run::execute((cargo.args(PROGRAM_PACKAGES)).args(["--bin=warren", "--bin=warrenctl"]))
+        run::execute(
+            cargo
+                .args(PROGRAM_PACKAGES)
+                .args(["--bin=warren", "--bin=warrenctl"]),
+        )
     }
 
     /// Builds one release binary of another checkout into that checkout's target directory, and

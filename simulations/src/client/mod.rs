@@ -261,7 +261,11 @@ impl Client {
 
     /// Deletes an exchange.
     pub async fn delete_exchange(&mut self, name: &str) -> ClientResult<()> {
-        (self.oracle.state().deletions.table).record_exchange_delete(name);
+        self.oracle
+            .state()
+            .deletions
+            .table
+            .record_exchange_delete(name);
         self.call(request::delete_exchange(name)).await
     }
 

@@ -74,7 +74,11 @@ impl Client {
             .published(id, exchange, key, self.oracle.now());
         self.oracle.count_operation();
         let body_bytes = id.body().len() as u64;
-        (self.oracle.state().deletions.incarnations).record_publish(body_bytes);
+        self.oracle
+            .state()
+            .deletions
+            .incarnations
+            .record_publish(body_bytes);
         if !crate::workloads::traffic::is_drained(exchange, key) {
             self.oracle.state().kept_bytes += body_bytes + 200;
         }
@@ -112,7 +116,9 @@ impl Client {
     /// Returns the number of unconfirmed publishes.
     #[must_use]
     pub fn unconfirmed(&self) -> usize {
-        (self.links.as_deref()).map_or(self.unconfirmed.len(), Links::unconfirmed)
+        self.links
+            .as_deref()
+            .map_or(self.unconfirmed.len(), Links::unconfirmed)
     }
 
     /// Publishes a mandatory message and waits for its confirm. Returns whether it was returned and

@@ -73,10 +73,10 @@ impl Cluster {
             shards: options.shards,
             tls: self.inner.certificates.for_node(number),
             seed: Some(
-                (options
+                options
                     .draws()
-                    .stream(&format!("node {number} start {start}")))
-                .random(),
+                    .stream(&format!("node {number} start {start}"))
+                    .random(),
             ),
             settings,
             log: None,

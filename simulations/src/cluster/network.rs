@@ -212,7 +212,10 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if (self.thread).is_some_and(|thread| self.blocked_threads.lock().contains(&thread)) {
+        if self
+            .thread
+            .is_some_and(|thread| self.blocked_threads.lock().contains(&thread))
+        {
             return Ok(());
         }
         self.sent.fetch_add(1, Ordering::Relaxed);

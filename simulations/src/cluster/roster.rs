@@ -60,7 +60,9 @@ impl Roster {
     pub(crate) fn prepare_join(&mut self, node: usize) {
         self.nodes[node].is_member = true;
         self.nodes[node].level = FeatureLevel::NEWEST;
-        self.nodes[node].peers = (self.members().into_iter())
+        self.nodes[node].peers = self
+            .members()
+            .into_iter()
             .map(|member| self.address(member))
             .collect();
     }
@@ -70,7 +72,10 @@ impl Roster {
         // Shard threads use ephemeral ports, so the next port is free.
         self.nodes[node].peer_port += 1;
         let own = self.address(node);
-        let listed = (self.nodes[node].peers.iter_mut()).find(|peer| peer.name == own.name);
+        let listed = self.nodes[node]
+            .peers
+            .iter_mut()
+            .find(|peer| peer.name == own.name);
         if let Some(listed) = listed {
             *listed = own;
         }

@@ -27,7 +27,12 @@ impl Backups {
     /// Checks the messages of a backup whose instant followed the first `confirms` confirms.
     pub(crate) fn check(&self, confirms: usize, messages: &[MessageId]) -> Result<(), String> {
         let present = BTreeSet::from_iter(messages.iter().map(|id| self.original_of(*id)));
-        match (self.confirmed.iter().take(confirms)).find(|id| !present.contains(id)) {
+        match self
+            .confirmed
+            .iter()
+            .take(confirms)
+            .find(|id| !present.contains(id))
+        {
             Some(id) => Err(format!("the backup has neither {id} nor a copy of it")),
             None => Ok(()),
         }

@@ -70,7 +70,11 @@ mod tests {
             responded_at: None,
             delay: Duration::from_millis(1500),
         };
-        let is_early = |ms| (deadline.check_not_early("it", Duration::from_millis(ms))).is_err();
+        let is_early = |ms| {
+            deadline
+                .check_not_early("it", Duration::from_millis(ms))
+                .is_err()
+        };
         assert!(is_early(1497));
         wall_clock::step_all(-3_600_000);
         assert_eq!([is_early(1497), is_early(1487)], [false, true]);

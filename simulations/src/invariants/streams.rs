@@ -50,7 +50,9 @@ impl StreamModel {
                 ));
             }
         }
-        let is_uncertain = (reading.stored).is_some_and(|at| self.maybe_stored.contains(&at));
+        let is_uncertain = reading
+            .stored
+            .is_some_and(|at| self.maybe_stored.contains(&at));
         if reading.stored != self.stored && !is_uncertain {
             let (found, stored) = (reading.stored, self.stored);
             return Err(format!(

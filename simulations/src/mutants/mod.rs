@@ -45,7 +45,10 @@ pub(crate) fn find(arguments: &crate::MutantArguments) -> anyhow::Result<bool> {
     };
     let (began, table, missed) = (Instant::now(), Mutex::new(table), Mutex::new(Vec::new()));
     in_parallel(arguments.jobs, || {
-        while (arguments.limit).is_none_or(|limit| began.elapsed() < from_minutes(limit)) {
+        while arguments
+            .limit
+            .is_none_or(|limit| began.elapsed() < from_minutes(limit))
+        {
             let Some(entry) = lock(&entries).next() else {
                 break;
             };
@@ -125,7 +128,8 @@ impl Search<'_> {
         };
         let source = entry.source.clone().unwrap_or_default();
         let others = (self.arguments.first..=u64::MAX).take(CANDIDATES_MAX);
-        let others = (others.filter(|seed| Some(*seed) != entry.seed))
+        let others = others
+            .filter(|seed| Some(*seed) != entry.seed)
             .map(|seed| source.with_seed(seed))
             .filter(|spec| source.includes(*spec))
             .take(self.arguments.seeds.unwrap_or(default));

@@ -80,7 +80,11 @@ impl Entry {
         Ok(Some(Self {
             mutant: *mutant.with_context(|| format!("unknown mutant '{name}'"))?,
             source: words.next().map(Source::parse).transpose()?,
-            seed: (words.next().map(str::parse).transpose()).context("invalid seed")?,
+            seed: words
+                .next()
+                .map(str::parse)
+                .transpose()
+                .context("invalid seed")?,
             line,
         }))
     }
@@ -106,7 +110,9 @@ impl Source {
     }
 
     pub(super) fn includes(&self, spec: RunSpec) -> bool {
-        (self.subjects.iter()).all(|subject| may_cover(spec, *subject))
+        self.subjects
+            .iter()
+            .all(|subject| may_cover(spec, *subject))
     }
 }
 

@@ -154,7 +154,10 @@ impl Options {
             && (self.operator.is_none() || self.nodes > 2)
             && !self.workloads.contains(&Workload::Backup);
         let hours = [None, None, None, Some(-5), Some(5)];
-        self.clock_step_hours = (self.draws().pick("clock step", &hours)).filter(|_| is_harmless);
+        self.clock_step_hours = self
+            .draws()
+            .pick("clock step", &hours)
+            .filter(|_| is_harmless);
     }
 
     fn draw_habits(&mut self) {
@@ -189,7 +192,8 @@ impl Options {
             self.workloads.push(Workload::Consume);
         }
         for workload in draws.subset("workload", &Workload::ALL, share) {
-            (self.workloads).extend(std::iter::repeat_n(workload, workload.clients()));
+            self.workloads
+                .extend(std::iter::repeat_n(workload, workload.clients()));
         }
         // It is the only other workload that can run beside the operations that lose data.
         if share == 0.0 && draws.chance("undo beside losses", 0.3) {
@@ -323,7 +327,7 @@ impl Options {
         let rng = &mut self.draws().stream("time of the long pause");
         let grace = self.tuning.grace_period.max(Duration::from_secs(3));
         let duration = grace.mul_f64(self.draws().within("length of the long pause", 0.5..1.3));
-        (self.faults).extend(faults::plan_for(
+        self.faults.extend(faults::plan_for(
             duration,
             rng,
             &[FaultKind::Pause],
@@ -365,7 +369,9 @@ mod tests {
     fn every_workload_meets_every_fault_and_lossless_operation() {
         let mut pairs = BTreeSet::new();
         for plan in plans(0..10_000) {
-            let workloads = (Workload::ALL.into_iter()).filter(|w| plan.has(Subject::Workload(*w)));
+            let workloads = Workload::ALL
+                .into_iter()
+                .filter(|w| plan.has(Subject::Workload(*w)));
             pairs.extend(workloads.flat_map(|w| plan.subjects().map(move |other| (w, other))));
         }
         for workload in Workload::ALL {

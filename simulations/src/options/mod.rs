@@ -242,7 +242,9 @@ impl Options {
 
     /// Returns the scrub's interval, if the run damages data that only the scrub may find.
     pub(crate) fn scrub_interval(&self) -> Option<Duration> {
-        (self.operations().contains(&Operation::ScatterDamage)).then_some(SCRUB_INTERVAL)
+        self.operations()
+            .contains(&Operation::ScatterDamage)
+            .then_some(SCRUB_INTERVAL)
     }
 
     /// Returns the smallest round-trip setting that covers the run's latency.
@@ -252,9 +254,15 @@ impl Options {
 
     /// Returns the number of node hosts: the initial nodes, and those that may join.
     pub(crate) fn hosts(&self) -> usize {
-        let joins = || (self.faults.iter()).any(|fault| fault.kind == FaultKind::Join);
+        let joins = || {
+            self.faults
+                .iter()
+                .any(|fault| fault.kind == FaultKind::Join)
+        };
         let without_operator = || self.nodes + usize::from(joins());
-        (self.operator.as_ref()).map_or_else(without_operator, |plan| plan.hosts)
+        self.operator
+            .as_ref()
+            .map_or_else(without_operator, |plan| plan.hosts)
     }
 }
 

@@ -423,7 +423,9 @@ fn add_fault_of(options: &mut Options, kind: FaultKind, node: usize, seconds: Ra
 
 fn publish_and_consume(options: &mut Options, publishers: usize, consumers: usize) {
     let publishers = repeat_n(Workload::Publish, publishers);
-    options.workloads = (publishers.chain(repeat_n(Workload::Consume, consumers))).collect();
+    options.workloads = publishers
+        .chain(repeat_n(Workload::Consume, consumers))
+        .collect();
 }
 
 fn queues(options: &mut Options) {
@@ -562,7 +564,9 @@ fn placement(options: &mut Options) {
     let draws = options.draws();
     let checks = PlacementChecks {
         shards_per_node: draws.within("shards per node", 1..=2),
-        pinned_to: (draws.chance("pins", 0.5)).then(|| draws.within("pinned node", 0..3)),
+        pinned_to: draws
+            .chance("pins", 0.5)
+            .then(|| draws.within("pinned node", 0..3)),
     };
     options.shards = checks.shards_per_node * options.nodes as u16;
     options.placement = Some(checks);
@@ -715,7 +719,10 @@ fn forced_recovery(options: &mut Options) {
     (options.nodes, options.shards) = (options.draws().pick("nodes", &[3, 5]), 4);
     options.workloads = vec![Workload::Publish];
     options.is_disaster = true;
-    (options.machines.iter_mut()).for_each(|machine| machine.drift = 0.0);
+    options
+        .machines
+        .iter_mut()
+        .for_each(|machine| machine.drift = 0.0);
 }
 
 /// An isolated leader receives acknowledgements from its own clients, and cannot commit them.

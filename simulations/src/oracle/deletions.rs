@@ -13,7 +13,10 @@ impl Oracle {
         for (_, node) in self.running() {
             let table = node.metadata().table().read();
             if let Some(from) = table.temporary_queue_node("/", queue) {
-                (self.state().deletions.incarnations).record_takeover(from, until);
+                self.state()
+                    .deletions
+                    .incarnations
+                    .record_takeover(from, until);
             }
         }
     }
@@ -34,10 +37,14 @@ impl Oracle {
         let verdict = running.iter().try_for_each(|(number, node)| {
             if routing.contains(number) {
                 let table = node.metadata().table().read();
-                (deletions.table).observe(&table, node.settings(), &deletions.incarnations)?;
+                deletions
+                    .table
+                    .observe(&table, node.settings(), &deletions.incarnations)?;
             }
             let is_damaged = *has_scattered_damage || cluster.is_damaged(*number);
-            (deletions.replicas).check_disk(*number, node.id(), &cluster.disk(*number), is_damaged)
+            deletions
+                .replicas
+                .check_disk(*number, node.id(), &cluster.disk(*number), is_damaged)
         });
         drop(state);
         self.report_if_failed(Deletions::NAME, verdict);
@@ -52,7 +59,10 @@ impl Oracle {
         } else if !cluster.is_damaged(number) {
             Err(format!("{name} quarantines intact data: {reason}"))
         } else if state.nodes[number].node.is_some() {
-            (state.deletions.replicas).check_quarantine(number, self.now())
+            state
+                .deletions
+                .replicas
+                .check_quarantine(number, self.now())
         } else {
             // After a failed start, the server probes the peers, which is not simulated.
             Ok(())

@@ -32,7 +32,9 @@ impl Oracle {
         if self.state().has_operator {
             return;
         }
-        let links = (running.iter()).map(|(_, node)| (node.id(), members_linked_to(node)));
+        let links = running
+            .iter()
+            .map(|(_, node)| (node.id(), members_linked_to(node)));
         let links = links.collect();
         self.state().moves.observe_links(now, &links);
         for (shard, seen) in agreed {
@@ -42,7 +44,8 @@ impl Oracle {
                 // A node that lost its data cannot vote until the others have readmitted it.
                 let is_starting = |seen: &ObservedNode| seen.starts > 0 && !seen.has_routed;
                 let absent = |since| {
-                    (nodes.iter())
+                    nodes
+                        .iter()
                         .filter(move |seen| seen.faulted_until >= since || is_starting(seen))
                 };
                 moves.check(now, shard, seen, |leader, since| {

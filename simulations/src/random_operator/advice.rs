@@ -33,7 +33,10 @@ impl Operator {
         let snapshots = self.take_snapshots(&stale);
         sleep(MIN_BACKUP_AGE).await;
         let on_witness = self.begin_disaster().await;
-        (snapshots.iter().all(|snapshot| self.is_outdated(snapshot))).then_some(())?;
+        snapshots
+            .iter()
+            .all(|snapshot| self.is_outdated(snapshot))
+            .then_some(())?;
         if are_lost {
             self.tolerate_losses_by(|shard| {
                 match shard.is_some_and(|shard| self.replicas_of(shard).contains(&witness)) {
@@ -47,7 +50,8 @@ impl Operator {
             self.request_fault(FaultKind::Kill, *node, START_INTERVAL * turn);
         }
         sleep(POLL_INTERVAL).await;
-        let current: Vec<_> = (snapshots.into_iter())
+        let current: Vec<_> = snapshots
+            .into_iter()
             .map(|snapshot| self.cluster.attach_disk(snapshot.node, snapshot.disk, true))
             .collect();
         self.await_rollback_of(stale.len()).await;

@@ -259,7 +259,8 @@ impl Operator {
     pub(super) fn tolerate_losses_by(&self, since: impl Fn(Option<ShardId>) -> Duration) {
         let observer = self.best_informed();
         for queue in traffic::QUEUES {
-            let place = (observer.as_ref())
+            let place = observer
+                .as_ref()
                 .and_then(|node| Some(node.metadata().table().read().queue("/", queue)?.place));
             let since = since(match place {
                 Some(QueueLocation::Shard(shard)) => Some(shard),

@@ -102,7 +102,9 @@ impl Operator {
         let mut members = self.cluster.members();
         members.retain(|member| {
             let name = node_name(*member);
-            (table.nodes()).any(|known| known.name == name && table.is_draining(known.id))
+            table
+                .nodes()
+                .any(|known| known.name == name && table.is_draining(known.id))
         });
         members
     }

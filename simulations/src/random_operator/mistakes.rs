@@ -143,7 +143,9 @@ impl Operator {
             self.inject(FaultKind::Kill, node, CONTACT_TIME).await;
         }
         self.await_ready().await;
-        (clones.iter()).for_each(|clone| self.check_isolated(clone, &cloned));
+        clones
+            .iter()
+            .for_each(|clone| self.check_isolated(clone, &cloned));
         let has_own_history = clones[at].node.metadata().may_route();
         join_all(clones.into_iter().map(Stray::stop)).await;
         if is_outdated && has_own_history {
@@ -211,7 +213,13 @@ impl Operator {
         let (began, address) = (self.oracle.now(), Stray::address(name).address);
         // A refusal expires by the clock of its node, which differs from the operator's.
         let refusals = |via: Arc<Node>| async move { Ok(via.admin().refused_links()) };
-        while !(self.command(refusals).await.iter().flatten()).any(|link| link.address == address) {
+        while !self
+            .command(refusals)
+            .await
+            .iter()
+            .flatten()
+            .any(|link| link.address == address)
+        {
             self.keep_waiting("a stray to be reported", began).await;
         }
     }

@@ -400,7 +400,10 @@ impl Operator {
     /// taken too long.
     async fn keep_waiting(&self, awaited: impl std::fmt::Display, began: Duration) {
         let conditions = self.oracle.state().conditions.clone();
-        let waited = (self.oracle.now()).saturating_sub(began.max(conditions.since));
+        let waited = self
+            .oracle
+            .now()
+            .saturating_sub(began.max(conditions.since));
         if !conditions.has_faults && waited > STEP_TIMEOUT {
             let description = format_args!("waited {waited:?} without a fault for {awaited}");
             self.oracle.report_violation(OPERATIONS_FINISH, description);

@@ -60,7 +60,8 @@ impl Piece {
             (Place::Entry { index: a, .. }, Place::Entry { index: b, .. }) => a == b,
             (Place::Chunk { positions: a, .. }, Place::Chunk { positions: b, .. }) => {
                 a.iter().any(|(queue, a)| {
-                    (b.get(queue)).is_some_and(|b| a.start < b.end && b.start < a.end)
+                    b.get(queue)
+                        .is_some_and(|b| a.start < b.end && b.start < a.end)
                 })
             }
             (Place::Entry { .. }, Place::Chunk { .. })
@@ -212,14 +213,19 @@ impl Operator {
             (Arc::downgrade(&node), passes)
         });
         let scrubs: Vec<_> = scrubs.collect();
-        while let Some(damage) = (self.damage_on_disks()).or_else(|| self.reported_damage(&scrubs))
+        while let Some(damage) = self
+            .damage_on_disks()
+            .or_else(|| self.reported_damage(&scrubs))
         {
             let (now, conditions) = (self.oracle.now(), self.oracle.state().conditions.clone());
             if !conditions.has_faults && now > began.max(conditions.since) + STEP_TIMEOUT {
                 return self.oracle.report_violation(DAMAGE_HEALS, damage);
             }
             // A repair delays deliveries.
-            (self.oracle.state().steady_state).extend_disturbance(now + CHECK_INTERVAL * 3);
+            self.oracle
+                .state()
+                .steady_state
+                .extend_disturbance(now + CHECK_INTERVAL * 3);
             sleep(CHECK_INTERVAL).await;
         }
     }
@@ -233,8 +239,9 @@ impl Operator {
         }
         running.into_iter().find_map(|(number, node)| {
             let repairs = node.admin().integrity().repairs;
-            let earlier =
-                (scrubs.iter()).find(|(process, _)| process.as_ptr() == Arc::as_ptr(&node));
+            let earlier = scrubs
+                .iter()
+                .find(|(process, _)| process.as_ptr() == Arc::as_ptr(&node));
             // A pass that was in progress may have missed the damage.
             let passes_min = earlier.map_or(1, |(_, passes)| passes + 2);
             (!repairs.damaged.is_empty() || repairs.scrub_passes < passes_min)

@@ -162,7 +162,10 @@ impl Run<'_> {
     }
 
     fn set_partition(&mut self, one_side: &[usize], other_side: &[usize], is_cut: bool) {
-        for (a, b) in (one_side.iter()).flat_map(|a| other_side.iter().map(move |b| (*a, *b))) {
+        for (a, b) in one_side
+            .iter()
+            .flat_map(|a| other_side.iter().map(move |b| (*a, *b)))
+        {
             match is_cut {
                 true => self.sim.partition(node_name(a), node_name(b)),
                 false => self.sim.repair(node_name(a), node_name(b)),

@@ -89,8 +89,11 @@ async fn handle_frame(
             if is_active {
                 let now = ctx.oracle.now();
                 let is_steady = steady_since(ctx) <= now;
-                let verdict =
-                    (ctx.oracle.state().consumer_groups).activated(&ctx.host, now, is_steady);
+                let verdict = ctx
+                    .oracle
+                    .state()
+                    .consumer_groups
+                    .activated(&ctx.host, now, is_steady);
                 ctx.oracle.report_if_failed(ConsumerGroups::NAME, verdict);
             } else {
                 // The application finishes its work before it answers.
@@ -102,7 +105,11 @@ async fn handle_frame(
         Frame::Chunk(bodies) => {
             for id in bodies.filter_map(stream::id_of) {
                 let published = Duration::from_micros(id);
-                let verdict = (ctx.oracle.state().consumer_groups).delivered(&ctx.host, published);
+                let verdict = ctx
+                    .oracle
+                    .state()
+                    .consumer_groups
+                    .delivered(&ctx.host, published);
                 ctx.oracle.report_if_failed(ConsumerGroups::NAME, verdict);
                 ctx.oracle.count_operation();
             }

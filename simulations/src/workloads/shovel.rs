@@ -289,8 +289,9 @@ fn is_halted_by_source(status: &Status) -> bool {
 
 fn has_status(ctx: &WorkloadContext, source: &str, is_wanted: fn(&Status) -> bool) -> bool {
     let nodes = ctx.oracle.running();
-    let mut reports =
-        (nodes.iter()).flat_map(|(_, node)| node.admin().forwarding().reports(None, usize::MAX));
+    let mut reports = nodes
+        .iter()
+        .flat_map(|(_, node)| node.admin().forwarding().reports(None, usize::MAX));
     reports.any(|report| report.id.name == source && is_wanted(&report.status))
 }
 
@@ -306,7 +307,9 @@ async fn set_exchange(
     if state == ExchangeState::Missing {
         return Ok(());
     }
-    (client.declare_with_alternate(&exchange, source, state == ExchangeState::Internal)).await
+    client
+        .declare_with_alternate(&exchange, source, state == ExchangeState::Internal)
+        .await
 }
 
 async fn repair(ctx: &mut WorkloadContext, source: &str) -> Result<(), ClientError> {

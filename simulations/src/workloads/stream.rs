@@ -98,7 +98,9 @@ pub(super) async fn append_and_read(
     let Some(reading) = reading else {
         return false;
     };
-    let verdict = (model.check(confirmed, &reading)).map_err(|error| format!("'{name}': {error}"));
+    let verdict = model
+        .check(confirmed, &reading)
+        .map_err(|error| format!("'{name}': {error}"));
     ctx.oracle.report_if_failed(StreamModel::NAME, verdict);
     true
 }
@@ -118,7 +120,8 @@ async fn drain_over_link(ctx: &mut WorkloadContext, name: &str, model: &StreamMo
             got => break Err(format!("'{name}': a drain at offset {due} got {got:?}")),
         }
     };
-    (ctx.oracle).record(&ctx.host, format_args!("'{name}': drained up to {due}"));
+    ctx.oracle
+        .record(&ctx.host, format_args!("'{name}': drained up to {due}"));
     ctx.oracle.report_if_failed(StreamModel::NAME, verdict);
     client.close().await.ok()
 }
@@ -234,7 +237,7 @@ fn number_of(data: &[u8]) -> Option<u64> {
 
 /// Picks a node that is running, if there is one, because a task for any other only times out.
 pub(super) fn running_node(ctx: &mut WorkloadContext) -> usize {
-    let mut nodes: Vec<usize> = (ctx.oracle.running().iter().map(|(node, _)| *node)).collect();
+    let mut nodes: Vec<usize> = ctx.oracle.running().iter().map(|(node, _)| *node).collect();
     nodes.extend(nodes.is_empty().then_some(0));
     *ctx.pick(&nodes)
 }

@@ -113,7 +113,9 @@ impl Client {
     }
 
     fn handle_attach(&mut self, attach: &Attach<'_>) -> Result<(), Violation> {
-        let link = (self.links.iter_mut())
+        let link = self
+            .links
+            .iter_mut()
             .filter(|link| link.state == LinkState::Attaching)
             .filter(|link| self.remote_handles.values().all(|id| *id != link.id))
             .find(|link| link.name == attach.name && link.role != attach.role)
@@ -149,7 +151,9 @@ impl Client {
     }
 
     fn handle_flow(&mut self, flow: &Flow<'_>) -> Result<(), Violation> {
-        let in_flight = (self.next_outgoing_id).wrapping_sub(flow.next_incoming_id.unwrap_or(0));
+        let in_flight = self
+            .next_outgoing_id
+            .wrapping_sub(flow.next_incoming_id.unwrap_or(0));
         self.remote_window = flow.incoming_window.saturating_sub(in_flight);
         if let Some((transfer, rest)) = self.unsent.take() {
             self.write_transfers(transfer, &rest);

@@ -126,7 +126,8 @@ impl ConsumerSession for Connection {
     fn consumers(&self) -> impl Iterator<Item = ConsumerStatus<'_>> {
         self.core.consumers.keys().filter_map(|&number| {
             let (id, link) = self.consumer(number)?;
-            (link.is_attached).then(|| link.consumer_status(number, id.channel))
+            link.is_attached
+                .then(|| link.consumer_status(number, id.channel))
         })
     }
 
@@ -138,7 +139,7 @@ impl ConsumerSession for Connection {
                     .entry(held.consumer)
                     .or_insert_with(|| OldestUnacked {
                         channel: host_channel(channel),
-                        consumer_tag: (self.consumer(held.consumer)).map_or(&[], |(_, l)| &l.tag),
+                        consumer_tag: self.consumer(held.consumer).map_or(&[], |(_, l)| &l.tag),
                         delivery_tag: held.delivery_id.into(),
                         since_ms: held.since_ms,
                         unacked: 0,

@@ -154,7 +154,11 @@ impl Connection {
         };
         let mut links = session.links.values().filter_map(|link| link.as_incoming());
         let has_request = links.any(|link| link.is_management() && link.has_work());
-        match (session.links.get_mut(&transfer.handle)).and_then(|link| link.incoming()) {
+        match session
+            .links
+            .get_mut(&transfer.handle)
+            .and_then(|link| link.incoming())
+        {
             // One request per session needs little memory, and may renew the receivers' token.
             Some(link) if link.is_management() => !has_request && !transfer.more,
             Some(link) => self.core.may_reject_overflow() && link.start_discarding(transfer),

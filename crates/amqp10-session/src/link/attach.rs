@@ -197,7 +197,10 @@ pub(super) fn write_outgoing(
 
 fn write(response: &Attach<'_>, scope: &mut LinkScope<'_, impl Host>) -> Result {
     let channel = scope.session.channel;
-    if (scope.connection).write_if_it_fits(|out| response.encode(channel, out)) {
+    if scope
+        .connection
+        .write_if_it_fits(|out| response.encode(channel, out))
+    {
         return Ok(());
     }
     let size = scope.connection.frame_max;

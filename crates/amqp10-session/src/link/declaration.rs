@@ -60,5 +60,8 @@ impl ImplicitDeclaration {
 /// Only the broker creates names with `amq.`. A reply to a client that has left must not end the link.
 fn needs_declaration(queue: &str, host: &mut impl Host) -> bool {
     !queue.starts_with("amq.")
-        && (host.topology().find_queue(queue)).is_err_and(|refusal| refusal.code == NOT_FOUND)
+        && host
+            .topology()
+            .find_queue(queue)
+            .is_err_and(|refusal| refusal.code == NOT_FOUND)
 }

@@ -230,7 +230,9 @@ impl IncomingLink {
         } else if !transfer.aborted {
             let text = "this node is low on memory or disk space; send the message again later";
             let outcome = Outcome::Rejected(Failure::new(condition::RESOURCE_LIMIT_EXCEEDED, text));
-            (scope.session).report_outcome(envelope.unsettled_id(), outcome, scope.connection);
+            scope
+                .session
+                .report_outcome(envelope.unsettled_id(), outcome, scope.connection);
         }
         Ok(())
     }
@@ -263,7 +265,9 @@ impl IncomingLink {
             id,
             arrival: session.order.next_arrival(),
             outcome_mode: transfer.rcv_settle_mode.unwrap_or(self.outcome_mode),
-            is_settled: (transfer.settled).unwrap_or(self.settle_mode == SenderSettleMode::Settled),
+            is_settled: transfer
+                .settled
+                .unwrap_or(self.settle_mode == SenderSettleMode::Settled),
             format: transfer.message_format.unwrap_or(0),
         })
     }
@@ -357,7 +361,9 @@ impl IncomingLink {
         while let Some(message) = self.backlog.pop_front() {
             let id = message.envelope.unsettled_id();
             if may_release && id.is_some() {
-                (scope.session).report_outcome(id, Outcome::Released, scope.connection);
+                scope
+                    .session
+                    .report_outcome(id, Outcome::Released, scope.connection);
             } else if !self.publish(&message.as_received(), scope)? {
                 self.backlog.push_front(message);
                 break;
@@ -373,7 +379,9 @@ impl IncomingLink {
     pub(super) fn stop(&mut self, scope: &mut LinkScope<'_, impl Host>) {
         self.backlog.retain(|message| {
             let id = message.envelope.unsettled_id();
-            (scope.session).report_outcome(id, Outcome::Released, scope.connection);
+            scope
+                .session
+                .report_outcome(id, Outcome::Released, scope.connection);
             id.is_none()
         });
         scope.connection.suspended.remove(&scope.id());

@@ -212,7 +212,9 @@ impl Link {
     fn clean_up(&mut self, is_leaving: bool, scope: &mut LinkScope<'_, impl Host>) -> bool {
         if let Some(consumer) = self.release_consumer(scope) {
             self.cleanup.awaits_release = true;
-            (scope.session).await_release(scope.handle, consumer, self.is_detach_sent);
+            scope
+                .session
+                .await_release(scope.handle, consumer, self.is_detach_sent);
         }
         if self.cleanup.awaits_release {
             return false;

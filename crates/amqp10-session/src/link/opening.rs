@@ -182,7 +182,10 @@ impl OutgoingLink {
             Source::Queue { name, queue, .. } => {
                 (self.origin, self.queue) = (Origin::Queue(consumer), name);
                 self.arguments = consumer_arguments(options);
-                (scope.host.topology()).check_consumer(&self.queue, &self.arguments)?;
+                scope
+                    .host
+                    .topology()
+                    .check_consumer(&self.queue, &self.arguments)?;
                 scope.request(self.consume(consumer, queue, options, self.arguments.clone()));
             }
         }

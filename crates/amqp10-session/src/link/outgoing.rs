@@ -115,7 +115,9 @@ impl OutgoingLink {
 
     pub(super) fn handle_flow(&mut self, flow: &Flow<'_>, scope: &mut LinkScope<'_, impl Host>) {
         if let Some(credit) = flow.link_credit {
-            let in_flight = (self.delivery_count).wrapping_sub(flow.delivery_count.unwrap_or(0));
+            let in_flight = self
+                .delivery_count
+                .wrapping_sub(flow.delivery_count.unwrap_or(0));
             // A count that is ahead of the broker's adds no credit.
             self.flow.credit =
                 credit.saturating_sub(in_flight.cast_signed().max(0).cast_unsigned());
@@ -228,7 +230,9 @@ impl OutgoingLink {
             scope.connection,
         )?;
         scope.connection.counts.now.redeliver += u64::from(delivery.redelivered);
-        (scope.host).delivered(delivery.consumer, channel, delivery.redelivered, message);
+        scope
+            .host
+            .delivered(delivery.consumer, channel, delivery.redelivered, message);
         self.progress.record_delivery(custody.since_ms);
         if is_written {
             self.finish_delivery(custody, scope.host);
@@ -346,7 +350,8 @@ impl OutgoingLink {
     #[inline]
     fn finish_delivery(&mut self, custody: Custody, host: &mut impl Host) {
         let (consumer, position) = (custody.consumer, custody.position);
-        (self.progress).record_written(consumer, custody.record_len, custody.credit_batch, host);
+        self.progress
+            .record_written(consumer, custody.record_len, custody.credit_batch, host);
         if !custody.awaits_disposition {
             if is_held(position) {
                 host.settle(consumer, position, Settlement::AutoAck);

@@ -95,7 +95,9 @@ impl IncomingLink {
                 true => Outcome::Accepted,
                 false => Outcome::Released,
             };
-            return (scope.session).report_outcome(delivery_id, outcome, scope.connection);
+            return scope
+                .session
+                .report_outcome(delivery_id, outcome, scope.connection);
         }
         let bytes = (message.payload.len() + MESSAGE_OVERHEAD) as u64;
         self.unconfirmed += 1;
@@ -288,7 +290,9 @@ impl NotPublished {
             Self::Unauthorized(refusal) => return scope.ask_or_refuse(refusal).map(|()| false),
             Self::LinkFailed(failure) => return Err(ProtocolError::Link(failure)),
             Self::Released(failure) => {
-                (scope.session).report_outcome(id, Outcome::Released, scope.connection);
+                scope
+                    .session
+                    .report_outcome(id, Outcome::Released, scope.connection);
                 return Err(ProtocolError::Link(failure));
             }
             // A settled message has no outcome, so only an error can report its loss.
@@ -313,7 +317,9 @@ impl NotPublished {
                         .symbol(RejectReason::Unavailable.name());
                 })),
         };
-        (scope.session).report_outcome(id, Outcome::Rejected(rejection), scope.connection);
+        scope
+            .session
+            .report_outcome(id, Outcome::Rejected(rejection), scope.connection);
         Ok(true)
     }
 }

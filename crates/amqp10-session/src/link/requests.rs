@@ -68,16 +68,25 @@ pub(super) fn run_requests(
 
 fn start(message: BufferedMessage, scope: &mut LinkScope<'_, impl Host>) -> RequestState {
     let id = message.envelope.unsettled_id();
-    (scope.session).report_outcome(id, Outcome::Accepted, scope.connection);
+    scope
+        .session
+        .report_outcome(id, Outcome::Accepted, scope.connection);
     let request = ManagementRequest::new(&message.payload, &scope.connection.vhost, scope.host);
-    let deletion = (scope.connection.running_deletions).charge(request.is_deletion.into());
+    let deletion = scope
+        .connection
+        .running_deletions
+        .charge(request.is_deletion.into());
     RequestState::Running(Box::new(request), [message.bytes, deletion])
 }
 
 fn renew_token(token: &[u8], scope: &mut LinkScope<'_, impl Host>) {
     let (channel, id) = (scope.host_channel(), scope.connection.next_request());
     let in_use = scope.host.consumed_queues();
-    if (scope.host.identity()).update_secret(channel, id, token, in_use) {
+    if scope
+        .host
+        .identity()
+        .update_secret(channel, id, token, in_use)
+    {
         scope.session.requests.insert(scope.handle, id);
         scope.connection.renewal = Some(id);
     }

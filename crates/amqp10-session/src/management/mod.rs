@@ -63,7 +63,9 @@ impl ManagementRequest {
         Self {
             id,
             vhost: scope.vhost.to_owned(),
-            declaration: (action.clone()).filter(|a| matches!(a, Action::DeclareQueue(_))),
+            declaration: action
+                .clone()
+                .filter(|a| matches!(a, Action::DeclareQueue(_))),
             operation: Operation::new(action),
             purpose,
             is_deletion: subject.as_str() == Some("DELETE"),

@@ -96,9 +96,10 @@ impl Session {
     pub(crate) fn must_stall(&self, performative: &Performative<'_>) -> bool {
         match performative {
             Performative::Begin(_) => self.core.has_client_ended && !self.is_replaceable(),
-            Performative::Attach(attach) => {
-                (self.links.get(&attach.handle)).is_some_and(|link| link.has_client_detached())
-            }
+            Performative::Attach(attach) => self
+                .links
+                .get(&attach.handle)
+                .is_some_and(|link| link.has_client_detached()),
             Performative::Disposition(_) => self.core.settled_responses.is_full(),
             Performative::Open(_)
             | Performative::Flow(_)
@@ -189,7 +190,11 @@ impl Session {
 
     #[inline]
     fn check_attached(&self, handle: u32) -> Result {
-        if (self.links.get(&handle)).is_none_or(|link| link.has_client_detached()) {
+        if self
+            .links
+            .get(&handle)
+            .is_none_or(|link| link.has_client_detached())
+        {
             let text = format!("no link is attached with handle {handle}");
             return Err(ProtocolError::session(condition::UNATTACHED_HANDLE, text));
         }
@@ -210,7 +215,10 @@ impl Session {
                 Ok(())
             })?;
         }
-        let requester = (self.core.requests).extract_if(.., |_, awaited| *awaited == id);
+        let requester = self
+            .core
+            .requests
+            .extract_if(.., |_, awaited| *awaited == id);
         match requester.last() {
             Some((handle, _)) => self.with_link(handle, connection, host, |_, scope| {
                 scope.reply = Some(reply);
@@ -268,7 +276,9 @@ impl Session {
         action: impl Fn(&mut Link, &mut LinkScope<'_, H>) -> Result,
     ) -> Result {
         let handles: Vec<u32> = self.links.keys().copied().collect();
-        (handles.into_iter()).try_for_each(|n| self.with_link(n, connection, host, &action))
+        handles
+            .into_iter()
+            .try_for_each(|n| self.with_link(n, connection, host, &action))
     }
 
     /// Continues the links whose wait for earlier frames has ended.
@@ -293,8 +303,12 @@ impl Session {
         let is_leaving = requester.is_leaving(&self.core, connection);
         let name = requester.name.clone();
         let named = self.links.values_mut().filter(|link| link.name == name);
-        match (named.filter_map(|link| link.outgoing())).find(|link| link.is_management()) {
-            Some(link) => (responses.iter())
+        match named
+            .filter_map(|link| link.outgoing())
+            .find(|link| link.is_management())
+        {
+            Some(link) => responses
+                .iter()
                 .try_for_each(|response| link.send_response(response, &mut self.core, connection)),
             None if is_leaving => Ok(()),
             None => Err(ProtocolError::session(

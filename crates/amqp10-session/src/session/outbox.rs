@@ -106,7 +106,10 @@ impl Session {
         let core = &mut self.core;
         while let Some(mut waiting) = core.outbox.waiting.pop_front() {
             let (delivery, mut rest) = (waiting.delivery, [&waiting.payload[waiting.written..]]);
-            let link = (self.links.get_mut(&delivery.handle)).and_then(|link| link.outgoing());
+            let link = self
+                .links
+                .get_mut(&delivery.handle)
+                .and_then(|link| link.outgoing());
             let before = connection.out.len();
             let is_complete = core.write_frames(&delivery, &mut waiting.id, &mut rest, connection);
             // Unlike deliveries, unread responses are bounded only because they stop the input.
@@ -208,7 +211,9 @@ impl SessionCore {
         let tag = FIRST_TAG + self.outbox.started;
         self.outbox.started += 1;
         if let Some(c) = delivery.custody.filter(|c| c.awaits_disposition) {
-            (self.outbox.unsettled).push(tag, c.consumer, c.position, c.since_ms);
+            self.outbox
+                .unsettled
+                .push(tag, c.consumer, c.position, c.since_ms);
         }
         tag as u32
     }
@@ -222,12 +227,14 @@ impl SessionCore {
             delivery_id: unacked.tag as u32,
         });
         let unlisted = self.outbox.waiting.iter().filter(|w| !w.is_listed());
-        let waiting = (unlisted.filter_map(|w| w.delivery.custody)).map(|custody| HeldMessage {
-            consumer: custody.consumer,
-            position: custody.position,
-            since_ms: custody.since_ms,
-            delivery_id: self.outbox.started as u32,
-        });
+        let waiting = unlisted
+            .filter_map(|w| w.delivery.custody)
+            .map(|custody| HeldMessage {
+                consumer: custody.consumer,
+                position: custody.position,
+                since_ms: custody.since_ms,
+                delivery_id: self.outbox.started as u32,
+            });
         written.chain(waiting).filter(|held| is_held(held.position))
     }
 

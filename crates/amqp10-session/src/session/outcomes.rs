@@ -47,7 +47,8 @@ impl Session {
         }
         let is_confirm = matches!(publish.outcome, Outcome::Accepted);
         connection.counts.now.confirm += u64::from(is_confirm && publish.delivery_id.is_some());
-        (self.core).report_outcome(publish.delivery_id, publish.outcome, connection);
+        self.core
+            .report_outcome(publish.delivery_id, publish.outcome, connection);
     }
 
     pub(crate) fn flush(&mut self, connection: &mut ConnectionCore) {

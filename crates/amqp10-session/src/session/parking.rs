@@ -32,7 +32,10 @@ impl Session {
         // Pending publishes refer to their link by its handle, so these handles are never reused.
         if let Some(spare) = scope.session.parked.checked_add(HANDLE_MAX + 1)
             && self.links.len() <= 2 * HANDLE_MAX as usize
-            && (self.links.get_mut(&handle)).is_some_and(|link| link.detach_early(scope))
+            && self
+                .links
+                .get_mut(&handle)
+                .is_some_and(|link| link.detach_early(scope))
             && let Some(link) = self.links.remove(&handle)
         {
             self.core.parked += 1;

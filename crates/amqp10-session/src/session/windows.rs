@@ -62,7 +62,8 @@ impl Session {
             && self.core.incoming_window() == 0
             && !self.links.values().any(|link| link.is_publisher())
         {
-            (self.core).set_incoming_window(MANAGEMENT_CREDIT.cast_signed(), connection);
+            self.core
+                .set_incoming_window(MANAGEMENT_CREDIT.cast_signed(), connection);
         }
     }
 }

@@ -63,7 +63,9 @@ fn compile(
     if filter.len() > 2 * FIELDS_MAX {
         return None;
     }
-    let terms = (filter.pairs()).map(|(key, reference)| term(field(key, reference)?, reference));
+    let terms = filter
+        .pairs()
+        .map(|(key, reference)| term(field(key, reference)?, reference));
     terms.reduce(|left, right| Some(left?.and(right?)))?
 }
 

@@ -80,7 +80,8 @@ impl Scalar<'_> {
 
     /// Returns a copy without allocating.
     pub(super) fn borrowed(&self) -> Scalar<'_> {
-        (self.as_bytes()).map_or_else(|| self.clone(), |bytes| Scalar::Bytes(bytes.into()))
+        self.as_bytes()
+            .map_or_else(|| self.clone(), |bytes| Scalar::Bytes(bytes.into()))
     }
 
     pub(super) fn as_bytes(&self) -> Option<&[u8]> {

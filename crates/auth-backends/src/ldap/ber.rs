@@ -38,7 +38,9 @@ pub(super) fn extra_length_bytes(first: u8) -> Option<usize> {
 /// Returns the length that a first byte and its extra bytes encode.
 pub(super) fn length(first: u8, extra: &[u8]) -> usize {
     let start = if extra.is_empty() { first.into() } else { 0 };
-    (extra.iter()).fold(start, |length, byte| (length << 8) | usize::from(*byte))
+    extra
+        .iter()
+        .fold(start, |length, byte| (length << 8) | usize::from(*byte))
 }
 
 /// Reads consecutive elements. Every method returns `None` for malformed input.

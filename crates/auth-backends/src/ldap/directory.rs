@@ -204,7 +204,11 @@ impl Directory {
         searcher: Searcher,
         connection: &mut Connection,
     ) -> Result<(), LdapError> {
-        let account = (self.section.bind_dn.as_ref()).zip(self.section.bind_password.as_ref());
+        let account = self
+            .section
+            .bind_dn
+            .as_ref()
+            .zip(self.section.bind_password.as_ref());
         match (searcher, account) {
             (Searcher::User, _) => {}
             (Searcher::ServiceAccount, Some((dn, password))) => {

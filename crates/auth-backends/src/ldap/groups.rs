@@ -48,7 +48,10 @@ impl GroupRules {
             .collect::<Result<_, _>>()
             .map_err(|problem| InvalidKey::new("groups", problem))?;
         let needs_groups = scopes.iter().any(|(group, _)| group.is_some());
-        let base = (section.group_lookup_base.as_ref()).or(section.dn_lookup_base.as_ref());
+        let base = section
+            .group_lookup_base
+            .as_ref()
+            .or(section.dn_lookup_base.as_ref());
         if needs_groups && base.is_none() {
             return Err(InvalidKey::new("groups", "requires group_lookup_base"));
         }
@@ -124,7 +127,10 @@ impl GroupRules {
 
     /// Returns a filter that matches every group with scopes, and others of the same name.
     fn configured_names(&self) -> Filter {
-        let names = (self.scopes.iter()).filter_map(|(group, _)| group.as_ref()?.first());
+        let names = self
+            .scopes
+            .iter()
+            .filter_map(|(group, _)| group.as_ref()?.first());
         Filter::any(names.map(|(attribute, value)| {
             match (value.split_once(VHOST), value.rsplit_once(VHOST)) {
                 (Some((prefix, _)), Some((_, suffix))) => Filter::around(attribute, prefix, suffix),
@@ -199,7 +205,9 @@ impl Partition {
         match self {
             Self::Only(names) => (names.len() > 1).then(|| halves(&names)),
             Self::Except(mut excluded) => {
-                let names = (found.iter()).filter_map(|dn| Dn::parse(dn)?.first().cloned());
+                let names = found
+                    .iter()
+                    .filter_map(|dn| Dn::parse(dn)?.first().cloned());
                 let new: Vec<_> = names.filter(|name| excluded.insert(name.clone())).collect();
                 let mut partitions: Vec<_> = (!new.is_empty()).then(|| halves(&new))?;
                 partitions.push(Self::Except(excluded));

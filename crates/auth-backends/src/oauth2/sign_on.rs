@@ -185,7 +185,8 @@ impl OpenIdSignOn {
         let metadata = self.provider.metadata().await?;
         let supported = metadata["token_endpoint_auth_methods_supported"].as_array();
         Ok(match supported {
-            Some(names) => (names.iter())
+            Some(names) => names
+                .iter()
                 .filter_map(|name| ClientAuthMethod::deserialize(name).ok())
                 .collect(),
             None => vec![ClientSecretBasic, ClientSecretPost],
@@ -247,9 +248,11 @@ fn parse_ui_url(text: &str) -> Result<Url, BackendError> {
 }
 
 fn form_of(parameters: &BTreeMap<String, String>) -> Form {
-    (parameters.iter()).fold(Form::default(), |form, (name, value)| {
-        form.with(name, value)
-    })
+    parameters
+        .iter()
+        .fold(Form::default(), |form, (name, value)| {
+            form.with(name, value)
+        })
 }
 
 fn random_text() -> Result<String, BackendError> {

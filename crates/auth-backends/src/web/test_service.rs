@@ -61,7 +61,9 @@ async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<String> {
     while !head.ends_with("\r\n\r\n") {
         stream.read_line(&mut head).await.ok().filter(|n| *n > 0)?;
     }
-    let length = (head.lines()).find_map(|line| line.strip_prefix("content-length: "));
+    let length = head
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
     stream.read_exact(&mut body).await.ok()?;
     let (start, _) = head.split_once(" HTTP/1.1")?;

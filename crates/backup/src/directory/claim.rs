@@ -31,11 +31,11 @@ impl DirectoryClaim {
     pub fn acquire(directory: &Path) -> Result<Self, WriteError> {
         let failed = |error| WriteError::Io(directory.to_owned(), error);
         let is_new = !directory.exists();
-        (DirBuilder::new()
+        DirBuilder::new()
             .recursive(true)
             .mode(PRIVATE)
-            .create(directory))
-        .map_err(failed)?;
+            .create(directory)
+            .map_err(failed)?;
         let was_marked = directory.join(MARKER).exists();
         // A marker must not appear next to a complete backup, even briefly.
         leftovers(directory, was_marked)?;

@@ -64,7 +64,8 @@ impl TryFrom<String> for FileName {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        (Self::parse(&text).filter(|name| *name != Self::Manifest))
+        Self::parse(&text)
+            .filter(|name| *name != Self::Manifest)
             .ok_or_else(|| format!("{text:?} is not the name of a backup's file"))
     }
 }

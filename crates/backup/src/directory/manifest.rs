@@ -70,7 +70,9 @@ struct Version {
 impl Manifest {
     /// Returns the total size of the other files.
     pub fn bytes(&self) -> u64 {
-        (self.files.values()).fold(0, |sum, file| sum.saturating_add(file.bytes))
+        self.files
+            .values()
+            .fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 
     /// Sets the checksum, and returns the contents of the file.
@@ -97,7 +99,10 @@ impl Manifest {
                     .to_owned(),
             ));
         }
-        match (FileName::REQUIRED.iter()).find(|name| !manifest.files.contains_key(name)) {
+        match FileName::REQUIRED
+            .iter()
+            .find(|name| !manifest.files.contains_key(name))
+        {
             Some(name) => Err(damaged(format!("it does not list {name}"))),
             None => Ok(manifest),
         }

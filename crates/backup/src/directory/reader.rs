@@ -51,7 +51,9 @@ impl Backup {
             ));
         }
         let mut bytes = Vec::new();
-        (files.open(FileName::Manifest)?.read_to_end(&mut bytes))
+        files
+            .open(FileName::Manifest)?
+            .read_to_end(&mut bytes)
             .map_err(|error| ReadError::Io(path.clone(), error))?;
         let backup = Self {
             files,
@@ -110,7 +112,10 @@ impl Backup {
     }
 
     pub(super) fn content_files(&self) -> impl Iterator<Item = FileName> {
-        (self.manifest.files.range(FileName::Messages(0)..)).map(|(name, _)| *name)
+        self.manifest
+            .files
+            .range(FileName::Messages(0)..)
+            .map(|(name, _)| *name)
     }
 
     pub(super) fn read_frames<E: From<ReadError>>(

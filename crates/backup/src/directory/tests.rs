@@ -62,7 +62,9 @@ fn sections_are_read_in_order_and_state_comes_last() {
     };
     let backup = Backup::open(directory.path()).unwrap();
     for section in &verify(&directory).unwrap()[0].sections {
-        (backup.read_section::<ReadError>(*section, &mut collect)).unwrap();
+        backup
+            .read_section::<ReadError>(*section, &mut collect)
+            .unwrap();
     }
     backup.read_state::<ReadError>(&mut collect).unwrap();
     assert_eq!(frames.pop(), Some(keys(1)));

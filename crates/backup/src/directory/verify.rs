@@ -54,7 +54,8 @@ impl StoredQueue {
         self.record_bytes_max = self.record_bytes_max.max(message.record.len());
         self.oldest_ms = self.oldest_ms.min(message.arrived_ms);
         self.has_departing_messages |= RecordMetadata::of(&message.record).ttl_ms.is_some()
-            || (placement.state)
+            || placement
+                .state
                 .is_some_and(|state| matches!(state.phase, Phase::DeadLettering(_)));
         if self.sections.last() != Some(&section) {
             self.sections.push(section);

@@ -122,7 +122,10 @@ impl<'a> BackupWriter<'a> {
     pub fn finish(&mut self) -> Result<(), WriteError> {
         if self.manifest.scope != Scope::default() {
             let all = std::mem::take(&mut self.unfiltered_definitions);
-            let selected = (self.manifest.scope.narrow(all))
+            let selected = self
+                .manifest
+                .scope
+                .narrow(all)
                 .map_err(|error| WriteError::Invalid(error.to_string()))?;
             self.buffer_for(FileName::Definitions)?.extend(selected);
         }
@@ -144,7 +147,9 @@ impl<'a> BackupWriter<'a> {
         self.flush()?;
         self.unsynced_bytes = 0;
         if let Some(archive) = &self.archive {
-            return (archive.sync()).map_err(|error| WriteError::Io(self.directory.clone(), error));
+            return archive
+                .sync()
+                .map_err(|error| WriteError::Io(self.directory.clone(), error));
         }
         let files = std::mem::take(&mut self.unsynced).into_iter();
         for path in files
@@ -160,7 +165,9 @@ impl<'a> BackupWriter<'a> {
     /// Removes the files that this writer has created.
     pub fn discard(self) -> Result<(), WriteError> {
         if let Some(archive) = self.archive {
-            return (archive.discard()).map_err(|error| WriteError::Io(self.directory, error));
+            return archive
+                .discard()
+                .map_err(|error| WriteError::Io(self.directory, error));
         }
         self.files.keys().try_for_each(|name| {
             let path = name.path(&self.directory);

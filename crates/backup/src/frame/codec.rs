@@ -149,5 +149,7 @@ fn has_valid_names(names: &StreamNames) -> bool {
         .publishers
         .iter()
         .map(|publisher| &publisher.reference);
-    (offsets.chain(publishers)).all(|name| name.len() <= STREAM_NAME_BYTES_MAX)
+    offsets
+        .chain(publishers)
+        .all(|name| name.len() <= STREAM_NAME_BYTES_MAX)
 }

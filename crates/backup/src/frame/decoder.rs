@@ -54,7 +54,10 @@ impl FrameDecoder {
 
     /// Checks that no bytes are left at the end of the input.
     pub fn finish(&self) -> Result<(), FrameError> {
-        (self.buffer.is_empty().then_some(())).ok_or(FrameError::Truncated)
+        self.buffer
+            .is_empty()
+            .then_some(())
+            .ok_or(FrameError::Truncated)
     }
 }
 

@@ -41,7 +41,8 @@ impl<'a> CpuMeter<'a> {
 fn total_ticks(pids: &[u32]) -> Result<u64> {
     let of_process = |pid| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
-        (stat.as_deref().and_then(parse_ticks))
+        stat.as_deref()
+            .and_then(parse_ticks)
             .with_context(|| format!("failed to read the CPU time of process {pid}"))
     };
     pids.iter().map(of_process).sum()

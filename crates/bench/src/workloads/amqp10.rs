@@ -79,7 +79,9 @@ fn measure(options: &Amqp10Options, address: &str) -> Result<f64> {
         let receiver = scope.spawn(|| receive(options, address, received, expected));
         let result = sender.run();
         expected.store(result.as_ref().map_or(0, |(sent, _)| *sent), Relaxed);
-        (receiver.join()).map_err(|_| anyhow!("the receiver thread panicked"))??;
+        receiver
+            .join()
+            .map_err(|_| anyhow!("the receiver thread panicked"))??;
         result.map(|(_, rate)| rate)
     })
 }

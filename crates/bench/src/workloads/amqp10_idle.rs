@@ -96,7 +96,8 @@ fn open_and_use(target: &Target, address: &str) -> Result<TcpStream> {
 
 /// Returns whether a socket is still open, after discarding its input.
 fn is_open(mut socket: &TcpStream) -> bool {
-    let discarded = (socket.set_nonblocking(true))
+    let discarded = socket
+        .set_nonblocking(true)
         .and_then(|()| std::io::copy(&mut socket, &mut std::io::sink()));
     discarded.is_err_and(|error| warren_client::is_timeout(&error))
 }

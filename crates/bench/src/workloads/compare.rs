@@ -29,11 +29,19 @@ struct Row {
 pub fn run(options: &CompareOptions) -> Result<u8> {
     let workloads = select(options)?;
     if options.list {
-        (workloads.iter()).for_each(|workload| print_line(workload.name));
+        workloads
+            .iter()
+            .for_each(|workload| print_line(workload.name));
         return Ok(0);
     }
-    let base = (options.base_name.clone()).unwrap_or_else(|| brokers_label(&options.base));
-    let other = (options.other_name.clone()).unwrap_or_else(|| brokers_label(&options.other));
+    let base = options
+        .base_name
+        .clone()
+        .unwrap_or_else(|| brokers_label(&options.base));
+    let other = options
+        .other_name
+        .clone()
+        .unwrap_or_else(|| brokers_label(&options.other));
     let brokers = [
         (&base, &options.base, &options.base_pids),
         (&other, &options.other, &options.other_pids),
@@ -68,7 +76,8 @@ fn first_figures(rows: &[Row]) -> serde_json::Map<String, Value> {
     let mut by_name = serde_json::Map::new();
     for row in rows {
         let [base, other] = row.medians().map(|median| median.map(f64::round));
-        (by_name.entry(row.workload.name))
+        by_name
+            .entry(row.workload.name)
             .or_insert_with(|| json!({ "base": base, "other": other, "ratio": row.ratio() }));
     }
     by_name
@@ -126,7 +135,9 @@ fn alternate(
         warmup: options.warmup,
         durable_queues: options.durable_queues,
     };
-    let mut rows: Vec<Row> = (workload.figures.iter())
+    let mut rows: Vec<Row> = workload
+        .figures
+        .iter()
         .filter(|figure| **figure != Figure::Cpu || !options.base_pids.is_empty())
         .map(|&figure| Row {
             workload,
@@ -176,7 +187,10 @@ fn record(
     let mut summary = Vec::new();
     for row in rows {
         let label = row.figure.label();
-        let Some(&(_, value)) = (result.values.iter()).find(|(figure, _)| *figure == row.figure)
+        let Some(&(_, value)) = result
+            .values
+            .iter()
+            .find(|(figure, _)| *figure == row.figure)
         else {
             let reason = format!("no {label}: the broker refused messages or delivered none");
             return Err((EXIT_FAILED, reason));

@@ -117,7 +117,9 @@ fn measure(options: &GroupsOptions, exchange: &str, queues: &[String]) -> Result
         let consumers: Vec<_> = consumers.into_iter().map(spawn).collect();
         let rate = progress.stop_after(drive(options, &mut publisher, progress));
         for consumer in consumers {
-            (consumer.join()).map_err(|_| anyhow!("a consumer thread panicked"))??;
+            consumer
+                .join()
+                .map_err(|_| anyhow!("a consumer thread panicked"))??;
         }
         rate
     })

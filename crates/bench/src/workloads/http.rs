@@ -80,7 +80,8 @@ fn connect_and_poll(options: &HttpOptions, [read, other]: &[String; 2]) -> Resul
 
 fn poll(options: &HttpOptions, path: &str) -> Result<f64> {
     let broker = &options.urls.url[0];
-    let port = (options.http_port)
+    let port = options
+        .http_port
         .or_else(|| broker.address.port().checked_add(HTTP_PORT_OFFSET))
         .context("the AMQP port implies no HTTP port; set --http-port")?;
     let url = format!(

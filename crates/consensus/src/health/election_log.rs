@@ -35,7 +35,8 @@ impl ElectionLog {
     pub fn recent(&self) -> Vec<(Option<ShardId>, usize)> {
         let is_recent = |at: &&Instant| at.elapsed() <= Self::WINDOW;
         let groups = self.0.lock();
-        let counts = (groups.iter())
+        let counts = groups
+            .iter()
             .map(|(group, elections)| (*group, elections.recent.iter().filter(is_recent).count()));
         counts.filter(|(_, count)| *count > 0).collect()
     }

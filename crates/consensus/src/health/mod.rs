@@ -61,7 +61,8 @@ impl NodeHealth {
     /// Records whether an operation of the local log store hangs, and one of the state store.
     pub fn set_hung(&self, is_log_hung: bool, is_state_hung: bool) {
         self.is_log_hung.store(is_log_hung, Ordering::Relaxed);
-        (self.is_disk_hung).store(is_log_hung || is_state_hung, Ordering::Relaxed);
+        self.is_disk_hung
+            .store(is_log_hung || is_state_hung, Ordering::Relaxed);
     }
 
     /// Records whether the local disk has hung for so long that even a suspect one is better.

@@ -83,7 +83,9 @@ pub(crate) fn choose_successor(
     reason: TransferReason,
     candidates: impl IntoIterator<Item = Candidate>,
 ) -> Option<NodeId> {
-    let eligible = (candidates.into_iter()).filter(|candidate| candidate.is_eligible(reason));
+    let eligible = candidates
+        .into_iter()
+        .filter(|candidate| candidate.is_eligible(reason));
     eligible.max_by_key(Candidate::rank).map(|best| best.node)
 }
 

@@ -151,7 +151,9 @@ impl Dedup {
             return Ok(());
         }
         debug_assert!(
-            (proposer.runs.back())
+            proposer
+                .runs
+                .back()
                 .is_none_or(|(first, run)| first + run.outcomes.len() as u64 <= runs[0].0),
             "a node's proposals must be applied once and in order"
         );

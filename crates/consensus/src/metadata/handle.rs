@@ -173,12 +173,13 @@ impl Metadata {
             // be mistaken for duplicates of the old ones.
             if core.generations.wait_participating().await {
                 let weak = Arc::downgrade(&core);
-                (core.proposer).start_sending(Box::new(move |leader, proposals, on_result| {
-                    // Dropping `on_result` without calling it also counts as a failure.
-                    if let Some(core) = weak.upgrade() {
-                        core.send_proposals(leader, proposals, on_result);
-                    }
-                }));
+                core.proposer
+                    .start_sending(Box::new(move |leader, proposals, on_result| {
+                        // Dropping `on_result` without calling it also counts as a failure.
+                        if let Some(core) = weak.upgrade() {
+                            core.send_proposals(leader, proposals, on_result);
+                        }
+                    }));
             }
         });
         core.start_task(|core| async move { core.bootstrap().await });

@@ -309,7 +309,8 @@ impl MetadataMachine {
         match payload {
             EntryPayload::Blank => self.table.write(|table| table.set_index(id.index)),
             EntryPayload::Normal(payload) => {
-                (self.entry_sizes).record(id.index, payload.bytes().len() as u64);
+                self.entry_sizes
+                    .record(id.index, payload.bytes().len() as u64);
                 (results, events) =
                     self.apply_batch(&mut position, id.index, &payload, &mut changes)?
             }
@@ -384,7 +385,9 @@ impl MetadataMachine {
                 ),
             ));
         }
-        (position.history).record(&self.table.read(), &commands, &attributions, &applied);
+        position
+            .history
+            .record(&self.table.read(), &commands, &attributions, &applied);
         self.report_changes(&proposers, &commands, &applied);
         let mut outcomes_by_node: std::collections::BTreeMap<NodeId, Vec<(u64, CommandOutcome)>> =
             Default::default();
@@ -431,7 +434,8 @@ impl MetadataMachine {
                 (proposer == self.me && incarnation == self.incarnation).then_some(sequence)
             };
             if let Some(sequence) = sequence.filter(|_| !range.is_empty()) {
-                (self.hooks).report_changes(sequence, &applied.changes[range.clone()]);
+                self.hooks
+                    .report_changes(sequence, &applied.changes[range.clone()]);
             }
         }
     }

@@ -68,7 +68,9 @@ impl Metadata {
         )?;
         verify_state(&*storage.log(), METADATA, machine.applied(), None)?;
         machine.discard_staged()?;
-        (machine.entry_sizes()).load(&*storage.log(), machine.applied())?;
+        machine
+            .entry_sizes()
+            .load(&*storage.log(), machine.applied())?;
         lease.set_table_trusted(false);
         lease.applied(machine.table().version(), machine.in_service());
         prepare_rollback_check(&mut config, &generations, &machine)?;
@@ -213,7 +215,9 @@ async fn build_raft(
         "metadata log has a damaged entry; not routing until a peer has sent an intact copy"
     );
     log.suspend(machine.applied());
-    (build().await).map_err(|error| OpenError::Raft(error.to_string()))
+    build()
+        .await
+        .map_err(|error| OpenError::Raft(error.to_string()))
 }
 
 /// Builds the observer that reports each applied index to the lease, the lease table and the

@@ -274,7 +274,9 @@ impl MetadataCore {
         let now = Instant::now();
         let mut granted = Err(LeaseRefusal::NotLeading);
         // The age is read after `now`, so the result errs on the early side.
-        let age = (self.quorum_ack()).map(|ack| self.config.lease_clock.since(ack));
+        let age = self
+            .quorum_ack()
+            .map(|ack| self.config.lease_clock.since(ack));
         let ack = age.and_then(|age| now.checked_sub(age));
         self.lease_table.release_with(|lease_table| {
             granted = lease_table.renew(node, state, ack, is_member, now);

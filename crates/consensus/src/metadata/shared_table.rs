@@ -127,7 +127,9 @@ impl SharedTable {
     pub fn read(&self) -> RwLockReadGuard<'_, Table> {
         // A waiting writer keeps new readers out. If it waits for a guard of this thread, both would
         // wait forever, so a reader eventually joins the current ones.
-        (self.table.try_read_for(WRITER_PRECEDENCE)).unwrap_or_else(|| self.table.read_recursive())
+        self.table
+            .try_read_for(WRITER_PRECEDENCE)
+            .unwrap_or_else(|| self.table.read_recursive())
     }
 
     /// Like [`Self::read`], but returns `None` instead of waiting. The caller may already hold the

@@ -81,7 +81,8 @@ impl MetadataCore {
             .zip(seen)
             .map(|((node, member), seen)| MemberStatus {
                 node: *node,
-                name: (table.node(*node))
+                name: table
+                    .node(*node)
                     .map_or(&member.name, |record| &record.name)
                     .clone(),
                 voter: latest

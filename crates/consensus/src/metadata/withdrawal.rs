@@ -19,6 +19,8 @@ impl MetadataCore {
         let metrics = self.raft.metrics();
         let latest = metrics.borrow_watched();
         let voter_sets = latest.membership_config.membership().get_joint_config();
-        (self.config.health).should_withdraw(voter_sets, |node| linked.contains(&node))
+        self.config
+            .health
+            .should_withdraw(voter_sets, |node| linked.contains(&node))
     }
 }

@@ -118,7 +118,9 @@ impl StoredMetadata {
                 }
             }
             if table.level() >= FeatureLevel::ROUTING_HISTORY {
-                (self.history.log).record(table, &commands, &attributions, &output);
+                self.history
+                    .log
+                    .record(table, &commands, &attributions, &output);
             }
             table.replace_cluster_id(successor_cluster(self.cluster, id_tail), &mut output);
             offline::replace(&*storage.state(), table, &self.history, &membership, id)
@@ -141,7 +143,9 @@ impl StoredMetadata {
             replicas: vec![node],
         });
         // The founder's replica of a recovered shard may belong to any epoch, so it begins a new one.
-        let recovered = (table.recoveries()).filter(|(shard, _)| !table.is_retired(*shard));
+        let recovered = table
+            .recoveries()
+            .filter(|(shard, _)| !table.is_retired(*shard));
         let recover = recovered.map(|(shard, recovery)| {
             Command::Ring(Box::new(RingCommand::BeginRecovery {
                 shard,

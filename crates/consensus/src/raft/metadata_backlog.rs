@@ -94,7 +94,10 @@ impl Drop for InFlight {
 
 /// Returns the head of a metadata request that took the bulk class, or `None` for any other frame.
 pub(crate) fn bulk_head(class: TrafficClass, frame: &Frame) -> Option<&[u8]> {
-    (frame.head.strip_prefix(PREFIX)).filter(|_| class == TrafficClass::Shard)
+    frame
+        .head
+        .strip_prefix(PREFIX)
+        .filter(|_| class == TrafficClass::Shard)
 }
 
 #[cfg(test)]

@@ -452,11 +452,16 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + Send> AppendSt
     fn submit(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         let network = &self.connection.network;
         if request.entries.is_empty() && !self.first {
-            if (network.stall).is_at(request.prev_log_id.map_or(0, |id| id.index + 1)) {
+            if network
+                .stall
+                .is_at(request.prev_log_id.map_or(0, |id| id.index + 1))
+            {
                 // openraft purges no entry that a stream has yet to send, so the stream must end.
                 let failure = (Err(RaftRpcError::DamagedEntry.into()), 0);
                 self.input = None;
-                return (self.in_flight).push_back(Box::pin(std::future::ready(failure)));
+                return self
+                    .in_flight
+                    .push_back(Box::pin(std::future::ready(failure)));
             }
             if !network.config.announces_commits {
                 return;

@@ -111,7 +111,8 @@ impl WireSlot {
         frame: Frame,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
-        let bulk_queued = (self.get())
+        let bulk_queued = self
+            .get()
             .filter(|wire| wire.peer_level(to) >= Some(FeatureLevel::NODE_CONDITIONS))
             .map(|wire| wire.queued_bytes(to, TrafficClass::Shard));
         let backlog = self.backlogs.lock().entry(to).or_default().clone();

@@ -79,7 +79,8 @@ impl CommitGuard {
     }
 
     fn refusal(&self) -> Option<Reply> {
-        (self.has_conflict.load(Ordering::Acquire))
+        self.has_conflict
+            .load(Ordering::Acquire)
             .then(|| Reply::Failed("the leader lacks entries that this replica has applied".into()))
     }
 }

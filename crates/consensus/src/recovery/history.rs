@@ -33,7 +33,10 @@ impl DataHistory {
     #[must_use]
     pub fn contains(&self, generation: u64) -> bool {
         generation == 0
-            || (self.0.iter()).any(|&(first, last)| (first..=last).contains(&generation))
+            || self
+                .0
+                .iter()
+                .any(|&(first, last)| (first..=last).contains(&generation))
     }
 
     /// Whether the data lacks `generation`, although it has higher ones: the node has continued from
@@ -89,7 +92,8 @@ impl PeerHistories {
     pub fn find_fork(&self, other: &Self) -> Option<NodeId> {
         let find = |one: &Self, other: &Self| {
             one.direct.iter().find_map(|(node, ours)| {
-                (other.all_of(*node))
+                other
+                    .all_of(*node)
                     .any(|theirs| ours.skips(theirs.latest()) || theirs.skips(ours.latest()))
                     .then_some(*node)
             })
@@ -98,7 +102,10 @@ impl PeerHistories {
     }
 
     fn all_of(&self, node: NodeId) -> impl Iterator<Item = &DataHistory> {
-        (self.direct.get(&node).into_iter()).chain(self.indirect.get(&node))
+        self.direct
+            .get(&node)
+            .into_iter()
+            .chain(self.indirect.get(&node))
     }
 }
 
@@ -136,7 +143,9 @@ impl HistoryRecord {
 
     /// Records an indirect history, unless the recorded one reaches as far. Returns whether it did.
     pub(super) fn add_indirect(&mut self, node: NodeId, history: DataHistory) -> bool {
-        let is_known = (self.indirect.iter())
+        let is_known = self
+            .indirect
+            .iter()
             .any(|(other, recorded)| *other == node && recorded.latest() >= history.latest());
         if is_known || history.0.len() > RUNS_MAX {
             return false;
@@ -190,7 +199,8 @@ impl HistoryRecord {
     /// Decodes the record, if there is one, of data at the generation `own`.
     pub(super) fn decode(record: Option<&[u8]>, own: DataGeneration) -> Result<Self, Malformed> {
         let number = |rest: &mut &[u8]| {
-            (rest.try_get_u64_le()).map_err(|_| Malformed::new(DESCRIPTION, "truncated"))
+            rest.try_get_u64_le()
+                .map_err(|_| Malformed::new(DESCRIPTION, "truncated"))
         };
         let history = |rest: &mut &[u8]| -> Result<DataHistory, Malformed> {
             let mut runs = Vec::new();

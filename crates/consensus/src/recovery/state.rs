@@ -133,7 +133,8 @@ impl RecoveryState {
             known,
             history: HistoryRecord::decode(history, own)?,
             random: config.random,
-            first_generation: (config.random)
+            first_generation: config
+                .random
                 .filter(|_| own.incarnation() < config.incarnation)
                 .map(|random| DataGeneration::first(config.incarnation, random)),
             reports: PeerReports::new(own, config.name, members),
@@ -262,7 +263,9 @@ impl RecoveryState {
 
     /// Whether this node had already continued from rolled-back data before it started.
     pub(super) fn has_diverged(&self) -> bool {
-        (self.reports.later()).is_some_and(|lost| self.history.own.skips(lost.0))
+        self.reports
+            .later()
+            .is_some_and(|lost| self.history.own.skips(lost.0))
     }
 
     /// Registers a new link. A peer whose release predates generations counts as having reported.
@@ -353,7 +356,9 @@ impl RecoveryState {
             return None;
         }
         let former = self.history.former_peers.clone();
-        (self.history.former_peers).retain(|node| !should_retain(*node));
+        self.history
+            .former_peers
+            .retain(|node| !should_retain(*node));
         self.known.retain(|node, known| {
             let is_retained = should_retain(*node);
             if !is_retained {

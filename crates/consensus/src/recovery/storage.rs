@@ -89,7 +89,9 @@ impl Storage for TrackedStorage {
     }
 
     fn corruption(&self) -> Option<StorageError> {
-        (self.reported_corruption.first()).or_else(|| self.inner.corruption())
+        self.reported_corruption
+            .first()
+            .or_else(|| self.inner.corruption())
     }
 
     fn budget(&self) -> &DiskBudget {

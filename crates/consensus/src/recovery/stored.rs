@@ -46,7 +46,8 @@ impl StoredGenerations {
     /// Whether `copy` is the copy of the data of `peer` with which this node has replicated.
     #[must_use]
     pub fn has_followed(&self, peer: NodeId, copy: &Self) -> bool {
-        (self.peers.get(peer))
+        self.peers
+            .get(peer)
             .is_some_and(|seen| copy.own.contains(seen.latest()) || seen.contains(copy.last_run))
     }
 }

@@ -55,7 +55,9 @@ impl VoteLowerBounds {
         let current: BTreeMap<_, _> = positions.into_iter().filter_map(lowered).collect();
         debug_assert!(
             before.is_none_or(|before| {
-                (current.iter()).all(|(group, position)| before[group].covers(*position))
+                current
+                    .iter()
+                    .all(|(group, position)| before[group].covers(*position))
             }),
             "a peer's contribution to a bound must not rise"
         );

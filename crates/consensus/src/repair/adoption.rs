@@ -37,8 +37,9 @@ impl LogRepair<'_> {
             return Ok(Vec::new());
         };
         let (previous, epoch) = (offer.previous.map(LogId::from), self.log.epoch()?);
-        let continues =
-            (entries.first()).is_some_and(|first| follows(first.log_id, last, previous));
+        let continues = entries
+            .first()
+            .is_some_and(|first| follows(first.log_id, last, previous));
         // A superseded replica is left to the recovery of its shard.
         let is_in_epoch =
             |entry: &Entry| RecoveryEpoch::of_term(leader_of(entry.log_id).term) == epoch;

@@ -76,7 +76,11 @@ impl LogRepair<'_> {
     pub(crate) async fn run(&self, peers: &[NodeId]) -> io::Result<RepairOutcome> {
         let (mut outcome, mut next) = (RepairOutcome::default(), 0);
         while let Some(damage) = self.log.damage()
-            && let Some(run) = (self.log.runs_of(&damage).into_iter()).find(|run| run.end > next)
+            && let Some(run) = self
+                .log
+                .runs_of(&damage)
+                .into_iter()
+                .find(|run| run.end > next)
             && !self.log.was_cleared()?
         {
             let run = run.start.max(next)..run.end;
@@ -141,8 +145,9 @@ impl LogRepair<'_> {
             entries.truncate(identity.count_proven(&offer, &entries));
             if entries.is_empty() {
                 outcome.is_inconclusive |= offer.has_damage;
-                outcome.successor =
-                    (outcome.successor).or(offer.succeeds(own_last).then_some(peer));
+                outcome.successor = outcome
+                    .successor
+                    .or(offer.succeeds(own_last).then_some(peer));
                 continue;
             }
             if !identity.may_change_entries() {
@@ -194,7 +199,10 @@ impl LogRepair<'_> {
         };
         let own_last = self.log.run_blocking(RaftLog::last_id_bound).await??;
         let offer = self.ask_to_verify(successor, from).await;
-        let is_damaged = (self.log.damaged_run_from(from)).is_some_and(|run| run.start == from);
+        let is_damaged = self
+            .log
+            .damaged_run_from(from)
+            .is_some_and(|run| run.start == from);
         if !is_damaged || !offer.is_some_and(|offer| offer.succeeds(own_last)) {
             return Ok(None);
         }

@@ -87,7 +87,9 @@ pub(super) async fn ask(
     let first = entries.first().map_or(0, |first| first.log_id.index);
     let expected = first.max(query.from)..query.until;
     let indexes = entries.iter().map(|entry| entry.log_id.index);
-    (indexes.eq(expected.take(entries.len()))).then_some((offer, entries))
+    indexes
+        .eq(expected.take(entries.len()))
+        .then_some((offer, entries))
 }
 
 /// Returns the reply to a request. Reads on the blocking pool.
@@ -121,7 +123,9 @@ fn read_reply(generations: &DataGenerations, bulk: &[u8]) -> io::Result<Frame> {
     }
     let surroundings = || {
         let previous = query.from.checked_sub(1).and_then(|index| log.id_at(index));
-        let later = (query.anchor).and_then(|anchor| log.first_intact(anchor..u64::MAX));
+        let later = query
+            .anchor
+            .and_then(|anchor| log.first_intact(anchor..u64::MAX));
         (previous, later)
     };
     let (previous, later) = surroundings();

@@ -68,14 +68,19 @@ impl AppendSpace {
                 return Some(reservation);
             }
             // A few entries are cheaper than a snapshot, and raise the alarm by little.
-            let before = (self.overdrawn_bytes).fetch_add(entries.bytes, Ordering::Relaxed);
+            let before = self
+                .overdrawn_bytes
+                .fetch_add(entries.bytes, Ordering::Relaxed);
             if before + entries.bytes > limits.floor {
-                (self.overdrawn_bytes).fetch_sub(entries.bytes, Ordering::Relaxed);
+                self.overdrawn_bytes
+                    .fetch_sub(entries.bytes, Ordering::Relaxed);
                 return None;
             }
         }
         let reservation = self.budget.try_reserve(space, Purpose::Replication);
-        let has_warned = (self.has_warned).swap(reservation.is_none(), Ordering::Relaxed);
+        let has_warned = self
+            .has_warned
+            .swap(reservation.is_none(), Ordering::Relaxed);
         if reservation.is_none() && !has_warned {
             tracing::warn!(
                 shard = self.shard.0,

@@ -454,7 +454,8 @@ impl ShardGroup {
                 .map(|(node, matched)| ReplicaStatus {
                     node: *node,
                     matched: matched.map(|id| id.index),
-                    acked_ago: (self.acked_ago(metrics, *node))
+                    acked_ago: self
+                        .acked_ago(metrics, *node)
                         .filter(|_| !self.has_hung_disk(*node)),
                 })
                 .collect(),

@@ -281,7 +281,8 @@ impl Shards {
     /// heartbeats continue nevertheless.
     #[must_use]
     pub fn is_thread_stalled(&self, shard: ShardId) -> bool {
-        (self.group(shard)).is_some_and(|group| group.is_thread_stalled())
+        self.group(shard)
+            .is_some_and(|group| group.is_thread_stalled())
     }
 
     /// Whether none of this node's replicas stores entries: its log hangs, or its state store hangs

@@ -119,12 +119,17 @@ impl NodeHeartbeats {
                     ticked_at = next - self.config.heartbeat;
                 }
             }
-            served_since = (self.pacers.lock().values().copied()).fold(ticked_at, Instant::min);
+            served_since = self
+                .pacers
+                .lock()
+                .values()
+                .copied()
+                .fold(ticked_at, Instant::min);
             wire.record_tick(served_since);
             if is_tick {
                 self.tick(&groups, &wire);
                 let gap_max = ticked_at + self.gap_max() - now;
-                (self.config.schedule).announce(HeartbeatEvent::Tick, gap_max);
+                self.config.schedule.announce(HeartbeatEvent::Tick, gap_max);
             } else {
                 for (peer, _) in late {
                     self.send(&wire, peer, batch_for(&groups, &*wire, peer));
@@ -162,7 +167,9 @@ impl NodeHeartbeats {
 
     fn send(&self, wire: &Arc<dyn Wire>, to: NodeId, batch: Batch) {
         if !batch.is_empty() {
-            (self.config.schedule).announce(HeartbeatEvent::SendTo(to), self.gap_max());
+            self.config
+                .schedule
+                .announce(HeartbeatEvent::SendTo(to), self.gap_max());
             let (timeout, clock) = (self.config.lease, self.config.lease_clock);
             let exchange = exchange(Arc::clone(wire), to, batch, timeout, clock);
             drop(self.runtime.spawn(exchange));

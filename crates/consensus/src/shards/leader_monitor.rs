@@ -55,8 +55,9 @@ impl LeaderMonitor {
     /// Counts one heartbeat interval and returns whether the leader is suspected.
     pub(super) fn tick(&self) -> bool {
         let count_down = |remaining: u32| remaining.checked_sub(1);
-        let before =
-            (self.remaining).fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down);
+        let before = self
+            .remaining
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down);
         matches!(before, Ok(1) | Err(_))
     }
 }

@@ -86,7 +86,8 @@ impl ShardGroup {
                 // After a forced recovery, only an uncommitted membership may name this node.
                 let committed = &latest.committed_membership_config;
                 let removed = committed.log_id().is_some()
-                    && !(committed.voter_ids())
+                    && !committed
+                        .voter_ids()
                         .chain(latest.membership_config.voter_ids())
                         .any(|voter| voter == self.me());
                 (

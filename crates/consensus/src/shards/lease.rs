@@ -27,7 +27,10 @@ impl ShardGroup {
         let wire = self.wire.get().filter(|_| self.feed.leading().is_some());
         wire.is_some_and(|wire| {
             self.with_metrics(|metrics| {
-                (metrics.membership_config.voter_ids()).any(|node| wire.is_stalled(node))
+                metrics
+                    .membership_config
+                    .voter_ids()
+                    .any(|node| wire.is_stalled(node))
             })
         })
     }
@@ -41,7 +44,9 @@ impl ShardGroup {
             };
             let sets = metrics.membership_config.membership().get_joint_config();
             metrics.state == ServerState::Leader
-                && (sets.iter()).all(|set| set.iter().filter(is_recent).count() * 2 > set.len())
+                && sets
+                    .iter()
+                    .all(|set| set.iter().filter(is_recent).count() * 2 > set.len())
         })
     }
 
@@ -70,7 +75,9 @@ impl ShardGroup {
     pub(super) fn peers_can_take_over(&self) -> bool {
         self.with_metrics(|metrics| {
             let sets = metrics.membership_config.membership().get_joint_config();
-            (self.config.health).peers_can_take_over(sets, |node| node != self.me())
+            self.config
+                .health
+                .peers_can_take_over(sets, |node| node != self.me())
         })
     }
 
@@ -115,7 +122,9 @@ impl ShardGroup {
             let slow = voters().filter(|node| *node != self.me() && is_slow(*node));
             (1 + slow.count()) * 2 > voters().count()
         };
-        let stalled = (self.feed.leading())
+        let stalled = self
+            .feed
+            .leading()
             .filter(|_| !self.is_acked_within(lease) && self.with_metrics(has_slow_majority));
         let Some(term) = stalled else {
             return self.stalled_ticks.store(0, Ordering::Relaxed);

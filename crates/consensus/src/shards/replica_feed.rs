@@ -242,7 +242,10 @@ impl ReplicaFeed {
         }
         if let Leadership::Leading { term } = current {
             debug_assert!(
-                (state.position.applied).is_some_and(|id| id.committed_leader_id().term >= term),
+                state
+                    .position
+                    .applied
+                    .is_some_and(|id| id.committed_leader_id().term >= term),
                 "a replica must have all entries of earlier terms before it leads"
             );
             self.leading.store(term, Ordering::Release);

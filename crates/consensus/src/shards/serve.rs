@@ -171,7 +171,11 @@ impl ShardGroup {
             Some(None) => return reply_to.send(&Reply::Failed(NO_SPACE.into())),
             reservation => reservation.flatten(),
         };
-        let last = (rpc.entries.last().map(|entry| entry.log_id)).or(rpc.prev_log_id);
+        let last = rpc
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(rpc.prev_log_id);
         let reaches_commit = rpc.leader_commit.is_some() && last >= rpc.leader_commit;
         let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
         let group = Arc::clone(self);

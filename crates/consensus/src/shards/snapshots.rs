@@ -113,7 +113,11 @@ impl SnapshotPart {
         mut digest: blake3::Hasher,
     ) -> Result<(SnapshotTransfer, Vec<(Bytes, Bytes)>), Malformed> {
         digest.update(&self.bulk);
-        if (self.end.as_ref()).is_some_and(|end| digest.finalize().as_bytes() != &end.digest) {
+        if self
+            .end
+            .as_ref()
+            .is_some_and(|end| digest.finalize().as_bytes() != &end.digest)
+        {
             return Err(Malformed::new("snapshot", "digest mismatch"));
         }
         let mut records = Vec::new();
@@ -198,7 +202,11 @@ impl ShardGroup {
 
     fn record_request(self: &Arc<Self>, receiver: &mut SnapshotReceiver) {
         let log_end = self.elections.last_log_id();
-        if (receiver.last_request.replace(LastRequest { log_end })).is_none() {
+        if receiver
+            .last_request
+            .replace(LastRequest { log_end })
+            .is_none()
+        {
             drop(self.spawn(Self::watch_for_abandonment(Arc::downgrade(self))));
         }
     }

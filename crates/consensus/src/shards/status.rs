@@ -84,6 +84,7 @@ impl ReplicaStatus {
     /// Returns whether the replica has recently acknowledged its leader.
     #[must_use]
     pub fn is_responding(&self) -> bool {
-        (self.acked_ago).is_some_and(|ago| ago <= Timing::REPLICA_SILENCE)
+        self.acked_ago
+            .is_some_and(|ago| ago <= Timing::REPLICA_SILENCE)
     }
 }

@@ -164,7 +164,8 @@ impl MetadataCluster {
             level: node.max_level,
             ..hello(node.id, name)
         };
-        (self.net).add(hello, Some(&node.seeds), &metadata, Metadata::start_on);
+        self.net
+            .add(hello, Some(&node.seeds), &metadata, Metadata::start_on);
         node.running = Some(metadata);
     }
 

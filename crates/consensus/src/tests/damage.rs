@@ -33,7 +33,12 @@ fn damage_entries_with(disk: &Disk, text: &str) -> usize {
     let entries = storage.log().read(METADATA, 0, u64::MAX, usize::MAX);
     storage.close().unwrap();
     let mut entries = entries.unwrap();
-    entries.retain(|entry| (entry.bytes.windows(text.len())).any(|part| part == text.as_bytes()));
+    entries.retain(|entry| {
+        entry
+            .bytes
+            .windows(text.len())
+            .any(|part| part == text.as_bytes())
+    });
     for entry in &entries {
         assert!(disk.flip_entry(METADATA, entry.index, 12, 1));
     }
@@ -47,7 +52,9 @@ fn synced_table(disk: &Disk) -> Vec<(Bytes, Bytes)> {
 }
 
 fn replace_table(disk: &Disk, records: Vec<(Bytes, Bytes)>) {
-    let puts = (records.into_iter()).map(|(key, value)| Write::Put(key, value));
+    let puts = records
+        .into_iter()
+        .map(|(key, value)| Write::Put(key, value));
     let writes = [Write::DeleteAll].into_iter().chain(puts).collect();
     let storage = disk.open();
     storage.state().write(Space::Table, writes).unwrap();

@@ -31,7 +31,10 @@ async fn declare_padded(metadata: &Metadata, name: &str, bytes: u64) {
 /// Returns a cluster whose logs have the lowest limit, and whose node `c` is stopped.
 async fn without_c(adjust: fn(&mut Config)) -> MetadataCluster {
     let mut world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], adjust).await;
-    (world.nodes.values()).for_each(|node| node.disk.set_capacity(Some(128 * MIB)));
+    world
+        .nodes
+        .values()
+        .for_each(|node| node.disk.set_capacity(Some(128 * MIB)));
     declare_ok(world.at("a"), "early").await;
     world.shutdown("c").await;
     world

@@ -100,7 +100,10 @@ async fn table_older_than_purged_log_is_corruption() {
     let old = records(&world.nodes["a"].disk);
     let rolled_back = |world: &MetadataCluster| {
         let disk = world.nodes["a"].disk.copy();
-        let puts = (old.iter().cloned()).map(|(key, value)| Write::Put(key, value));
+        let puts = old
+            .iter()
+            .cloned()
+            .map(|(key, value)| Write::Put(key, value));
         write(&disk, [Write::DeleteAll].into_iter().chain(puts).collect());
         disk
     };

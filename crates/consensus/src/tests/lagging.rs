@@ -40,7 +40,9 @@ impl Scenario {
         let scenario = Self::new(adjust).await;
         let world = &scenario.world;
         for name in world.names() {
-            (world.net).drop_entries(world.id(&name), world.id(&scenario.follower));
+            world
+                .net
+                .drop_entries(world.id(&name), world.id(&scenario.follower));
         }
         let proposed = world.at(&scenario.leader).propose(large_command(), TIMEOUT);
         proposed.await.unwrap();
@@ -130,7 +132,9 @@ async fn node_gets_no_lease_while_its_mark_waits_to_commit() {
     let scenario = Scenario::new(|_| {}).await;
     let world = &scenario.world;
     for name in world.names() {
-        (world.net).drop_entries(world.id(&scenario.leader), world.id(&name));
+        world
+            .net
+            .drop_entries(world.id(&scenario.leader), world.id(&name));
     }
     let proposed = world
         .at(&scenario.leader)

@@ -364,7 +364,9 @@ impl<G: Groups> Net<G> {
 
 impl<G> Peer<G> {
     fn dials(&self, other: &Self) -> bool {
-        (self.dials.as_ref()).is_none_or(|names| names.contains(&other.hello.name))
+        self.dials
+            .as_ref()
+            .is_none_or(|names| names.contains(&other.hello.name))
     }
 }
 
@@ -419,7 +421,8 @@ impl<G: Groups> Wire for Endpoint<G> {
 
     fn round_trip(&self, node: NodeId) -> Option<Duration> {
         let Self { net, me } = self;
-        (self.is_linked(node)).then(|| net.latency(*me, node) + net.latency(node, *me))
+        self.is_linked(node)
+            .then(|| net.latency(*me, node) + net.latency(node, *me))
     }
 
     fn is_linked(&self, to: NodeId) -> bool {

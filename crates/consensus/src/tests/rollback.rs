@@ -489,6 +489,8 @@ async fn node_whose_table_has_no_shards_reports_positions_of_its_shard_logs() {
     let Reply::Positions(positions, _) = reply else {
         panic!("{reply:?}");
     };
-    let reported = (positions.into_iter()).map(|(group, position)| (group, position.last()));
+    let reported = positions
+        .into_iter()
+        .map(|(group, position)| (group, position.last()));
     assert_eq!(Vec::from_iter(reported), [(group, Some(last))]);
 }

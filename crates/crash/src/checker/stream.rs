@@ -64,7 +64,8 @@ impl StreamLedger {
         }
         for seq in self.refused.intersection(&self.read) {
             let describe = || format!("a stream holds the nacked message {seq}");
-            (self.findings).add(FindingClass::RefusedButApplied, false, at, describe);
+            self.findings
+                .add(FindingClass::RefusedButApplied, false, at, describe);
         }
         self.findings
     }
@@ -83,7 +84,9 @@ mod tests {
         more(&mut ledger);
         let findings = ledger.finish(0);
         let classes = FindingClass::ALL.into_iter();
-        (classes.filter(|class| findings.of(*class).violations > 0)).collect()
+        classes
+            .filter(|class| findings.of(*class).violations > 0)
+            .collect()
     }
 
     #[test]

@@ -172,7 +172,9 @@ impl FaultScheduler {
             ensure!(member["up"] == true && !is_draining, "waiting for {member}");
         }
         let ring = self.get(plan, "/api/ring")?;
-        let active: Vec<Value> = (plan.nodes(Role::Active).into_iter())
+        let active: Vec<Value> = plan
+            .nodes(Role::Active)
+            .into_iter()
             .map(|node| name(node).into())
             .collect();
         for shard in rows(&ring["placements"]) {

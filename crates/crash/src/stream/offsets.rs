@@ -136,7 +136,8 @@ impl<'a> StreamClient<'a> {
             stamp.filter(|stamp| *stamp == self.stamp(stamp.seq) && stamp.seq < self.next_seq);
         if let (Some(Value::I64(offset)), Some(stamp)) = (offset, own) {
             let at = self.shared.now();
-            (self.ledger).delivered(at, self.next_offset, offset.cast_unsigned(), stamp.seq);
+            self.ledger
+                .delivered(at, self.next_offset, offset.cast_unsigned(), stamp.seq);
             self.next_offset += 1;
         } else {
             let text = "a delivery has no offset, or a body that was not published";
@@ -156,6 +157,8 @@ impl<'a> StreamClient<'a> {
 
     fn report(&mut self, class: FindingClass, text: &str) {
         let describe = || format!("{}: {text}", self.name);
-        (self.ledger.findings).add(class, false, self.shared.now(), describe);
+        self.ledger
+            .findings
+            .add(class, false, self.shared.now(), describe);
     }
 }

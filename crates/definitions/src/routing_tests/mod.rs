@@ -205,7 +205,9 @@ impl<'a> Test<'a> {
         };
         let mut route = Route::of_all_candidates();
         let error = table.route(&publish, &mut route).err();
-        let reached: BTreeSet<&str> = (route.queues.iter())
+        let reached: BTreeSet<&str> = route
+            .queues
+            .iter()
             .filter(|target| !route.histories().contains(&target.id))
             .filter_map(|target| Some(table.queue_by_id(target.id)?.name))
             .collect();
@@ -265,7 +267,8 @@ impl Failure {
             ("does not reach", &self.missing),
             ("unexpectedly reaches", &self.unexpected),
         ];
-        let parts = (parts.iter())
+        let parts = parts
+            .iter()
             .filter(|(_, queues)| !queues.is_empty())
             .map(|(verb, queues)| format!("{verb} '{}'", queues.join("', '")));
         format!("the message {}", Vec::from_iter(parts).join(", and "))

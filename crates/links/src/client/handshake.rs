@@ -146,7 +146,9 @@ impl Connection {
                 continue;
             }
             let reply = self.reply().await?;
-            (handshake.handle_reply(&reply)).map_err(|error| self.failure(error))?;
+            handshake
+                .handle_reply(&reply)
+                .map_err(|error| self.failure(error))?;
             if let Ok(Method::ConnectionStart(start)) = Method::decode(&reply) {
                 self.peer = describe_peer(start.server_properties);
             }

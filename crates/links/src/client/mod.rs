@@ -161,7 +161,9 @@ impl Connection {
 
     /// Returns whether the broker has requests that declare, bind and delete queues.
     pub(crate) fn manages_queues(&self) -> bool {
-        (self.amqp10.as_ref()).is_none_or(|adapter| adapter.follows_rabbitmq())
+        self.amqp10
+            .as_ref()
+            .is_none_or(|adapter| adapter.follows_rabbitmq())
     }
 
     /// Returns whether the broker has reported the queue's counts and type. AMQP 1.0 has no
@@ -288,7 +290,8 @@ impl Connection {
             adapter.keep_bodies();
         }
         let native = u64::from(self.is_local) * handshake::NATIVE_BYTES_MAX;
-        (self.decoder).set_message_max(self.message_max.saturating_add(native));
+        self.decoder
+            .set_message_max(self.message_max.saturating_add(native));
     }
 
     /// Sends a request and returns the payload of its reply. The channel must have no consumer.

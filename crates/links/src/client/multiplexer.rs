@@ -132,7 +132,9 @@ impl Multiplexer {
 
     /// Returns whether no link has a stream.
     pub(super) fn is_unused(&self) -> bool {
-        (self.slots.values()).all(|slot| slot.membership == Membership::Gone)
+        self.slots
+            .values()
+            .all(|slot| slot.membership == Membership::Gone)
     }
 
     /// Returns the bytes that the links have not read yet.
@@ -150,7 +152,9 @@ impl Multiplexer {
         if !self.output.is_empty() {
             out.append(&mut self.output);
             self.output.shrink_to(OUTPUT_KEPT_MAX);
-            (self.slots.values_mut()).for_each(|slot| wake(&mut slot.writer));
+            self.slots
+                .values_mut()
+                .for_each(|slot| wake(&mut slot.writer));
         }
     }
 
@@ -171,7 +175,10 @@ impl Multiplexer {
         if !self.slots.values().any(is_waiting) {
             return None;
         }
-        let (&number, slot) = (self.slots.iter_mut()).max_by_key(|(_, slot)| slot.input.len())?;
+        let (&number, slot) = self
+            .slots
+            .iter_mut()
+            .max_by_key(|(_, slot)| slot.input.len())?;
         let (owner, reason) = (
             slot.owner,
             "its backlog delayed the other links of a shared connection",
@@ -227,7 +234,10 @@ impl Multiplexer {
     fn receive_control(&mut self, frame: &RawFrame<'_>, bytes: &[u8]) {
         let method = method_of(frame);
         if let Some(Method::ConnectionClose(close)) = &method {
-            let open = (self.slots.values()).filter(|slot| slot.state == ChannelState::Open);
+            let open = self
+                .slots
+                .values()
+                .filter(|slot| slot.state == ChannelState::Open);
             let open = u16::try_from(open.count()).ok();
             self.observed_limit = open.filter(|open| *open > 0 && close.class_id == CLASS_CHANNEL);
             Method::ConnectionCloseOk.write(0, &mut self.output);
@@ -240,7 +250,10 @@ impl Multiplexer {
         } else {
             return;
         }
-        let active = (self.slots.values_mut()).filter(|slot| slot.membership == Membership::Active);
+        let active = self
+            .slots
+            .values_mut()
+            .filter(|slot| slot.membership == Membership::Active);
         active.for_each(|slot| slot.push_bytes(bytes));
     }
 

@@ -23,7 +23,10 @@ pub fn unsupported_form(value: &Value, level: FeatureLevel) -> Option<&'static s
 fn newer_form(value: &Value) -> Option<&'static str> {
     match value.as_array() {
         Some(members) => members.iter().find_map(newer_form),
-        None => (value.as_object()?.iter()).find_map(|(key, value)| of_field(key, value)),
+        None => value
+            .as_object()?
+            .iter()
+            .find_map(|(key, value)| of_field(key, value)),
     }
 }
 
@@ -35,7 +38,9 @@ fn of_field(key: &str, value: &Value) -> Option<&'static str> {
         "max-hops" if value == 0 => Some("max-hops 0"),
         "expires" if value == 0 => Some("expires 0"),
         "uri" | "src-uri" | "dest-uri" => {
-            let uris = (value.as_array()).map_or(std::slice::from_ref(value), Vec::as_slice);
+            let uris = value
+                .as_array()
+                .map_or(std::slice::from_ref(value), Vec::as_slice);
             uris.iter().filter_map(Value::as_str).find_map(of_uri)
         }
         "publish-properties" | "dest-publish-properties" => newer_form(value),

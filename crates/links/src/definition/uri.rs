@@ -205,9 +205,11 @@ impl Uri {
     /// Returns whether a link may log in with the user name and password.
     pub(crate) fn may_send_password(&self) -> bool {
         match self.protocol {
-            Protocol::Amqp091 => {
-                (self.options.mechanisms.iter()).any(|mechanism| *mechanism != Mechanism::External)
-            }
+            Protocol::Amqp091 => self
+                .options
+                .mechanisms
+                .iter()
+                .any(|mechanism| *mechanism != Mechanism::External),
             Protocol::Amqp10(_) => self.amqp10_mechanism() == Amqp10Mechanism::Plain,
         }
     }

@@ -192,7 +192,10 @@ impl Definitions {
     pub(super) fn usage(&self) -> Usage {
         let upstreams = self.upstreams.values().filter(|one| one.is_limited());
         let sets = self.sets.values().filter(|set| set.is_limited());
-        let policies = (self.federating.values()).filter(|one| is_limited(one.author.as_ref()));
+        let policies = self
+            .federating
+            .values()
+            .filter(|one| is_limited(one.author.as_ref()));
         Usage {
             definitions: upstreams.count() + sets.clone().count() + policies.clone().count(),
             set_bytes: sets.map(|set| set.value.len()).sum(),
@@ -226,7 +229,8 @@ impl Definitions {
                     return Vec::new();
                 };
                 let members = set.members.get_or_init(|| self.existing_members(set));
-                (members.iter())
+                members
+                    .iter()
                     .filter_map(|(name, overrides)| select(name, Some((set, overrides))))
                     .collect()
             }
@@ -248,7 +252,9 @@ impl Definitions {
                 return None;
             };
             let name = overrides.get(MEMBER_KEY)?.as_str()?.to_owned();
-            (self.upstreams.contains_key(&name)).then_some((name, overrides))
+            self.upstreams
+                .contains_key(&name)
+                .then_some((name, overrides))
         });
         existing.collect()
     }

@@ -71,7 +71,10 @@ impl Plan {
             plan.cost += definitions.parameter_count();
             if let Some((id, mut link)) = quota.first_excess {
                 // Even if this link is paused, a node must report that others are left out.
-                let reporter = (lock_table().nodes().find(|node| node.up)).map(|node| node.id);
+                let reporter = lock_table()
+                    .nodes()
+                    .find(|node| node.up)
+                    .map(|node| node.id);
                 link.runner = Runner::Owner(reporter);
                 link.definition = Err(DefinitionError::over_limit(limit));
                 plan.links.insert(id, link);
@@ -85,7 +88,9 @@ impl Plan {
     /// so it keeps its upstream queue.
     pub(crate) fn is_removed(&self, id: &LinkId) -> bool {
         !self.links.contains_key(id)
-            && !(self.incomplete).contains(&(id.vhost.clone(), id.kind, id.name.clone()))
+            && !self
+                .incomplete
+                .contains(&(id.vhost.clone(), id.kind, id.name.clone()))
     }
 
     fn add_shovels(&mut self, vhost: &str, definitions: &Definitions, quota: &mut Quota) {
@@ -94,7 +99,8 @@ impl Plan {
             if !shovel.is_limited() {
                 self.links.extend(link);
             } else if !quota.admit(link, 1, &mut self.links) {
-                (self.incomplete).insert((vhost.to_owned(), LinkKind::Shovel, name.clone()));
+                self.incomplete
+                    .insert((vhost.to_owned(), LinkKind::Shovel, name.clone()));
             }
         }
     }
@@ -122,7 +128,8 @@ impl Plan {
                 _ => objects.weight(&object).await,
             };
             if !quota.admit(templates.limited.iter().map(link), weight, &mut self.links) {
-                (self.incomplete).insert((vhost.to_owned(), object.kind(), object.name));
+                self.incomplete
+                    .insert((vhost.to_owned(), object.kind(), object.name));
             }
         }
         self.cost += objects.examined;

@@ -49,7 +49,9 @@ impl<'a, L: Fn() -> T, T: Deref<Target = Table>> Objects<'a, L> {
             vhost,
             definitions,
             chunk: Vec::new().into_iter(),
-            position: (definitions.has_federation()).then(|| (LinkKind::Exchange, String::new())),
+            position: definitions
+                .has_federation()
+                .then(|| (LinkKind::Exchange, String::new())),
             examined: 0,
         }
     }
@@ -101,8 +103,9 @@ impl<'a, L: Fn() -> T, T: Deref<Target = Table>> Objects<'a, L> {
         }
         let bindings = scan.into_bindings();
         self.examined += bindings.len();
-        let sizes =
-            (bindings.iter()).map(|copy| BINDING_OVERHEAD + copy.key.len() + copy.arguments.len());
+        let sizes = bindings
+            .iter()
+            .map(|copy| BINDING_OVERHEAD + copy.key.len() + copy.arguments.len());
         1 + sizes.sum::<usize>() / BINDING_BYTES_PER_LINK
     }
 }

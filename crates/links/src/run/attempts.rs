@@ -183,7 +183,9 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             self.attach_destination(destination);
             self.find_delivery_limit(&mut source, &uri, &name).await?;
             self.check_failures(&source)?;
-            (self.transfer.prepare(&mut source, task.endpoint(&uri))).await
+            self.transfer
+                .prepare(&mut source, task.endpoint(&uri))
+                .await
         };
         match task.unless_stopped(prepared).await.transpose() {
             Ok(Some(subscription)) => self.pump.attach_source(source, subscription),
@@ -318,7 +320,8 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         let is_own_cluster = task.is_own_cluster(&destination);
         self.pump.turns = is_own_cluster.then(|| task.turns.clone());
         self.pump.destination = Some(destination);
-        (self.transfer).connected(uris.each_ref().map(|uri| task.endpoint(uri)));
+        self.transfer
+            .connected(uris.each_ref().map(|uri| task.endpoint(uri)));
     }
 
     /// Serves the ends that are connected, until `work` completes.

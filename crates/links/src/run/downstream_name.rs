@@ -62,7 +62,9 @@ impl DownstreamName {
             let name = task.stored(|progress| progress.downstream_name.clone());
             (self.is_stored, self.name) = (name.is_some(), name);
         }
-        (self.name.clone()).ok_or_else(|| failed("the upstream was deleted"))
+        self.name
+            .clone()
+            .ok_or_else(|| failed("the upstream was deleted"))
     }
 
     /// Stores the name of an earlier release, once the feature level allows that.

@@ -165,14 +165,19 @@ impl ExchangeTransfer<'_> {
         if upstream.has_exchange(&id.upstream_name).await? {
             return Ok(());
         }
-        let local = (self.task.host.table().exchange(&id.vhost, &id.name)).map(|local| {
-            (
-                local.kind,
-                local.durable,
-                local.auto_delete,
-                local.arguments.to_vec(),
-            )
-        });
+        let local = self
+            .task
+            .host
+            .table()
+            .exchange(&id.vhost, &id.name)
+            .map(|local| {
+                (
+                    local.kind,
+                    local.durable,
+                    local.auto_delete,
+                    local.arguments.to_vec(),
+                )
+            });
         let (kind, durable, auto_delete, arguments) =
             local.ok_or_else(|| End::Destination.failure("the exchange was deleted"))?;
         let declare = ExchangeDeclare {
@@ -404,7 +409,9 @@ impl Transfer for ExchangeTransfer<'_> {
         let name = self.downstream_name.choose(task, upstream, vhost).await?;
         self.queues = UpstreamQueues::new(queue_name(&task.id, &name, vhost));
         let arguments = &self.link.upstream.queue_arguments;
-        (self.queues.declare(upstream, arguments, task.can_store())).await?;
+        self.queues
+            .declare(upstream, arguments, task.can_store())
+            .await?;
         self.ensure_exchange(upstream).await?;
         self.replace_gate(upstream).await?;
         self.gate_checked = Instant::now();

@@ -97,7 +97,9 @@ impl HeldBytes {
     }
 
     pub(super) fn allowance_bytes(&self) -> u64 {
-        (self.charge.ledger()).link_allowance(self.allowance.is_limited)
+        self.charge
+            .ledger()
+            .link_allowance(self.allowance.is_limited)
     }
 
     fn update_charge(&mut self) {

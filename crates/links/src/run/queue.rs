@@ -140,7 +140,11 @@ impl Transfer for QueueTransfer<'_> {
         if !source.peer.has_consumer_priorities {
             return Err(End::Source.failure("the broker does not support consumer priorities"));
         }
-        let local = (self.task.host.table().queue(&id.vhost, &id.name))
+        let local = self
+            .task
+            .host
+            .table()
+            .queue(&id.vhost, &id.name)
             .map(|queue| (queue.durable, queue.auto_delete, queue.arguments.to_vec()));
         let (durable, auto_delete, arguments) =
             local.ok_or_else(|| End::Destination.failure("the queue was deleted"))?;

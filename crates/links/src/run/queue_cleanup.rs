@@ -83,7 +83,10 @@ impl ShovelQueue {
     fn shares_address_with(&self, other: &Shovel) -> bool {
         let address = |uri: &Uri| uri.address.as_ref().map(ToString::to_string);
         let own: BTreeSet<_> = self.shovel.source_uris.iter().map(address).collect();
-        (other.source_uris.iter()).any(|uri| own.contains(&address(uri)))
+        other
+            .source_uris
+            .iter()
+            .any(|uri| own.contains(&address(uri)))
     }
 
     /// Reads the table, because a plan can be outdated, and leaves out the links beyond a limit.
@@ -138,7 +141,10 @@ impl ShovelQueue {
             Some(_) if !source.describes_queues() => {
                 Err(source.failure("the broker accepts no requests"))
             }
-            Some(_) => (source.call(CHANNEL, deletion(short(&self.name))).await).map(drop),
+            Some(_) => source
+                .call(CHANNEL, deletion(short(&self.name)))
+                .await
+                .map(drop),
         }
     }
 

@@ -302,7 +302,9 @@ impl Transfer for ShovelTransfer<'_> {
             Box::pin(exchange.consume(source, endpoint.0, consumer)).await?
         } else {
             let origin = (endpoint, &shovel.source_uris);
-            (self.position.consume(source, origin, consumer, ready)).await?
+            self.position
+                .consume(source, origin, consumer, ready)
+                .await?
         };
         if let Some(queue) = &subscription.own_queue {
             self.queue.clone_from(queue);

@@ -77,7 +77,9 @@ impl<'a> PositionTracker<'a> {
     ) -> Result<Subscription, Failure> {
         let is_local_queue = uri.address.is_none() && {
             let table = self.task.host.table();
-            (table.queue(vhost, consumer.queue)).is_none_or(|queue| queue.kind != STREAM)
+            table
+                .queue(vhost, consumer.queue)
+                .is_none_or(|queue| queue.kind != STREAM)
         };
         // Streams refuse these consumers.
         if is_local_queue || consumer.ack_mode == AckMode::NoAck || consumer.prefetch == 0 {
@@ -231,7 +233,8 @@ impl<'a> PositionTracker<'a> {
 
     /// Returns the position if it must be stored.
     fn unstored(&self) -> Option<StreamPosition> {
-        (self.current).filter(|_| self.current != self.stored && self.task.can_store())
+        self.current
+            .filter(|_| self.current != self.stored && self.task.can_store())
     }
 
     /// Proposes a changed position, unless a proposal is in flight.
@@ -325,7 +328,11 @@ async fn probe(
         prefetch: 1,
         ..consumer
     };
-    if (consumer.try_start(source, PRECONDITION_FAILED).await?).is_none() {
+    if consumer
+        .try_start(source, PRECONDITION_FAILED)
+        .await?
+        .is_none()
+    {
         return Ok(Probe::NotStream);
     }
     let mut found = Probe::Empty;

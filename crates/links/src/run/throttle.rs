@@ -87,7 +87,8 @@ impl Throttle {
 
     /// Returns whether the source has been unread for so long that it may soon be closed.
     pub(super) fn is_stalled(&self) -> bool {
-        (self.unread_since).is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
+        self.unread_since
+            .is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
     }
 
     pub(super) fn is_reading(&self) -> bool {

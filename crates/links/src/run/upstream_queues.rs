@@ -68,12 +68,17 @@ impl UpstreamQueues {
     }
 
     pub(super) fn retired(&self) -> Option<&str> {
-        (self.retirement.as_ref()).map(|_| self.names[1 - self.current].as_str())
+        self.retirement
+            .as_ref()
+            .map(|_| self.names[1 - self.current].as_str())
     }
 
     /// Returns the queue to consume.
     pub(super) fn consumed(&self) -> &str {
-        let has_backlog = (self.retirement.as_ref()).is_some_and(|retired| retired.has_backlog);
+        let has_backlog = self
+            .retirement
+            .as_ref()
+            .is_some_and(|retired| retired.has_backlog);
         &self.names[self.current ^ usize::from(has_backlog)]
     }
 

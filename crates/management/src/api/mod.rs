@@ -80,9 +80,15 @@ async fn propose_if_permitted(
         .check_change(&access.principal, &command)
         .await?;
     if let Command::DeclareExchange(declare) = &command {
-        (node.metadata().table().read()).check_supported_exchange(declare)?;
+        node.metadata()
+            .table()
+            .read()
+            .check_supported_exchange(declare)?;
     } else if let Command::Bind(binding) = &command {
-        (node.metadata().table().read()).check_supported_binding(binding)?;
+        node.metadata()
+            .table()
+            .read()
+            .check_supported_binding(binding)?;
     }
     propose_change(node, command).await
 }

@@ -309,7 +309,8 @@ async fn request_credentials(
     }
     let token = bearer(headers).filter(|token| is_token(node, token.as_bytes()));
     let credentials = token.map(|token| (Vec::new(), token.into()));
-    (credentials.or_else(|| parse_basic_auth(headers)))
+    credentials
+        .or_else(|| parse_basic_auth(headers))
         .ok_or_else(|| Error::not_authorised("Login failed"))
 }
 
@@ -404,7 +405,8 @@ fn report_refused_login(node: &Node, user: &str, peer: SocketAddr, reason: &str)
     let (user, reason) = warren_model::redact::refused_login(user, reason);
     let reason = reason.as_str();
     audit::login_refused(&http_actor(user, peer), reason);
-    (node.events()).emit(|| warren_node::Event::login(user, peer, "HTTP", Some(reason)));
+    node.events()
+        .emit(|| warren_node::Event::login(user, peer, "HTTP", Some(reason)));
     tracing::warn!(%peer, user, reason, "HTTP API login refused");
 }
 

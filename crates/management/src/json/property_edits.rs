@@ -66,7 +66,8 @@ fn merge_headers(old: Table<'_>, shown: &Value, edited: &Fields) -> Result<Vec<u
 }
 
 fn changed_fields(shown: &Value, edited: &Fields) -> Fields {
-    (edited.iter())
+    edited
+        .iter()
         .filter(|(name, _)| !is_unchanged(shown, edited, name))
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect()
@@ -78,7 +79,10 @@ fn has_same_fields(shown: &Value, edited: &Fields) -> bool {
 }
 
 fn is_unchanged(shown: &Value, edited: &Fields, name: &str) -> bool {
-    (shown.get(name).zip(edited.get(name))).is_some_and(|(old, new)| is_same(old, new))
+    shown
+        .get(name)
+        .zip(edited.get(name))
+        .is_some_and(|(old, new)| is_same(old, new))
 }
 
 /// Compares numbers as doubles, because programs such as `jq` round them to that precision.

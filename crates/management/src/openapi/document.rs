@@ -64,7 +64,9 @@ pub(crate) fn build(operations: &[Arc<Operation>], path_prefix: &str) -> Value {
 
 /// Returns a unique id, built from the method and the path segments.
 fn operation_id(method: &str, path: &str) -> String {
-    let words = (path.trim_start_matches("/api").split('/'))
+    let words = path
+        .trim_start_matches("/api")
+        .split('/')
         .map(|part| part.trim_matches(['{', '}']).replace(['-', '.'], "_"))
         .filter(|word| !word.is_empty());
     format!("{method}_{}", words.collect::<Vec<_>>().join("_"))
@@ -85,7 +87,9 @@ struct Builder {
 impl Builder {
     /// Builds the path item with the path parameters, which all methods share.
     fn path_item(&mut self, path: &str) -> Value {
-        let names = (path.split('/')).filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+        let names = path
+            .split('/')
+            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
         let parameters = Vec::from_iter(names.map(|name| {
             let (schema, description) = path_parameter(name);
             let schema = schema.register(&mut self.schemas);

@@ -45,7 +45,10 @@ impl Catalog {
     /// Returns the `Allow` header for one of the router's paths, or `None` if it is not an API
     /// path.
     pub(crate) fn allow_header(&self, path: &str) -> Option<HeaderValue> {
-        let of_path = (self.operations.iter()).filter(|operation| operation.path == path);
+        let of_path = self
+            .operations
+            .iter()
+            .filter(|operation| operation.path == path);
         let methods = of_path.map(|operation| match operation.method {
             Method::GET => "HEAD, GET".to_owned(),
             ref other => other.to_string(),

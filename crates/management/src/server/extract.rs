@@ -102,7 +102,8 @@ impl QueryParams {
 
     /// Parses a flag strictly, so that a mistyped one does not change what a request does.
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Error> {
-        (self.get(name).map_or(Ok(false), str::parse))
+        self.get(name)
+            .map_or(Ok(false), str::parse)
             .map_err(|_| Error::bad_request(format!("{name} must be true or false")))
     }
 

@@ -168,7 +168,9 @@ impl ConnectionSlot {
 
     fn set_overdue_at(&self, time: Option<Instant>) {
         // The receiver is in the caller's task, which must not wake itself on every poll.
-        (self.0.overdue_at).send_if_modified(|old| std::mem::replace(old, time) != time);
+        self.0
+            .overdue_at
+            .send_if_modified(|old| std::mem::replace(old, time) != time);
     }
 
     /// Protects the response from eviction and from the connection's lifetime while the result
@@ -227,12 +229,15 @@ impl HttpBody for RequestBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        let overdue_at = (this.overdue_at).get_or_insert_with(|| Instant::now() + CLIENT_DELAY_MAX);
+        let overdue_at = this
+            .overdue_at
+            .get_or_insert_with(|| Instant::now() + CLIENT_DELAY_MAX);
         let polled = Pin::new(&mut this.body).poll_frame(cx);
         if let Poll::Ready(Some(Ok(frame))) = &polled {
             *overdue_at += transfer_time(frame);
         }
-        (this.slot).set_overdue_at(polled.is_pending().then_some(*overdue_at));
+        this.slot
+            .set_overdue_at(polled.is_pending().then_some(*overdue_at));
         polled
     }
 
@@ -268,7 +273,8 @@ impl HttpBody for ResponseBody {
         if let Poll::Ready(Some(Ok(frame))) = &polled {
             this.overdue_at += transfer_time(frame);
         }
-        (this.slot).set_overdue_at(polled.is_ready().then_some(this.overdue_at));
+        this.slot
+            .set_overdue_at(polled.is_ready().then_some(this.overdue_at));
         polled
     }
 

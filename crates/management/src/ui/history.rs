@@ -91,7 +91,8 @@ impl HistoryScope {
             let sum = |name: &str| nodes.iter().map(|node| node.rate(name)).sum::<f32>();
             rates.extend(NodeMetrics::RATES.map(|name| (name, sum(name))));
         }
-        (rates.into_iter())
+        rates
+            .into_iter()
             .map(|(name, rate)| (name.to_owned(), f64::from(rate)))
             .collect()
     }

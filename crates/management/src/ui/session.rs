@@ -114,7 +114,8 @@ fn may_declare(user: &Principal, table: &Table, vhost: &str) -> bool {
         let permission = table.permission(user.name(), vhost);
         return permission.is_some_and(|granted| !matches!(&*granted.configure, "" | "^$"));
     }
-    (user.scopes()).is_none_or(|scopes| scopes.allows_any(vhost, Permission::Configure))
+    user.scopes()
+        .is_none_or(|scopes| scopes.allows_any(vhost, Permission::Configure))
 }
 
 /// `GET /api/session/permissions/{vhost}?name=A&name=B`: returns which of the names the user may

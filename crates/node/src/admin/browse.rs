@@ -163,14 +163,21 @@ impl Bookmark {
         Some(Self {
             after: Some(after),
             end: Some(numbers.next()?.parse().ok()?),
-            order: (numbers.next().map(str::parse).transpose().ok()?).map(ScanOrder),
+            order: numbers
+                .next()
+                .map(str::parse)
+                .transpose()
+                .ok()?
+                .map(ScanOrder),
         })
     }
 
     /// Encodes the bookmark for use in a URL. Returns `None` for the start position.
     pub fn encode(&self) -> Option<String> {
         let (at, end) = self.after.zip(self.end)?;
-        let order = (self.order).map_or_else(String::new, |order| format!("_{}", order.0));
+        let order = self
+            .order
+            .map_or_else(String::new, |order| format!("_{}", order.0));
         Some(format!(
             "{}_{}_{}_{end}{order}",
             at.rank, at.due_ms, at.position
@@ -327,7 +334,8 @@ pub(super) fn check_keeps_moved_messages(
 ) -> Result<(), QueueOperationError> {
     let table = handles.cluster.metadata().table().read();
     let may_drop = table.level() < FeatureLevel::DEDUPLICATION_EXEMPTIONS
-        && (table.queue_by_id(target.id))
+        && table
+            .queue_by_id(target.id)
             .is_some_and(|queue| table.queue_settings(&queue).deduplication.is_some());
     match may_drop {
         true => Err(QueueOperationError::TargetDeduplicates),

@@ -88,7 +88,9 @@ impl Admin {
         let count = |node| self.read_pages(node, filter, ReportKind::Count, until);
         let mut sum = ConnectionCounts::default();
         for (_, all) in self.cluster.request_all(count).await.responses {
-            let listed = (all.items.iter())
+            let listed = all
+                .items
+                .iter()
                 .filter(|info| info.protocol == ClientProtocol::Amqp091)
                 .filter_map(|info| Some(info.live.as_ref()?.channel_count));
             sum.channels += all.counted.channels + listed.sum::<u64>();

@@ -18,7 +18,10 @@ impl Admin {
     /// in the `longest_max` longest idle queues of each shard.
     pub async fn local_backlogs(&self, longest_max: usize) -> BTreeMap<QueueId, u64> {
         let mut groups = group_reports(&self.workers, QueueSelection::Active, longest_max).await;
-        if (groups.iter().flat_map(|group| group.idle.vhosts.values())).any(|sums| sums.parked > 0)
+        if groups
+            .iter()
+            .flat_map(|group| group.idle.vhosts.values())
+            .any(|sums| sums.parked > 0)
         {
             groups.extend(group_reports(&self.workers, QueueSelection::Parked, 0).await);
         }

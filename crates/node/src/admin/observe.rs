@@ -282,7 +282,7 @@ pub(crate) async fn execute_request(
         }
         AdminRequest::AdoptEntries { shard, from } => {
             let refill = Refill::EntriesOf(NodeId(from));
-            (admin.placement.inbox).request_refill(ShardId(shard), refill);
+            admin.placement.inbox.request_refill(ShardId(shard), refill);
             serde_json::to_vec(&()).ok()
         }
         AdminRequest::Messages { shard, term, runs } => Some(

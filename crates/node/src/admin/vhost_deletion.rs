@@ -67,8 +67,9 @@ fn revoke_access(table: &Table, vhost: &str) -> Vec<Command> {
         user: granted.user.clone(),
         vhost: vhost.to_owned(),
     });
-    let parameters =
-        (table.parameters(vhost)).map(|(key, _)| Command::DeleteParameter(key.clone()));
+    let parameters = table
+        .parameters(vhost)
+        .map(|(key, _)| Command::DeleteParameter(key.clone()));
     permissions.chain(parameters).collect()
 }
 

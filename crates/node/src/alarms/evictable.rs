@@ -81,7 +81,9 @@ impl<T> Drop for Evictable<T> {
 impl Alarms {
     /// Returns the memory that idle values may take at present.
     pub(crate) fn idle_bytes_max(&self) -> u64 {
-        (self.memory.limit(Pool::StreamBatches)).min(self.cluster.settings().evictable_bytes_max)
+        self.memory
+            .limit(Pool::StreamBatches)
+            .min(self.cluster.settings().evictable_bytes_max)
     }
 
     /// Drops the oldest idle values until the others fit.

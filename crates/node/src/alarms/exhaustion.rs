@@ -50,7 +50,8 @@ impl Alarms {
                     && self.cluster.level() >= FeatureLevel::ROOM_REPORTS
             },
             |&is_exhausted| {
-                (self.cluster).send_to_linked(&NodeMessage::DiskExhausted { is_exhausted })
+                self.cluster
+                    .send_to_linked(&NodeMessage::DiskExhausted { is_exhausted })
             },
         );
         status
@@ -70,7 +71,8 @@ impl Alarms {
 
     pub(super) fn send_exhaustion_to(&self, peer: NodeId) {
         self.exhaustion.broadcaster.resend(|&is_exhausted| {
-            (self.cluster).send_to_node(peer, NodeMessage::DiskExhausted { is_exhausted });
+            self.cluster
+                .send_to_node(peer, NodeMessage::DiskExhausted { is_exhausted });
         });
     }
 }

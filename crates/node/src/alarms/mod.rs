@@ -52,7 +52,9 @@ impl LowResources {
     }
 
     fn reason(self) -> Option<&'static str> {
-        (self.memory.then_some("low on memory")).or(self.disk.then_some("low on disk"))
+        self.memory
+            .then_some("low on memory")
+            .or(self.disk.then_some("low on disk"))
     }
 
     /// Returns whether no publish may continue.
@@ -98,7 +100,8 @@ impl AlarmState {
         change(&mut state);
         let after = state.combined();
         self.any.store(after.any(), Ordering::Relaxed);
-        (self.is_of_buffers).store(after.is_buffer_alarm, Ordering::Relaxed);
+        self.is_of_buffers
+            .store(after.is_buffer_alarm, Ordering::Relaxed);
         (before != after).then_some(after.reason())
     }
 }
@@ -272,7 +275,8 @@ impl Alarms {
                 "blocking publishers until all resource alarms clear"
             ),
         }
-        (self.messenger).broadcast_to_sessions(|| InboxMessage::AlarmsChanged);
+        self.messenger
+            .broadcast_to_sessions(|| InboxMessage::AlarmsChanged);
     }
 }
 

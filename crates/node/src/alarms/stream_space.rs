@@ -29,7 +29,8 @@ impl Alarms {
 
     /// Returns the free bytes above the disk watermark that streams leave to queues.
     pub(super) fn stream_margin(&self) -> u64 {
-        (self.disk_free_limit()).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
+        self.disk_free_limit()
+            .clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
     }
 
     /// Updates this node's state, given whether its budget has no room for streams.
@@ -52,7 +53,10 @@ impl Alarms {
         let is_short = || self.stream_space.short.read().contains(&self.cluster.id());
         self.stream_space.broadcaster.update(
             || is_short() && !self.is_withdrawn(),
-            |&is_short| (self.cluster).send_to_linked(&NodeMessage::StreamSpace { is_short }),
+            |&is_short| {
+                self.cluster
+                    .send_to_linked(&NodeMessage::StreamSpace { is_short })
+            },
         );
     }
 
@@ -69,7 +73,8 @@ impl Alarms {
 
     pub(super) fn send_stream_space_to(&self, peer: NodeId) {
         let send = |&is_short: &bool| {
-            (self.cluster).send_to_node(peer, NodeMessage::StreamSpace { is_short });
+            self.cluster
+                .send_to_node(peer, NodeMessage::StreamSpace { is_short });
         };
         self.stream_space.broadcaster.resend(send);
     }

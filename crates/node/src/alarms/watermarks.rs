@@ -43,7 +43,9 @@ pub(crate) fn set(alarms: &Alarms, new: WatermarkUpdate) {
         alarms.memory.set_watermark(watermark);
     }
     if let Some(limit) = new.disk_free {
-        (alarms.disk_free_limit).store(limit.of(alarms.memory.available()), SeqCst);
+        alarms
+            .disk_free_limit
+            .store(limit.of(alarms.memory.available()), SeqCst);
         alarms.update_budget_limits();
     }
     let (memory, disk_free) = (alarms.memory.alarm_threshold(), alarms.disk_free_limit());

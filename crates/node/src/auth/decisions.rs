@@ -120,7 +120,7 @@ impl Decisions {
     pub(super) fn expire(&self, now: Instant) -> u64 {
         let mut state = self.state.lock();
         state.now = state.now.max(now);
-        if (state.generation_ends_at.take_if(|at| *at <= now)).is_some() {
+        if state.generation_ends_at.take_if(|at| *at <= now).is_some() {
             state.generation += 1;
         }
         state.generation
@@ -219,7 +219,9 @@ impl Decisions {
         let (state, now) = (&mut *self.state.lock(), Instant::now());
         let round = state.round;
         if state.answers.len() >= ANSWERS_MAX {
-            (state.answers).retain(|_, answer| answer.used_in_round == round);
+            state
+                .answers
+                .retain(|_, answer| answer.used_in_round == round);
         }
         for answer in state.answers.values_mut() {
             if round - answer.recorded_in_round < ROUNDS_PER_CHECK_MAX {

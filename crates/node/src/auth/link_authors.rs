@@ -100,7 +100,10 @@ impl AccessControl {
             BackendError::Refused(format!("auth.backends no longer has the backend {backend}"))
         };
         let backend = self.external_backend(&author.backend).ok_or_else(unknown)?;
-        let address = (author.address.parse()).unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED));
+        let address = author
+            .address
+            .parse()
+            .unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED));
         let with_grants = |grants| Identity {
             name: author.name.clone(),
             tags: author.tags.clone(),

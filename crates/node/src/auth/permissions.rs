@@ -358,7 +358,11 @@ impl Principal {
         exchange: &str,
         key: &[u8],
     ) -> Result<(), Refusal> {
-        let is_topic = || (table.exchange(vhost, exchange)).is_some_and(|x| x.kind == "topic");
+        let is_topic = || {
+            table
+                .exchange(vhost, exchange)
+                .is_some_and(|x| x.kind == "topic")
+        };
         self.check_topic_if(&is_topic, table, vhost, access, exchange, key)
     }
 

@@ -63,7 +63,9 @@ impl LinkRights {
         &'a self,
         table: &'a Table,
     ) -> impl Iterator<Item = &'a Principal> {
-        (self.authors.iter()).filter(|author| !author.is_administrator(table))
+        self.authors
+            .iter()
+            .filter(|author| !author.is_administrator(table))
     }
 }
 

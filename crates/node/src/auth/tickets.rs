@@ -224,7 +224,8 @@ impl AccessControl {
     /// Issues a [`warren_links::DRAIN_TICKET`] to a link that empties a queue of `node`.
     pub(crate) fn issue_drain_ticket(&self, link: u32, node: NodeId) -> Option<Ticket> {
         let owner = Principal::without_rights(&format!("(link {link})"));
-        (self.issue_ticket(&owner, DRAIN_USER, &node.0.to_be_bytes(), DRAIN_LIFETIME)).ok()
+        self.issue_ticket(&owner, DRAIN_USER, &node.0.to_be_bytes(), DRAIN_LIFETIME)
+            .ok()
     }
 
     /// Returns the node in a link's ticket. It works once, because listings show client properties.

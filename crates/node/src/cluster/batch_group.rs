@@ -125,12 +125,17 @@ impl BatchGroup {
         let (mut group, mut bulk) = (Self::default(), &frame.bulk[..]);
         for (len, holders) in head.bodies {
             let bytes = take(&mut bulk, len as usize)?;
-            (group.bodies).push(SharedBody::new(bytes, holders.into_iter().collect()));
+            group
+                .bodies
+                .push(SharedBody::new(bytes, holders.into_iter().collect()));
         }
         for member in head.members {
             let block = group.rebuild_block(&member, &mut bulk)?;
             check_items(&member.batch.items, &block)?;
-            let spans = (member.spans.iter()).map(|&(offset, body)| BodySpan { offset, body });
+            let spans = member
+                .spans
+                .iter()
+                .map(|&(offset, body)| BodySpan { offset, body });
             group.members.push(GroupMember {
                 spans: spans.collect(),
                 batch: ShardBatch {
@@ -152,7 +157,10 @@ impl BatchGroup {
         let mut block = Vec::new();
         for &(offset, index) in &member.spans {
             let offset = offset as usize;
-            let body = (self.bodies.get(index as usize).map(SharedBody::bytes))
+            let body = self
+                .bodies
+                .get(index as usize)
+                .map(SharedBody::bytes)
                 .filter(|body| offset >= block.len() && offset + body.len() <= block_len)
                 .ok_or_else(|| malformed("a body is outside its block"))?;
             if body.len() == block_len && member.spans.len() == 1 {
@@ -168,7 +176,8 @@ impl BatchGroup {
 }
 
 fn take<'a>(bulk: &mut &'a [u8], len: usize) -> Result<&'a [u8], MalformedFrame> {
-    (bulk.split_off(..len)).ok_or_else(|| malformed("truncated bulk"))
+    bulk.split_off(..len)
+        .ok_or_else(|| malformed("truncated bulk"))
 }
 
 fn malformed(reason: &str) -> MalformedFrame {
@@ -248,7 +257,11 @@ mod tests {
         assert_eq!(frame.bulk, "ONETWOabcd");
         let received = BatchGroup::decode(&frame).unwrap();
         let batches = |group: &BatchGroup| -> Vec<String> {
-            (group.members.iter().map(|m| format!("{:?}", m.batch))).collect()
+            group
+                .members
+                .iter()
+                .map(|m| format!("{:?}", m.batch))
+                .collect()
         };
         assert_eq!(batches(&received), batches(&sent));
         assert_eq!(received.members[1].spans, [BodySpan { offset: 0, body: 1 }]);

@@ -227,7 +227,8 @@ impl Messenger {
             Unreachable
         })?;
         let transport = self.cluster.transport().ok_or(Unreachable)?;
-        (transport.send_striped(to, TrafficClass::Publish, frame, Affinity::Any))
+        transport
+            .send_striped(to, TrafficClass::Publish, frame, Affinity::Any)
             .map_err(|_| Unreachable)
     }
 

@@ -58,7 +58,10 @@ impl LossMeter {
             return Packets::sum(&self.recent[..RECOVERY_SAMPLES]).percent() >= RECOVERED_PERCENT;
         }
         let all = Packets::sum(&self.recent);
-        let clean = (self.recent.iter()).filter(|sample| sample.percent() < LOSSY_PERCENT);
+        let clean = self
+            .recent
+            .iter()
+            .filter(|sample| sample.percent() < LOSSY_PERCENT);
         clean.count() <= 1 && all.percent() >= LOSSY_PERCENT && all.lost >= LOST_PACKETS_MIN
     }
 }

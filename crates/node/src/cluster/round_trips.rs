@@ -90,7 +90,8 @@ fn measure_loss(cluster: &Cluster, links: &[LinkInfo], meters: &mut BTreeMap<Nod
 
 /// Describes the failure if the peers that are too slow leave this node without a majority.
 fn failure(limit: RoundTripMax, members: usize, measured: &[(String, Duration)]) -> Option<String> {
-    let slow: Vec<String> = (measured.iter())
+    let slow: Vec<String> = measured
+        .iter()
         .filter(|(_, round_trip)| *round_trip > Timing::new(limit).usable_round_trip)
         .map(|(peer, round_trip)| format!("{} ms to {peer}", round_trip.as_millis()))
         .collect();

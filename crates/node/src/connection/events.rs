@@ -77,14 +77,20 @@ impl ConnectionEvents {
     /// Reports the end of an object, unless it was never registered or has been reported already.
     pub(super) fn report_closed(&self, object: ClientObject) {
         if self.is_reporting {
-            (self.handles.cluster.events).report(Report::Closed(self.id, object));
+            self.handles
+                .cluster
+                .events
+                .report(Report::Closed(self.id, object));
         }
     }
 
     /// Reports the end of all objects that are still open.
     pub(super) fn end(&mut self) {
         if std::mem::take(&mut self.is_reporting) {
-            (self.handles.cluster.events).report(Report::SessionEnded(self.id));
+            self.handles
+                .cluster
+                .events
+                .report(Report::SessionEnded(self.id));
         }
     }
 }

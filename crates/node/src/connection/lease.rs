@@ -63,7 +63,8 @@ impl LeaseWatch {
         !self.is_held
             && self.has_waited(1)
             && (self.cluster.standing.is_catching_up()
-                || (self.waiting_since)
+                || self
+                    .waiting_since
                     .is_some_and(|since| since.elapsed() >= self.cluster.grace_period()))
     }
 

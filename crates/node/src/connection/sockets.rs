@@ -93,7 +93,9 @@ impl SocketBudget {
     /// Returns a permit for a socket that a link is about to open.
     pub(crate) fn admit_link(self: &Arc<Self>, is_limited: bool) -> Option<SocketPermit> {
         let mut state = self.0.lock();
-        let share = (state.limit).map_or(u64::MAX, |limit| limit / LIMITED_LINKS_DIVISOR);
+        let share = state
+            .limit
+            .map_or(u64::MAX, |limit| limit / LIMITED_LINKS_DIVISOR);
         if !state.has_room(SocketKind::Amqp) || (is_limited && state.limited_links >= share) {
             return None;
         }

@@ -102,7 +102,9 @@ impl Event {
 
     /// Returns the properties of the message for an event that happened at `at_ms`.
     pub(crate) fn properties(&self, at_ms: u64, frame_max: u32) -> Vec<u8> {
-        let mut headers = (Table::parse(&self.headers).unwrap_or_default()).to_owned_table();
+        let mut headers = Table::parse(&self.headers)
+            .unwrap_or_default()
+            .to_owned_table();
         headers.put("timestamp_in_ms", at_ms.cast_signed());
         let properties = Properties {
             delivery_mode: Some(2),

@@ -125,12 +125,17 @@ impl DiskMonitor {
     pub(super) fn probe_if_idle(&self, storage: &dyn Storage, now: Instant) {
         let is_idle = {
             let log = self.log.lock();
-            log.pending == 0 && (log.progressed_at).is_none_or(|at| now - at >= PROBE_INTERVAL)
+            log.pending == 0
+                && log
+                    .progressed_at
+                    .is_none_or(|at| now - at >= PROBE_INTERVAL)
         };
         if is_idle && storage.failure().is_none() {
             // The storage records a failed write itself.
             let (group, name) = PROBE_RECORD;
-            (storage.log()).put_record(group, name, Bytes::new(), Box::new(drop));
+            storage
+                .log()
+                .put_record(group, name, Bytes::new(), Box::new(drop));
         }
     }
 
@@ -159,7 +164,7 @@ impl DiskMonitor {
         let is_stalled = weighted.iter().any(|stall| *stall >= SUSPECT_AFTER);
         verdict.is_held_down = verdict.hold_down.update(is_stalled, now);
         verdict.stalled_at = is_stalled.then_some(now).or(verdict.stalled_at);
-        let is_suspect = (verdict.stalled_at).is_some_and(|at| now - at < SUSPECT_FOR);
+        let is_suspect = verdict.stalled_at.is_some_and(|at| now - at < SUSPECT_FOR);
         groups.set_hang_is_lasting(log_stall.max(call_stall) >= LASTING_AFTER);
         groups.set_hung(is_log_hung, is_state_hung);
         verdict.state = match (is_log_hung || is_state_hung, is_suspect) {
@@ -249,7 +254,9 @@ mod tests {
                 monitor.report().sync_us,
                 if second < 8 { 0 } else { 1_000_000 }
             );
-            (storage.log()).put_record(1, "vote", Bytes::new(), Box::new(drop));
+            storage
+                .log()
+                .put_record(1, "vote", Bytes::new(), Box::new(drop));
             assert_eq!(run(&monitor, &storage, 1).await, Working);
             disk.pump();
         }

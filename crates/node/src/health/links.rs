@@ -56,7 +56,8 @@ impl LinkMonitor {
                     Some(Reachability::Linked) => now + timing.lost_link_grace,
                     None => now + timing.new_link_grace,
                 };
-                (self.members).insert(member, Reachability::Indirect { broken_from });
+                self.members
+                    .insert(member, Reachability::Indirect { broken_from });
                 view.indirect.insert(member);
                 view.broken.extend((now >= broken_from).then_some(member));
             }
@@ -96,7 +97,9 @@ mod tests {
             let peers: BTreeMap<_, _> = peers.collect();
             let linked: Vec<NodeId> = peers.keys().copied().collect();
             let members = [2, 3, 4, 5].map(NodeId);
-            let view = (self.0).examine(&members, &linked, &peers, &Timing::default(), self.1);
+            let view = self
+                .0
+                .examine(&members, &linked, &peers, &Timing::default(), self.1);
             (
                 view.broken.iter().map(|node| node.0).collect(),
                 view.fully_linked.iter().map(|node| node.0).collect(),

@@ -278,7 +278,8 @@ impl Health {
     fn publish_fitness(&self) {
         let fully_linked = self.findings.lock().fully_linked.clone();
         let peers = self.peers.lock();
-        (self.shared).set_peer_fitness(fitness::of_peers(&peers, &fully_linked));
+        self.shared
+            .set_peer_fitness(fitness::of_peers(&peers, &fully_linked));
     }
 
     /// Records the nodes to which `from` keeps losing packets.
@@ -293,7 +294,8 @@ impl Health {
             self.cluster.send_to_node(peer, message);
         });
         self.loss_broadcaster.resend(|lossy| {
-            (self.cluster).send_to_node(peer, NodeMessage::LossyLinks(lossy.clone()));
+            self.cluster
+                .send_to_node(peer, NodeMessage::LossyLinks(lossy.clone()));
         });
     }
 
@@ -348,7 +350,9 @@ impl Health {
         let mut peers = self.peers.lock().clone();
         peers.retain(|peer, _| members.contains(peer) && linked.contains(peer));
         let timing = self.cluster.timing();
-        let view = (examiner.links).examine(&members, &linked, &peers, timing, now);
+        let view = examiner
+            .links
+            .examine(&members, &linked, &peers, timing, now);
 
         let is_unreachable = self.has_unreachable_queues(examiner, &view, &peers, now);
         let since = is_unreachable.then(|| examiner.unreachable_since.unwrap_or(now));
@@ -394,14 +398,19 @@ impl Health {
             || self.cluster.packet_loss.read().keys().copied().collect(),
             |lossy| {
                 self.set_lossy_links(me, lossy.clone());
-                (self.cluster).send_to_linked(&NodeMessage::LossyLinks(lossy.clone()));
+                self.cluster
+                    .send_to_linked(&NodeMessage::LossyLinks(lossy.clone()));
             },
         );
         let should_yield =
-            (examiner.loss_history).should_yield(me, peers, &self.loss_reports.lock(), now);
+            examiner
+                .loss_history
+                .should_yield(me, peers, &self.loss_reports.lock(), now);
         examiner.lossy_since = should_yield.then(|| examiner.lossy_since.unwrap_or(now));
         let grace = self.cluster.timing().packet_loss_grace;
-        (examiner.lossy_since).is_some_and(|since| now - since >= grace)
+        examiner
+            .lossy_since
+            .is_some_and(|since| now - since >= grace)
     }
 
     /// Whether a node that runs, but has no link to this one, may be serving queues.
@@ -429,7 +438,9 @@ impl Health {
         if view.fully_linked.is_empty() {
             return false;
         }
-        (examiner.queue_scan).take_if(|(at, _)| now - *at >= QUEUE_SCAN_INTERVAL);
+        examiner
+            .queue_scan
+            .take_if(|(at, _)| now - *at >= QUEUE_SCAN_INTERVAL);
         let (_, has_queues) = examiner.queue_scan.get_or_insert_with(|| {
             let records = view.indirect.iter().filter_map(|node| table.node(*node));
             let mut locations = records.map(|node| QueueLocation::Node(node.id, node.incarnation));

@@ -94,7 +94,8 @@ impl LogStore for Timed<dyn LogStore> {
     }
 
     fn truncate_after(&self, group: u64, last_kept: u64, done: WriteCallback) {
-        (self.inner).truncate_after(group, last_kept, self.timed(false, done));
+        self.inner
+            .truncate_after(group, last_kept, self.timed(false, done));
     }
 
     fn purge(&self, group: u64, through: u64, done: WriteCallback) {
@@ -108,7 +109,8 @@ impl LogStore for Timed<dyn LogStore> {
         until: u64,
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        (self.monitor).time(|| self.inner.read(group, from, until, bytes_max))
+        self.monitor
+            .time(|| self.inner.read(group, from, until, bytes_max))
     }
 
     fn read_cached(
@@ -142,7 +144,8 @@ impl LogStore for Timed<dyn LogStore> {
     }
 
     fn put_record(&self, group: u64, name: &'static str, value: Bytes, done: WriteCallback) {
-        (self.inner).put_record(group, name, value, self.timed(true, done));
+        self.inner
+            .put_record(group, name, value, self.timed(true, done));
     }
 
     fn get_record(&self, group: u64, name: &'static str) -> Result<Option<Bytes>, StorageError> {
@@ -206,7 +209,8 @@ impl ChunkStore for Timed<dyn StateStore> {
         note: Bytes,
         chunk: Option<ChunkId>,
     ) -> Result<(), StorageError> {
-        (self.monitor).time(|| self.inner.keep_evidence(name, note, chunk))
+        self.monitor
+            .time(|| self.inner.keep_evidence(name, note, chunk))
     }
 
     fn evidence_notes(&self) -> Result<Vec<Bytes>, StorageError> {

@@ -51,7 +51,8 @@ impl LagWatch {
     }
 
     pub(super) fn is_catching_up(&self) -> bool {
-        (self.confirmed_at).is_some_and(|at| self.behind_for < at + self.limit)
+        self.confirmed_at
+            .is_some_and(|at| self.behind_for < at + self.limit)
     }
 
     pub(super) fn must_close_clients(&self) -> bool {

@@ -141,7 +141,7 @@ impl Node {
         // Read first, so that a recovery during the check makes the routing table refuse this one.
         let epoch = self.metadata().table().read().recovery(shard).epoch.next();
         let health = self.await_loss(shard, lost_for, Result::is_ok).await?;
-        let remains = (health.loss).map_err(|reason| self.not_lost(shard, reason))?;
+        let remains = health.loss.map_err(|reason| self.not_lost(shard, reason))?;
         let Some((&(survivor, log_end), others)) = remains.survivors.split_first() else {
             return Err(LostShardError::NoSurvivor(shard));
         };

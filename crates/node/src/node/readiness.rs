@@ -41,7 +41,9 @@ impl Node {
         } else if self.is_importing_definitions() {
             Some("this node is importing definitions.file".into())
         } else {
-            (self.health.link_failure()).or_else(|| self.placement.replica_failure())
+            self.health
+                .link_failure()
+                .or_else(|| self.placement.replica_failure())
         }
     }
 
@@ -69,8 +71,10 @@ impl Node {
             )
         } else if status.cluster.is_none() {
             "this node has not bootstrapped or joined a cluster yet"
-        } else if let Some(failure) =
-            (self.health.thread_failure()).or_else(|| self.health.link_failure())
+        } else if let Some(failure) = self
+            .health
+            .thread_failure()
+            .or_else(|| self.health.link_failure())
         {
             return failure;
         } else if status.leader.is_none() || rollback_status == RollbackStatus::Pending {
@@ -107,7 +111,10 @@ mod tests {
     async fn node_with_lease_is_unhealthy_until_its_withdrawal_ends() {
         let node = testing::start().await;
         assert!(node.metadata().wait_routable(TEST_TIMEOUT).await);
-        let is_rejoining = || (node.unhealthy_reason()).is_some_and(|r| r.contains("no clients"));
+        let is_rejoining = || {
+            node.unhealthy_reason()
+                .is_some_and(|r| r.contains("no clients"))
+        };
         node.messenger.set_withdrawn(Some(LAG_REASON));
         assert!(is_rejoining());
         node.messenger.set_withdrawn(None);

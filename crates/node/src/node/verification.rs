@@ -45,7 +45,9 @@ impl Node {
                 self.metadata().generations().adopt_histories(histories);
             }
         }
-        (self.metadata().generations()).record_history(hello.node, &peer.history());
+        self.metadata()
+            .generations()
+            .record_history(hello.node, &peer.history());
         let (ours, theirs) = (
             own.statement.cluster_name,
             shorten(&peer.statement.cluster_name),
@@ -104,8 +106,9 @@ impl Node {
         let is_peer_member = metadata.first_address(peer.node).is_some();
         let (namesake_address, table_epoch) = {
             let table = metadata.table().read();
-            let namesake =
-                (table.nodes()).find(|node| node.name == peer.name && node.id != peer.node);
+            let namesake = table
+                .nodes()
+                .find(|node| node.name == peer.name && node.id != peer.node);
             (namesake.map(|node| node.address.clone()), table.epoch())
         };
         Statement {
@@ -150,7 +153,8 @@ impl Node {
 
     /// Whether this node runs at an address that its cluster has not recorded yet.
     pub(super) fn has_moved(&self) -> bool {
-        (self.recorded_address(self.id())).is_some_and(|own| own.address != self.config().address)
+        self.recorded_address(self.id())
+            .is_some_and(|own| own.address != self.config().address)
     }
 
     fn is_relocated_copy(&self) -> bool {

@@ -216,11 +216,15 @@ impl Handler for NodeCallbacks {
     }
 
     fn is_copied_cluster(&self, cluster: u128) -> bool {
-        (self.0.upgrade()).is_some_and(|node| node.fence.is_copied_cluster(cluster))
+        self.0
+            .upgrade()
+            .is_some_and(|node| node.fence.is_copied_cluster(cluster))
     }
 
     fn is_busy(&self) -> bool {
-        (self.0.upgrade()).is_some_and(|node| node.metadata().table().is_applying())
+        self.0
+            .upgrade()
+            .is_some_and(|node| node.metadata().table().is_applying())
     }
 
     fn peer_busy(&self, peer: &Hello) {
@@ -239,7 +243,11 @@ impl Handler for NodeCallbacks {
 
     fn missing_members(&self) -> Vec<PeerAddress> {
         // The cluster of a fenced node has no say any more.
-        let Some(node) = (self.0.upgrade()).filter(|node| node.fence_reason().is_none()) else {
+        let Some(node) = self
+            .0
+            .upgrade()
+            .filter(|node| node.fence_reason().is_none())
+        else {
             return Vec::new();
         };
         // The table of a starting node may still list a member that was removed and is now reused.
@@ -253,7 +261,9 @@ impl Handler for NodeCallbacks {
         }
         let linked = node.cluster.linked_peers();
         let table = node.metadata().table().read();
-        let missing = (table.nodes()).filter(|n| n.id != node.id() && !linked.contains(&n.id));
+        let missing = table
+            .nodes()
+            .filter(|n| n.id != node.id() && !linked.contains(&n.id));
         let address = |member: &NodeRecord| PeerAddress {
             name: member.name.clone(),
             address: member.address.clone(),
@@ -262,7 +272,10 @@ impl Handler for NodeCallbacks {
     }
 
     fn former_address(&self, name: &str) -> Option<String> {
-        let node = (self.0.upgrade()).filter(|_| self.service_state() == ServiceState::Serving)?;
+        let node = self
+            .0
+            .upgrade()
+            .filter(|_| self.service_state() == ServiceState::Serving)?;
         let table = node.metadata().table().read();
         table.former_address(name).map(str::to_owned)
     }
@@ -290,7 +303,8 @@ impl Handler for NodeCallbacks {
                     cluster: Arc::downgrade(&node.cluster),
                     peer: peer.node,
                 });
-                (node.messenger).broadcast_to_sessions(|| InboxMessage::NodeLinked(guard.clone()));
+                node.messenger
+                    .broadcast_to_sessions(|| InboxMessage::NodeLinked(guard.clone()));
             }
             // Resend state that may have been lost with an earlier link. Announcing the shards led
             // here also makes the peer's sessions resend their pending work.
@@ -355,7 +369,8 @@ impl Handler for NodeCallbacks {
             TrafficClass::Delivery => decode_to_session(frame).map(|envelope| {
                 // Session numbers continue through this process's incarnations, but not a restart.
                 if envelope.incarnation >= node.cluster.local.first_incarnation {
-                    (node.messenger).release_retained(from, envelope.session, &envelope.events);
+                    node.messenger
+                        .release_retained(from, envelope.session, &envelope.events);
                 }
                 if envelope.incarnation == node.cluster.incarnation() {
                     node.messenger
@@ -422,7 +437,8 @@ impl Node {
     pub(super) fn follow_event_bindings(&self) -> bool {
         let is_wanted = self.metadata().table().read().has_event_bindings();
         if self.events().set_wanted(is_wanted) {
-            (self.messenger).broadcast_to_sessions(|| InboxMessage::EventBindingsChanged);
+            self.messenger
+                .broadcast_to_sessions(|| InboxMessage::EventBindingsChanged);
         }
         is_wanted
     }
@@ -431,7 +447,11 @@ impl Node {
     /// registered yet.
     fn revoke(&self, filter: &ConnectionFilter, notice: impl Fn() -> InboxMessage) {
         for (number, inbox) in &*self.messenger.sessions.read() {
-            if (self.registry.get(*number)).is_none_or(|entry| filter.matches(&entry.info)) {
+            if self
+                .registry
+                .get(*number)
+                .is_none_or(|entry| filter.matches(&entry.info))
+            {
                 // The session may have just ended.
                 let _ = inbox.send(notice());
             }

@@ -41,13 +41,15 @@ pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatS
         let watch = lag.as_mut().map(|lag| lag.poll(&node));
         let is_left_behind = watch.is_some_and(LagWatch::is_left_behind);
         node.placement.inbox.set_left_behind(is_left_behind);
-        (node.cluster.standing).set(
+        node.cluster.standing.set(
             is_left_behind || is_withdrawn,
             watch.is_some_and(LagWatch::is_catching_up),
         );
 
         let is_cut_off = watch.is_some_and(LagWatch::must_close_clients);
-        let reason = (is_down.then_some(DISK_REASON)).or(is_cut_off.then_some(LAG_REASON));
+        let reason = is_down
+            .then_some(DISK_REASON)
+            .or(is_cut_off.then_some(LAG_REASON));
         if std::mem::replace(&mut last_reason, reason) != reason {
             node.messenger.set_withdrawn(reason);
         }
@@ -61,7 +63,9 @@ pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatS
 
 /// Returns the part of the grace period that follows the end of this node's lease.
 fn grace_after_lease(node: &Node) -> Duration {
-    (node.cluster.grace_period()).saturating_sub(node.cluster.timing().routing_lease)
+    node.cluster
+        .grace_period()
+        .saturating_sub(node.cluster.timing().routing_lease)
 }
 
 /// Drives a [`LagWatch`] with the clock and the responses of peers.

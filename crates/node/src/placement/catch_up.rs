@@ -36,7 +36,9 @@ impl PlacementView {
     /// Returns the number of this node's replicas that have yet to catch up after its start.
     pub async fn replicas_catching_up(&self) -> usize {
         let mut progress = self.inbox.catch_up.0.lock().await;
-        let is_recent = (progress.surveyed_at).is_some_and(|at| at.elapsed() < SURVEY_INTERVAL);
+        let is_recent = progress
+            .surveyed_at
+            .is_some_and(|at| at.elapsed() < SURVEY_INTERVAL);
         if let Some(behind) = progress.behind.filter(|behind| *behind == 0 || is_recent) {
             return behind;
         }
@@ -69,7 +71,10 @@ pub(super) fn awaited_shards(
     let receiving: BTreeSet<NodeId> = shards.iter().flat_map(new_replicas).collect();
     let are_all_receiving = shards.iter().all(|shard| {
         let runs = |node: NodeId| shard.replica(node).is_some_and(ReplicaState::has_responded);
-        (shard.placed.iter()).all(|node| receiving.contains(node) || !runs(*node))
+        shard
+            .placed
+            .iter()
+            .all(|node| receiving.contains(node) || !runs(*node))
     });
     let is_exempt =
         move |shard: &ShardHealth| are_all_receiving && new_replicas(shard).any(|node| node == me);

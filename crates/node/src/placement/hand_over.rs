@@ -32,7 +32,9 @@ pub(super) fn successor(
         let table = placement.cluster.metadata().table().read();
         preferred_leader_among(&table, shard, is_allowed)
     };
-    (placement.shards).successor(shard, reason, preferred, is_allowed)
+    placement
+        .shards
+        .successor(shard, reason, preferred, is_allowed)
 }
 
 /// Transfers a shard's leadership to `to`, after persisting which messages were delivered.

@@ -71,14 +71,17 @@ impl OpenFailures {
 
     fn corrupt_shards(&self) -> Vec<ShardId> {
         let failures = self.0.lock();
-        let corrupt =
-            (failures.iter()).filter(|(_, last)| last.corrupt_attempts >= CORRUPT_ATTEMPTS_MIN);
+        let corrupt = failures
+            .iter()
+            .filter(|(_, last)| last.corrupt_attempts >= CORRUPT_ATTEMPTS_MIN);
         corrupt.map(|(shard, _)| *shard).collect()
     }
 
     fn first_with(&self, corrupt_attempts_min: u32) -> Option<String> {
         let failures = self.0.lock();
-        let found = (failures.values()).find(|last| last.corrupt_attempts >= corrupt_attempts_min);
+        let found = failures
+            .values()
+            .find(|last| last.corrupt_attempts >= corrupt_attempts_min);
         found.map(|last| last.error.to_string())
     }
 }
@@ -103,7 +106,8 @@ impl PlacementView {
         if self.storage.corruption().is_some() || metadata.is_suspended() {
             return Some("local data is corrupt");
         }
-        (self.inbox.is_table_stale(metadata.table().version()))
+        self.inbox
+            .is_table_stale(metadata.table().version())
             .then_some("the routing table lags behind the cluster")
     }
 
@@ -115,7 +119,9 @@ impl PlacementView {
         let mut shards = self.inbox.open_failures.corrupt_shards();
         if self.storage.corruption().is_some() {
             let has_stopped = |shard: &ShardId| {
-                (self.shards.status(*shard)).is_some_and(|status| status.failure.is_some())
+                self.shards
+                    .status(*shard)
+                    .is_some_and(|status| status.failure.is_some())
             };
             shards.extend(self.shards.shards().into_iter().filter(has_stopped));
         }

@@ -230,7 +230,11 @@ impl Placer {
                 left_over.remove(&shard);
             }
         }
-        (self.placement.inbox.adopting.lock()).retain(|shard, _| self.is_backing_off(*shard));
+        self.placement
+            .inbox
+            .adopting
+            .lock()
+            .retain(|shard, _| self.is_backing_off(*shard));
         if let Some(left_over) = &self.left_over {
             *self.placement.inbox.unopened.lock() = Some(left_over.len());
         }

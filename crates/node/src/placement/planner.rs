@@ -133,7 +133,9 @@ impl Planner {
         let since = *self.first_run.get_or_insert_with(Instant::now);
         let config = &self.cluster.local.config;
         let mut others = config.peers.iter().filter(|peer| peer.name != config.name);
-        let expected_level = (config.max_feature_level).min(FeatureLevel::BALANCED_PLACEMENT);
+        let expected_level = config
+            .max_feature_level
+            .min(FeatureLevel::BALANCED_PLACEMENT);
         is_unplaced(table)
             && since.elapsed() < BOOTSTRAP_WAIT
             && (table.level() < expected_level

@@ -87,15 +87,21 @@ impl PlacementView {
         let (me, survey) = (self.cluster.id(), self.survey().await);
         let members = self.cluster.metadata().status().members;
         let voters = members.iter().filter(|member| member.voter);
-        let routing = (voters.clone())
+        let routing = voters
+            .clone()
             .filter(|voter| voter.node != me && survey.routing.contains(&voter.node));
-        let mut placed = (survey.shards.iter()).filter(|shard| !shard.placed.is_empty());
+        let mut placed = survey
+            .shards
+            .iter()
+            .filter(|shard| !shard.placed.is_empty());
         placed.all(|shard| shard.has_quorum_without(me)) && routing.count() > voters.count() / 2
     }
 
     pub(crate) fn placed_shards(&self) -> Vec<u16> {
         let table = self.cluster.metadata().table().read();
-        let placed = (table.active_shards()).filter(|shard| table.placement(*shard).is_some());
+        let placed = table
+            .active_shards()
+            .filter(|shard| table.placement(*shard).is_some());
         placed.map(|shard| shard.0).collect()
     }
 

@@ -195,7 +195,9 @@ impl Recoveries {
         );
         let position = load_replica(&placement.workers, shard).await?;
         let shards = &placement.shards;
-        (shards.begin_epoch(shard, recovery.epoch, position.as_deref())).await?;
+        shards
+            .begin_epoch(shard, recovery.epoch, position.as_deref())
+            .await?;
         Ok(true)
     }
 
@@ -234,7 +236,9 @@ impl Recoveries {
         }
         let delete_state = async {
             let (done, deleted) = oneshot::channel();
-            (placement.workers).send_to_shard(shard, ShardMessage::DeleteReplica(done));
+            placement
+                .workers
+                .send_to_shard(shard, ShardMessage::DeleteReplica(done));
             placement.workers.send_to_shard(shard, ShardMessage::Closed);
             deleted.await.unwrap_or(Err(StorageError::Closed))
         };

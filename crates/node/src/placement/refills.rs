@@ -85,7 +85,8 @@ impl PlacementView {
         let position = load_replica(&self.workers, shard).await;
         let position = position.map_err(io::Error::other)?;
         let discarded =
-            (self.shards).discard_damaged_tail(shard, position.as_deref(), missing, successor);
+            self.shards
+                .discard_damaged_tail(shard, position.as_deref(), missing, successor);
         if let Some(index) = discarded.await? {
             tracing::warn!(
                 shard = shard.0,
@@ -108,11 +109,16 @@ impl PlacementView {
         };
         let delete_state = async {
             let (done, deleted) = oneshot::channel();
-            (self.workers).send_to_shard(shard, ShardMessage::DeleteReplica(done));
+            self.workers
+                .send_to_shard(shard, ShardMessage::DeleteReplica(done));
             self.workers.send_to_shard(shard, ShardMessage::Closed);
             deleted.await.unwrap_or(Err(StorageError::Closed))
         };
-        if (self.shards.discard_replica(shard, leader, delete_state)).await? {
+        if self
+            .shards
+            .discard_replica(shard, leader, delete_state)
+            .await?
+        {
             self.inbox.open_failures.clear(shard);
             tracing::warn!(
                 shard = shard.0,
@@ -135,7 +141,9 @@ impl PlacementView {
             return Ok(());
         }
         // Check first, or clients would be disconnected for every replay that fails.
-        let checked = (self.workers).replay_without(shard, missing.clone(), ReplayMode::Check);
+        let checked = self
+            .workers
+            .replay_without(shard, missing.clone(), ReplayMode::Check);
         checked.await?;
         let request = AdminRequest::EndSessions { shard: shard.0 };
         let until = Instant::now() + RESPONSE_TIMEOUT;
@@ -144,7 +152,9 @@ impl PlacementView {
         if let Some(node) = ended.unresponsive.first() {
             return Err(io::Error::other(format!("node {node} does not respond")));
         }
-        let stored = (self.workers).replay_without(shard, missing, ReplayMode::Store);
+        let stored = self
+            .workers
+            .replay_without(shard, missing, ReplayMode::Store);
         stored.await?;
         // Otherwise a repeated request would close the sessions again.
         self.inbox.open_failures.clear(shard);

@@ -43,7 +43,9 @@ impl SteadyState {
     pub(super) async fn changed(&self, placement: &PlacementView) {
         let schedule = &placement.cluster.local.schedule;
         loop {
-            (schedule.sleep_aligned(HeartbeatSchedule::CHECK_INTERVAL)).await;
+            schedule
+                .sleep_aligned(HeartbeatSchedule::CHECK_INTERVAL)
+                .await;
             if Self::observe(placement).as_ref() != Some(self) {
                 return;
             }

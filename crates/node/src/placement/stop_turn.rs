@@ -123,14 +123,21 @@ fn decide(me: NodeId, voters: &[NodeId], survey: &ShardSurvey) -> Result<(), Sto
     if survey.are_all_stopping {
         return Ok(());
     }
-    let others = (voters.iter()).filter(|voter| **voter != me && survey.is_dependable(**voter));
+    let others = voters
+        .iter()
+        .filter(|voter| **voter != me && survey.is_dependable(**voter));
     if voters.len() >= REDUNDANT_VOTERS_MIN
         && voters.contains(&me)
         && others.count() <= voters.len() / 2
     {
         return Err(StopRefusal::Metadata);
     }
-    match (survey.shards.iter().filter(|shard| delays_stop(shard, me))).count() {
+    match survey
+        .shards
+        .iter()
+        .filter(|shard| delays_stop(shard, me))
+        .count()
+    {
         0 => Ok(()),
         shards => Err(StopRefusal::Shards(shards)),
     }

@@ -280,7 +280,10 @@ impl Publisher {
         for index in 0..self.outgoing.len() {
             if let BatchTarget::Shard(shard) = self.outgoing[index].target
                 && let Some(to) = self.to_shards.get(&shard)
-                && (to.in_flight.last_key_value()).is_some_and(|(_, last)| !last.batch.is_urgent())
+                && to
+                    .in_flight
+                    .last_key_value()
+                    .is_some_and(|(_, last)| !last.batch.is_urgent())
             {
                 let number = self.seal(index, shard);
                 self.send_batch(shard, number);
@@ -519,7 +522,8 @@ impl Publisher {
 
     /// Returns whether a flushed settlement from [`Self::settle_get`] awaits its outcome.
     pub(crate) fn has_uncommitted_gets(&self) -> bool {
-        (self.to_shards.values())
+        self.to_shards
+            .values()
             .any(|to| !to.is_abandoned && to.in_flight.contains_key(&to.last_get))
     }
 
@@ -552,6 +556,8 @@ impl Publisher {
 
     /// Returns whether any batch for a shard still awaits its outcome.
     pub(crate) fn has_in_flight(&self, shard: ShardId) -> bool {
-        (self.to_shards.get(&shard)).is_some_and(|to| !to.in_flight.is_empty())
+        self.to_shards
+            .get(&shard)
+            .is_some_and(|to| !to.in_flight.is_empty())
     }
 }

@@ -37,7 +37,10 @@ impl Histories {
 
     /// Returns whether a write to the history queue has no outcome yet.
     pub(crate) fn is_writing(&self, history: QueueId) -> bool {
-        (self.writes.lock().get(&history)).is_some_and(|write| write.strong_count() > 0)
+        self.writes
+            .lock()
+            .get(&history)
+            .is_some_and(|write| write.strong_count() > 0)
     }
 
     /// Forgets the history queues that have no write in flight.

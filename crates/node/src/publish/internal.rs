@@ -221,7 +221,10 @@ impl<T> PublisherTask<T> {
 
     fn refuse_waiting(&mut self) {
         self.unroutable_since = None;
-        let refused = (self.held.drain(..).chain(self.waiting.drain(..)))
+        let refused = self
+            .held
+            .drain(..)
+            .chain(self.waiting.drain(..))
             .map(|p| (p.tag, PublishResult::Refused));
         self.results.extend(refused);
     }

@@ -102,7 +102,8 @@ impl Publisher {
         }
         // Only a dead letter can return.
         let may_be_returning = publishing_user.principal.is_link()
-            && (properties.headers)
+            && properties
+                .headers
                 .filter(|headers| headers.get("x-death").is_some())
                 .is_some_and(|headers| hops.iter().any(|hop| self.has_key_for(hop, headers)));
         self.settle_before_keyed_publish(&hops, properties.headers.unwrap_or_default());
@@ -195,7 +196,8 @@ impl Publisher {
             let table = self.handles.cluster.metadata().table().read();
             hops.iter().copied().partition(|hop| {
                 let queue = table.queue_by_id(hop.queue);
-                (headers.zip(queue))
+                headers
+                    .zip(queue)
                     .is_some_and(|(headers, queue)| names_queue(headers, queue.name))
             })
         };

@@ -195,7 +195,9 @@ async fn refusal_names_its_queue_unless_that_was_deleted() {
         PublishOutcome::QueueDeleted,
     ]
     .into_iter();
-    (session.publisher).report_outcomes(|_, outcome| assert_eq!(Some(outcome), expected.next()));
+    session
+        .publisher
+        .report_outcomes(|_, outcome| assert_eq!(Some(outcome), expected.next()));
     assert_eq!(expected.next(), None);
 }
 

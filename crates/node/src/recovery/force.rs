@@ -54,10 +54,9 @@ impl StoredCluster {
         for (shard, position) in positions {
             make_sole_voter(storage, shard, position.as_deref(), founder.node).await?;
         }
-        (self
-            .metadata
-            .found_successor(storage, founder, random, now_ms))
-        .await?;
+        self.metadata
+            .found_successor(storage, founder, random, now_ms)
+            .await?;
         fence::store(storage, None, None).map_err(io::Error::other)
     }
 
@@ -65,7 +64,11 @@ impl StoredCluster {
         let (node, survivor) = &self.survivors[0];
         let stored = load_number(&*survivor.storage, "incarnation")?.unwrap_or(0);
         // The table has a later incarnation if this node's data is an older copy.
-        let recorded = (self.table().read().node(*node)).map_or(0, |record| record.incarnation.0);
+        let recorded = self
+            .table()
+            .read()
+            .node(*node)
+            .map_or(0, |record| record.incarnation.0);
         Ok(NodeUp {
             node: *node,
             name: survivor.name.clone(),

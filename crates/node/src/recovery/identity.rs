@@ -255,7 +255,7 @@ impl Party<'_> {
 
     pub(crate) fn peer_histories(&self) -> PeerHistories {
         let parse = |list: &HistoryList| {
-            (list.iter())
+            list.iter()
                 .map(|(node, runs)| (NodeId(*node), DataHistory(runs.clone())))
                 .collect()
         };

@@ -92,8 +92,7 @@ pub(crate) async fn repair_logs(admin: Arc<Admin>, action: Arc<OnceLock<Recovery
             repairer.run_round().await;
         }
         let next = metadata.applied_index().map_or(0, |applied| applied + 1);
-        if metadata.is_suspended() && (metadata.damaged_entries().iter()).all(|run| run.end <= next)
-        {
+        if metadata.is_suspended() && metadata.damaged_entries().iter().all(|run| run.end <= next) {
             tracing::warn!("metadata log is readable again; restarting to apply it");
             return repairer.restart();
         }
@@ -122,8 +121,12 @@ impl LogRepairer {
     async fn run_round(&mut self) {
         let admin = self.admin.clone();
         let (cluster, metadata) = (&admin.cluster, admin.cluster.metadata());
-        let mut groups: Vec<Group> =
-            (admin.shards.with_damaged_log().into_iter().map(Some)).collect();
+        let mut groups: Vec<Group> = admin
+            .shards
+            .with_damaged_log()
+            .into_iter()
+            .map(Some)
+            .collect();
         groups.extend((!metadata.damaged_entries().is_empty()).then_some(None));
         self.damaged.retain(|group, _| groups.contains(group));
         for group in groups
@@ -164,7 +167,10 @@ impl LogRepairer {
     async fn follow_up(&mut self, group: Group, mut outcome: RepairOutcome) -> io::Result<()> {
         let (shard, entries) = (group.map(|shard| shard.0), outcome.repaired);
         if entries > 0 {
-            (self.admin.integrity.repaired_log_entries).fetch_add(entries, Ordering::Relaxed);
+            self.admin
+                .integrity
+                .repaired_log_entries
+                .fetch_add(entries, Ordering::Relaxed);
             tracing::info!(shard, entries, "repaired damaged Raft log entries");
         }
         let is_conclusive = !outcome.is_inconclusive && self.are_replicas_linked(group);
@@ -211,7 +217,10 @@ impl LogRepairer {
                     cause,
                     waited,
                 };
-                (self.admin.placement.inbox).request_refill(shard, Refill::LostEntries(missing));
+                self.admin
+                    .placement
+                    .inbox
+                    .request_refill(shard, Refill::LostEntries(missing));
                 Ok(())
             }
             Some(shard) => {
@@ -239,7 +248,9 @@ impl LogRepairer {
         let (linked, is_current) = (cluster.linked_peers(), cluster.metadata().may_route());
         let table = cluster.metadata().table().read();
         let nodes: Vec<NodeId> = match group {
-            Some(shard) => (table.placement(shard)).map_or_else(Vec::new, |p| p.replicas.clone()),
+            Some(shard) => table
+                .placement(shard)
+                .map_or_else(Vec::new, |p| p.replicas.clone()),
             None => table.nodes().map(|node| node.id).collect(),
         };
         let is_linked = |node: &NodeId| *node == cluster.id() || linked.contains(node);
@@ -256,7 +267,9 @@ impl LogRepairer {
         let status = self.admin.shards.status(shard);
         let applied = status.as_ref().and_then(|status| status.applied);
         if let Some(index) = last_applied(&missing, applied) {
-            (self.admin.workers).report_damage(shard, DamagedSource::Entry(index));
+            self.admin
+                .workers
+                .report_damage(shard, DamagedSource::Entry(index));
         }
         let me = self.admin.cluster.id();
         let blocks_others =

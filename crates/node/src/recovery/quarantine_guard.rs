@@ -63,7 +63,12 @@ impl Admin {
         self.integrity
             .is_quarantining
             .store(false, Ordering::SeqCst);
-        let backoff = (self.cluster.local.random.lock()).random_range(Duration::ZERO..BACKOFF_MAX);
+        let backoff = self
+            .cluster
+            .local
+            .random
+            .lock()
+            .random_range(Duration::ZERO..BACKOFF_MAX);
         tokio::time::sleep(backoff).await;
         false
     }

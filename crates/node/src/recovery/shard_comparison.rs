@@ -136,9 +136,13 @@ impl ShardComparer {
         });
         let mut differences = admin.integrity.shard_differences.lock();
         differences.retain(|shard, found| found.is_outvoted || statuses.contains_key(shard));
-        (self.witnesses.0).retain(|shard, _| differences.contains_key(shard));
+        self.witnesses
+            .0
+            .retain(|shard, _| differences.contains_key(shard));
         self.settled.retain(|shard, index| {
-            (statuses.get(shard)).is_some_and(|status| status.applied == Some(*index))
+            statuses
+                .get(shard)
+                .is_some_and(|status| status.applied == Some(*index))
         });
         statuses.retain(|shard, _| {
             let is_outvoted = differences
@@ -203,12 +207,17 @@ impl ShardComparer {
             evidence,
             "shard replica differs from the majority; handing over all shards; will resync from the peers"
         );
-        (self.admin.cluster.metadata()).report_corruption(&StorageError::Corrupt {
-            detail: format!("the replica of shard {shard} differs from the majority: {evidence}"),
-            location: StorageLocation::State {
-                space: Space::Queue,
-            },
-        });
+        self.admin
+            .cluster
+            .metadata()
+            .report_corruption(&StorageError::Corrupt {
+                detail: format!(
+                    "the replica of shard {shard} differs from the majority: {evidence}"
+                ),
+                location: StorageLocation::State {
+                    space: Space::Queue,
+                },
+            });
     }
 
     fn describe(&self, difference: &StateDifference) -> String {

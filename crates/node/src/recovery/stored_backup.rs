@@ -15,7 +15,10 @@ impl StoredCluster {
     pub fn backup_header(&self, cluster: String, created_ms: u64) -> io::Result<BackupHeader> {
         let table = self.table().read();
         let plan = BackupPlan::new(&table, &BackupScope::Cluster).map_err(io::Error::other)?;
-        let deleted = (self.replicas.iter().flatten())
+        let deleted = self
+            .replicas
+            .iter()
+            .flatten()
             .flat_map(|(_, replica)| replica.queues_with_dead_letters())
             .filter(|id| table.queue_by_id(*id).is_none());
         Ok(BackupHeader {
@@ -39,7 +42,9 @@ impl StoredCluster {
         let mut unreadable = 0;
         for (shard, queues) in plan.map_err(io::Error::other)?.shards {
             let Some(Some((_, replica))) = self.replicas.get(usize::from(shard.0)) else {
-                (queues.into_iter()).try_for_each(|queue| sink(queue_frame(queue, None)))?;
+                queues
+                    .into_iter()
+                    .try_for_each(|queue| sink(queue_frame(queue, None)))?;
                 continue;
             };
             let reader = BackupReader::salvaging(replica.copy_for_backup(), queues);

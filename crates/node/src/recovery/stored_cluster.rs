@@ -170,7 +170,9 @@ impl StoredCluster {
         let stored = replica.flat_map(|(_, replica)| replica.messages(queue.queue.id));
         let stored = stored.map(|message| {
             let mut message = message?;
-            message.due_ms = (message.due_ms).map(|at| shifted(at, self.clock_steps.total_ms()));
+            message.due_ms = message
+                .due_ms
+                .map(|at| shifted(at, self.clock_steps.total_ms()));
             Ok(message)
         });
         stored.flat_map(|message| match message {
@@ -236,7 +238,9 @@ impl StoredCluster {
 
     fn queues_of(&self, shard: ShardId, replica: Option<&StoredShard>) -> Vec<QueueReport> {
         let (table, location) = (self.table().read(), QueueLocation::Shard(shard));
-        let views = (table.queues_at(location)).filter_map(|id| table.queue_by_id(id));
+        let views = table
+            .queues_at(location)
+            .filter_map(|id| table.queue_by_id(id));
         // Exclusive queues ended with their connections. An exchange's history has no name under
         // which it could be reported or imported.
         let queues = views.filter(|view| view.exclusive.is_none() && !table.is_history(view.id));

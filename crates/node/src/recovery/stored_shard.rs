@@ -122,7 +122,9 @@ impl StoredShard {
     }
 
     pub(super) fn queues_with_dead_letters(&self) -> impl Iterator<Item = QueueId> {
-        (self.replica.state.queues())
+        self.replica
+            .state
+            .queues()
             .filter_map(|(id, index)| index.has_pending_dead_letters().then_some(id))
     }
 

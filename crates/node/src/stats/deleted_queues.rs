@@ -43,7 +43,10 @@ impl DeletedQueueStats {
 
     pub(crate) fn stuck(&self) -> Vec<StuckDeadLetters> {
         let workers = self.workers.lock();
-        (workers.values().flat_map(|(_, stuck)| stuck.clone())).collect()
+        workers
+            .values()
+            .flat_map(|(_, stuck)| stuck.clone())
+            .collect()
     }
 
     pub(crate) fn set(&self, worker: u8, pending: u64, stuck: Vec<StuckDeadLetters>) {

@@ -84,7 +84,8 @@ impl QueueStats {
     pub fn messages(&self) -> MessageStats {
         let over = Duration::from_millis(self.0.over_ms);
         let named = |flow: &Flow| flow.named().chain([("deliver_get", flow.deliver_get())]);
-        (named(&self.0.total).zip(named(&self.0.recent)))
+        named(&self.0.total)
+            .zip(named(&self.0.recent))
             .filter(|((_, total), _)| *total > 0)
             .map(|((name, total), (_, recent))| {
                 (name.to_owned(), count_and_rate(total, recent, over))

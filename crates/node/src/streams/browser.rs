@@ -96,7 +96,9 @@ impl StreamBrowser {
     /// Removes the batch's first message, and returns it unless it is unreadable.
     fn take_message(&mut self) -> Option<StreamMessage> {
         let (timestamp_ms, mut converted) = (self.batch.timestamp_ms(), Vec::new());
-        let first = (self.batch).peek(self.offsets.start, &mut self.converter, &mut converted);
+        let first = self
+            .batch
+            .peek(self.offsets.start, &mut self.converter, &mut converted);
         let copy = first.and_then(|(offset, peeked)| {
             self.offsets.start = offset + 1;
             Some(StreamMessage {
@@ -114,7 +116,10 @@ impl StreamBrowser {
 impl Drop for StreamBrowser {
     fn drop(&mut self) {
         let reader = self.reader;
-        drop((self.session).request(self.stream, StreamRequest::Detach { reader }));
+        drop(
+            self.session
+                .request(self.stream, StreamRequest::Detach { reader }),
+        );
     }
 }
 

@@ -111,7 +111,9 @@ impl SharedChunks {
         let key = read.key()?;
         let mut streams = self.streams.lock();
         let batches = &mut streams.get_mut(&key.queue)?.batches;
-        let at = (batches.iter()).rposition(|batch| batch.key == (version, key))?;
+        let at = batches
+            .iter()
+            .rposition(|batch| batch.key == (version, key))?;
         let batch = &mut batches[at];
         let Some(chunks) = batch.chunks.get().cloned() else {
             batches.remove(at);
@@ -129,7 +131,10 @@ impl SharedChunks {
         };
         let unused = 2 * self.batch_bytes_max().saturating_sub(requested);
         let mut streams = self.streams.lock();
-        let Some(stream) = (streams.get_mut(&key.queue)).filter(|stream| stream.readers > 1) else {
+        let Some(stream) = streams
+            .get_mut(&key.queue)
+            .filter(|stream| stream.readers > 1)
+        else {
             return;
         };
         let bytes_max = unused.saturating_mul(stream.readers) + requested;

@@ -188,11 +188,17 @@ impl BatchMessages {
             return Some((entry.offset, converter.convert(encoded.data, record)));
         }
         let offset = from.max(entry.offset);
-        if (self.window.take_if(|window| window.first().is_none())).is_some() {
+        if self
+            .window
+            .take_if(|window| window.first().is_none())
+            .is_some()
+        {
             converter.window_bytes = converter.window_bytes.saturating_mul(WINDOW_FACTOR);
         }
         let skipped = (offset - entry.offset) as usize;
-        let window = (self.window).get_or_insert_with(|| converter.unpack(&encoded, skipped));
+        let window = self
+            .window
+            .get_or_insert_with(|| converter.unpack(&encoded, skipped));
         let first = window.first();
         Some((offset, first.and_then(|m| converter.convert(m, record))))
     }

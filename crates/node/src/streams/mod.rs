@@ -76,8 +76,9 @@ impl Streams {
     pub fn find(&self, vhost: &str, name: &str) -> Result<QueueRef, StreamError> {
         let table = self.handles.cluster.metadata().table().read();
         let view = table.queue(vhost, name).filter(|view| view.kind == STREAM);
-        let (id, location) =
-            (view.map(|view| (view.id, view.place))).ok_or(StreamError::NotFound)?;
+        let (id, location) = view
+            .map(|view| (view.id, view.place))
+            .ok_or(StreamError::NotFound)?;
         Ok(QueueRef { id, location })
     }
 

@@ -56,7 +56,9 @@ impl StreamAppend {
 
     pub(super) fn records(&self) -> impl Iterator<Item = &[u8]> {
         let starts = [0].into_iter().chain(self.ends.iter().copied());
-        (starts.zip(&self.ends)).map(|(start, end)| &self.block[start..*end])
+        starts
+            .zip(&self.ends)
+            .map(|(start, end)| &self.block[start..*end])
     }
 }
 
@@ -186,7 +188,13 @@ impl StreamSession {
         mut start: StreamStart,
     ) -> impl Future<Output = Result<u64, StreamError>> + Send + use<> {
         if let StreamStart::Timestamp(time_ms) = &mut start {
-            *time_ms = (self.streams.handles.cluster.clock.steps()).first_queue_time_at(*time_ms);
+            *time_ms = self
+                .streams
+                .handles
+                .cluster
+                .clock
+                .steps()
+                .first_queue_time_at(*time_ms);
         }
         let request = StreamRequest::Query(StreamQuery::Resolve(start));
         let offset = number(self.request(stream, request));

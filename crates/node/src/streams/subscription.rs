@@ -108,7 +108,11 @@ impl StreamSubscription {
             progress.clone(),
         ));
         let attached = session.request(stream, progress.attach_request());
-        (session.streams.chunks.readers).fetch_add(1, Ordering::Relaxed);
+        session
+            .streams
+            .chunks
+            .readers
+            .fetch_add(1, Ordering::Relaxed);
         // Build the value first, so that a failure or a cancellation detaches the reader.
         let subscription = Self {
             deletion: session.streams.watch(stream.id),
@@ -257,7 +261,9 @@ impl StreamSubscription {
     /// Ends the subscription, and waits briefly until the leader no longer counts it.
     pub async fn close(self) {
         let reader = self.progress.reader;
-        let detached = (self.session).request(self.stream, StreamRequest::Detach { reader });
+        let detached = self
+            .session
+            .request(self.stream, StreamRequest::Detach { reader });
         // A leader that does not respond has failed, and its successor does not know the reader.
         let _ = detached.await;
     }
@@ -271,6 +277,9 @@ impl Drop for StreamSubscription {
             chunks.remove_reader(self.stream.id);
         }
         let reader = self.progress.reader;
-        drop((self.session).request(self.stream, StreamRequest::Detach { reader }));
+        drop(
+            self.session
+                .request(self.stream, StreamRequest::Detach { reader }),
+        );
     }
 }

@@ -66,7 +66,9 @@ pub fn partitions<'a>(table: &'a Table, vhost: &str, name: &str) -> Option<Vec<Q
         let Destination::Queue(queue) = &binding.destination else {
             return None;
         };
-        let stream = (table.queue(vhost, queue)).filter(|view| view.kind == STREAM)?;
+        let stream = table
+            .queue(vhost, queue)
+            .filter(|view| view.kind == STREAM)?;
         let order = FieldTable::parse(binding.arguments)
             .ok()?
             .get(PARTITION_ORDER);
@@ -209,7 +211,9 @@ pub(crate) fn stream_declaration(
         session: cluster.local.own_session(),
         location: QueueLocation::Shard(ShardId(0)),
     };
-    declare.location = (cluster.locate_new_queue(table, &declare)).unwrap_or(declare.location);
+    declare.location = cluster
+        .locate_new_queue(table, &declare)
+        .unwrap_or(declare.location);
     Ok(declare)
 }
 

@@ -115,7 +115,12 @@ pub(super) fn spawn(streams: Arc<Streams>, owner: Option<SessionId>) -> StreamSe
         progressed: BTreeSet::new(),
         tick_at: None,
     };
-    (streams.handles.cluster.local.runtime).spawn_boxed(task.run(receiver, inbox));
+    streams
+        .handles
+        .cluster
+        .local
+        .runtime
+        .spawn_boxed(task.run(receiver, inbox));
     StreamSession {
         streams,
         id,
@@ -184,7 +189,10 @@ impl SessionTask {
             transferred: self.appended_bytes,
         };
         let is_scarce = self.streams.handles.alarms.memory.is_scarce();
-        if (self.spare_review).should_release(Instant::now(), spare, is_scarce) {
+        if self
+            .spare_review
+            .should_release(Instant::now(), spare, is_scarce)
+        {
             self.publisher.release_spare_memory();
         }
     }
@@ -198,7 +206,8 @@ impl SessionTask {
                 let first = self.next_sequence;
                 self.next_sequence += entries.len() as u64;
                 self.appended_bytes += entries.bytes() as u64;
-                (self.publisher).append_records(stream, entries.records(), entries.bytes(), first);
+                self.publisher
+                    .append_records(stream, entries.records(), entries.bytes(), first);
                 let append = PendingAppend {
                     remaining: entries.len(),
                     refused: Vec::new(),
@@ -240,7 +249,10 @@ impl SessionTask {
             InboxMessage::ShardRecovered(shard) if self.has_used(shard) => {
                 if let Some(owner) = self.owner {
                     let close = InboxMessage::Close(RECOVERED_REASON.into());
-                    (self.streams.handles.messenger).notify_local_session(owner, close);
+                    self.streams
+                        .handles
+                        .messenger
+                        .notify_local_session(owner, close);
                 }
                 return ControlFlow::Break(());
             }
@@ -305,7 +317,8 @@ impl SessionTask {
     /// Reports a reader's final progress and drops its requests. Returns false if it is unknown.
     fn remove_reader(&mut self, reader: u32) -> bool {
         self.attach(reader);
-        (self.requests).retain(|_, pending| pending.request.reader() != Some(reader));
+        self.requests
+            .retain(|_, pending| pending.request.reader() != Some(reader));
         self.readers.remove(&reader).is_some()
     }
 
@@ -351,7 +364,9 @@ impl SessionTask {
             let Some((&first, append)) = self.appends.range_mut(..=sequence).next_back() else {
                 continue;
             };
-            (append.refused).extend((!is_accepted).then_some((sequence - first) as u32));
+            append
+                .refused
+                .extend((!is_accepted).then_some((sequence - first) as u32));
             append.remaining -= 1;
             if append.remaining == 0
                 && let Some(mut append) = self.appends.remove(&first)
@@ -400,13 +415,18 @@ impl SessionTask {
         for reader in std::mem::take(&mut self.progressed) {
             self.attach(reader);
         }
-        if (self.requests.values()).any(|pending| pending.deadline.is_some()) {
+        if self
+            .requests
+            .values()
+            .any(|pending| pending.deadline.is_some())
+        {
             self.schedule_tick();
         }
     }
 
     fn schedule_tick(&mut self) {
-        (self.tick_at).get_or_insert_with(|| Instant::now() + TICK_INTERVAL);
+        self.tick_at
+            .get_or_insert_with(|| Instant::now() + TICK_INTERVAL);
     }
 
     /// Sends a shard's unsent requests in order, until its leader is unreachable.

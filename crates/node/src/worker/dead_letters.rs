@@ -228,7 +228,7 @@ impl DeadLetterForwarder {
             publisher: InternalPublisher::start(handles.publish.clone(), move |results| {
                 drop(report.send(results))
             }),
-            route: (handles.cluster).new_route(handles.cluster.clock.now_ms()),
+            route: handles.cluster.new_route(handles.cluster.clock.now_ms()),
             handles,
             source: group,
             unrouted: VecDeque::new(),
@@ -287,7 +287,9 @@ impl ForwarderTask {
         self.unrouted.retain(|batch| batch.queue != queue);
         self.letters.retain(|_, letter| letter.queue != queue);
         for backlog in self.backlogs.values_mut() {
-            (backlog.unsent).retain(|number| self.letters.contains_key(number));
+            backlog
+                .unsent
+                .retain(|number| self.letters.contains_key(number));
         }
     }
 

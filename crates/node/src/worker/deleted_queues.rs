@@ -15,7 +15,11 @@ const NAMED_QUEUES_MAX: usize = 8;
 
 impl Worker {
     pub(super) fn report_deleted_queues(&mut self) {
-        let queues = || (self.leaders.values()).flat_map(|active| active.leader.deleted_queues());
+        let queues = || {
+            self.leaders
+                .values()
+                .flat_map(|active| active.leader.deleted_queues())
+        };
         let (now, has_any) = (self.now.monotonic, queues().next().is_some());
         let is_due = |at| !has_any || now >= at + REPORT_INTERVAL;
         if !self.deleted_queues_reported_at.map_or(has_any, is_due) {
@@ -37,11 +41,17 @@ impl Worker {
             })
         });
         let pending = queues().map(|(_, messages, _)| messages).sum();
-        (self.handles.counters.deleted_queues).set(self.index, pending, stuck.collect());
+        self.handles
+            .counters
+            .deleted_queues
+            .set(self.index, pending, stuck.collect());
     }
 
     pub(super) fn handle_lost_dead_letters(&self, group: QueueGroup, lost: &LostDeadLetters) {
-        (self.handles.counters.deleted_queues).count_lost(lost.messages);
+        self.handles
+            .counters
+            .deleted_queues
+            .count_lost(lost.messages);
         tracing::warn!(
             vhost = &*lost.source.vhost,
             queue = &*lost.source.queue,

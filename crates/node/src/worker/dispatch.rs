@@ -66,7 +66,8 @@ impl WorkerInboxes {
         let indexes = self.indexes_of_slot(slot);
         // Keep no reference here, so that a worker holds the last one.
         let copies = std::iter::repeat_n(Arc::new(SharedMessage { session, kind }), indexes.len());
-        (indexes.zip(copies))
+        indexes
+            .zip(copies)
             .try_for_each(|(index, copy)| self.send(index, WorkerMessage::Shared(copy)))
     }
 }

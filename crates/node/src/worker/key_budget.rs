@@ -37,7 +37,9 @@ pub(crate) async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
             return;
         }
         let (sender, mut reports) = mpsc::unbounded_channel();
-        (handles.workers).broadcast(|| WorkerMessage::KeySizes(sender.clone()));
+        handles
+            .workers
+            .broadcast(|| WorkerMessage::KeySizes(sender.clone()));
         drop(sender);
         let mut sizes = Vec::new();
         while let Ok(Some(report)) = timeout(REPORT_TIMEOUT, reports.recv()).await {
@@ -46,7 +48,9 @@ pub(crate) async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
         let (keys, budget) = (&handles.counters.keys, memory.limit(Pool::Keys));
         let (limit, evicted) = (queue_limit(sizes, budget), keys.evicted());
         if let Some(bytes_max) = limit {
-            (handles.workers).broadcast(|| WorkerMessage::LimitKeys(bytes_max));
+            handles
+                .workers
+                .broadcast(|| WorkerMessage::LimitKeys(bytes_max));
         }
         sleep(EVICTION_INTERVAL).await;
         // An excess that this node cannot evict must not keep its workers busy. Growth ends the wait.
@@ -105,7 +109,9 @@ impl Worker {
     /// The replica of a shard that this worker leads counts as a second copy of the leader's keys.
     /// It lags behind, so its own size would cause another eviction for the same excess.
     pub(super) fn report_keys(&mut self) {
-        let led = (self.leaders.iter())
+        let led = self
+            .leaders
+            .iter()
             .map(|(group, active)| group.key_copies() * active.leader.key_bytes());
         let bytes = led.chain(self.followed().map(ShardState::key_bytes)).sum();
         self.memory.keys.set(bytes);
@@ -117,7 +123,10 @@ impl Worker {
     /// Returns the memory of the keys of each queue that has any.
     pub(super) fn key_sizes(&self) -> Vec<u64> {
         let led = self.leaders.iter().flat_map(|(group, active)| {
-            (active.leader.key_sizes()).map(|(_, bytes)| group.key_copies() * bytes)
+            active
+                .leader
+                .key_sizes()
+                .map(|(_, bytes)| group.key_copies() * bytes)
         });
         let followed = self.followed().flat_map(ShardState::queues);
         let followed = followed.map(|(_, index)| index.key_bytes());

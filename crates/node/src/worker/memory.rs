@@ -144,7 +144,9 @@ impl Worker {
         let (limits, level) = (self.handles.cluster.settings().logs, self.now.level);
         let is_scarce = self.handles.alarms.memory.is_scarce();
         let planned = self.replicas.iter_mut().filter_map(|(shard, replica)| {
-            (replica.review_indexes(limits, level, is_scarce)).then_some(*shard)
+            replica
+                .review_indexes(limits, level, is_scarce)
+                .then_some(*shard)
         });
         for shard in planned.collect::<Vec<_>>() {
             self.execute_plan(shard);

@@ -59,7 +59,10 @@ impl Worker {
     /// Continues one running pass, preferably a takeover. Returns whether any is left.
     pub(super) fn continue_reconciling(&mut self) -> bool {
         let next = |worker: &Self| {
-            let states = (worker.leaders.iter()).map(|(group, a)| (*group, &a.reconciliation));
+            let states = worker
+                .leaders
+                .iter()
+                .map(|(group, a)| (*group, &a.reconciliation));
             let running = states.filter(|(_, state)| state.cursor.is_some());
             Some(running.min_by_key(|(_, state)| !state.is_taking_over)?.0)
         };
@@ -74,7 +77,10 @@ impl Worker {
     pub(super) fn report_takeovers(&self) {
         let mut leaders = self.leaders.values();
         let is_opening = leaders.any(|active| active.reconciliation.is_taking_over);
-        (self.handles.cluster.local).set_opening_queues(self.index.into(), is_opening);
+        self.handles
+            .cluster
+            .local
+            .set_opening_queues(self.index.into(), is_opening);
     }
 
     fn reconcile_slice(&mut self, group: QueueGroup) {
@@ -108,7 +114,9 @@ impl Worker {
             ids.truncate(QUEUES_PER_SLICE);
             let table = metadata.table().read();
             let (present, missing): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| {
-                (table.queue_by_id(*id)).is_some_and(|queue| queue.place == location)
+                table
+                    .queue_by_id(*id)
+                    .is_some_and(|queue| queue.place == location)
                     && handles.workers.index_at(*id, location) == worker
             });
             let index = table.index();

@@ -112,7 +112,7 @@ impl Worker {
             if scan.unvisited.len() > 0 {
                 pending.current = Some(scan);
             } else {
-                scan.report.has_quorum = (scan.group.shard()).is_none_or(|s| self.has_quorum(s));
+                scan.report.has_quorum = scan.group.shard().is_none_or(|s| self.has_quorum(s));
                 pending.complete.push(scan.report);
             }
         }
@@ -159,6 +159,8 @@ impl Worker {
     }
 
     fn has_quorum(&self, shard: ShardId) -> bool {
-        (self.handles.shards).has_leader_lease(shard, Timing::REPLICA_SILENCE)
+        self.handles
+            .shards
+            .has_leader_lease(shard, Timing::REPLICA_SILENCE)
     }
 }

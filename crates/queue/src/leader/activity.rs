@@ -100,7 +100,8 @@ impl QueueLeader {
         let Some(closed) = self.closed.remove(&id) else {
             return false;
         };
-        (self.idle_totals).remove(id, &closed.definition, &closed.stats());
+        self.idle_totals
+            .remove(id, &closed.definition, &closed.stats());
         let mut served = closed.reopen(step.now.monotonic, self.suspended_ms(step.now.wall_ms));
         served.queue.set_cache_limit(self.cache_limit);
         self.queues.insert(id, Box::new(served));
@@ -109,7 +110,7 @@ impl QueueLeader {
 
     /// Returns the active queues, each once.
     pub(super) fn active_queues(&self) -> impl Iterator<Item = QueueId> {
-        let is_new = |id: &&QueueId| (self.queues.get(id)).is_some_and(|s| s.review_at.is_none());
+        let is_new = |id: &&QueueId| self.queues.get(id).is_some_and(|s| s.review_at.is_none());
         let scheduled = self.schedule.reviews.iter().map(|(_, id)| id);
         scheduled.chain(self.dirty.iter().filter(is_new)).copied()
     }

@@ -85,7 +85,9 @@ fn items_to_log<'a>(items: &'a [PublishItem], omitted: &[u32]) -> Cow<'a, [Publi
     if omitted.is_empty() && items.is_sorted_by_key(|item| item.queue) {
         return items.into();
     }
-    let kept = ((0..).zip(items)).filter(|(n, _)| omitted.binary_search(n).is_err());
+    let kept = (0..)
+        .zip(items)
+        .filter(|(n, _)| omitted.binary_search(n).is_err());
     let mut kept: Vec<PublishItem> = kept.map(|(_, item)| *item).collect();
     kept.sort_by_key(|item| item.queue);
     kept.into()
@@ -101,7 +103,12 @@ impl QueueLeader {
     /// Adds a batch to its unreplicated queues, and returns the refused items.
     pub(super) fn enqueue(&mut self, batch: &PublishBatch, step: &mut StepContext<'_>) -> Vec<u32> {
         let (mut refused, mut receivers) = (Vec::new(), Vec::new());
-        preload((batch.items.iter()).map(|item| (&batch.block[..], item.offset)));
+        preload(
+            batch
+                .items
+                .iter()
+                .map(|item| (&batch.block[..], item.offset)),
+        );
         for (id, run) in runs(&batch.items) {
             if !self.open(id, step) {
                 refused.extend(run.map(|(n, _)| n));
@@ -202,7 +209,10 @@ impl QueueLeader {
 
     /// Whether this leader has admitted a session's batch. It may instead be waiting, or have been lost.
     pub(super) fn has_accepted(&self, session: SessionId, number: u64) -> bool {
-        let last = (self.term.as_ref()).and_then(|term| term.intake.accepted.get(&session));
+        let last = self
+            .term
+            .as_ref()
+            .and_then(|term| term.intake.accepted.get(&session));
         last.is_some_and(|(last, _)| *last >= number)
     }
 
@@ -341,7 +351,9 @@ impl QueueLeader {
             entry.refused(session, &RefusedItems::new(number, &admitted.refused));
         }
         let logged = items_to_log(&batch.items, &admitted.omitted);
-        let items = (logged.iter()).map(|item| (item.queue, item.offset, item.len));
+        let items = logged
+            .iter()
+            .map(|item| (item.queue, item.offset, item.len));
         entry.shared_batch(session, number, items, &batch.block);
         for (queue, change) in admitted.state_changes {
             term.proposals.add_change(

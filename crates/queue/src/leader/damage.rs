@@ -16,7 +16,11 @@ impl QueueLeader {
     /// Retries the reads that have failed, because their messages may have been repaired.
     pub fn retry_failed_reads(&mut self, step: &mut StepContext<'_>) {
         for id in self.open_queues() {
-            if (self.queues.get_mut(&id)).is_some_and(|served| served.queue.forget_unreadable()) {
+            if self
+                .queues
+                .get_mut(&id)
+                .is_some_and(|served| served.queue.forget_unreadable())
+            {
                 self.with_queue(id, step, |_, _| ());
             }
         }

@@ -110,7 +110,9 @@ impl QueueLeader {
         }
         for (_, request) in served.waiting.take() {
             let response = request.kind.response_for_deleted_queue();
-            (step.out.outbox).respond(request.session, request.id, response);
+            step.out
+                .outbox
+                .respond(request.session, request.id, response);
         }
         self.keep_deleted(id, served, step);
     }
@@ -198,7 +200,9 @@ impl QueueLeader {
         {
             // Send the counts now: if this node fails before the final response, no other node
             // knows them.
-            (step.out.outbox).respond(session, id, served.counts_response());
+            step.out
+                .outbox
+                .respond(session, id, served.counts_response());
             DeletionReason::Requested {
                 user,
                 peer,
@@ -238,7 +242,9 @@ impl QueueLeader {
             && !self.absent_consumers.may_use(id)
         {
             if self.can_deliver() {
-                (step.out.deletion_waiters).extend(waiter.map(|waiter| (id, waiter)));
+                step.out
+                    .deletion_waiters
+                    .extend(waiter.map(|waiter| (id, waiter)));
                 return self.propose_deletion(id, DeletionReason::Unused, None, step);
             }
             // The consumers may still be reattaching to this leader, or may have moved to a newer

@@ -11,7 +11,10 @@ impl QueueLeader {
 
     /// Returns each queue that has keys, with the memory of the leader's copy of them.
     pub fn key_sizes(&self) -> impl Iterator<Item = (QueueId, u64)> {
-        let sizes = (self.queues.iter()).map(|(id, served)| (*id, served.queue.key_bytes()));
+        let sizes = self
+            .queues
+            .iter()
+            .map(|(id, served)| (*id, served.queue.key_bytes()));
         sizes.filter(|(_, bytes)| *bytes > 0)
     }
 

@@ -161,7 +161,10 @@ impl QueueLeader {
         let open = self.queues.range(first..).map(|(id, _)| *id);
         let closed = self.closed.range(first..).map(|(id, _)| *id);
         let indexed = step.state.queue_ids_from(first);
-        let all = (open.take(count).chain(closed.take(count))).chain(indexed.take(count));
+        let all = open
+            .take(count)
+            .chain(closed.take(count))
+            .chain(indexed.take(count));
         let mut ids: Vec<QueueId> = all.collect();
         ids.sort_unstable();
         ids.dedup();
@@ -361,7 +364,10 @@ impl QueueLeader {
             candidates_deadline,
             self.schedule_deadline(now.monotonic),
         ];
-        let delays = (deadlines.into_iter().flatten()).map(|at| at.saturating_sub(now.monotonic));
+        let delays = deadlines
+            .into_iter()
+            .flatten()
+            .map(|at| at.saturating_sub(now.monotonic));
         queue_delay
             .map(Duration::from_millis)
             .into_iter()

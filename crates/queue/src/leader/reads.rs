@@ -187,7 +187,8 @@ impl QueueLeader {
             {
                 let queue = &served.queue;
                 for want in queue.wants() {
-                    (part.awaited).extend(source_of((id, index), want.positions.start));
+                    part.awaited
+                        .extend(source_of((id, index), want.positions.start));
                     cost += locate((id, index), &want, &mut part.ahead);
                 }
                 for (positions, bytes) in queue.wanted_windows() {
@@ -232,7 +233,9 @@ impl QueueLeader {
                 window.retain(|at| index.is_some_and(|i| find_near(i, at, &mut last).is_some()));
             }
             let context = &mut QueueContext::new(id, term, step).with_read_result(result);
-            taken += (served.queue).complete_read(windows, |at| failed(at).is_some(), context);
+            taken += served
+                .queue
+                .complete_read(windows, |at| failed(at).is_some(), context);
             // Mark the queue dirty so that its next tick resumes the work. A deleted queue resumes
             // now.
             self.with_queue(id, step, |_, _| ());

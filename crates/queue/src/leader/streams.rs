@@ -79,7 +79,9 @@ impl ServedStream {
     }
 
     pub(super) fn remove_readers(&mut self, readers: RangeInclusive<ConsumerId>) {
-        (self.readers.extract_if(readers.clone(), |_, _| true)).for_each(drop);
+        self.readers
+            .extract_if(readers.clone(), |_, _| true)
+            .for_each(drop);
         self.reads.extract_if(readers, |_, _| true).for_each(drop);
     }
 
@@ -192,10 +194,14 @@ impl QueueLeader {
     ) {
         let source = self.read_source(queue, step);
         if let Some(source) = source.filter(|source| source.has_reached(&read)) {
-            (step.out.stream_reads).push(source.read((session, id), read, entry_bytes_max));
+            step.out
+                .stream_reads
+                .push(source.read((session, id), read, entry_bytes_max));
         } else if let Some(stream) = self.stream_mut(queue) {
             let number = read.reader;
-            (stream.reads).insert(ConsumerId { session, number }, (id, read, entry_bytes_max));
+            stream
+                .reads
+                .insert(ConsumerId { session, number }, (id, read, entry_bytes_max));
         }
     }
 
@@ -209,7 +215,10 @@ impl QueueLeader {
         let source = self.read_source(queue, step);
         let Some((served, source)) = self.stream_mut(queue).zip(source) else {
             // The stream has been deleted, which the session learns when it retries.
-            return (step.out.outbox).respond(to.0, to.1, QueueResponse::NotLeader);
+            return step
+                .out
+                .outbox
+                .respond(to.0, to.1, QueueResponse::NotLeader);
         };
         if !can_answer {
             return served.queries.push(pending);
@@ -223,7 +232,10 @@ impl QueueLeader {
             .queue(queue)
             .is_some_and(QueueIndex::is_restoring)
         {
-            return (step.out.outbox).respond(to.0, to.1, QueueResponse::NotLeader);
+            return step
+                .out
+                .outbox
+                .respond(to.0, to.1, QueueResponse::NotLeader);
         }
         let stream = source.stream;
         let response = match pending.query {
@@ -276,12 +288,17 @@ impl QueueLeader {
     pub(super) fn log_stream_layout(&mut self, id: QueueId, step: &StepContext<'_>) {
         if let Some((served, term)) = self.queues.get_mut(&id).zip(self.term.as_mut())
             && let Some(settings) = served.definition.settings.stream
-            && let bytes = (step.state.stream(id)).map_or(0, |stream| stream.stats().bytes)
+            && let bytes = step
+                .state
+                .stream(id)
+                .map_or(0, |stream| stream.stats().bytes)
             && let layout = StreamLayout::new(settings, bytes)
             && let Some(stream) = &mut served.stream
             && stream.layout.replace(layout) != Some(layout)
         {
-            (term.proposals.lazily()).stream(id, &StreamChange::Layout(layout));
+            term.proposals
+                .lazily()
+                .stream(id, &StreamChange::Layout(layout));
         }
     }
 
@@ -298,7 +315,9 @@ impl QueueLeader {
         let (served, stream) = (self.stream_mut(id)?, source.stream);
         if served.reads_checked_at != stream.next_offset() {
             served.reads_checked_at = stream.next_offset();
-            let due = (served.reads).extract_if(.., |_, (_, read, _)| source.has_reached(read));
+            let due = served
+                .reads
+                .extract_if(.., |_, (_, read, _)| source.has_reached(read));
             let reads = due.map(|(reader, (id, read, entry_bytes_max))| {
                 source.read((reader.session, id), read, entry_bytes_max)
             });
@@ -313,7 +332,11 @@ impl QueueLeader {
             return Some(step.now.wall_ms + STALE_TABLE_RETRY_MS);
         }
         served.trimmed_to = offset;
-        (self.term.as_mut()?.proposals.urgently()).stream(id, &StreamChange::Trim(offset));
+        self.term
+            .as_mut()?
+            .proposals
+            .urgently()
+            .stream(id, &StreamChange::Trim(offset));
         wake_ms
     }
 

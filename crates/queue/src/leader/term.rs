@@ -58,7 +58,7 @@ impl ShardTerm {
             self.recovery.next_deadline(now),
             (!self.has_lease).then_some(now + LEASE_POLL_INTERVAL),
             self.intake.may_resume.then_some(now),
-            (self.intake.awaited_queue).map(|_| now + TABLE_POLL_INTERVAL),
+            self.intake.awaited_queue.map(|_| now + TABLE_POLL_INTERVAL),
             self.proposals.next_deadline(now),
         ];
         deadlines.into_iter().flatten().min()
@@ -122,7 +122,9 @@ impl QueueLeader {
 
     /// Returns the size of the entries that this leader has begun, and that have yet to be applied.
     pub fn unapplied_bytes(&self) -> u64 {
-        (self.term.as_ref()).map_or(0, |term| term.proposals.unapplied_bytes())
+        self.term
+            .as_ref()
+            .map_or(0, |term| term.proposals.unapplied_bytes())
     }
 
     /// Whether the leader may deliver: consumer recovery is complete, its lease is valid and no
@@ -182,26 +184,29 @@ impl QueueLeader {
     /// delivered, and whether it has consumers.
     fn log_delivered_to(&mut self, step: &StepContext<'_>, choose: impl Fn(u64, bool) -> u64) {
         let Some(term) = &mut self.term else { return };
-        let open = (self
+        let open = self
             .queues
             .iter()
-            .filter(|(_, served)| served.was_consumed_from))
-        .map(|(id, served)| {
-            (
-                id,
-                choose(served.queue.delivered_to(), served.has_consumers()),
-            )
-        });
-        let closed = (self
+            .filter(|(_, served)| served.was_consumed_from)
+            .map(|(id, served)| {
+                (
+                    id,
+                    choose(served.queue.delivered_to(), served.has_consumers()),
+                )
+            });
+        let closed = self
             .closed
             .iter()
-            .filter(|(_, closed)| closed.was_consumed_from))
-        .map(|(id, closed)| (id, choose(closed.state.delivered_to(), false)));
+            .filter(|(_, closed)| closed.was_consumed_from)
+            .map(|(id, closed)| (id, choose(closed.state.delivered_to(), false)));
         for (id, position) in open.chain(closed) {
             // Only this mark makes the next leader delete a queue whose consumers never reattach.
             let logged = step.state.queue(*id).map(QueueIndex::delivered_to);
             let keeps_mark = logged == Some(USED_BY_CONSUMERS)
-                && (step.env.definition(*id)).is_some_and(|queue| queue.auto_delete);
+                && step
+                    .env
+                    .definition(*id)
+                    .is_some_and(|queue| queue.auto_delete);
             if !keeps_mark {
                 term.proposals.urgently().delivered_to(*id, position);
             }

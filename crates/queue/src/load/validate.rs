@@ -58,7 +58,8 @@ impl LoadRequest {
         for item in items {
             for (n, queue) in item.queues().enumerate() {
                 let seen = targets.get_mut(&queue).ok_or(InvalidLoad::Target);
-                (seen.and_then(|seen| seen.check(item, n))).map_err(|error| (queue, error))?;
+                seen.and_then(|seen| seen.check(item, n))
+                    .map_err(|error| (queue, error))?;
             }
         }
         Ok(())

@@ -106,11 +106,11 @@ impl Death<'_> {
         self.put_summary_headers(LAST_DEATH_HEADERS, message.exchange, &mut headers);
         let keys: Vec<Vec<u8>> = match &target.routing_key {
             Some(key) => vec![key.clone()],
-            None => (visible_keys
+            None => visible_keys
                 .into_iter()
-                .chain(routing_keys(old_headers, "BCC")))
-            .map(<[u8]>::to_vec)
-            .collect(),
+                .chain(routing_keys(old_headers, "BCC"))
+                .map(<[u8]>::to_vec)
+                .collect(),
         };
         let letter = Message {
             exchange: &target.exchange,
@@ -267,7 +267,9 @@ pub fn names_queue(headers: Table<'_>, queue: &str) -> bool {
 /// that its `CC` header no longer routes it. Its last death then lists other keys.
 pub fn has_replaced_keys(headers: Table<'_>, routing_key: &[u8]) -> bool {
     let current = std::iter::once(routing_key).chain(routing_keys(headers, "CC"));
-    (entries(headers).next()).is_some_and(|latest| routing_keys(latest, "routing-keys").ne(current))
+    entries(headers)
+        .next()
+        .is_some_and(|latest| routing_keys(latest, "routing-keys").ne(current))
 }
 
 fn increment_count(entry: &Table<'_>) -> TableBuilder {

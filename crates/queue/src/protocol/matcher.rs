@@ -36,10 +36,15 @@ impl<'a> Matcher<'a> {
         };
         let selector = self.selector;
         (selector.min_age_ms..=selector.max_age_ms.unwrap_or(u64::MAX)).contains(&age_ms)
-            && (selector.routing_key.as_ref())
+            && selector
+                .routing_key
+                .as_ref()
                 .is_none_or(|key| key.as_bytes() == message.routing_key)
             && self.matches_properties(message.properties)
-            && (self.body.as_ref()).is_none_or(|text| text.find(message.body).is_some())
+            && self
+                .body
+                .as_ref()
+                .is_none_or(|text| text.find(message.body).is_some())
     }
 
     fn matches_properties(&self, encoded: &[u8]) -> bool {
@@ -50,10 +55,11 @@ impl<'a> Matcher<'a> {
             return false;
         };
         let has_id = |wanted: &[u8]| {
-            (LongId::Message.read(&properties))
+            LongId::Message
+                .read(&properties)
                 .is_some_and(|id| id == wanted || id.strip_prefix(UUID_PREFIX) == Some(wanted))
         };
-        (self.selector.message_id.as_ref()).is_none_or(|wanted| has_id(wanted.as_bytes()))
+        self.selector.message_id.as_ref().is_none_or(|wanted| has_id(wanted.as_bytes()))
             && has_entries(properties.headers.unwrap_or_default(), headers)
             // A reader of the queue must not learn the other recipients.
             && headers.get("BCC").is_none()
@@ -69,7 +75,9 @@ impl Selector {
 
 fn has_entries(table: Table<'_>, wanted: Table<'_>) -> bool {
     wanted.iter().all(|(name, wanted)| {
-        let found = (table.iter()).find(|(key, _)| key.as_bytes() == name.as_bytes());
+        let found = table
+            .iter()
+            .find(|(key, _)| key.as_bytes() == name.as_bytes());
         found.is_some_and(|(_, value)| is_equal(value, wanted))
     })
 }
@@ -83,7 +91,10 @@ fn is_equal(value: Value<'_>, wanted: Value<'_>) -> bool {
         }
         (Value::Array(items), Value::Array(wanted)) => {
             items.iter().count() == wanted.iter().count()
-                && (items.iter().zip(wanted.iter())).all(|(item, wanted)| is_equal(item, wanted))
+                && items
+                    .iter()
+                    .zip(wanted.iter())
+                    .all(|(item, wanted)| is_equal(item, wanted))
         }
         (Value::LongStr(bytes) | Value::Bytes(bytes), Value::LongStr(text)) => bytes == text,
         (Value::Bool(flag), Value::LongStr(text)) => parses_to(text, &flag),

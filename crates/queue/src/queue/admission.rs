@@ -114,7 +114,9 @@ impl Queue {
     #[inline]
     pub(crate) fn blocks_publishes(&self) -> bool {
         (self.is_recounting() && self.settings.rejects_publishes())
-            || (self.min_len_while_behind).is_some_and(|len| self.ready.len() > len + GROWTH_MAX)
+            || self
+                .min_len_while_behind
+                .is_some_and(|len| self.ready.len() > len + GROWTH_MAX)
     }
 
     /// Returns how many messages will be ready once those in flight have arrived, or `None` if only

@@ -57,7 +57,10 @@ impl Queue {
             && self.claims.is_none()
             && self.load_progress().is_none()
             && self.keyed.is_none()
-            && !(self.groups.as_ref()).is_some_and(|groups| groups.has_blocked_groups())
+            && !self
+                .groups
+                .as_ref()
+                .is_some_and(|groups| groups.has_blocked_groups())
             && self.recount.is_none()
             && !self.is_reranking()
             && self.delayed.is_empty()
@@ -68,7 +71,10 @@ impl Queue {
             && self.min_len_while_behind.is_none()
             && (self.ready.len() == 0 || !self.expiry.tracks_deadlines())
             && self.records.bytes() <= record_bytes_max
-            && (self.replicated.as_ref()).is_none_or(ReplicatedState::is_settled)
+            && self
+                .replicated
+                .as_ref()
+                .is_none_or(ReplicatedState::is_settled)
     }
 
     /// Releases the spare memory of a queue that [can close](Queue::can_close).

@@ -253,8 +253,10 @@ impl Consumers {
     /// Returns how many messages of `len` record bytes the consumers could take immediately, up to
     /// `max`.
     pub(super) fn capacity(&self, len: u32, max: u64) -> u64 {
-        let candidates =
-            (self.rotation.iter()).filter_map(|(_, i)| self.list[*i as usize].as_ref());
+        let candidates = self
+            .rotation
+            .iter()
+            .filter_map(|(_, i)| self.list[*i as usize].as_ref());
         let mut sum = 0;
         for consumer in candidates.filter(|c| c.permits == Permits::Unneeded && c.can_receive()) {
             let by_credit = (consumer.credit as u64).div_ceil(Credit::cost(len) as u64);

@@ -163,7 +163,9 @@ impl DeadLetterState {
     }
 
     fn all_unsent(&self) -> impl Iterator<Item = u64> {
-        (self.unsent.range(..(HELD, 0))).flat_map(|((_, end), (start, _))| *start..*end)
+        self.unsent
+            .range(..(HELD, 0))
+            .flat_map(|((_, end), (start, _))| *start..*end)
     }
 
     /// Holds back the positions of the next run that are before `until`.
@@ -264,8 +266,12 @@ impl Queue {
         let bytes = || count * (dead.in_flight_bytes / dead.in_flight.len() as u64);
         now_ms >= sent_ms + STUCK_MS
             && settings.strategy() != Some(DeadLetterStrategy::AtMostOnce)
-            && ((settings.length_max).is_some_and(|max| count >= max.max(STUCK_LETTERS_MIN))
-                || (settings.bytes_max).is_some_and(|max| bytes() >= max.max(WINDOW_BYTES)))
+            && (settings
+                .length_max
+                .is_some_and(|max| count >= max.max(STUCK_LETTERS_MIN))
+                || settings
+                    .bytes_max
+                    .is_some_and(|max| bytes() >= max.max(WINDOW_BYTES)))
     }
 
     /// Dead-letters a detached message, or drops it if the queue has no dead-letter exchange. If

@@ -301,7 +301,9 @@ impl Queue {
                     return false;
                 }
             }
-            (self.expiry.unread).pop_if(|run| run.next().is_none() || run.start == run.end);
+            self.expiry
+                .unread
+                .pop_if(|run| run.next().is_none() || run.start == run.end);
         }
         !self.expiry.unread.is_empty()
     }
@@ -401,7 +403,9 @@ impl Queue {
         {
             return self.lookup(position, context);
         }
-        let mut info = (self.lookup_in_index(position, context)).ok_or(LookupMiss::Unavailable)?;
+        let mut info = self
+            .lookup_in_index(position, context)
+            .ok_or(LookupMiss::Unavailable)?;
         // The average keeps the total exact once all delays have ended.
         info.metadata.body_bytes = (self.delayed_bytes / self.delayed.len() as u64) as u32;
         Ok(info)
@@ -453,8 +457,10 @@ impl Queue {
                 late.push((consumer.id, positions, timeout_ms));
             }
         }
-        self.expiry.timeout_ms =
-            (self.expiry.timeout_ms).map(|at| at.max(now_ms + TIMEOUT_SCAN_INTERVAL_MS));
+        self.expiry.timeout_ms = self
+            .expiry
+            .timeout_ms
+            .map(|at| at.max(now_ms + TIMEOUT_SCAN_INTERVAL_MS));
         for (id, mut positions, timeout_ms) in late {
             positions.sort_unstable();
             let holder = self.consumers.index_or_insert(id);

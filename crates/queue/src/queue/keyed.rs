@@ -64,7 +64,9 @@ impl KeyedState {
 
     pub(super) fn messages_removed(&mut self, positions: Range<u64>) {
         self.index.messages_removed(positions.clone());
-        (self.deferred.extract_if(positions, |_, _| true)).for_each(drop);
+        self.deferred
+            .extract_if(positions, |_, _| true)
+            .for_each(drop);
     }
 }
 
@@ -132,10 +134,14 @@ impl Queue {
         let state = self.states.get(position).filter(|state| state.returns == 0);
         // The previous leader may have delivered it early, to a consumer that has yet to reattach.
         let may_be_claimed = self.mode == ServiceMode::Suspended
-            && (self.replicated.as_ref()).is_some_and(|r| position < r.inherited);
+            && self
+                .replicated
+                .as_ref()
+                .is_some_and(|r| position < r.inherited);
         let latest_ms = now_ms.saturating_add(u64::from(may_be_claimed) * LEADER_SKEW_MAX_MS);
         // The end of a delay is not logged, so a new leader lists every such message as delayed.
-        let is_waiting = (state.and_then(DeliveryState::due_ms))
+        let is_waiting = state
+            .and_then(DeliveryState::due_ms)
             .is_some_and(|ms| ms > latest_ms && self.delayed.contains(&(ms, position)));
         (position < self.next && !is_waiting) || position >= DETACHED_POSITION_MIN
     }
@@ -143,7 +149,10 @@ impl Queue {
     /// Makes the deferred check of a detached message whose delay has ended, if it needs one. Returns
     /// true if the message is a duplicate, which is removed.
     pub(super) fn drop_if_duplicate(&mut self, position: u64, now_ms: u64) -> bool {
-        let claim = (self.keyed.as_mut()).and_then(|keyed| keyed.deferred.remove(&position));
+        let claim = self
+            .keyed
+            .as_mut()
+            .and_then(|keyed| keyed.deferred.remove(&position));
         let Some(claim) = claim.filter(|_| self.settings.deduplication.is_some()) else {
             return false;
         };
@@ -159,8 +168,10 @@ impl Queue {
     /// Frees the key of a message that no consumer of this queue will process.
     #[inline]
     pub(super) fn release_key(&mut self, position: u64) {
-        if let Some(update) =
-            (self.keyed.as_ref()).and_then(|keyed| keyed.index.release_of(position))
+        if let Some(update) = self
+            .keyed
+            .as_ref()
+            .and_then(|keyed| keyed.index.release_of(position))
         {
             self.update_keys(update);
         }
@@ -244,7 +255,9 @@ impl Queue {
     /// Returns the approximate memory of the leader's copy of the keys.
     #[inline]
     pub(crate) fn key_bytes(&self) -> u64 {
-        (self.keyed.as_ref()).map_or(0, |keyed| keyed.index.memory_bytes())
+        self.keyed
+            .as_ref()
+            .map_or(0, |keyed| keyed.index.memory_bytes())
     }
 
     /// Evicts keys as a lower `x-cache-size` would, until they take about `bytes_max`. Returns their
@@ -254,7 +267,10 @@ impl Queue {
             return 0;
         };
         let fitting = index.len().saturating_mul(bytes_max) / index.memory_bytes().max(1);
-        let excess = (index.len().saturating_sub(fitting.max(1))).min(EVICTED_KEYS_MAX);
+        let excess = index
+            .len()
+            .saturating_sub(fitting.max(1))
+            .min(EVICTED_KEYS_MAX);
         if self.settings.keeps_last_values {
             let oldest: Vec<u64> = index.positions().take(excess as usize).collect();
             for position in oldest {

@@ -62,7 +62,10 @@ impl RankQueue {
     fn starting_at(&self, from: (u64, u64)) -> impl Iterator<Item = (u64, u64)> {
         let position = if from.0 == u64::MAX { from.1 } else { 0 };
         let undelayed = self.runs.starting_at(position).flatten();
-        (self.due.range(from..).copied()).chain(undelayed.map(|position| (u64::MAX, position)))
+        self.due
+            .range(from..)
+            .copied()
+            .chain(undelayed.map(|position| (u64::MAX, position)))
     }
 }
 
@@ -210,7 +213,9 @@ impl ReadyMessages {
 
     pub(super) fn contains(&self, position: u64, due_ms: Option<u64>) -> bool {
         let key = (due_ms.unwrap_or(u64::MAX), position);
-        (self.ranks[self.top..].iter()).any(|queue| queue.starting_at(key).next() == Some(key))
+        self.ranks[self.top..]
+            .iter()
+            .any(|queue| queue.starting_at(key).next() == Some(key))
     }
 
     /// Returns the messages that follow `cursor` and precede the position `before`, in delivery
@@ -240,7 +245,8 @@ impl ReadyMessages {
     /// Returns the positions in delivery order from `head`, which is the first message of a rank.
     pub(super) fn iter_from_head(&self, head: u64) -> impl Iterator<Item = u64> {
         let ranks = self.ranks[self.top..].iter();
-        (ranks.skip_while(move |queue| queue.first() != Some(head)))
+        ranks
+            .skip_while(move |queue| queue.first() != Some(head))
             .flat_map(|queue| queue.starting_at((0, 0)))
             .map(|(_, position)| position)
     }

@@ -64,7 +64,12 @@ impl Queue {
             });
         }
         self.has_priorities = false;
-        if (self.ready.ranks.iter()).any(|queue| queue.rank != 0 && queue.len() > 0) {
+        if self
+            .ready
+            .ranks
+            .iter()
+            .any(|queue| queue.rank != 0 && queue.len() > 0)
+        {
             self.enable_priorities();
         }
     }

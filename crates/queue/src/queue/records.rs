@@ -146,8 +146,10 @@ impl Chunk {
         while let Some(skipped) = self.slots[start..].iter().position(Slot::is_filled) {
             start += skipped;
             let (mut end, mut filled) = (start, 0);
-            while let Some(gap) =
-                (self.slots[end..].iter().take(GAP_MAX + 1)).position(Slot::is_filled)
+            while let Some(gap) = self.slots[end..]
+                .iter()
+                .take(GAP_MAX + 1)
+                .position(Slot::is_filled)
             {
                 end += gap + 1;
                 filled += 1;
@@ -289,7 +291,7 @@ impl RecordBuffer {
             shared: None,
         };
         debug_assert!(
-            (self.chunks.back()).is_none_or(|last| last.end() <= position),
+            self.chunks.back().is_none_or(|last| last.end() <= position),
             "record {position} overlaps the last chunk"
         );
         self.allocated.add(&chunk);
@@ -424,7 +426,10 @@ impl RecordBuffer {
     /// Whether a record is present. Unlike [`Self::get`], this does not count as a use.
     pub(super) fn contains(&mut self, position: u64) -> bool {
         self.find_slot(position).is_some()
-            || (self.windows.iter_mut()).any(|window| window.find(position).is_some())
+            || self
+                .windows
+                .iter_mut()
+                .any(|window| window.find(position).is_some())
     }
 
     /// Returns how many records of windows have been used since windows were last added.
@@ -452,7 +457,11 @@ impl RecordBuffer {
         {
             let chunk = &self.chunks[at];
             let next = &chunk.slots[(position - chunk.first) as usize + 1..];
-            preload((next.iter().take(PRELOADED)).map(|slot| (&chunk.block[..], slot.offset)));
+            preload(
+                next.iter()
+                    .take(PRELOADED)
+                    .map(|slot| (&chunk.block[..], slot.offset)),
+            );
         }
     }
 

@@ -168,10 +168,14 @@ impl Queue {
         self.replicated.is_none()
             || (self.consumers.len() > 0
                 && self.records.bytes() <= self.cache_limit.bytes()
-                && (self.settings).fits_in_memory(self.ready.len(), self.ready.bytes)
+                && self
+                    .settings
+                    .fits_in_memory(self.ready.len(), self.ready.bytes)
                 && (self.ready.len() == 0
                     || self.records.get(self.next - 1).is_some()
-                    || (self.groups.as_ref())
+                    || self
+                        .groups
+                        .as_ref()
                         .is_some_and(|groups| groups.has_scanned_to(self.next))))
     }
 

@@ -32,7 +32,9 @@ impl PositionSet {
     #[inline]
     pub(super) fn insert(&mut self, run: Range<u64>) {
         debug_assert!(
-            (self.starting_at(run.start).next()).is_none_or(|next| next.start >= run.end),
+            self.starting_at(run.start)
+                .next()
+                .is_none_or(|next| next.start >= run.end),
             "{run:?} overlaps the set"
         );
         if run.start == self.last.end {
@@ -103,7 +105,8 @@ impl PositionSet {
             .earlier
             .range(position..)
             .map(|(end, start)| *start..*end);
-        (earlier.chain([self.last.clone()]))
+        earlier
+            .chain([self.last.clone()])
             .map(move |run| run.start.max(position)..run.end)
             .filter(|run| !run.is_empty())
     }

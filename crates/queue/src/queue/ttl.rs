@@ -64,7 +64,9 @@ impl Queue {
 
     /// Whether the queue's TTL may be keeping messages beyond the TTL that they arrived with.
     pub(super) fn extends_deadlines(&self) -> bool {
-        (self.ttls.as_ref()).is_some_and(|ttls| ttls.has_shorter_than(self.ttl_setting_ms()))
+        self.ttls
+            .as_ref()
+            .is_some_and(|ttls| ttls.has_shorter_than(self.ttl_setting_ms()))
     }
 
     fn ttl_setting_ms(&self) -> u64 {

@@ -67,7 +67,10 @@ impl QueueIndex {
         &self,
         after: Option<ExportedKey>,
     ) -> impl Iterator<Item = ExportedKey> {
-        let keys = (self.keys().into_iter()).flat_map(move |keys| keys.export_after(after));
+        let keys = self
+            .keys()
+            .into_iter()
+            .flat_map(move |keys| keys.export_after(after));
         keys.take_while(|key| key.expires_ms != WITH_MESSAGE)
             .filter(|key| self.find(key.position).is_none())
     }

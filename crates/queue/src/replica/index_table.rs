@@ -112,7 +112,9 @@ impl IndexTable {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (QueueId, &mut QueueIndex)> {
-        (self.slots.iter_mut()).map(|(id, slot)| (*id, self.activity.change(*id, slot)))
+        self.slots
+            .iter_mut()
+            .map(|(id, slot)| (*id, self.activity.change(*id, slot)))
     }
 
     pub(super) fn remove(&mut self, id: QueueId) -> Option<QueueIndex> {
@@ -147,9 +149,13 @@ impl IndexTable {
     fn is_consistent(&self) -> bool {
         let mut idle = IdleTotals::default();
         let is_idle = |(id, _): &(QueueId, _)| !self.activity.active.contains(id);
-        (self.iter().filter(is_idle)).for_each(|(id, index)| idle.add(id, index));
+        self.iter()
+            .filter(is_idle)
+            .for_each(|(id, index)| idle.add(id, index));
         idle == self.activity.idle
-            && (self.iter()).all(|(id, index)| !index.is_dirty() || self.dirty.contains(&id))
+            && self
+                .iter()
+                .all(|(id, index)| !index.is_dirty() || self.dirty.contains(&id))
     }
 
     /// Calls `save` with each dirty index in order, and marks it clean. `save` may change only the
@@ -167,7 +173,10 @@ impl IndexTable {
 
     /// Returns the indexes that a summary must visit.
     fn active(&self) -> impl Iterator<Item = (QueueId, &QueueIndex)> {
-        (self.activity.active.iter()).filter_map(|id| Some((*id, self.get(*id)?)))
+        self.activity
+            .active
+            .iter()
+            .filter_map(|id| Some((*id, self.get(*id)?)))
     }
 
     pub(super) fn usage(&self) -> IndexUsage {
@@ -193,14 +202,22 @@ impl IndexTable {
 
     pub(super) fn entry_shares(&self, through: u64) -> impl Iterator<Item = (u64, EntryShare)> {
         let idle = self.activity.idle.entries.range(..=through);
-        let active = (self.active()).flat_map(move |(_, index)| entry_shares(index, through));
+        let active = self
+            .active()
+            .flat_map(move |(_, index)| entry_shares(index, through));
         idle.map(|(entry, share)| (*entry, *share)).chain(active)
     }
 
     /// Returns, in order, the queues that have messages in the entries up to `through`.
     pub(super) fn ids_in_log(&self, through: u64) -> Vec<QueueId> {
-        let idle = (self.activity.idle.by_oldest_entry).range(..=(through, QueueId(u64::MAX)));
-        let active = (self.active()).filter(|(_, index)| index.in_log(through).next().is_some());
+        let idle = self
+            .activity
+            .idle
+            .by_oldest_entry
+            .range(..=(through, QueueId(u64::MAX)));
+        let active = self
+            .active()
+            .filter(|(_, index)| index.in_log(through).next().is_some());
         let mut ids: Vec<QueueId> = idle.map(|(_, id)| *id).collect();
         ids.extend(active.map(|(id, _)| id));
         ids.sort_unstable();
@@ -242,7 +259,8 @@ impl IdleTotals {
         self.usage = self.usage + IndexUsage::of(index);
         self.bytes += index.bytes();
         self.checksum = self.checksum.wrapping_add(queue_checksum(id, index));
-        (self.by_oldest_entry).extend(index.oldest_entry().map(|entry| (entry, id)));
+        self.by_oldest_entry
+            .extend(index.oldest_entry().map(|entry| (entry, id)));
         for (entry, share) in entry_shares(index, u64::MAX) {
             let total = self.entries.entry(entry).or_default();
             total.extents += share.extents;
@@ -288,7 +306,9 @@ mod tests {
             items_at: 1,
             block_at: 2,
         };
-        (table.get_or_create(id)).append(count, u64::from(count) * 10, location);
+        table
+            .get_or_create(id)
+            .append(count, u64::from(count) * 10, location);
     }
 
     fn saved(table: &mut IndexTable) -> Vec<QueueId> {
@@ -310,7 +330,9 @@ mod tests {
         assert_eq!(table.checksum(), checksums.fold(0, u64::wrapping_add));
         let oldest = indexes().filter_map(QueueIndex::oldest_entry).min();
         assert_eq!(table.oldest_entry(), oldest);
-        let in_log = (table.iter()).filter(|(_, index)| index.in_log(through).count() > 0);
+        let in_log = table
+            .iter()
+            .filter(|(_, index)| index.in_log(through).count() > 0);
         assert!(in_log.map(|(id, _)| id).eq(table.ids_in_log(through)));
         let by_entry = |shares: &mut dyn Iterator<Item = (u64, EntryShare)>| {
             let mut sums: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
@@ -341,7 +363,9 @@ mod tests {
                     12 => drop(table.remove(id)),
                     13 => {
                         let through = rng.below(entry);
-                        (table.iter_mut()).for_each(|(_, index)| index.moved_to_store(through));
+                        table
+                            .iter_mut()
+                            .for_each(|(_, index)| index.moved_to_store(through));
                     }
                     14 => {
                         let dirty = table.iter().filter(|(_, index)| index.is_dirty());

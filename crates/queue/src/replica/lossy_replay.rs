@@ -77,7 +77,10 @@ impl LossyReplay {
         state: &mut ShardState,
         index: u64,
     ) -> Result<(), MalformedEntry> {
-        let missing = (self.streams.iter()).filter(|(id, _)| state.stream(*id).is_none());
+        let missing = self
+            .streams
+            .iter()
+            .filter(|(id, _)| state.stream(*id).is_none());
         let layouts = missing.map(|&(id, settings)| {
             let layout = StreamChange::Layout(StreamLayout::new(settings, 0));
             Ok(EntryOp::Stream(id, layout))
@@ -110,7 +113,10 @@ impl LossyReplay {
 fn park_excess(index: &mut QueueIndex, settings: &QueueSettings, now_ms: u64) {
     // The index has no size for a single message, so each extent counts whole.
     let bytes_of = |extent: &Extent| extent.body_bytes_of(extent.count.into());
-    let mut length = (index.extents_from(0).flat_map(|e| counted(index, e))).count() as u64;
+    let mut length = index
+        .extents_from(0)
+        .flat_map(|e| counted(index, e))
+        .count() as u64;
     let mut bytes: u64 = index.extents_from(0).map(bytes_of).sum();
     let mut excess = Vec::new();
     for extent in index.extents_from(0) {
@@ -174,7 +180,9 @@ impl ExactEnds {
                 ops.extend((position < self.position(queue)).then_some(op));
             }
             EntryOp::Keys(queue, mut update) => {
-                (update.added).retain(|(_, holder)| holder.position < self.position(queue));
+                update
+                    .added
+                    .retain(|(_, holder)| holder.position < self.position(queue));
                 ops.push(EntryOp::Keys(queue, update));
             }
             EntryOp::Stream(queue, change) => {
@@ -362,7 +370,9 @@ mod tests {
             }
             let index = state.queue(QUEUE).unwrap();
             let positions = (0..index.next()).filter(|at| index.find(*at).is_some());
-            let ready = (positions.zip(kept)).filter(|(at, _)| index.states().get(*at).is_none());
+            let ready = positions
+                .zip(kept)
+                .filter(|(at, _)| index.states().get(*at).is_none());
             let sizes: Vec<u64> = ready.map(|(_, message)| body_bytes(message)).collect();
             let length = sizes.len() as u64;
             assert!(

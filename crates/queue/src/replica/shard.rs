@@ -315,9 +315,10 @@ impl ShardState {
                     effects(ApplyEffect::StreamChanged(queue, 0));
                 }
                 EntryOp::Keys(queue, update) => self.update_keys(queue, &update),
-                EntryOp::DeadLetterSource(queue, source) => {
-                    (self.queues.get_or_create(queue)).set_dead_letter_source(source)
-                }
+                EntryOp::DeadLetterSource(queue, source) => self
+                    .queues
+                    .get_or_create(queue)
+                    .set_dead_letter_source(source),
                 EntryOp::Load(queue, change) => {
                     let index = self.queues.get_or_create(queue);
                     index.apply_load(change);

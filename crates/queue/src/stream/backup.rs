@@ -10,17 +10,25 @@ impl StreamIndex {
 
     /// Returns the place at which the block that holds `position` ends.
     pub fn end_of_block_at(&self, position: u64) -> StreamCursor {
-        let blocks = (self.marks).partition_point(|mark| mark.at.position <= position);
+        let blocks = self
+            .marks
+            .partition_point(|mark| mark.at.position <= position);
         self.block_end(blocks.saturating_sub(1)).at
     }
 
     /// Returns the consumers' stored offsets, by name.
     pub fn named_offsets(&self) -> impl Iterator<Item = (&[u8], u64)> {
-        (self.tracking.offsets.iter()).map(|(name, offset)| (&name[..], *offset))
+        self.tracking
+            .offsets
+            .iter()
+            .map(|(name, offset)| (&name[..], *offset))
     }
 
     /// Returns each publisher's reference, its highest publishing id, and the offset of that entry.
     pub fn named_publishers(&self) -> impl Iterator<Item = (&[u8], u64, u64)> {
-        (self.tracking.publishers.iter()).map(|(name, (id, offset))| (&name[..], *id, *offset))
+        self.tracking
+            .publishers
+            .iter()
+            .map(|(name, (id, offset))| (&name[..], *id, *offset))
     }
 }

@@ -89,7 +89,9 @@ impl StreamLayout {
         let smallest = smallest.map_or(0, |bits| BLOCK_BYTES.min(1 << bits));
         Self {
             segment_bytes: settings.segment_bytes.max(smallest),
-            block_ms: (settings.age_max_ms).map_or(u64::MAX, |ms| ms / BLOCKS_PER_AGE),
+            block_ms: settings
+                .age_max_ms
+                .map_or(u64::MAX, |ms| ms / BLOCKS_PER_AGE),
         }
     }
 }
@@ -252,12 +254,16 @@ impl StreamIndex {
 
     /// Returns the index of the mark whose block holds `offset`, or of the nearest one.
     pub(crate) fn block_of(&self, offset: u64) -> usize {
-        (self.marks.partition_point(|mark| mark.at.offset <= offset)).saturating_sub(1)
+        self.marks
+            .partition_point(|mark| mark.at.offset <= offset)
+            .saturating_sub(1)
     }
 
     /// Returns the index of the first mark whose block may hold entries from `time_ms` on.
     pub(crate) fn block_at(&self, time_ms: u64) -> usize {
-        (self.marks.partition_point(|mark| mark.at.time_ms < time_ms)).saturating_sub(1)
+        self.marks
+            .partition_point(|mark| mark.at.time_ms < time_ms)
+            .saturating_sub(1)
     }
 
     /// Returns the place at which the block of the mark with this index ends.

@@ -18,17 +18,18 @@ impl StreamIndex {
         let ends = self.first_unpaged(paged_through) + MARKS_PER_PAGE..=self.marks.len();
         ends.step_by(MARKS_PER_PAGE).map(|end| {
             let mut page = Vec::new();
-            (self.marks.range(end - MARKS_PER_PAGE..end)).for_each(|mark| mark.encode(&mut page));
+            self.marks
+                .range(end - MARKS_PER_PAGE..end)
+                .for_each(|mark| mark.encode(&mut page));
             (self.marks[end - 1].at.position, page)
         })
     }
 
     /// Returns the index of the first mark that is neither the stream's first nor in a page.
     pub(super) fn first_unpaged(&self, paged_through: u64) -> usize {
-        (self
-            .marks
-            .partition_point(|mark| mark.at.position <= paged_through))
-        .max(1)
+        self.marks
+            .partition_point(|mark| mark.at.position <= paged_through)
+            .max(1)
     }
 
     /// Inserts the marks of the concatenated `pages` into a decoded index. Returns `None` if they

@@ -136,7 +136,8 @@ pub struct ReaderStats {
 impl StreamStats {
     /// Returns how many messages a reader has yet to receive if it continues at `next_offset`.
     pub fn lag(&self, next_offset: u64) -> u64 {
-        (self.next_offset).saturating_sub(next_offset.max(self.first_offset))
+        self.next_offset
+            .saturating_sub(next_offset.max(self.first_offset))
     }
 }
 

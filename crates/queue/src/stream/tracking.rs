@@ -49,7 +49,9 @@ impl Tracking {
         let publishers = self.publishers.iter();
         StreamTracking {
             offsets: self.offsets.clone().into_iter().collect(),
-            publishers: (publishers.map(|(name, (id, _))| (name.clone(), *id))).collect(),
+            publishers: publishers
+                .map(|(name, (id, _))| (name.clone(), *id))
+                .collect(),
         }
     }
 }

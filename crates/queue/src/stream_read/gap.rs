@@ -29,7 +29,9 @@ impl ReadSource<'_> {
             return None;
         }
         let start = positions.clone().find(|at| index.find(*at).is_none())?;
-        let blocks = (stream.marks).partition_point(|mark| mark.at.position <= start);
+        let blocks = stream
+            .marks
+            .partition_point(|mark| mark.at.position <= start);
         let block_end = stream.block_end(blocks.checked_sub(1)?).at;
         let mut rest: Vec<Part> = Vec::new();
         for position in start..block_end.position {
@@ -57,12 +59,18 @@ impl StreamRead {
     /// scan is not at a gap, or if the rest of the block cannot be read.
     pub(super) fn pass_gap(mut self, disk: &mut dyn StreamStorage) -> Option<StreamResponse> {
         let at = self.batch.next;
-        let gap = (self.gap.take()).filter(|gap| gap.positions.start == at.position)?;
+        let gap = self
+            .gap
+            .take()
+            .filter(|gap| gap.positions.start == at.position)?;
         if matches!(self.goal, Goal::Timestamp(_)) {
             // The wanted entry may have been lost, so the reader starts at the gap.
             return Some(StreamResponse::Number(Some(at.offset.max(self.offset))));
         }
-        let lengths = (gap.rest.iter()).map(|part| part.positions.end - part.positions.start);
+        let lengths = gap
+            .rest
+            .iter()
+            .map(|part| part.positions.end - part.positions.start);
         let intact: u64 = lengths.sum();
         // No entry reaches this goal, so the scan only counts entries and offsets.
         (self.goal, self.parts) = (Goal::Timestamp(u64::MAX), gap.rest);

@@ -292,7 +292,8 @@ impl StreamRead {
             | StreamRequest::Query(_) => return None,
         };
         let source = ReadSource::new(request.queue, state, recent, term)?;
-        (source.has_reached(read))
+        source
+            .has_reached(read)
             .then(|| source.read((request.session, request.id), read.clone(), entry_bytes_max))
     }
 
@@ -471,7 +472,7 @@ fn matches(filter: &StreamFilter, payload: &StreamPayload<'_>) -> bool {
     payload
         .filter_value()
         .map_or(filter.match_unfiltered, |value| {
-            let found = (filter.values).binary_search_by(|other| other[..].cmp(value));
+            let found = filter.values.binary_search_by(|other| other[..].cmp(value));
             found.is_ok()
         })
 }

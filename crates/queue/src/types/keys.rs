@@ -254,7 +254,8 @@ impl KeyIndex {
                 .map(|(key, holder)| (*holder, *key))
                 .collect(),
             holders: entries.iter().copied().collect(),
-            expiries: (entries.iter())
+            expiries: entries
+                .iter()
                 .filter(|(_, holder)| holder.expires_ms != WITH_MESSAGE)
                 .map(|(_, holder)| (holder.position, holder.expires_ms))
                 .collect(),

@@ -130,7 +130,9 @@ impl LoadState {
     /// Returns the range of restored positions that contains `position`.
     pub(crate) fn restored_range(&self, position: u64) -> Option<&Range<u64>> {
         let at = self.restored.partition_point(|range| range.end <= position);
-        (self.restored.get(at)).filter(|range| range.contains(&position))
+        self.restored
+            .get(at)
+            .filter(|range| range.contains(&position))
     }
 
     /// Adds a position that follows all earlier ones.

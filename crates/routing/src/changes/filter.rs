@@ -56,12 +56,18 @@ impl ChangeFilter {
             || self
                 .until
                 .is_some_and(|end| end.compare(id, &change).is_lt())
-            || (self.user.as_ref()).is_some_and(|user| user != change.header.user)
+            || self
+                .user
+                .as_ref()
+                .is_some_and(|user| user != change.header.user)
         {
             return None;
         }
         change.objects.retain(|object| self.matches(object));
-        let may_match = (change.summary.as_ref()).is_some_and(|summary| self.may_match(summary));
+        let may_match = change
+            .summary
+            .as_ref()
+            .is_some_and(|summary| self.may_match(summary));
         (may_match || !change.objects.is_empty()).then_some(change)
     }
 
@@ -73,13 +79,18 @@ impl ChangeFilter {
         object.is_visible()
             && allows(&self.vhost, &names.vhost)
             && allows(&self.queue, &names.queue)
-            && (names.exchanges.iter()).any(|name| allows(&self.exchange, name))
+            && names
+                .exchanges
+                .iter()
+                .any(|name| allows(&self.exchange, name))
     }
 
     /// A summary has no names of objects, so it matches unless it cannot include the wanted one.
     fn may_match(&self, ChangeSummary { counts, vhosts }: &ChangeSummary) -> bool {
         let has = |kind| counts.contains_key(&kind) || counts.contains_key(&kind::BINDING);
-        (self.vhost.as_ref()).is_none_or(|vhost| vhosts.is_empty() || vhosts.contains(vhost))
+        self.vhost
+            .as_ref()
+            .is_none_or(|vhost| vhosts.is_empty() || vhosts.contains(vhost))
             && (self.queue.is_none() || has(kind::QUEUE))
             && (self.exchange.is_none() || has(kind::EXCHANGE) || has(kind::TOPIC_PERMISSION))
     }

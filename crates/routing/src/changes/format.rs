@@ -118,7 +118,10 @@ impl<'a> Change<'a> {
         block.push(self.summary.is_some().into());
         match &self.summary {
             Some(summary) => summary.append_to(block),
-            None => (self.objects.iter()).for_each(|object| object.append_to(block)),
+            None => self
+                .objects
+                .iter()
+                .for_each(|object| object.append_to(block)),
         }
         let len = (block.len() - start) as u32;
         block[start - 4..start].copy_from_slice(&len.to_be_bytes());

@@ -82,8 +82,9 @@ impl ChangeLog {
     /// If the block is malformed.
     pub fn restore(&mut self, first: u64, block: &[u8]) -> Result<(), ChangeError> {
         let end = split_block(block).and_then(|changes| first.checked_add(changes.len() as u64));
-        let end =
-            (end.filter(|end| first > 0 && *end > first)).ok_or(ChangeError::Corrupt(first))?;
+        let end = end
+            .filter(|end| first > 0 && *end > first)
+            .ok_or(ChangeError::Corrupt(first))?;
         (self.newest, self.written, self.open_changes) = (end - 1, end - 1, end - first);
         if block.len() < self.limits.block_bytes {
             self.open = block.to_vec();
@@ -106,7 +107,8 @@ impl ChangeLog {
         }
         if self.written < self.newest {
             writes.extend(
-                (self.open_block()).and_then(|block| Some((block.ids.start, block.unwritten?))),
+                self.open_block()
+                    .and_then(|block| Some((block.ids.start, block.unwritten?))),
             );
         }
         let sealed = self.sealed.iter_mut().rev();

@@ -162,14 +162,17 @@ impl<'a> AppliedEntry<'a> {
         }
         // If the entry goes on to delete the queue, the table may have another one of that name.
         let (table, wanted) = (self.table, (vhost, queue, start));
-        let deleted = (self.deleted_queues).get_or_insert_with(|| deleted_queues(self.records));
+        let deleted = self
+            .deleted_queues
+            .get_or_insert_with(|| deleted_queues(self.records));
         match deleted.range(&wanted..).next() {
             Some(((vhost, queue, _), was_exclusive))
                 if (vhost, queue) == (&wanted.0, &wanted.1) =>
             {
                 *was_exclusive
             }
-            Some(_) | None => (table.find_vhost(&wanted.0))
+            Some(_) | None => table
+                .find_vhost(&wanted.0)
                 .and_then(|vhost| table.find_queue(vhost, wanted.1.as_bytes()))
                 .is_some_and(|slot| table.queues[slot].exclusive.is_some()),
         }
@@ -205,7 +208,8 @@ fn is_recorded_kind(RecordChange { key, value, .. }: &RecordChange) -> bool {
 fn to_object<'a>(record: &'a RecordChange, command: &Command) -> ObjectChange<'a> {
     let [(before, old_secret), (after, new_secret)] =
         [&record.previous, &record.value].map(|value| {
-            (value.as_deref())
+            value
+                .as_deref()
                 .map(|value| split_value(&record.key, value))
                 .unzip()
         });

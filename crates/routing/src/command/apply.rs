@@ -183,7 +183,9 @@ impl Table {
             } else {
                 self.apply_one(QueueId::new(index, next), command, applied)
             });
-            (applied.changes_by_command).push(first_change..applied.changes.len());
+            applied
+                .changes_by_command
+                .push(first_change..applied.changes.len());
             next = next.wrapping_add(1);
         }
         outcomes

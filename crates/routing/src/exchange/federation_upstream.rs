@@ -70,7 +70,8 @@ impl Site {
     fn displayed_name(&self) -> &[u8] {
         let name = self.cluster.strip_suffix(&self.cluster_id[..]);
         let name = name.filter(|_| !self.cluster_id.is_empty());
-        (name.and_then(|name| name.strip_suffix(b"-"))).unwrap_or(&self.cluster)
+        name.and_then(|name| name.strip_suffix(b"-"))
+            .unwrap_or(&self.cluster)
     }
 
     /// Adds the keys that name this site to an entry of `x-received-from`, which consumers read.

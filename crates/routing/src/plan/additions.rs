@@ -80,7 +80,8 @@ impl Additions {
             }
             Definition::Exchange(_) | Definition::Queue(_) => {
                 let update = table.plan_update(&definition)?;
-                (self.put).extend(update.map(|update| Definition::Arguments(update.into())));
+                self.put
+                    .extend(update.map(|update| Definition::Arguments(update.into())));
                 return Ok(());
             }
             Definition::Binding(new) => self.add_binding(table, new)?,
@@ -130,18 +131,23 @@ impl Additions {
         {
             return Err(Refusal::queue_limit(&new.vhost, &new.name, limit));
         }
-        (self.new_queues).insert(new.name.clone(), type_name(&typed.arguments));
+        self.new_queues
+            .insert(new.name.clone(), type_name(&typed.arguments));
         Ok(())
     }
 
     fn add_binding(&mut self, table: &Table, new: &Binding) -> Result<(), Refusal> {
         let (vhost, ends) = (&new.vhost, table.resolve_ends(new)?);
-        let source = (ends.source.map(|slot| &table.exchanges[slot]))
+        let source = ends
+            .source
+            .map(|slot| &table.exchanges[slot])
             .or_else(|| self.new_exchanges.get(&new.source))
             .ok_or_else(|| text::no_exchange(vhost, &new.source))?;
         match &new.destination {
             Destination::Queue(name) => {
-                let kind = (table.queue(vhost, name).map(|queue| queue.kind))
+                let kind = table
+                    .queue(vhost, name)
+                    .map(|queue| queue.kind)
                     .or_else(|| self.new_queues.get(name).copied())
                     .ok_or_else(|| text::no_queue(vhost, name))?;
                 if (source.matcher.name(), kind) == (DELAYED, STREAM) {
@@ -155,7 +161,9 @@ impl Additions {
                 check_bindable(vhost, name)?;
             }
         }
-        (source.matcher).check_binding(&new.key, arguments::parse(&new.arguments)?)?;
+        source
+            .matcher
+            .check_binding(&new.key, arguments::parse(&new.arguments)?)?;
         for end in new.ends() {
             if !self.existing_ends.contains_key(&end)
                 && let Some(definition) = table.end_definition(vhost, &end)

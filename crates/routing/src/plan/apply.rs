@@ -62,7 +62,10 @@ impl Table {
         if let Some(created) = change.put.iter().find(is_created) {
             return Some((created, "has been created"));
         }
-        let queues = (change.remove.iter()).filter(|old| matches!(old, Definition::Queue(_)));
+        let queues = change
+            .remove
+            .iter()
+            .filter(|old| matches!(old, Definition::Queue(_)));
         let mut queues = queues.zip(&change.pruned_queues);
         if let Some((queue, _)) = queues.find(|(_, id)| self.find_queue_id(**id).is_none()) {
             return Some((queue, "has been declared again"));

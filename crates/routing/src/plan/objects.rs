@@ -140,11 +140,14 @@ fn put_widened(builder: &mut TableBuilder, key: &[u8], value: &Value<'_>) {
             .for_each(|item| put_widened(builder, b"", &item));
     } else if let Value::Table(table) = value {
         builder.put_value(key, &Value::L64(table.iter().map(|_| 1).sum()));
-        (table.iter()).for_each(|(name, item)| put_widened(builder, name.as_bytes(), &item));
+        table
+            .iter()
+            .for_each(|(name, item)| put_widened(builder, name.as_bytes(), &item));
     } else {
         let integer = value.as_integer().and_then(|n| i64::try_from(n).ok());
-        let widened =
-            (integer.map(Value::I64)).or_else(|| arguments::as_float(value).map(Value::F64));
+        let widened = integer
+            .map(Value::I64)
+            .or_else(|| arguments::as_float(value).map(Value::F64));
         builder.put_value(key, widened.as_ref().unwrap_or(value));
     }
 }

@@ -119,7 +119,8 @@ impl Prune {
                 }
             }
         }
-        let mut policies: BTreeMap<_, _> = (lock_table().policies(&change.vhost, false))
+        let mut policies: BTreeMap<_, _> = lock_table()
+            .policies(&change.vhost, false)
             .map(|policy| (policy.name.clone(), policy.clone()))
             .collect();
         references.add(&Vec::from_iter(
@@ -146,7 +147,9 @@ impl Prune {
     }
 
     fn matches(&self, name: &str) -> bool {
-        (self.pattern.as_ref()).is_none_or(|pattern| pattern.is_match(name))
+        self.pattern
+            .as_ref()
+            .is_none_or(|pattern| pattern.is_match(name))
     }
 }
 
@@ -163,7 +166,8 @@ fn split_bindings(
         if is_managed(&binding.destination) {
             removed.push(Definition::Binding(binding));
         } else {
-            (needed.entry(Destination::Exchange(binding.source)))
+            needed
+                .entry(Destination::Exchange(binding.source))
                 .or_insert_with(|| KeepReason::SparedBinding(copy.destination.to_string()));
         }
     }

@@ -52,10 +52,14 @@ impl Table {
         let Some(value) = arguments.get(GroupBy::ARGUMENT) else {
             return Ok(());
         };
-        let current = (self.queue(&declare.vhost, &declare.name)).map(|queue| queue.arguments);
+        let current = self
+            .queue(&declare.vhost, &declare.name)
+            .map(|queue| queue.arguments);
         let previous =
             self.previous_arguments(&declare.vhost, &Destination::Queue(declare.name.clone()));
-        let mut stored = (current.into_iter().chain(previous))
+        let mut stored = current
+            .into_iter()
+            .chain(previous)
             .filter_map(|raw| argument(raw, GroupBy::ARGUMENT));
         if stored.any(|stored| crate::arguments::equivalent(&stored, &value)) {
             return Ok(());

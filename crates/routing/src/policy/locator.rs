@@ -31,7 +31,8 @@ impl Table {
         let policies = self.policy_of_queue(vhost, &declare.name, kind);
         let [policies, arguments] =
             [&policies.definition, arguments].map(|raw| FieldTable::parse(raw).unwrap_or_default());
-        let value = (policies.get("queue-leader-locator"))
+        let value = policies
+            .get("queue-leader-locator")
             .or_else(|| arguments.get("x-queue-leader-locator"))
             .or_else(|| policies.get("queue-master-locator"))
             .or_else(|| arguments.get("x-queue-master-locator"))?;

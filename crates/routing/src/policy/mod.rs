@@ -138,10 +138,10 @@ enum PolicyTarget<'a> {
 
 /// Returns whether a policy defines federation links.
 pub(crate) fn federates(policy: &Policy) -> bool {
-    (FieldTable::parse(&policy.definition)
+    FieldTable::parse(&policy.definition)
         .unwrap_or_default()
-        .iter())
-    .any(|(name, _)| name.as_bytes().starts_with(b"federation-upstream"))
+        .iter()
+        .any(|(name, _)| name.as_bytes().starts_with(b"federation-upstream"))
 }
 
 impl CompiledPolicy {
@@ -166,7 +166,10 @@ impl CompiledPolicy {
         Ok(Self {
             supports_classic: lacks(&QUORUM_KEYS),
             supports_quorum: lacks(&CLASSIC_KEYS),
-            supports_streams: !(QUEUE_KEYS.iter().chain(&QUORUM_KEYS).chain(&CLASSIC_KEYS))
+            supports_streams: !QUEUE_KEYS
+                .iter()
+                .chain(&QUORUM_KEYS)
+                .chain(&CLASSIC_KEYS)
                 .any(|key| sets_key(&policy, key)),
             policy,
             pattern,
@@ -500,7 +503,9 @@ impl Table {
 
     /// The policies in effect for a queue of this type.
     pub fn policy_of_queue(&self, vhost: &str, name: &str, kind: &str) -> EffectivePolicy<'_> {
-        let is_inert = (self.queue(vhost, name)).is_some_and(|queue| self.is_inert_copy(&queue));
+        let is_inert = self
+            .queue(vhost, name)
+            .is_some_and(|queue| self.is_inert_copy(&queue));
         let number = self.find_vhost(vhost).filter(|_| !is_inert);
         number.map_or_else(EffectivePolicy::default, |number| {
             let policies = &self.vhosts[number].policies;

@@ -63,7 +63,9 @@ impl Table {
             name: queue.name.to_owned(),
             arguments: queue.arguments.to_vec(),
             is_migrating: self.is_migrating(queue),
-            fixed_settings: (self.is_inert_copy(queue)).then(|| self.queue_settings(queue).into()),
+            fixed_settings: self
+                .is_inert_copy(queue)
+                .then(|| self.queue_settings(queue).into()),
         }
     }
 }
@@ -75,7 +77,9 @@ impl ProposedPolicies {
     /// Fails if the policy's pattern is invalid.
     pub fn put(&mut self, policy: &Policy) -> Result<(), Refusal> {
         let compiled = CompiledPolicy::new(policy.clone(), self.level)?;
-        (self.after.of_kind(policy.operator)).insert(policy.name.clone(), compiled);
+        self.after
+            .of_kind(policy.operator)
+            .insert(policy.name.clone(), compiled);
         Ok(())
     }
 

@@ -385,7 +385,8 @@ fn check_value(argument: &str, value: &Value<'_>, table: Table<'_>) -> Result<()
             "invalid_delayed_retry_type",
         ),
         "x-delayed-retry-multiplier" => {
-            (crate::policy::queue_settings::multiplier_thousandths(value).map(drop))
+            crate::policy::queue_settings::multiplier_thousandths(value)
+                .map(drop)
                 .ok_or_else(|| "\"expected a number from 1 to 1000\"".to_owned())
         }
         "x-max-length"

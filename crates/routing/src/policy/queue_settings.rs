@@ -152,7 +152,9 @@ impl Table {
     pub fn needs_disk(&self, declare: &DeclareQueue) -> bool {
         let is_lazy = || {
             let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
-            (arguments.get("x-queue-mode")).is_some_and(|mode| as_text(&mode) == Some(b"lazy"))
+            arguments
+                .get("x-queue-mode")
+                .is_some_and(|mode| as_text(&mode) == Some(b"lazy"))
         };
         declare.durable || self.level() >= FeatureLevel::QUEUE_SETTINGS && is_lazy()
     }
@@ -246,7 +248,9 @@ impl<'a> SettingInputs<'a> {
             keeps_last_values: false,
             is_inert: false,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
-            group_by: (self.text(GroupBy::POLICY_KEY).and_then(GroupBy::parse))
+            group_by: self
+                .text(GroupBy::POLICY_KEY)
+                .and_then(GroupBy::parse)
                 .filter(|_| level >= FeatureLevel::MESSAGE_GROUPS),
             stream: None,
             deduplication_header: key_header(self.arguments, level).map(Box::from),

@@ -47,7 +47,9 @@ impl ChangeEvent {
     }
 
     fn with_limits<L: Copy>(self, limits: &Limits<L>, name: fn(L) -> &'static str) -> Self {
-        (limits.iter()).fold(self, |event, (limit, max)| event.with(name(*limit), *max))
+        limits
+            .iter()
+            .fold(self, |event, (limit, max)| event.with(name(*limit), *max))
     }
 }
 

@@ -117,7 +117,10 @@ impl RingState {
         let absent = self.absent.iter().copied().map(RingRecord::Absent);
         let recoveries = self.recoveries.iter();
         let recoveries = recoveries.map(|(shard, last)| RingRecord::Recovery(*shard, *last));
-        (all.chain(options).chain(absent).chain(recoveries)).map(|record| record.encode())
+        all.chain(options)
+            .chain(absent)
+            .chain(recoveries)
+            .map(|record| record.encode())
     }
 
     /// Returns the records of former members, sorted by key.
@@ -128,12 +131,16 @@ impl RingState {
 
     /// Returns the records of lagging members, sorted by key.
     pub(crate) fn lagging_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
-        (self.lagging.iter()).map(|node| RingRecord::Lagging(*node).encode())
+        self.lagging
+            .iter()
+            .map(|node| RingRecord::Lagging(*node).encode())
     }
 
     /// Returns the records of the members that keep non-durable exchanges, sorted by key.
     pub(crate) fn exchange_keeper_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
-        (self.exchange_keepers.iter()).map(|node| RingRecord::KeepsExchanges(*node).encode())
+        self.exchange_keepers
+            .iter()
+            .map(|node| RingRecord::KeepsExchanges(*node).encode())
     }
 
     /// Adds a stored record. Returns whether it is a duplicate.

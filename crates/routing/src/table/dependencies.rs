@@ -68,7 +68,10 @@ impl Table {
             if !exchange.auto_delete || exchange.outgoing.len == 0 {
                 return None;
             }
-            for number in (self.bindings).iter(BindingList::Source, exchange.outgoing.head) {
+            for number in self
+                .bindings
+                .iter(BindingList::Source, exchange.outgoing.head)
+            {
                 visited += 1;
                 if visited > BINDINGS_MAX {
                     found.on_consumers = true;

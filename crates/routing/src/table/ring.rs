@@ -114,7 +114,10 @@ impl Table {
 
     /// Returns the shards that have been recovered, each with its latest recovery.
     pub fn recoveries(&self) -> impl Iterator<Item = (ShardId, ShardRecovery)> + '_ {
-        (self.ring.recoveries.iter()).map(|(shard, recovery)| (*shard, *recovery))
+        self.ring
+            .recoveries
+            .iter()
+            .map(|(shard, recovery)| (*shard, *recovery))
     }
 
     /// Returns the shards that are not retired, in ascending order.

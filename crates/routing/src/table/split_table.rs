@@ -113,7 +113,9 @@ mod tests {
             if number % 2 == 0 {
                 table.insert_unique(hash(number), number, hasher);
             } else {
-                (table.entry(hash(number), |other| *other == number, hasher)).or_insert(number);
+                table
+                    .entry(hash(number), |other| *other == number, hasher)
+                    .or_insert(number);
             }
             // The parts also grow while the split fills them.
             assert!(rehashed.take() <= 3 * UNSPLIT_LEN_MAX);

@@ -275,7 +275,8 @@ impl Table {
 
     /// Returns the number of bindings whose destination is the queue, or 0 if it does not exist.
     pub fn queue_binding_count(&self, id: QueueId) -> usize {
-        (self.find_queue_id(id)).map_or(0, |slot| self.queues[slot].incoming.len as usize)
+        self.find_queue_id(id)
+            .map_or(0, |slot| self.queues[slot].incoming.len as usize)
     }
 
     /// Returns the exchanges from which bindings lead to a queue, nearest first and whatever their

@@ -43,9 +43,14 @@ pub fn changed_arguments(before: &[u8], after: &[u8]) -> BTreeSet<String> {
     }
     let (before, after) = (by_name(before), by_name(after));
     let is_same = |name: &Vec<u8>| {
-        (before.get(name).zip(after.get(name))).is_some_and(|(old, new)| equivalent(old, new))
+        before
+            .get(name)
+            .zip(after.get(name))
+            .is_some_and(|(old, new)| equivalent(old, new))
     };
-    (before.keys().chain(after.keys()))
+    before
+        .keys()
+        .chain(after.keys())
         .filter(|name| !is_same(name))
         .map(|name| String::from_utf8_lossy(name).into_owned())
         .collect()
@@ -90,7 +95,9 @@ impl Table {
         Ok(ArgumentState {
             slot,
             current: self.arguments_of(slot).to_vec(),
-            previous: (self.previous_arguments(&update.vhost, &update.target)).map(<[u8]>::to_vec),
+            previous: self
+                .previous_arguments(&update.vhost, &update.target)
+                .map(<[u8]>::to_vec),
         })
     }
 
@@ -114,7 +121,9 @@ impl Table {
             Slot::Exchange(slot) => {
                 let exchange = &mut self.exchanges[slot];
                 let alternate = argument(&state.current, ALTERNATE.native);
-                exchange.alternate = (alternate.as_ref().and_then(as_text))
+                exchange.alternate = alternate
+                    .as_ref()
+                    .and_then(as_text)
                     .map(|name| String::from_utf8_lossy(name).into());
                 exchange.arguments = state.current.into();
             }
@@ -126,10 +135,12 @@ impl Table {
     fn find_target(&self, vhost: &str, target: &Destination) -> Result<Slot, Refusal> {
         let number = self.vhost(vhost)?;
         match target {
-            Destination::Queue(name) => (self.find_queue(number, name.as_bytes()))
+            Destination::Queue(name) => self
+                .find_queue(number, name.as_bytes())
                 .map(Slot::Queue)
                 .ok_or_else(|| text::no_queue(vhost, name)),
-            Destination::Exchange(name) => (self.find_exchange(number, name.as_bytes()))
+            Destination::Exchange(name) => self
+                .find_exchange(number, name.as_bytes())
                 .map(Slot::Exchange)
                 .ok_or_else(|| text::no_exchange(vhost, name)),
         }

@@ -27,7 +27,9 @@ fn object_key(vhost: &str, target: &Destination) -> Vec<u8> {
 impl Table {
     /// Returns the raw arguments that an object had before its last update, if it was updated.
     pub fn previous_arguments(&self, vhost: &str, target: &Destination) -> Option<&[u8]> {
-        (self.previous_arguments.get(&object_key(vhost, target))).map(Vec::as_slice)
+        self.previous_arguments
+            .get(&object_key(vhost, target))
+            .map(Vec::as_slice)
     }
 
     /// Returns the previous arguments of an update's target, if it would refuse them afterwards.
@@ -48,7 +50,9 @@ impl Table {
     pub fn last_update(&self, vhost: &str, target: Destination) -> Option<ArgumentUpdate> {
         Some(ArgumentUpdate {
             expected: self.previous_arguments(vhost, &target)?.to_vec(),
-            arguments: (self.arguments_of(self.find_target(vhost, &target).ok()?)).to_vec(),
+            arguments: self
+                .arguments_of(self.find_target(vhost, &target).ok()?)
+                .to_vec(),
             vhost: vhost.to_owned(),
             target,
         })
@@ -100,9 +104,11 @@ impl Table {
         target: &Destination,
         arguments: &[u8],
     ) -> Result<(), &'static str> {
-        (self.find_target(vhost, target)).map_err(|_| "its queue or exchange is missing")?;
-        let before =
-            (self.previous_arguments).insert(object_key(vhost, target), arguments.to_vec());
+        self.find_target(vhost, target)
+            .map_err(|_| "its queue or exchange is missing")?;
+        let before = self
+            .previous_arguments
+            .insert(object_key(vhost, target), arguments.to_vec());
         reject_duplicate(before.is_some())
     }
 

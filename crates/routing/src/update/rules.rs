@@ -82,7 +82,9 @@ impl Table {
             let text = format!("the arguments of {update} have been changed since");
             return Err(Refusal::new(ArgumentUpdate::CONFLICT, text));
         }
-        if (argument(&update.expected, PURPOSE).or(argument(&update.arguments, PURPOSE))).is_some()
+        if argument(&update.expected, PURPOSE)
+            .or(argument(&update.arguments, PURPOSE))
+            .is_some()
         {
             return Err(Obstacle::Managed.refuse(update));
         }
@@ -90,7 +92,8 @@ impl Table {
             Slot::Queue(slot) => {
                 let [before, after] = [&update.expected, &update.arguments]
                     .map(|arguments| self.queue_declaration(slot, arguments));
-                (self.check_queue_change(&before, &after)).map_err(|why| why.refuse(update))?;
+                self.check_queue_change(&before, &after)
+                    .map_err(|why| why.refuse(update))?;
                 queue_arguments::check(&after, self.level())
             }
             Slot::Exchange(slot) => {

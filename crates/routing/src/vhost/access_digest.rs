@@ -15,7 +15,9 @@ impl Table {
         };
         add(&[self.vhost_exists(vhost).into()]);
         add(&self.user(user).map_or_else(Vec::new, record::user_value));
-        add(&(self.permission(user, vhost)).map_or_else(Vec::new, record::permission_value));
+        add(&self
+            .permission(user, vhost)
+            .map_or_else(Vec::new, record::permission_value));
         let topics = self.topic_permissions.get(user).into_iter();
         for topic in topics.flat_map(BTreeMap::values) {
             if topic.vhost == vhost {

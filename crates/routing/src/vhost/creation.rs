@@ -17,7 +17,7 @@ pub(crate) struct VhostCreation {
 
 impl VhostCreation {
     fn value(self) -> Option<Vec<u8>> {
-        (self.is_stored).then(|| record::number_value(self.index))
+        self.is_stored.then(|| record::number_value(self.index))
     }
 }
 

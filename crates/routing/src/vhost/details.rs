@@ -117,14 +117,18 @@ impl Table {
         };
         if kind != DEFAULT_TYPE
             && accepts_default(kind, flags, &declare.arguments)
-            && (self.vhost_details(&declare.vhost))
+            && self
+                .vhost_details(&declare.vhost)
                 .is_none_or(|details| details.default_queue_type.is_none())
         {
             let mut other = DeclareQueue {
                 arguments: with_type(&declare.arguments, kind),
                 ..declare.clone()
             };
-            if (self.queue(&declare.vhost, &declare.name)).is_none_or(has_kind) {
+            if self
+                .queue(&declare.vhost, &declare.name)
+                .is_none_or(has_kind)
+            {
                 std::mem::swap(declare, &mut other);
             }
             // The queue may have had the other type before its last update.

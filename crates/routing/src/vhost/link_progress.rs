@@ -68,13 +68,17 @@ impl Table {
     ) {
         let live = self.link_progress(parameter).cloned().unwrap_or_default();
         let has_same_source = |live: &StreamPosition| {
-            (restored.position).is_none_or(|saved| saved.source[0] == live.source[0])
+            restored
+                .position
+                .is_none_or(|saved| saved.source[0] == live.source[0])
         };
         let progress = LinkProgress {
             // A task of the replaced value may still be stopping, and must not store its position.
             first_revision: Some(self.index),
             position: live.position.filter(has_same_source).or(restored.position),
-            downstream_name: (live.downstream_name).or_else(|| restored.downstream_name.clone()),
+            downstream_name: live
+                .downstream_name
+                .or_else(|| restored.downstream_name.clone()),
             halts: BTreeMap::new(),
             failures: live.failures,
         };

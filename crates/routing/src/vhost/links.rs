@@ -136,7 +136,9 @@ impl Table {
             return;
         }
         let is_up = |id| self.nodes.get(&id).is_some_and(|node| node.up);
-        let orphans: Vec<(ParameterKey, LinkState)> = (self.links.iter())
+        let orphans: Vec<(ParameterKey, LinkState)> = self
+            .links
+            .iter()
             .filter(|(_, state)| !state.owner.is_some_and(is_up) || state.owner == lagging)
             .map(|(parameter, state)| (parameter.clone(), *state))
             .collect();

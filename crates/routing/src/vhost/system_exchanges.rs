@@ -140,7 +140,8 @@ impl Table {
     }
 
     fn has_bindings(&self, vhost: &str, exchange: &str) -> bool {
-        let slot = (self.find_vhost(vhost))
+        let slot = self
+            .find_vhost(vhost)
             .and_then(|vhost| self.find_exchange(vhost, exchange.as_bytes()));
         slot.is_some_and(|slot| self.exchanges[slot].outgoing.len > 0)
     }

@@ -47,7 +47,7 @@ impl RecordedTable {
             origin: self.origin.clone(),
             time_ms: index * 1000,
         };
-        (self.log).record(
+        self.log.record(
             &self.table,
             commands,
             &vec![Some(by); commands.len()],

@@ -322,7 +322,9 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
         let (properties, native_len) = core.unframe(message.properties);
-        let (body, native) = (message.body).split_at(message.body.len().saturating_sub(native_len));
+        let (body, native) = message
+            .body
+            .split_at(message.body.len().saturating_sub(native_len));
         let message = &CompletePublish {
             properties,
             body,

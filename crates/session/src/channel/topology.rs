@@ -181,7 +181,8 @@ impl Channel {
             return self.start_action(core, action, OkMethod::QueueDeclare, m.no_wait, host);
         }
         let generated = name.is_empty().then(|| {
-            (self.generated_name.take())
+            self.generated_name
+                .take()
                 .unwrap_or_else(|| format!("amq.gen-{}", host.unique_name_suffix()))
         });
         let name = generated.clone().unwrap_or(name);

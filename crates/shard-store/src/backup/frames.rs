@@ -24,9 +24,11 @@ pub fn queue_frame(queue: SelectedQueue, index: Option<&QueueIndex>) -> Frame {
         name: queue.name,
         kind,
         is_paused: index.is_some_and(QueueIndex::is_paused),
-        is_restoring: (index.and_then(QueueIndex::load_progress))
+        is_restoring: index
+            .and_then(QueueIndex::load_progress)
             .is_some_and(|load| load.is_loading()),
-        ttls: (index.and_then(QueueIndex::ttl_history))
+        ttls: index
+            .and_then(QueueIndex::ttl_history)
             .filter(|_| kind == QueueKind::Queue)
             .map_or_else(Vec::new, TtlHistory::steps),
     })
@@ -42,9 +44,12 @@ fn offsets(index: &QueueIndex) -> Option<StreamOffsets> {
 
 /// Returns `None` if the stream has neither stored offsets nor named publishers.
 pub(super) fn tracking_frame(queue: QueueId, stream: &StreamIndex) -> Option<Frame> {
-    let offsets = (stream.named_offsets()).map(|(name, offset)| (name.to_vec(), offset));
-    let publishers =
-        (stream.named_publishers()).map(|(name, sequence, offset)| PublisherSequence {
+    let offsets = stream
+        .named_offsets()
+        .map(|(name, offset)| (name.to_vec(), offset));
+    let publishers = stream
+        .named_publishers()
+        .map(|(name, sequence, offset)| PublisherSequence {
             reference: name.to_vec(),
             sequence,
             offset,

@@ -74,7 +74,11 @@ impl ShardCopy {
     /// Copies a replica that does not change.
     pub fn of_stopped(replica: &ShardReplica, generation: Generation, log: LogReader) -> Self {
         let (state, catalog) = (replica.state.clone(), replica.store.catalog.read());
-        let keyed = (replica.store.keyed.keys()).map(|id| (*id, catalog.first_position(*id)));
+        let keyed = replica
+            .store
+            .keyed
+            .keys()
+            .map(|id| (*id, catalog.first_position(*id)));
         let pinned = PinnedData {
             chunks: catalog.summaries().map(|chunk| chunk.number).collect(),
             has_keyed_messages: !replica.store.keyed.is_empty(),
@@ -125,7 +129,7 @@ impl ShardCopy {
         let histories: BTreeSet<u64> = histories.map(|queue| queue.id).collect();
         for index in self.state.applied() + 1..=through {
             let entry = read_entry(&self.generation, &self.log, index)?;
-            (self.state)
+            self.state
                 .apply_without_removals(index, &entry, |id| histories.contains(&id.0))
                 .map_err(|error| corrupt_messages(format!("entry {index}: {error}")))?;
         }
@@ -143,7 +147,8 @@ impl ShardCopy {
         let kept = kept.map(|(id, index)| (id, std::mem::take(index)));
         self.state = ShardState::restore(kept, [], Default::default(), applied);
         self.keyed.retain(|(id, _)| ids.contains(&id.0));
-        (self.chunks).retain(|chunk| chunk.sections.iter().any(|of| ids.contains(&of.queue.0)));
+        self.chunks
+            .retain(|chunk| chunk.sections.iter().any(|of| ids.contains(&of.queue.0)));
         let mut pin = self.pin.lock();
         pin.chunks = self.chunks.iter().map(|chunk| chunk.number).collect();
         pin.has_keyed_messages = !self.keyed.is_empty();

@@ -149,7 +149,8 @@ impl BackupReader {
             keys.retain(|&key| {
                 let index = self.copy.state.queue(key.0);
                 let added = index.and_then(|index| index.annotations_of(key.1));
-                (self.annotated).extend(added.map(|added| (timed.clone(), key, added.clone())));
+                self.annotated
+                    .extend(added.map(|added| (timed.clone(), key, added.clone())));
                 added.is_none()
             });
             if !keys.is_empty() {
@@ -212,7 +213,11 @@ impl BackupReader {
     }
 
     fn read_keyed(&mut self, queue: QueueId, positions: Range<u64>) -> Result<(), StorageError> {
-        let next = (self.copy.state.queue(queue).into_iter())
+        let next = self
+            .copy
+            .state
+            .queue(queue)
+            .into_iter()
             .flat_map(|index| index.extents_from(positions.start))
             .take_while(|extent| extent.location == ExtentLocation::Stored)
             .find_map(|extent| live_from(extent, positions.start).next());
@@ -332,7 +337,10 @@ impl BackupReader {
 
 fn stored_steps(copy: &ShardCopy) -> VecDeque<Step> {
     // A queue's keyed messages precede its chunks.
-    let keyed = (copy.keyed.iter()).map(|(queue, until)| Step::Keyed(*queue, 0..*until));
+    let keyed = copy
+        .keyed
+        .iter()
+        .map(|(queue, until)| Step::Keyed(*queue, 0..*until));
     let mut steps = VecDeque::from_iter(keyed.chain(copy.chunks.iter().cloned().map(Step::Chunk)));
     for (id, index) in copy.state.queues() {
         steps.extend((index.key_bytes() > 0).then_some(Step::Keys(id, None)));

@@ -177,7 +177,10 @@ impl ChunkBuilder {
         &self,
         reordered: &BTreeMap<QueueId, Vec<PendingMessage>>,
     ) -> (Vec<u32>, Vec<&PendingValue>) {
-        let by_position = (self.queues.iter()).filter(|(queue, _)| !reordered.contains_key(queue));
+        let by_position = self
+            .queues
+            .iter()
+            .filter(|(queue, _)| !reordered.contains_key(queue));
         let (mut numbers, mut values) = (vec![u32::MAX; self.values.len()], Vec::new());
         let by_position = by_position.flat_map(|(_, pending)| messages_of(pending));
         for (_, handle) in by_position.chain(reordered.values().flatten().copied()) {

@@ -131,7 +131,9 @@ impl Catalog {
 
     /// Returns all chunks with their orders, ascending.
     pub(crate) fn chunks(&self) -> impl Iterator<Item = (u64, &Arc<ChunkSummary>)> {
-        (self.chunks.iter()).map(|(order, chunk)| (*order, &chunk.summary))
+        self.chunks
+            .iter()
+            .map(|(order, chunk)| (*order, &chunk.summary))
     }
 
     /// Returns the chunk that holds a position, if any does.
@@ -149,7 +151,10 @@ impl Catalog {
     /// Returns the position at which a queue's chunks begin. Stored messages before it have keys of
     /// their own.
     pub(crate) fn first_position(&self, queue: QueueId) -> u64 {
-        let first = (self.queues.get(&queue)).and_then(|queue| queue.sections.values().next());
+        let first = self
+            .queues
+            .get(&queue)
+            .and_then(|queue| queue.sections.values().next());
         first.map_or(u64::MAX, |section| section.first)
     }
 
@@ -235,10 +240,14 @@ impl Catalog {
 
     /// Whether the counts of the first [`VERIFIED_QUEUES_MAX`] queues are current.
     fn is_swept(&self, state: &ShardState) -> bool {
-        (self.queues.iter().take(VERIFIED_QUEUES_MAX)).all(|(id, queue)| {
-            (state.queue(*id))
-                .is_some_and(|index| queue.removed == Some(index.next() - index.live()))
-        })
+        self.queues
+            .iter()
+            .take(VERIFIED_QUEUES_MAX)
+            .all(|(id, queue)| {
+                state
+                    .queue(*id)
+                    .is_some_and(|index| queue.removed == Some(index.next() - index.live()))
+            })
     }
 
     /// Finds the chunks that a drain in delivery order is about to empty, and returns whether there
@@ -265,7 +274,9 @@ impl Catalog {
         state: &ShardState,
     ) -> Vec<Vec<u64>> {
         let chunks = self.chunks.iter();
-        let sizes = (chunks.clone()).map(|(order, chunk)| (*order, &*chunk.summary, chunk.live));
+        let sizes = chunks
+            .clone()
+            .map(|(order, chunk)| (*order, &*chunk.summary, chunk.live));
         let mut groups = merge::groups(sizes, target_bytes, |id| state.stream(id).is_some());
         let merged: BTreeSet<u64> = groups.iter().flatten().copied().collect();
         let sparse =

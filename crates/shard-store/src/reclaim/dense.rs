@@ -46,7 +46,9 @@ impl DenseSource {
 
     /// Returns where one of the needed ranges is in [`Self::bytes`].
     pub(crate) fn locate(&self, range: Range<usize>) -> Range<usize> {
-        let before = (self.pieces).partition_point(|(start, _)| *start <= range.start);
+        let before = self
+            .pieces
+            .partition_point(|(start, _)| *start <= range.start);
         let (original, copied) = self.pieces[..before].last().copied().unwrap_or_default();
         range.start - original + copied..range.end - original + copied
     }

@@ -101,7 +101,9 @@ mod tests {
             let mut builder = ChunkBuilder::default();
             let source = builder.add_source(vec![0; *bytes].into());
             let value = builder.add_value(source, 0..*bytes, 0);
-            (queues.iter()).for_each(|queue| builder.add_message(QueueId(*queue), 1, value));
+            queues
+                .iter()
+                .for_each(|queue| builder.add_message(QueueId(*queue), 1, value));
             builder.finish(0).unwrap().0
         };
         let summaries: Vec<_> = chunks.iter().map(summary).collect();

@@ -45,7 +45,9 @@ impl ChunkPacker {
     /// share a record in the entry also share its value in the shared chunk.
     pub(crate) fn add_entry(&mut self, payload: &Bytes, extents: &[(QueueId, Extent)]) -> u64 {
         let (mut handles, mut added) = (BTreeMap::new(), 0);
-        let records = (extents.iter()).flat_map(|(_, extent)| records_of(extent, payload));
+        let records = extents
+            .iter()
+            .flat_map(|(_, extent)| records_of(extent, payload));
         let dense = DenseSource::new(payload, records.map(|(_, record)| record));
         self.record_bytes += dense.used_bytes as u64;
         for (queue, extent) in extents {

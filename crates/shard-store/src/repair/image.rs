@@ -95,9 +95,14 @@ impl<'a> ChunkImage<'a> {
         let Some(number) = Run::find(runs, position) else {
             return Found::Absent;
         };
-        let offsets = (self.summary.offsets_of(number)).and_then(|range| self.slice(range));
+        let offsets = self
+            .summary
+            .offsets_of(number)
+            .and_then(|range| self.slice(range));
         let range = offsets.and_then(|offsets| self.summary.value_range(&offsets));
-        (range.and_then(|range| self.slice(range))).map_or(Found::Unreadable, Found::Value)
+        range
+            .and_then(|range| self.slice(range))
+            .map_or(Found::Unreadable, Found::Value)
     }
 
     fn read_blocks(&mut self, store: &dyn ChunkStore, id: ChunkId) {
@@ -136,7 +141,11 @@ impl<'a> ChunkImage<'a> {
             Ok(None) => missing(id),
             Err(error) => Failure::of(&error),
         };
-        if (self.failure.as_ref()).is_none_or(|known| known.fault < failure.fault) {
+        if self
+            .failure
+            .as_ref()
+            .is_none_or(|known| known.fault < failure.fault)
+        {
             self.failure = Some(failure);
         }
         None
@@ -144,7 +153,10 @@ impl<'a> ChunkImage<'a> {
 
     fn slice(&self, range: Range<u64>) -> Option<Bytes> {
         let next = self.holes.partition_point(|hole| hole.end <= range.start);
-        let is_readable = (self.holes.get(next)).is_none_or(|hole| range.end <= hole.start);
+        let is_readable = self
+            .holes
+            .get(next)
+            .is_none_or(|hole| range.end <= hole.start);
         let contents = self
             .contents
             .get(range.start as usize..range.end as usize)?;

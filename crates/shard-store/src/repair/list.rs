@@ -98,7 +98,11 @@ impl DamageList {
 
     /// Describes the damage that inspections have found, if any.
     pub fn status(&self, shard: ShardId) -> Option<DamagedReplica> {
-        let found = || (self.sources.values()).filter(|damage| damage.failure.is_some());
+        let found = || {
+            self.sources
+                .values()
+                .filter(|damage| damage.failure.is_some())
+        };
         let (failure, _) = found()
             .max_by_key(|damage| damage.lacking)?
             .failure
@@ -197,7 +201,8 @@ impl ShardReplica {
         });
         if list.sources.is_empty() {
             let spares = list.spares.drain(..).map(|spare| spare.number);
-            (spares.chain(list.unreadable_spares.drain(..)))
+            spares
+                .chain(list.unreadable_spares.drain(..))
                 .for_each(|number| catalog.discard(number));
         }
     }
@@ -284,10 +289,16 @@ impl ShardReplica {
         };
         (damage.failure, damage.inspected_at) = (Some((failure, since)), now);
         (damage.lacking, damage.stand_in) = (salvage.lacking.len() as u64, stand_in);
-        let sizes = (salvage.patch.values()).map(|value| value.len() as u64 + PATCH_OVERHEAD);
+        let sizes = salvage
+            .patch
+            .values()
+            .map(|value| value.len() as u64 + PATCH_OVERHEAD);
         (damage.patch_bytes, damage.patch) = (sizes.sum(), Arc::new(salvage.patch));
         if let Some(chunk) = damage.chunk {
-            (self.store.catalog.write()).set_patch(chunk, Some(damage.patch.clone()));
+            self.store
+                .catalog
+                .write()
+                .set_patch(chunk, Some(damage.patch.clone()));
         }
         self.evict_patches(source, limits);
         Some(effect)
@@ -303,8 +314,13 @@ impl ShardReplica {
             let mut entries = index.in_log(u64::MAX).map(|(at, _)| at);
             entries.find(|at| *at > entry)
         });
-        let is_new =
-            |next: &u64| !(self.store.damage.sources).contains_key(&DamagedSource::Entry(*next));
+        let is_new = |next: &u64| {
+            !self
+                .store
+                .damage
+                .sources
+                .contains_key(&DamagedSource::Entry(*next))
+        };
         later.min().filter(is_new)
     }
 
@@ -313,14 +329,19 @@ impl ShardReplica {
     fn evict_patches(&mut self, kept: DamagedSource, limits: ShardLogLimits) {
         let list = &mut self.store.damage;
         while list.patch_bytes() > PATCHED_CHUNKS_MAX * limits.chunk_bytes() {
-            let others = (list.sources.iter_mut())
+            let others = list
+                .sources
+                .iter_mut()
                 .filter(|(source, damage)| **source != kept && damage.patch_bytes > 0);
             let Some((_, damage)) = others.min_by_key(|(_, damage)| damage.wanted_at) else {
                 return;
             };
             (damage.patch, damage.patch_bytes, damage.stand_in) = Default::default();
             if let Some(chunk) = damage.chunk {
-                (self.store.catalog.write()).set_patch(chunk, Some(damage.patch.clone()));
+                self.store
+                    .catalog
+                    .write()
+                    .set_patch(chunk, Some(damage.patch.clone()));
             }
         }
     }

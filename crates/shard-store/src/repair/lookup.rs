@@ -152,7 +152,10 @@ impl MessageLookup {
         let (mut damaged, mut bytes, mut cost) = (Vec::new(), 0, 0);
         for (source, lookup) in &self.sources {
             if bytes >= VALUE_BYTES_MAX || cost >= ENTRIES_MAX {
-                (lookup.slots.iter()).for_each(|slot| out.answers[*slot] = Answer::Deferred);
+                lookup
+                    .slots
+                    .iter()
+                    .for_each(|slot| out.answers[*slot] = Answer::Deferred);
                 continue;
             }
             cost += lookup
@@ -169,7 +172,9 @@ impl MessageLookup {
                 DamagedSource::Entry(_) => {
                     Salvage::of_entry(generation, log, &lookup.entry, &lookup.known)
                 }
-                DamagedSource::Chunk(_) => (lookup.chunk.as_ref())
+                DamagedSource::Chunk(_) => lookup
+                    .chunk
+                    .as_ref()
                     .and_then(|chunk| Salvage::of_chunk(generation, chunk, keys, &lookup.known)),
             };
             if let Some(salvage) = salvage {
@@ -206,8 +211,9 @@ impl MessageLookup {
 impl SourceLookup {
     /// Answers for the messages of this source, and returns the bytes of the values added.
     fn answer(&self, keys: &[MessageKey], salvage: Salvage, out: &mut Answers) -> u64 {
-        let may_be_permanent =
-            (salvage.failure).is_some_and(|failure| failure.fault.confirmation_time().is_some());
+        let may_be_permanent = salvage
+            .failure
+            .is_some_and(|failure| failure.fault.confirmation_time().is_some());
         let lacking = BTreeSet::from_iter(salvage.lacking);
         let (mut shared, mut bytes) = (BTreeMap::new(), 0);
         for &slot in &self.slots {

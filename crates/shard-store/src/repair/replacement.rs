@@ -33,7 +33,9 @@ impl ShardReplica {
     /// Returns the replacement for a chunk whose patch has all its live messages.
     pub fn plan_replacement(&mut self, source: DamagedSource) -> Option<Replacement> {
         let damage = self.store.damage.sources.get(&source)?;
-        let replaces = (damage.chunk).filter(|_| !self.failed && !self.store.is_being_replaced)?;
+        let replaces = damage
+            .chunk
+            .filter(|_| !self.failed && !self.store.is_being_replaced)?;
         let bytes = self.store.catalog.read().get(replaces.0)?.bytes;
         self.store.next_chunk += 1;
         Some(Replacement {

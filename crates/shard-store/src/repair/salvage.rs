@@ -154,7 +154,8 @@ impl Salvage {
         for (queue, extent) in &entry.extents {
             if let Some(payload) = &payload {
                 for (position, record) in records_of(extent, payload) {
-                    let value = (values.entry((record.start, record.end)))
+                    let value = values
+                        .entry((record.start, record.end))
                         .or_insert_with(|| value_of(extent, payload, record));
                     salvage.patch.insert((*queue, position), value.clone());
                 }
@@ -173,7 +174,9 @@ impl Salvage {
 }
 
 fn covers(chunk: &ChunkSummary, (queue, position): MessageKey) -> bool {
-    (chunk.section(queue)).is_some_and(|section| section.positions.contains(&position))
+    chunk
+        .section(queue)
+        .is_some_and(|section| section.positions.contains(&position))
 }
 
 /// Whether more of the catalog's chunks are missing than it has files.

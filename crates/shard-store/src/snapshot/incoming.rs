@@ -181,7 +181,11 @@ impl ShardReplica {
         if is_first {
             self.incoming.transfer = Transfer::starting_with(&records);
         }
-        let mut transfer = (self.incoming.transfer.take()).ok_or(SnapshotRefusal::Incomplete)?;
+        let mut transfer = self
+            .incoming
+            .transfer
+            .take()
+            .ok_or(SnapshotRefusal::Incomplete)?;
         let mut task = self.incoming.task();
         task.deletes_records = is_first;
         for (key, value) in &records {
@@ -239,7 +243,10 @@ impl ShardReplica {
     /// Returns the earliest snapshot that can build on the staged chunks and those that they extend.
     fn chunks_valid_from(&self) -> u64 {
         let staged = &self.incoming.staged;
-        let pruned = (self.state.pruned_through()).filter(|_| staged.extend_current);
+        let pruned = self
+            .state
+            .pruned_through()
+            .filter(|_| staged.extend_current);
         staged.valid_from.max(pruned.unwrap_or(0))
     }
 
@@ -256,8 +263,10 @@ impl ShardReplica {
 
     /// Checks a snapshot's base. Returns the chunks that another transfer has staged beyond it.
     fn accept_base(&mut self, base: &[u8], applied: u64) -> Result<Vec<u64>, SnapshotRefusal> {
-        let reported = (self.incoming.reported.as_ref())
-            .filter(|reported| reported.encode() == base && self.chunks_valid_from() <= applied);
+        let reported =
+            self.incoming.reported.as_ref().filter(|reported| {
+                reported.encode() == base && self.chunks_valid_from() <= applied
+            });
         let next_order = reported.ok_or(SnapshotRefusal::OutdatedBase)?.next_order;
         let beyond = self.incoming.staged.by_order.split_off(&next_order);
         Ok(beyond.into_keys().collect())
@@ -321,8 +330,10 @@ impl IncomingSnapshot {
             let first_order = self.reported.as_ref().map_or(0, |base| base.next_order);
             let chunk = received_chunk(order, value).filter(|chunk| chunk.number >= first_order);
             let chunk = chunk.ok_or(SnapshotRefusal::Malformed)?;
-            staged.valid_from =
-                (staged.valid_from.max(transfer.applied)).max(transfer.pruned_through);
+            staged.valid_from = staged
+                .valid_from
+                .max(transfer.applied)
+                .max(transfer.pruned_through);
             staged.by_order.insert(chunk.number, chunk);
         }
         Ok(())
@@ -338,7 +349,9 @@ impl IncomingSnapshot {
 
 impl Transfer {
     fn starting_with(records: &[Record]) -> Option<Self> {
-        let (_, applied) = (records.iter()).find(|(key, _)| key[..] == [state_keys::APPLIED])?;
+        let (_, applied) = records
+            .iter()
+            .find(|(key, _)| key[..] == [state_keys::APPLIED])?;
         Some(Self {
             applied: index_in(applied)?,
             ..Self::default()
@@ -396,7 +409,9 @@ impl Transfer {
 fn reserve(budget: &DiskBudget, space: DiskSpace, may_raise_alarm: bool) -> Option<Reservation> {
     let below_watermark =
         || may_raise_alarm.then(|| budget.try_reserve(space, Purpose::Reclaim))?;
-    (budget.try_reserve(space, Purpose::Growth)).or_else(below_watermark)
+    budget
+        .try_reserve(space, Purpose::Growth)
+        .or_else(below_watermark)
 }
 
 fn space_of((key, value): &Record, limits: ShardLogLimits) -> DiskSpace {

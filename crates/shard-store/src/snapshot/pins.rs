@@ -82,7 +82,7 @@ impl SnapshotPins {
     }
 
     pub(crate) fn holds_chunk(&self, number: u64) -> bool {
-        (self.active()).any(|pin| pin.lock().chunks.contains(&number))
+        self.active().any(|pin| pin.lock().chunks.contains(&number))
     }
 
     pub(crate) fn holds_keyed_messages(&self) -> bool {
@@ -91,18 +91,22 @@ impl SnapshotPins {
 
     /// Returns the oldest log entry that a reader still needs.
     pub(crate) fn oldest_entry(&self) -> Option<u64> {
-        (self.active().filter_map(|pin| pin.lock().oldest_entry)).min()
+        self.active()
+            .filter_map(|pin| pin.lock().oldest_entry)
+            .min()
     }
 
     /// Whether a checkpoint could now delete a chunk that was pinned at the previous one.
     pub(crate) fn has_released_chunks(&self) -> bool {
-        (self.deferred_chunks.iter()).any(|number| !self.holds_chunk(*number))
+        self.deferred_chunks
+            .iter()
+            .any(|number| !self.holds_chunk(*number))
     }
 
     /// Returns the chunks that may be deleted, among `obsolete` and those that were deferred.
     pub(crate) fn take_deletable(&mut self, mut obsolete: Vec<u64>) -> Vec<u64> {
         obsolete.append(&mut self.deferred_chunks);
-        let (pinned, deletable) = (obsolete.into_iter()).partition(|n| self.holds_chunk(*n));
+        let (pinned, deletable) = obsolete.into_iter().partition(|n| self.holds_chunk(*n));
         self.deferred_chunks = pinned;
         deletable
     }
@@ -117,7 +121,9 @@ impl SnapshotPins {
     ) -> Option<u64> {
         self.remove_released();
         let overruns = self.overruns;
-        let mut needed = (self.completed).filter(|index| may_keep(*index, Some(overruns)));
+        let mut needed = self
+            .completed
+            .filter(|index| may_keep(*index, Some(overruns)));
         for pin in &self.pins {
             let mut pin = pin.lock();
             if pin.has_lost_log {
@@ -134,7 +140,10 @@ impl SnapshotPins {
     }
 
     fn active(&self) -> impl Iterator<Item = &SnapshotPin> {
-        (self.pins.iter().chain(&self.backups)).filter(|pin| Arc::strong_count(pin) > 1)
+        self.pins
+            .iter()
+            .chain(&self.backups)
+            .filter(|pin| Arc::strong_count(pin) > 1)
     }
 
     fn remove_released(&mut self) {

@@ -79,7 +79,10 @@ impl SnapshotChunks {
             summary.number = staged.inherit(summary.number);
             (order, summary)
         });
-        let received = (self.staged.into_iter()).map(|summary| (summary.number, summary));
+        let received = self
+            .staged
+            .into_iter()
+            .map(|summary| (summary.number, summary));
         let writes = kept.chain(received).map(|(order, summary)| {
             state_keys::set_chunk(staged.shard, staged.number, order, Some(&summary))
         });
@@ -90,7 +93,8 @@ impl SnapshotChunks {
 /// Returns the summary of a snapshot's chunk record, or `None` if the record is malformed.
 pub(crate) fn received_chunk(order: &[u8], contents: &[u8]) -> Option<ChunkSummary> {
     let order = order.try_into().map(u64::from_be_bytes).ok();
-    (order.filter(|order| Generation::is_own(*order)))
+    order
+        .filter(|order| Generation::is_own(*order))
         .and_then(|order| ChunkSummary::decode(order, contents))
         .filter(|summary| summary.bytes == contents.len() as u64)
 }

@@ -101,7 +101,9 @@ fn loss_of_any_record_fails_load_and_deletes_no_chunk() {
 
     let records = store.scan(Space::Queue).unwrap().map(Result::unwrap);
     for (key, value) in records.collect::<Vec<_>>() {
-        (store.write(Space::Queue, vec![Write::Delete(key.clone())])).unwrap();
+        store
+            .write(Space::Queue, vec![Write::Delete(key.clone())])
+            .unwrap();
         let loaded = checkpoint::load_verified(&harness.storage, SHARD).map(drop);
         let is_value_of = |chunk: &&Arc<ChunkSummary>| {
             key == state_keys::inline_chunk_keys(harness.generation().chunk_id(chunk.number))[1]
@@ -125,7 +127,9 @@ fn loss_of_any_record_fails_load_and_deletes_no_chunk() {
             assert!(is_corrupt, "{key:?}: {loaded:?}");
         }
         assert_eq!(store.list_chunks(SHARD.0).unwrap(), chunks);
-        (store.write(Space::Queue, vec![Write::Put(key, value)])).unwrap();
+        store
+            .write(Space::Queue, vec![Write::Put(key, value)])
+            .unwrap();
     }
     checkpoint::load_verified(&harness.storage, SHARD).unwrap();
 }

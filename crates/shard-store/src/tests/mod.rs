@@ -123,7 +123,9 @@ impl Harness {
             index,
             bytes: bytes.clone(),
         }];
-        (self.storage.log()).append(log_group(SHARD), entries, Box::new(Result::unwrap));
+        self.storage
+            .log()
+            .append(log_group(SHARD), entries, Box::new(Result::unwrap));
         self.apply(index, &bytes);
     }
 
@@ -199,7 +201,7 @@ impl Harness {
         if self.level >= FeatureLevel::ORDERED_CHUNKS {
             self.replica.store.layout = ordering::layout();
         }
-        let job = (self.replica).next_job(LIMITS, self.level, |space| {
+        let job = self.replica.next_job(LIMITS, self.level, |space| {
             let may_grow = self.has_room_for_streams || space.purpose != Purpose::Streams;
             (self.has_room && may_grow).then_some(())
         });
@@ -228,7 +230,8 @@ impl Harness {
     fn run_task(&mut self) -> bool {
         let result = match self.tasks.pop_front() {
             None => Ok(()),
-            Some(Task::Job(job)) => (job.run(&self.generation(), &self.log_reader()))
+            Some(Task::Job(job)) => job
+                .run(&self.generation(), &self.log_reader())
                 .map(|result| self.completed = Some(result)),
             Some(Task::Checkpoint(checkpoint, through)) => {
                 checkpoint.write().map(|()| self.purge(through))
@@ -238,7 +241,9 @@ impl Harness {
     }
 
     fn purge(&self, through: u64) {
-        (self.storage.log()).purge(log_group(SHARD), through, Box::new(Result::unwrap));
+        self.storage
+            .log()
+            .purge(log_group(SHARD), through, Box::new(Result::unwrap));
     }
 
     fn complete_job(&mut self) {

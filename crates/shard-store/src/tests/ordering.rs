@@ -103,7 +103,9 @@ impl Backlog {
                 let record = Bytes::from(record(shape(random.next_u64()), &body));
                 let source = builder.add_source(record.clone());
                 let value = builder.add_value(source, 0..record.len(), ARRIVED_MS);
-                (queues.iter()).for_each(|queue| builder.add_message(*queue, position, value));
+                queues
+                    .iter()
+                    .for_each(|queue| builder.add_message(*queue, position, value));
                 in_order.push((position, stored::value(record, ARRIVED_MS)));
             }
             builder.finish_in_order(number, &layout()).unwrap()
@@ -152,7 +154,9 @@ impl Backlog {
 
     /// Drains the backlog in batches. Returns the bytes read, in percent of those of the values.
     fn percent_read(&self, queue: QueueId, batch: usize) -> u64 {
-        let read: u64 = (self.in_order.chunks(batch))
+        let read: u64 = self
+            .in_order
+            .chunks(batch)
             .map(|batch| self.read(queue, batch))
             .sum();
         let bytes: usize = self.in_order.iter().map(|(_, value)| value.len()).sum();
@@ -285,7 +289,9 @@ fn ordered_chunks_lose_no_message_under_random_crashes() {
 fn wasted_reads_move_the_whole_log_but_its_newest_entries() {
     let mut harness = Harness::new(1, FeatureLevel::NEWEST, 1);
     (0..12).for_each(|_| harness.publish(&[QUEUE], &[1000]));
-    (harness.replica).record_wasted_reads(1 << 30, LIMITS, harness.level);
+    harness
+        .replica
+        .record_wasted_reads(1 << 30, LIMITS, harness.level);
     harness.execute_plan();
     harness.finish_work();
     assert_eq!(harness.replica.state.oldest_entry(), Some(12));

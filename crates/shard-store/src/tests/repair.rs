@@ -83,12 +83,15 @@ impl Harness {
             return Outcome::default();
         }
         let (lacking, stand_in) = (salvage.lacking.clone(), inspection.stand_in(&salvage.patch));
-        let effect = (self.replica).record_damage(source, (salvage, stand_in), LIMITS, now);
+        let effect = self
+            .replica
+            .record_damage(source, (salvage, stand_in), LIMITS, now);
         if lacking.is_empty()
             && self.has_room
             && let Some(new) = self.replica.plan_replacement(source)
         {
-            (self.replica).finish_replacement(new.write(&generation, LIMITS).unwrap());
+            self.replica
+                .finish_replacement(new.write(&generation, LIMITS).unwrap());
             self.replica.forget_removed_sources(|| None);
             self.execute_plan();
         }
@@ -328,7 +331,9 @@ fn message_that_may_be_in_unapplied_entries_is_not_declared_missing() {
         index: 2,
         bytes: leader.history[1].clone(),
     }];
-    (peer.storage.log()).append(log_group(SHARD), unapplied, Box::new(Result::unwrap));
+    peer.storage
+        .log()
+        .append(log_group(SHARD), unapplied, Box::new(Result::unwrap));
     let response = peer.answer(&[2, 3, 4, 5].map(|position| (QUEUE, position)));
     let expected = [
         Answer::Value(0),
@@ -371,7 +376,9 @@ fn entry_on_bad_sector_is_lost_after_confirmation_but_inaccessible_one_never() {
             let now = Duration::from_secs(second);
             let inspection = harness.replica.next_inspection(now).unwrap();
             let found = (inspection.run(&harness.generation(), &log).unwrap(), None);
-            let effect = (harness.replica).record_damage(inspection.source, found, LIMITS, now);
+            let effect = harness
+                .replica
+                .record_damage(inspection.source, found, LIMITS, now);
             effect.unwrap().is_permanent
         });
         assert_eq!(is_permanent, [false, false, is_lost]);

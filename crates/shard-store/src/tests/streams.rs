@@ -21,7 +21,8 @@ impl Harness {
         let mut entry = EntryBuilder::default();
         entry.stream(stream, &StreamChange::Trim(offset));
         self.commit(entry);
-        (self.expected).retain(|(queue, position), _| *queue != stream || *position > offset);
+        self.expected
+            .retain(|(queue, position), _| *queue != stream || *position > offset);
     }
 
     /// Publishes one message to each queue, `rounds` times.

@@ -44,7 +44,9 @@ impl Harness {
     fn begin_transfer(&mut self, leader: &mut Self, is_urgent: bool) -> Transfer {
         leader.begin_snapshot();
         let (reader, expected) = leader.sending.take().unwrap();
-        let offer = (reader.offer()).map(|offer| RemovedSet::decode(&offer).unwrap());
+        let offer = reader
+            .offer()
+            .map(|offer| RemovedSet::decode(&offer).unwrap());
         let task = self.replica.prepare_for_snapshot(
             offer.as_ref(),
             self.storage.log().entry_bytes(log_group(SHARD)),
@@ -81,7 +83,10 @@ impl Harness {
                 transfer.messages += ChunkSummary::decode(0, chunk).unwrap().messages();
             }
             let budget = self.storage.budget();
-            match (self.replica).receive_part(records, transfer.parts == 0, LIMITS, budget) {
+            match self
+                .replica
+                .receive_part(records, transfer.parts == 0, LIMITS, budget)
+            {
                 Ok(task) => self.run_staging_task(task),
                 Err(refusal) => {
                     self.discard_snapshot();
@@ -139,8 +144,15 @@ impl Harness {
     /// Checks a replica that may have freed messages that `leader` has removed.
     fn check_pruned(&self, leader: &Self) {
         let found = self.read_all();
-        assert!((found.iter()).all(|(at, value)| self.expected.get(at) == Some(value)));
-        let mut live = (self.expected.keys()).filter(|at| leader.expected.contains_key(at));
+        assert!(
+            found
+                .iter()
+                .all(|(at, value)| self.expected.get(at) == Some(value))
+        );
+        let mut live = self
+            .expected
+            .keys()
+            .filter(|at| leader.expected.contains_key(at));
         assert!(
             live.all(|at| found.contains_key(at)),
             "a live message is lost"

@@ -50,7 +50,8 @@ impl LogWriter {
         let pass = &mut self.compaction;
         pass.unreadable
             .retain(|id| has_damage && segments.contains_key(id));
-        pass.remaining = (segments.iter())
+        pass.remaining = segments
+            .iter()
             .filter(|(id, live)| live.is_sparse() && !pass.unreadable.contains(id))
             .filter(|(id, live)| Some(**id) != active && pass.previous.get(id) == Some(live))
             .map(|(id, _)| *id)
@@ -135,7 +136,12 @@ impl LogWriter {
 
     /// Returns the group, index and verified record of the segment's first live entries.
     fn read_live_entries(&self, segment: u32) -> Result<Vec<(u64, u64, Bytes)>, StorageError> {
-        let locations = (self.shared.state.lock().index).entries_in(segment, self.step_bytes());
+        let locations = self
+            .shared
+            .state
+            .lock()
+            .index
+            .entries_in(segment, self.step_bytes());
         let mut entries = Vec::with_capacity(locations.len());
         for (group, index, location) in locations {
             let stored = self.shared.read_for_move((group, index), location)?;

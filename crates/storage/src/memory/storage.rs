@@ -197,7 +197,9 @@ impl LogStore for Process {
         let bounds = inner.logs.bounds(group);
         let first = from.max(bounds.first());
         if first < until && bounds.last.saturating_sub(first) >= CACHED_ENTRIES {
-            (inner.check_read()).inspect_err(|_| inner.mark_damaged(group, first))?;
+            inner
+                .check_read()
+                .inspect_err(|_| inner.mark_damaged(group, first))?;
         }
         let read = inner.logs.read(group, from, until, bytes_max);
         if let Err(error) = &read
@@ -248,7 +250,10 @@ impl LogStore for Process {
         let (mut scrubbed, mut damaged) = (Scrubbed::default(), Vec::new());
         for (group, index, stored) in inner.logs.entries_from(from) {
             let is_full = scrubbed.bytes >= bytes_max as u64;
-            if (scrubbed.next).is_some_and(|next| is_full || next.group != group) {
+            if scrubbed
+                .next
+                .is_some_and(|next| is_full || next.group != group)
+            {
                 break;
             }
             let decoded = record::decode(Address::Entry { group, index }, stored.clone());

@@ -61,7 +61,9 @@ impl Publishers {
     }
 
     pub(super) fn is_deduplicated(&self, id: u8) -> bool {
-        (self.by_id.get(&id)).is_some_and(|publisher| !publisher.reference.is_empty())
+        self.by_id
+            .get(&id)
+            .is_some_and(|publisher| !publisher.reference.is_empty())
     }
 
     pub(super) fn remove(&mut self, id: u8) -> Result<(), ResponseCode> {

@@ -12,7 +12,9 @@ const ORIGIN: ChunkOrigin = ChunkOrigin {
 fn deliver(peer: &mut Peer, key: SubscriptionKey, entries: &[StreamEntry<'_>]) -> Vec<u64> {
     let mut chunks = encode(entries);
     let next = || {
-        let chunk = (peer.session).deliver(key, ORIGIN, &mut chunks, ChunkLimits::NONE)?;
+        let chunk = peer
+            .session
+            .deliver(key, ORIGIN, &mut chunks, ChunkLimits::NONE)?;
         Some(chunk.next_offset())
     };
     std::iter::from_fn(next).collect()

@@ -22,7 +22,7 @@ const REMEMBERED_MAX: usize = 64;
 
 /// Returns a random number that distinguishes this process from others with the same data.
 pub(crate) fn new_process_id(config: &Config) -> Option<u64> {
-    let seeded = (config.rng_seed).and_then(|seed| seed.first_chunk().copied());
+    let seeded = config.rng_seed.and_then(|seed| seed.first_chunk().copied());
     let id = seeded.map_or_else(|| RandomState::new().hash_one(()), u64::from_le_bytes);
     (config.hello.level >= FeatureLevel::VERIFIED_IDENTITY).then_some(id)
 }

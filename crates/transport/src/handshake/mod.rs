@@ -311,7 +311,10 @@ async fn handle_incoming(
                 .as_ref()
                 .filter(|_| endpoint.role == EndpointRole::Main)
             {
-                (inner.refusals.lock()).set(&peer.name, &peer.address, Some(problem.clone()));
+                inner
+                    .refusals
+                    .lock()
+                    .set(&peer.name, &peer.address, Some(problem.clone()));
             }
             problem
         }

@@ -95,7 +95,8 @@ pub(crate) async fn connect_as_new_flow(
     let role = EndpointRole::Redial(inner.redials.fetch_add(1, Ordering::Relaxed));
     let (config, offload) = (inner.credentials.config(), &inner.endpoint.socket.offload);
     // quinn closes the socket when its last connection ends.
-    let endpoint = (quic::bind(config, &*inner.network, offload, address, role).await)
+    let endpoint = quic::bind(config, &*inner.network, offload, address, role)
+        .await
         .inspect_err(|error| tracing::debug!(%error, "failed to bind a port for a redial"))
         .map_err(|error| Disconnect::Lost(error.to_string()))?;
     connect_to_any(inner, &endpoint, targets).await
@@ -136,9 +137,14 @@ pub(crate) async fn connect(
 ) -> Result<Path, Disconnect> {
     let failed =
         |e: &dyn std::fmt::Display| Disconnect::Lost(format!("failed to dial {target}: {e}"));
-    let client = (inner.credentials.client_config(endpoint.role)).map_err(|e| failed(&e))?;
-    let connecting =
-        (endpoint.quic.connect_with(client, target, SERVER_NAME)).map_err(|e| failed(&e))?;
+    let client = inner
+        .credentials
+        .client_config(endpoint.role)
+        .map_err(|e| failed(&e))?;
+    let connecting = endpoint
+        .quic
+        .connect_with(client, target, SERVER_NAME)
+        .map_err(|e| failed(&e))?;
     Ok(Path {
         connection: complete(connecting, inner.idle_timeout).await?,
         socket: endpoint.socket.clone(),
@@ -151,5 +157,7 @@ pub(super) async fn complete(
     limit: Duration,
 ) -> Result<Connection, Disconnect> {
     let result = timeout(limit, connecting).await;
-    (result.unwrap_or(Err(ConnectionError::TimedOut))).map_err(|e| Disconnect::from_error(&e))
+    result
+        .unwrap_or(Err(ConnectionError::TimedOut))
+        .map_err(|e| Disconnect::from_error(&e))
 }

@@ -167,7 +167,9 @@ pub(crate) async fn reply(
 ) -> Result<(), Disconnect> {
     let mut report = inner.hello().encode(&inner.options);
     report.push(inner.handler.service_state().byte());
-    (send.write_all(&report).await).map_err(|error| Disconnect::Lost(error.to_string()))?;
+    send.write_all(&report)
+        .await
+        .map_err(|error| Disconnect::Lost(error.to_string()))?;
     if statement::is_exchanged(Purpose::Probe, &inner.hello(), prober) {
         statement::send(inner, &mut send, prober).await?;
     }

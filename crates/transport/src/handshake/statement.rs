@@ -27,7 +27,10 @@ pub(super) async fn send(
     let len = u16::try_from(statement.len())
         .map_err(|_| Disconnect::Lost("this node's identity statement is too long".into()))?;
     let bytes = [&len.to_le_bytes()[..], &statement].concat();
-    (stream.write_all(&bytes).await).map_err(|error| Disconnect::Lost(error.to_string()))
+    stream
+        .write_all(&bytes)
+        .await
+        .map_err(|error| Disconnect::Lost(error.to_string()))
 }
 
 /// Reads the peer's statement, and refuses the link unless the handler accepts it.
@@ -38,7 +41,10 @@ pub(super) async fn verify(
     peer: &Hello,
 ) -> Result<(), Disconnect> {
     let statement = read(stream).await?;
-    (inner.handler.verify(peer, &statement)).map_err(|problem| refuse(connection, problem))
+    inner
+        .handler
+        .verify(peer, &statement)
+        .map_err(|problem| refuse(connection, problem))
 }
 
 pub(super) async fn read(stream: &mut RecvStream) -> Result<Vec<u8>, Disconnect> {

@@ -304,7 +304,9 @@ impl Link {
     }
 
     fn stripe_sender(&self, class: TrafficClass) -> Option<&StripeSender> {
-        (self.stripe_senders.iter()).find(|sender| sender.class == class)
+        self.stripe_senders
+            .iter()
+            .find(|sender| sender.class == class)
     }
 
     /// Queues a message with its number in the class, or with 0 if the class is not striped.

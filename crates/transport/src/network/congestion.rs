@@ -121,7 +121,8 @@ impl CongestionControl {
     /// Reports a loss to CUBIC, and returns whether its window has shrunk.
     fn reduce(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) -> bool {
         let before = self.cubic.window();
-        (self.cubic).on_congestion_event(now, sent, is_persistent, lost);
+        self.cubic
+            .on_congestion_event(now, sent, is_persistent, lost);
         self.cubic.window() < before
     }
 

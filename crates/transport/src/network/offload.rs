@@ -70,7 +70,8 @@ impl Offload {
             }
             Batches::Dropped | Batches::Delivered => return,
         }
-        (self.is_enabled).store(failed_path.is_none(), Ordering::Relaxed);
+        self.is_enabled
+            .store(failed_path.is_none(), Ordering::Relaxed);
     }
 }
 

@@ -116,8 +116,11 @@ impl PeerSocket {
                 src_ip: meta.dst_ip,
             });
         } else if let Some(id) = id_after(ECHO_REPLY)
-            && let Some(echo) =
-                (self.echoes.lock().iter()).find(|echo| (echo.id, echo.peer) == (id, meta.addr))
+            && let Some(echo) = self
+                .echoes
+                .lock()
+                .iter()
+                .find(|echo| (echo.id, echo.peer) == (id, meta.addr))
         {
             echo.is_answered.send_replace(true);
         }
@@ -142,13 +145,16 @@ impl AsyncUdpSocket for PeerSocket {
         }
         // Paths are tested only for authenticated peers, so a handshake must not depend on batches.
         // If a send blocks, quinn repeats all segments and the peer discards the duplicates.
-        (transmit.contents.chunks(segment_size)).try_for_each(|contents| {
-            self.inner.try_send(&Transmit {
-                contents,
-                segment_size: None,
-                ..*transmit
+        transmit
+            .contents
+            .chunks(segment_size)
+            .try_for_each(|contents| {
+                self.inner.try_send(&Transmit {
+                    contents,
+                    segment_size: None,
+                    ..*transmit
+                })
             })
-        })
     }
 
     fn poll_recv(

@@ -54,7 +54,11 @@ pub(crate) fn replace(
     let previous = std::mem::replace(&mut *current, tls.clone());
     drop(current);
     // A link outlives the expiry of its peer's certificate, so a mere renewal must not verify it again.
-    if (previous.authorities().iter()).all(|ca| tls.authorities().contains(ca)) {
+    if previous
+        .authorities()
+        .iter()
+        .all(|ca| tls.authorities().contains(ca))
+    {
         return Ok(());
     }
     for main in links() {

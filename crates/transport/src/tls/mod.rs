@@ -207,10 +207,9 @@ impl Tls {
         else {
             return false;
         };
-        (self
-            .verifier
-            .verify_client_cert(own, intermediates, UnixTime::now()))
-        .is_ok()
+        self.verifier
+            .verify_client_cert(own, intermediates, UnixTime::now())
+            .is_ok()
     }
 
     /// Returns whether this node's certificate contains `name`.

@@ -162,8 +162,14 @@ impl ConfigFile {
 impl AuthSection {
     /// Returns how many connections the backends may open to their services.
     pub fn connections_max(&self) -> u64 {
-        let ldap = (self.ldap.as_ref()).map_or(0, |ldap| u64::from(ldap.pool_size));
-        let http = (self.http.as_ref()).map_or(0, |http| 2 * u64::from(http.pool_size));
+        let ldap = self
+            .ldap
+            .as_ref()
+            .map_or(0, |ldap| u64::from(ldap.pool_size));
+        let http = self
+            .http
+            .as_ref()
+            .map_or(0, |http| 2 * u64::from(http.pool_size));
         let provider_pools = u64::from(self.oauth2.is_some()) + u64::from(self.sso.is_some());
         ldap + http + provider_pools * PROVIDER_POOL_SIZE as u64
     }

@@ -71,7 +71,10 @@ impl ConfigFile {
             let is_named = self.default.user.is_some() || self.default.password.is_some();
             return is_named.then(|| warning.to_owned());
         };
-        let is_local = (self.limits.loopback_users.iter())
+        let is_local = self
+            .limits
+            .loopback_users
+            .iter()
             .any(|name| name == FirstUser::GUEST || *name == user.name);
         let reach = if is_local {
             "only from localhost"

@@ -30,7 +30,9 @@ impl LinksSection {
             allowed_hosts: self.allowed_hosts.clone(),
             certificate_dir: self.certificate_dir.as_ref().and_then(resolve),
             start_imported: self.start_imported,
-            max_per_vhost: (self.max_per_vhost).unwrap_or(Settings::default().max_per_vhost),
+            max_per_vhost: self
+                .max_per_vhost
+                .unwrap_or(Settings::default().max_per_vhost),
             dialer: Some(Arc::new(NetworkDialer)),
         }
     }

@@ -47,7 +47,8 @@ impl ConfigFile {
         let host = host_name()?;
         let short = first_label(&host);
         let names = || self.cluster.peers.iter().map(|peer| peer.name.as_str());
-        let listed = (names().find(|name| name.eq_ignore_ascii_case(&host)))
+        let listed = names()
+            .find(|name| name.eq_ignore_ascii_case(&host))
             .or_else(|| names().find(|name| first_label(name).eq_ignore_ascii_case(short)));
         let name = match listed {
             Some(listed) => listed,
@@ -60,13 +61,18 @@ impl ConfigFile {
     /// Whether a release whose default name was [`FORMER_DEFAULT`] could run with this configuration.
     fn is_valid_with_former_default(&mut self) -> bool {
         let is_shared = self.cluster.peers_dns.is_some()
-            || (self.certificate_paths()).any(|path| path.to_string_lossy().contains(PLACEHOLDER));
+            || self
+                .certificate_paths()
+                .any(|path| path.to_string_lossy().contains(PLACEHOLDER));
         let peers = &self.cluster.peers;
         !is_shared && (peers.is_empty() || peers.iter().any(|peer| peer.name == FORMER_DEFAULT))
     }
 
     fn certificate_paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
-        let peer = (self.tls.iter_mut()).flat_map(|tls| [&mut tls.certificate, &mut tls.key]);
+        let peer = self
+            .tls
+            .iter_mut()
+            .flat_map(|tls| [&mut tls.certificate, &mut tls.key]);
         let client = self.client_tls.iter_mut();
         peer.chain(client.flat_map(|tls| [&mut tls.certificate, &mut tls.key]))
     }

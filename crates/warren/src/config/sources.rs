@@ -197,9 +197,14 @@ impl Sources {
     /// file lacks.
     fn variable_of(&self, key: &str) -> Option<&String> {
         let prefix = format!("{key}.");
-        let mut within = (self.variables.iter()).filter(|(name, _)| name.starts_with(&prefix));
+        let mut within = self
+            .variables
+            .iter()
+            .filter(|(name, _)| name.starts_with(&prefix));
         let creator = within.next().filter(|_| !self.lines.contains_key(key));
-        (self.variables.get(key)).or(creator.map(|(_, variable)| variable))
+        self.variables
+            .get(key)
+            .or(creator.map(|(_, variable)| variable))
     }
 
     fn record_lines(&mut self, prefix: &str, table: &DeTable<'_>, text: &str) {
@@ -209,7 +214,8 @@ impl Sources {
                 self.record_lines(&format!("{key}."), table, text);
             }
             let before = text.bytes().take(name.span().start);
-            (self.lines).insert(key, 1 + before.filter(|byte| *byte == b'\n').count());
+            self.lines
+                .insert(key, 1 + before.filter(|byte| *byte == b'\n').count());
         }
     }
 
@@ -228,12 +234,18 @@ impl Sources {
             (value, NO_SPAN)
         } else if let Some(path) = file_key {
             let line = self.lines.get(&format!("{name}_file")).copied();
-            if (self.lines.insert(name.clone(), line.unwrap_or_default())).is_some() {
+            if self
+                .lines
+                .insert(name.clone(), line.unwrap_or_default())
+                .is_some()
+            {
                 let problem = format!("set either {} or {file_field}, not both", key.field);
                 return Err(self.key_error(&name, problem));
             }
             let not_a_path = || self.key_error(&name, format!("{file_field} must be a string"));
-            let file = (self.dir()).join(path.get_ref().as_str().ok_or_else(not_a_path)?);
+            let file = self
+                .dir()
+                .join(path.get_ref().as_str().ok_or_else(not_a_path)?);
             (VariableValue::File(file), path.span())
         } else {
             return Ok(None);

@@ -36,7 +36,10 @@ pub fn bytes_or_percentage<'de, D: Deserializer<'de>>(deserializer: D) -> Result
 pub fn fraction_or_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Amount, D::Error> {
     let expected = r#"a fraction such as 0.4, a percentage such as "40%" or a size such as "2GiB""#;
     parse_with(deserializer, expected, |quantity| {
-        (quantity.plain().map(Amount::Fraction)).or_else(|| amount(quantity))
+        quantity
+            .plain()
+            .map(Amount::Fraction)
+            .or_else(|| amount(quantity))
     })
 }
 
@@ -45,7 +48,10 @@ fn narrow<T: TryFrom<u64>, E: de::Error>(value: u64) -> Result<T, E> {
 }
 
 fn amount(quantity: &Quantity) -> Option<Amount> {
-    (quantity.percentage().map(Amount::Fraction)).or_else(|| quantity.bytes().map(Amount::Bytes))
+    quantity
+        .percentage()
+        .map(Amount::Fraction)
+        .or_else(|| quantity.bytes().map(Amount::Bytes))
 }
 
 fn parse_with<'de, D: Deserializer<'de>, T>(

@@ -30,7 +30,10 @@ pub(crate) async fn recover_node(
     error: NodeError,
 ) -> anyhow::Error {
     if error.is_wrong_name() {
-        return (file.sources.key_error("node.name", error.to_string())).into();
+        return file
+            .sources
+            .key_error("node.name", error.to_string())
+            .into();
     }
     if let Some(failure @ StorageError::Corrupt { .. }) = storage.failure() {
         // A compaction has found the damage, and the storage reopens without compacting.

@@ -118,7 +118,9 @@ fn check_generations(
     else {
         return Ok(());
     };
-    let mut members = (running.iter()).filter(|peer| peer.hello.cluster == Some(recorded.cluster));
+    let mut members = running
+        .iter()
+        .filter(|peer| peer.hello.cluster == Some(recorded.cluster));
     match members.find(|peer| peer.is_witness_against(&stored)) {
         Some(witness) => Err(ForeignData::RolledBack(witness.hello.name.clone())),
         None => Ok(()),
@@ -133,7 +135,10 @@ fn compare(
 ) -> Result<(), ForeignData> {
     let ours = recorded.cluster;
     let member = |hello: &Hello| {
-        (recorded.members.get(&hello.name)).filter(|member| member.id == hello.node.0)
+        recorded
+            .members
+            .get(&hello.name)
+            .filter(|member| member.id == hello.node.0)
     };
     let serving = running
         .iter()

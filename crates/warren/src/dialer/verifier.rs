@@ -127,7 +127,8 @@ mod tests {
         adjust(&mut verifier);
         let name = ServerName::try_from(name).unwrap();
         let chain = [intermediate.into()];
-        (verifier.verify_server_cert(certificate.der(), &chain, &name, &[], UnixTime::now()))
+        verifier
+            .verify_server_cert(certificate.der(), &chain, &name, &[], UnixTime::now())
             .is_ok()
     }
 

@@ -46,7 +46,9 @@ pub(crate) async fn find_peers(name: &str, file: &ConfigFile, is_member: bool) -
             }
             Err(reason) => reason.to_string(),
         };
-        if (logged.as_ref()).is_none_or(|(last, at)| *last != reason || at.elapsed() > LOG_INTERVAL)
+        if logged
+            .as_ref()
+            .is_none_or(|(last, at)| *last != reason || at.elapsed() > LOG_INTERVAL)
         {
             tracing::warn!(name, %reason, "waiting for the SRV records of cluster.peers_dns");
             logged = Some((reason, Instant::now()));

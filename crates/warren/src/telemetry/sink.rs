@@ -44,7 +44,10 @@ impl Sink {
 
     pub(super) fn send(&self, line: &[u8]) {
         let reserve = |bytes| (bytes < LOG_SINK_BYTES).then(|| bytes + charge(line));
-        let reserved = (self.counts.buffered_bytes).fetch_update(SeqCst, SeqCst, reserve);
+        let reserved = self
+            .counts
+            .buffered_bytes
+            .fetch_update(SeqCst, SeqCst, reserve);
         if reserved.is_err() || self.lines.clone().write_all(line).is_err() {
             self.counts.dropped.fetch_add(1, SeqCst);
         }

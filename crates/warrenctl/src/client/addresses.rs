@@ -50,7 +50,10 @@ impl Addresses {
 
     /// Returns the selected address, or the first while none is selected.
     pub(super) fn current(&self) -> &str {
-        (self.selected.get().or(self.all.first())).map_or("", String::as_str)
+        self.selected
+            .get()
+            .or(self.all.first())
+            .map_or("", String::as_str)
     }
 
     /// Returns an address that uses TLS, if there is one, and otherwise the first.

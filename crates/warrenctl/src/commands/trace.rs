@@ -165,7 +165,9 @@ fn follow(context: &Context, options: &Options, path: &str, stop: &Stop) -> Resu
             );
         }
         last_get = Instant::now();
-        let copies = (context.client).send(Method::Post, &format!("{path}/get"), Some(&request))?;
+        let copies = context
+            .client
+            .send(Method::Post, &format!("{path}/get"), Some(&request))?;
         for row in items(&copies)
             .map(to_row)
             .filter(|row| options.matches(row))
@@ -185,7 +187,9 @@ impl Options {
     fn binding_keys(&self) -> Vec<String> {
         let key = |event: &str, name: Option<&str>| {
             let exact = name.map(|name| format!("{event}.{name}"));
-            (exact.filter(|key| key.len() <= usize::from(u8::MAX))).unwrap_or(format!("{event}.#"))
+            exact
+                .filter(|key| key.len() <= usize::from(u8::MAX))
+                .unwrap_or(format!("{event}.#"))
         };
         let publish = key("publish", self.exchange_name());
         let deliver = key("deliver", self.queue.as_deref());
@@ -206,8 +210,14 @@ impl Options {
             |pattern| items(&row["routing_keys"]).any(|key| topic_matches(pattern, text(key)));
         self.exchange_name()
             .is_none_or(|name| row["exchange"] == name)
-            && (self.queue.as_deref()).is_none_or(|name| items(&row["queues"]).any(|q| q == name))
-            && (self.client_user.as_deref()).is_none_or(|user| row["user"] == user)
+            && self
+                .queue
+                .as_deref()
+                .is_none_or(|name| items(&row["queues"]).any(|q| q == name))
+            && self
+                .client_user
+                .as_deref()
+                .is_none_or(|user| row["user"] == user)
             && self.key.as_deref().is_none_or(has_key)
             && (self.only != Some(Kind::Unroutable) || row["queues"] == json!([]))
     }

@@ -73,14 +73,16 @@ impl Transport for UnixTransport {
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let timeout = timeout.for_write();
-        (self.stream).set_write_timeout(timeout.not_zero().map(|after| *after))?;
+        self.stream
+            .set_write_timeout(timeout.not_zero().map(|after| *after))?;
         let written = self.stream.write_all(&self.buffers.output()[..amount]);
         written.map_err(|error| to_error(error, timeout))
     }
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
         let timeout = timeout.for_read();
-        (self.stream).set_read_timeout(timeout.not_zero().map(|after| *after))?;
+        self.stream
+            .set_read_timeout(timeout.not_zero().map(|after| *after))?;
         let amount = loop {
             match self.stream.read(self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}

@@ -180,7 +180,8 @@ impl Arguments {
     fn conditions(&self, nodes: u16) -> String {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let processors = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-        let model = (processors.lines())
+        let model = processors
+            .lines()
             .filter(|line| line.starts_with("model name"))
             .find_map(|line| Some(line.split_once(':')?.1.trim()));
         format!(

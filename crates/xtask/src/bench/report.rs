@@ -39,7 +39,11 @@ impl Report {
         Some(Self {
             rabbitmq: results["base"].as_str()?.to_owned(),
             conditions,
-            rows: (results["rows"].as_array()?.iter().map(row)).collect::<Option<_>>()?,
+            rows: results["rows"]
+                .as_array()?
+                .iter()
+                .map(row)
+                .collect::<Option<_>>()?,
         })
     }
 
@@ -77,7 +81,7 @@ impl Row {
 
     /// Formats [`Self::advantage`].
     pub fn advantage_text(&self) -> String {
-        (self.advantage()).map_or("n/a".to_owned(), |times| {
+        self.advantage().map_or("n/a".to_owned(), |times| {
             format!("{}×", significant(times, 2))
         })
     }

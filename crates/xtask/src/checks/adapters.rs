@@ -48,16 +48,20 @@ pub fn violations(root: &Path) -> Result<Vec<String>> {
 
 /// Returns the protocol crates and adapters that `file` names, apart from its own.
 fn forbidden_imports(file: &Path, text: &str) -> Vec<&'static str> {
-    let code: Vec<&str> = (text.lines().map(str::trim_start))
+    let code: Vec<&str> = text
+        .lines()
+        .map(str::trim_start)
         .filter(|line| !line.starts_with("//"))
         .collect();
     let names = |path: &str| {
         let is_name = |c: char| c.is_alphanumeric() || c == '_';
         code.iter().any(|line| {
-            (line.match_indices(path)).any(|(at, _)| !line[at + path.len()..].starts_with(is_name))
+            line.match_indices(path)
+                .any(|(at, _)| !line[at + path.len()..].starts_with(is_name))
         })
     };
-    let mut found: Vec<_> = (CODECS.into_iter())
+    let mut found: Vec<_> = CODECS
+        .into_iter()
         .filter(|(adapter, codec)| !file.starts_with(adapter) && names(codec))
         .map(|(_, codec)| codec)
         .collect();

@@ -92,7 +92,11 @@ impl BackgroundJob {
             if printed_at.elapsed() >= PROGRESS_INTERVAL {
                 let log = fs::read(&self.log)?;
                 let log = String::from_utf8_lossy(&log);
-                let last: String = (log.lines().next_back().unwrap_or_default().chars())
+                let last: String = log
+                    .lines()
+                    .next_back()
+                    .unwrap_or_default()
+                    .chars()
                     .take(PROGRESS_CHARS)
                     .collect();
                 println!("{} is running: {last}", self.name);

@@ -19,7 +19,9 @@ pub fn check(repository: &Repository) -> Result<()> {
     );
     let tests = dependencies(repository, "normal,build,dev", &TEST_PACKAGES)?;
     let recompiled = programs.difference(&tests).map(String::as_str);
-    let recompiled: Vec<&str> = (recompiled.filter(|line| !line.starts_with("tokio "))).collect();
+    let recompiled: Vec<&str> = recompiled
+        .filter(|line| !line.starts_with("tokio "))
+        .collect();
     ensure!(
         recompiled.is_empty(),
         "the tests enable more features of these crates, so they and their dependents are compiled twice; \
@@ -42,7 +44,10 @@ fn dependencies(
         "--edges",
         edges,
     ]);
-    let output = (tree.args(packages).output()).context("failed to run cargo tree")?;
+    let output = tree
+        .args(packages)
+        .output()
+        .context("failed to run cargo tree")?;
     ensure!(
         output.status.success(),
         "cargo tree failed: {}",

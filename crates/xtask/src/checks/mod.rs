@@ -140,7 +140,8 @@ impl StepRunner<'_> {
         let mut job = self.start_in_background(name, &BACKGROUND)?;
         let result = self.run_steps(&FOREGROUND);
         if self.should_stop() && job.abort()? {
-            (self.summary).push(summary_line(name, job.duration(), "aborted"));
+            self.summary
+                .push(summary_line(name, job.duration(), "aborted"));
             return result;
         }
         // After a failure, do not print the job's log, so that the failure stays at the end of the output.

@@ -129,7 +129,9 @@ impl Links {
 
     /// Stops the receivers. They stay attached, because a detach would return their deliveries.
     pub(crate) fn cancel(&mut self) {
-        (self.receivers.values_mut()).for_each(|receiver| receiver.demand = Demand::Stop);
+        self.receivers
+            .values_mut()
+            .for_each(|receiver| receiver.demand = Demand::Stop);
     }
 
     pub(crate) fn ack(&mut self, tag: u64, multiple: bool) {
@@ -197,7 +199,9 @@ impl Links {
 
     /// Starts to detach all links except the management link, regardless of their credit.
     pub(super) fn detach(&mut self) {
-        (self.receivers.values_mut()).for_each(|receiver| receiver.demand = Demand::Idle);
+        self.receivers
+            .values_mut()
+            .for_each(|receiver| receiver.demand = Demand::Idle);
         for link in self.receivers.keys().chain(self.senders.values()) {
             self.oracle
                 .trace(&self.host, format_args!("detaches {link:?}"));
@@ -306,7 +310,9 @@ impl Links {
     }
 
     fn handle_delivery(&mut self, delivery: &Delivery<'_>) -> Result<Event, Violation> {
-        let receiver = (self.receivers.get_mut(&delivery.link))
+        let receiver = self
+            .receivers
+            .get_mut(&delivery.link)
             .filter(|receiver| delivery.is_settled == (receiver.mode == SettleMode::Presettled))
             .ok_or(Violation::Unexpected("settle mode"))?;
         receiver
@@ -317,8 +323,11 @@ impl Links {
         if !self.filter.elements().is_empty() {
             return Ok(Event::Delivered(got));
         }
-        let verdict =
-            (self.oracle.state().bare_messages).check(&got.message.body, &delivery.payload);
+        let verdict = self
+            .oracle
+            .state()
+            .bare_messages
+            .check(&got.message.body, &delivery.payload);
         let verdict = verdict.map_err(|error| format!("'{}' delivered {error}", receiver.queue));
         self.oracle.report_if_failed(BareMessages::NAME, verdict);
         Ok(Event::Delivered(got))
@@ -383,7 +392,9 @@ impl Links {
 
     /// Sends one disposition for the unsettled deliveries among `ids`.
     fn settle(&mut self, ids: RangeInclusive<u32>, outcome: DeliveryState<'_>) {
-        let settled: Vec<u32> = (self.receivers.values_mut())
+        let settled: Vec<u32> = self
+            .receivers
+            .values_mut()
             .flat_map(|receiver| receiver.unsettled.extract_if(ids.clone(), |_| true))
             .collect();
         if let Some((&first, &last)) = settled.iter().min().zip(settled.iter().max()) {

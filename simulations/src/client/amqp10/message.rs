@@ -50,7 +50,9 @@ pub(super) fn encode(
     *message_id = Value::Uuid(rng.random());
     *to_field = Value::String(to.as_bytes());
     *subject = Value::String(b"simulated");
-    *group_id = (properties.app_id).map_or(Value::Null, |group| Value::String(group.as_bytes()));
+    *group_id = properties
+        .app_id
+        .map_or(Value::Null, |group| Value::String(group.as_bytes()));
     section(out, SectionKind::Properties).fields(&fields);
     section(out, SectionKind::ApplicationProperties).map(|map| {
         write_headers(map.string("wide").raw(&WIDE_ONE), properties, false);

@@ -52,7 +52,8 @@ impl Client {
         let disconnects = self.disconnects.take();
         self.close().await?;
         let since = oracle.now();
-        let stream = (super::dial(node, Instant::now() + CONNECT_TIMEOUT).await)
+        let stream = super::dial(node, Instant::now() + CONNECT_TIMEOUT)
+            .await
             .inspect_err(|failure| check_error(&oracle, &host, node, "connect", since, failure))?;
         let links = Links::new(&oracle, &host, seed);
         // No connection is silent for as long as the node's idle timeout, so none sends heartbeats.
@@ -191,9 +192,9 @@ impl Client {
             .await
         {
             // A caller may continue after a timeout, but a part of a frame has been written.
-            Err(ClientError::TimedOut) => {
-                (self.report_timeout("write")).map_err(|_| ClientError::Disconnected)
-            }
+            Err(ClientError::TimedOut) => self
+                .report_timeout("write")
+                .map_err(|_| ClientError::Disconnected),
             written => written,
         }
     }

@@ -151,7 +151,8 @@ impl Availability {
 impl ShardProgress {
     /// Records the state of the replicas, and returns whether the shard can work.
     fn observe(&mut self, replicas: &[Replica], conditions: &Conditions, now: Duration) -> bool {
-        let leader = (replicas.iter())
+        let leader = replicas
+            .iter()
             .filter(|replica| replica.status.leading >= Some(self.membership.0))
             .max_by_key(|replica| replica.status.leading);
         if let Some(Replica { status, .. }) = leader {

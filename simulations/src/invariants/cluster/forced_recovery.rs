@@ -79,7 +79,9 @@ impl ForcedRecovery {
         delivered: &BTreeSet<MessageId>,
     ) -> Result<(), String> {
         let recovery = self.recovery.as_ref().ok_or("there was no recovery")?;
-        let (shard, report) = (recovery.shards.iter())
+        let (shard, report) = recovery
+            .shards
+            .iter()
             .find_map(|shard| Some((shard, shard.queues.iter().find(|q| q.name == queue)?)))
             .ok_or_else(|| format!("the report omits queue '{queue}'"))?;
         let is_old = |id: &MessageId| id.publisher < recovery.first_publisher;

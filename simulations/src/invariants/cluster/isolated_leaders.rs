@@ -41,9 +41,15 @@ impl IsolatedLeaders {
 }
 
 fn needs_peers(node: &Node, queue: &str) -> bool {
-    let location = (node.metadata().table().read().queue("/", queue)).map(|queue| queue.place);
+    let location = node
+        .metadata()
+        .table()
+        .read()
+        .queue("/", queue)
+        .map(|queue| queue.place);
     let Some(QueueLocation::Shard(shard)) = location else {
         return false;
     };
-    (node.shard_status(shard)).is_some_and(|status| status.voters.len() > 1)
+    node.shard_status(shard)
+        .is_some_and(|status| status.voters.len() > 1)
 }

@@ -31,13 +31,17 @@ impl LaggingNode {
     /// Checks the tables of all nodes, unless the watched process has been stopped.
     pub(crate) fn check(&self, running: &[(usize, Arc<Node>)]) -> Result<(), String> {
         let is_watched = |node: &Arc<Node>| Arc::as_ptr(node) == self.process.as_ptr();
-        let watched = (running.iter()).find(|(_, node)| is_watched(node) && !node.is_stopping());
+        let watched = running
+            .iter()
+            .find(|(_, node)| is_watched(node) && !node.is_stopping());
         let Some((number, watched)) = watched else {
             return Ok(());
         };
         let has_ended = running.iter().any(|(_, node)| {
             let table = node.metadata().table().read();
-            (table.node(watched.id())).is_some_and(|record| record.has_ended(self.incarnation))
+            table
+                .node(watched.id())
+                .is_some_and(|record| record.has_ended(self.incarnation))
         });
         match has_ended {
             true => Err(format!(

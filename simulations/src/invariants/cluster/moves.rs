@@ -132,8 +132,10 @@ impl Moves {
         for (&from, own) in links {
             for (&via, others) in links.iter().filter(|(via, _)| own.contains(via)) {
                 for &to in others.difference(own) {
-                    let period =
-                        (self.detours.entry(Detour { from, via, to })).or_insert(now..=now);
+                    let period = self
+                        .detours
+                        .entry(Detour { from, via, to })
+                        .or_insert(now..=now);
                     let is_ongoing = *period.end() == previous;
                     *period = if is_ongoing { *period.start() } else { now }..=now;
                 }

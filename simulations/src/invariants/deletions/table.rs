@@ -32,8 +32,9 @@ struct Summary {
 
 impl Summary {
     fn of(table: &Table) -> Self {
-        let non_durable =
-            (table.exchanges("/")).filter(|exchange| !exchange.durable && !exchange.auto_delete);
+        let non_durable = table
+            .exchanges("/")
+            .filter(|exchange| !exchange.durable && !exchange.auto_delete);
         let ids = table.nodes().map(|member| member.id);
         Self {
             cluster: table.cluster().map(|(id, _)| id),
@@ -56,7 +57,11 @@ impl TableChanges {
 
     /// Records the names of the nodes that the operator wants in the cluster.
     pub(crate) fn record_roster(&mut self, names: &[String]) {
-        let others = (self.last.members.iter()).filter(|member| !names.contains(&member.name));
+        let others = self
+            .last
+            .members
+            .iter()
+            .filter(|member| !names.contains(&member.name));
         self.dismissed.extend(others.map(|member| member.id));
     }
 

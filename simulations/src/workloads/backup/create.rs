@@ -75,7 +75,8 @@ async fn receive(node: Arc<Node>, pause: Duration) -> Result<Vec<u8>, BackupErro
 }
 
 fn export(table: &Table) -> Vec<u8> {
-    let lines = (table.queues("/"))
+    let lines = table
+        .queues("/")
         .map(|queue| format!("{} {}\n", queue.name, table.queue_binding_count(queue.id)));
     lines.flat_map(String::into_bytes).collect()
 }
@@ -127,7 +128,9 @@ impl SavedBackup {
     }
 
     pub(super) fn queue(&self, name: &str) -> Option<&QueueInfo> {
-        (self.queues.iter()).find(|queue| queue.kind != QueueKind::History && queue.name == name)
+        self.queues
+            .iter()
+            .find(|queue| queue.kind != QueueKind::History && queue.name == name)
     }
 
     pub(super) fn messages_of(&self, name: &str) -> Vec<MessageId> {
@@ -154,10 +157,10 @@ impl SavedBackup {
 
     pub(super) fn bindings_of(&self, name: &str) -> usize {
         let count = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
-        (String::from_utf8_lossy(&self.definitions)
+        String::from_utf8_lossy(&self.definitions)
             .lines()
-            .find_map(count))
-        .unwrap_or(0)
+            .find_map(count)
+            .unwrap_or(0)
     }
 }
 

@@ -102,7 +102,8 @@ fn check_saved(
     acked: MessageId,
 ) -> Result<(), String> {
     published.retain(|(id, _)| *id != acked);
-    let saved = (backup.placements_of(queue))
+    let saved = backup
+        .placements_of(queue)
         .filter(|(id, _)| *id != acked)
         .map(|(id, at)| {
             (

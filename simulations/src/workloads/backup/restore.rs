@@ -102,7 +102,9 @@ impl Job {
             })
         }));
         let is_selected = |message: &&MessageFrame| {
-            (message.placements.iter())
+            message
+                .placements
+                .iter()
                 .all(|at| targets.iter().any(|queue| queue.number == at.queue))
         };
         let messages = Vec::from_iter(backup.messages().filter(is_selected).cloned());

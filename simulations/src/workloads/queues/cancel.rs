@@ -87,7 +87,9 @@ async fn list_and_check(
     let (node, name) = (running_node(ctx), queue.clone());
     let listed = run_on(&ctx.cluster, node, move |node| list(node, name.clone())).await;
     if let Some(listed) = &listed {
-        let verdict = (model.check(listed)).map_err(|error| format!("'{queue}': {error}"));
+        let verdict = model
+            .check(listed)
+            .map_err(|error| format!("'{queue}': {error}"));
         ctx.oracle.report_if_failed(Cancellations::NAME, verdict);
     }
     listed.unwrap_or_default()

@@ -117,7 +117,7 @@ impl Route {
                     Event::Delivered(got) => client.reject(got.tag, ctx.chance(0.4)).await?,
                     Event::Returned(id) => _ = unconfirmed.remove(&id),
                     Event::Confirmed(ids, is_acked) => {
-                        (self.pending)
+                        self.pending
                             .extend(ids.iter().filter(|id| unconfirmed.remove(*id) && is_acked));
                     }
                     Event::Cancelled => return client.close().await,

@@ -220,7 +220,8 @@ impl Round {
     }
 
     fn report(&self, ctx: &WorkloadContext, problem: &str) {
-        (ctx.oracle).report_if_failed(UPDATE, Err(format!("queue '{}' {problem}", self.queue)));
+        ctx.oracle
+            .report_if_failed(UPDATE, Err(format!("queue '{}' {problem}", self.queue)));
     }
 }
 
@@ -253,8 +254,9 @@ fn draw_arguments(ctx: &mut WorkloadContext, version: usize) -> OwnedTable {
 async fn update(node: Arc<Node>, queue: String, arguments: Vec<u8>) -> Option<()> {
     let update = {
         let table = node.metadata().table().read();
-        let mut wanted =
-            (table.edited_definition("/", &Destination::Queue(queue), &[], &[])).ok()?;
+        let mut wanted = table
+            .edited_definition("/", &Destination::Queue(queue), &[], &[])
+            .ok()?;
         if let Definition::Queue(queue) = &mut wanted {
             queue.arguments = arguments;
         }

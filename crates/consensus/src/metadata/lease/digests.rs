@@ -64,7 +64,8 @@ impl MetadataCore {
             has_majority |= is_current && (is_agreed || !self.is_comparison_enabled());
             let is_undisputed = self.table_difference.lock().is_none();
             self.set_confirmed(has_majority && is_undisputed);
-            (self.lease).set_table_trusted(has_compared && !self.differs_from_leader());
+            self.lease
+                .set_table_trusted(has_compared && !self.differs_from_leader());
             if has_compared {
                 self.config.schedule.sleep_to_tick(period).await;
             } else {
@@ -194,7 +195,9 @@ impl MetadataCore {
     fn differs_from_leader(&self) -> bool {
         let leader = *self.leader.borrow();
         let difference = self.table_difference.lock();
-        (difference.as_ref().zip(leader))
+        difference
+            .as_ref()
+            .zip(leader)
             .is_some_and(|(difference, leader)| difference.peers.contains_key(&leader))
     }
 

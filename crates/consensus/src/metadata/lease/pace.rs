@@ -43,7 +43,9 @@ impl PaceTracker {
     }
 
     pub(super) fn record_applied(&mut self, applied: u64, now: Instant) {
-        let cleared = (self.backlog).take_if(|backlog| backlog.last_index <= applied);
+        let cleared = self
+            .backlog
+            .take_if(|backlog| backlog.last_index <= applied);
         if cleared.is_some_and(|backlog| now < backlog.due) {
             self.pace = Pace::KeepingUp;
         }

@@ -96,7 +96,7 @@ impl MetadataCore {
     }
 
     fn begin_leading(&self, leader: LeaderId) {
-        (self.config.health.elections).note_leading(None, leader.term);
+        self.config.health.elections.note_leading(None, leader.term);
         let members: Vec<NodeId> = {
             let metrics = self.raft.metrics();
             let latest = metrics.borrow_watched();
@@ -117,7 +117,8 @@ impl MetadataCore {
         self.lease_table
             .abort_with(|lease_table| lease_table.lead(leader, members, applied, Instant::now()));
         if let Some(id) = self.machine.applied() {
-            (self.lease_table).with(|lease_table| lease_table.applied_here(id));
+            self.lease_table
+                .with(|lease_table| lease_table.applied_here(id));
         }
     }
 
@@ -130,7 +131,8 @@ impl MetadataCore {
             return None;
         }
         let voter_sets = latest.membership_config.membership().get_joint_config();
-        (self.acks).quorum_ack(self.me(), latest.current_term, voter_sets)
+        self.acks
+            .quorum_ack(self.me(), latest.current_term, voter_sets)
     }
 
     /// Whether this leader has lost contact with its quorum. An entry appended now could commit

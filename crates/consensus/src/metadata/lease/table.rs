@@ -360,7 +360,10 @@ impl<W> LeaseTable<W> {
         let Some(leading) = &mut self.leading else {
             return;
         };
-        let holder = (leading.holders.entry(node)).or_insert(LeaseHolder::new(now, now));
+        let holder = leading
+            .holders
+            .entry(node)
+            .or_insert(LeaseHolder::new(now, now));
         (holder.last_seen, holder.revoked) = (now, false);
     }
 
@@ -372,7 +375,8 @@ impl<W> LeaseTable<W> {
 
     /// Returns whether `node` keeps up with the log.
     pub(crate) fn pace(&self, node: NodeId) -> Pace {
-        (self.holder(node)).map_or(Pace::Unknown, |holder| holder.pace.pace())
+        self.holder(node)
+            .map_or(Pace::Unknown, |holder| holder.pace.pace())
     }
 
     /// Records that applying an entry keeps `node` from responding. It lags once that has cost its lease.
@@ -444,7 +448,9 @@ impl<W> LeaderTerm<W> {
         {
             let (index, done) = first.remove_entry();
             debug_assert!(
-                (self.holders.values()).all(|h| h.until <= now || h.applied >= index),
+                self.holders
+                    .values()
+                    .all(|h| h.until <= now || h.applied >= index),
                 "every lease holder must have applied an acknowledged entry"
             );
             self.acked_index = self.acked_index.max(Some(index));

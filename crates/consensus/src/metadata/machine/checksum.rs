@@ -73,7 +73,10 @@ fn sum_after(store: &dyn StateStore, writes: &[Write]) -> Result<RecordSum, Stor
 fn decode(value: &[u8]) -> Result<Option<RecordSum>, Malformed> {
     match strip_version(value, "checksum")? {
         [] => Ok(None),
-        sum => (sum.try_into().map(RecordSum::from_bytes).map(Some))
+        sum => sum
+            .try_into()
+            .map(RecordSum::from_bytes)
+            .map(Some)
             .map_err(|error| Malformed::new("checksum", error)),
     }
 }
@@ -84,7 +87,9 @@ pub(crate) fn verify_received(records: &[(Bytes, Bytes)]) -> Result<(), Malforme
     for (key, value) in records {
         verifier.add(key, value)?;
     }
-    (verifier.check_sum()).map_err(|error| Malformed::new("snapshot", error))
+    verifier
+        .check_sum()
+        .map_err(|error| Malformed::new("snapshot", error))
 }
 
 /// Verifies the records as they are loaded.

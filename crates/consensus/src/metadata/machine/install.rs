@@ -114,7 +114,11 @@ fn final_writes(
         Write::DeleteRange(HISTORY_END, SPACE_END),
     ];
     records.drain(start..end);
-    writes.extend((records.into_iter()).map(|(key, value)| Write::Put(key, value)));
+    writes.extend(
+        records
+            .into_iter()
+            .map(|(key, value)| Write::Put(key, value)),
+    );
     writes
 }
 

@@ -83,11 +83,15 @@ pub(crate) fn replace(
         (vec![LOG_ID], archive_log_id(id).map_err(Malformed::io)?),
         (vec![MEMBERSHIP], membership.map_err(Malformed::io)?),
     ];
-    let records = (table.records()).map(|(key, value)| ([&[TABLE][..], &key].concat(), value));
+    let records = table
+        .records()
+        .map(|(key, value)| ([&[TABLE][..], &key].concat(), value));
     let blocks = changes::read(&*history.store, history.log.view(), |reader| {
         reader.blocks()
     });
-    let blocks = (blocks.map_err(io::Error::other)?.into_iter())
+    let blocks = blocks
+        .map_err(io::Error::other)?
+        .into_iter()
         .flat_map(changes::parts)
         .map(|(key, part)| (key, part.into()));
     let all = position.into_iter().chain(records).chain(blocks);

@@ -240,7 +240,9 @@ impl MetadataCore {
             .filter(|(node, _)| !remove.contains(node))
             .map(|(&node, _)| Candidate {
                 node,
-                zone: (table.node_profile(node)).and_then(|profile| profile.zone.as_deref()),
+                zone: table
+                    .node_profile(node)
+                    .and_then(|profile| profile.zone.as_deref()),
                 is_draining: table.is_draining(node),
                 is_up: table.node(node).is_some_and(|record| record.up),
                 is_voter: current.contains(&node),
@@ -256,7 +258,7 @@ impl MetadataCore {
         // A leader that removed its own vote would leave the group without a leader until the next
         // election, so its successor makes that change.
         if !voters.contains(&self.me()) {
-            if (voters.intersection(&current)).any(|node| is_ready(*node)) {
+            if voters.intersection(&current).any(|node| is_ready(*node)) {
                 return Some(MembershipChange::HandOver(voters));
             }
             voters.insert(self.me());

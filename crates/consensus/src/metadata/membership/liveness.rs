@@ -26,8 +26,13 @@ impl Metadata {
     pub fn on_peer_busy(&self, peer: &Hello) {
         let table = self.table().read();
         // A restarted process must not keep its predecessor up.
-        if (table.node(peer.node)).is_some_and(|record| record.incarnation >= peer.incarnation) {
-            (self.core.lease_table).with(|leases| leases.record_busy(peer.node, Instant::now()));
+        if table
+            .node(peer.node)
+            .is_some_and(|record| record.incarnation >= peer.incarnation)
+        {
+            self.core
+                .lease_table
+                .with(|leases| leases.record_busy(peer.node, Instant::now()));
         }
     }
 }
@@ -116,7 +121,9 @@ impl MetadataCore {
     /// has not noticed yet therefore does not count either.
     fn quorum_time(&self, since: Instant) -> Duration {
         let elapsed = since.elapsed();
-        let ack_age = (self.quorum_ack()).map(|ack| self.config.lease_clock.since(ack));
+        let ack_age = self
+            .quorum_ack()
+            .map(|ack| self.config.lease_clock.since(ack));
         ack_age.map_or(Duration::ZERO, |age| elapsed.saturating_sub(age))
     }
 
@@ -176,7 +183,8 @@ impl MetadataCore {
     /// a result, because it would start them again. Later grants require it to apply the mark.
     fn withhold_lease(&self, node: NodeId) -> bool {
         let (delay, now) = (self.config.node_down_after, Instant::now());
-        (self.lease_table).with(|leases| leases.withhold(node, delay, now))
+        self.lease_table
+            .with(|leases| leases.withhold(node, delay, now))
     }
 
     async fn propose_withheld(&self, node: NodeId, mark: Command) {

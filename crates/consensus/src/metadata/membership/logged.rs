@@ -55,7 +55,10 @@ pub(crate) fn awaited_members(
     if let Err(error) = replayed {
         tracing::warn!(%error, "failed to read the membership from the metadata log");
     }
-    let membership = (logged.membership.take()).unwrap_or_else(|| machine.membership());
+    let membership = logged
+        .membership
+        .take()
+        .unwrap_or_else(|| machine.membership());
     Ok(logged.by_name(config, &membership)?)
 }
 

@@ -29,8 +29,10 @@ pub(super) struct Candidate<'a> {
 /// Returns the candidates that should vote.
 pub(super) fn select_voters(candidates: &[Candidate<'_>]) -> BTreeSet<NodeId> {
     let all_drained = candidates.iter().all(|candidate| candidate.is_draining);
-    let (mut drained, mut undrained): (Vec<_>, Vec<_>) =
-        (candidates.iter().copied()).partition(|candidate| candidate.is_draining && !all_drained);
+    let (mut drained, mut undrained): (Vec<_>, Vec<_>) = candidates
+        .iter()
+        .copied()
+        .partition(|candidate| candidate.is_draining && !all_drained);
     let mut voters = Vec::new();
     while voters.len() < VOTERS_MAX
         && let Some(best) = take_best(&mut undrained, &voters)
@@ -74,7 +76,9 @@ fn take_best<'a>(
 }
 
 fn survives_zone_loss(voters: &[Candidate<'_>]) -> bool {
-    (voters.iter()).all(|voter| voters_in_zone(voter, voters) * 2 < voters.len())
+    voters
+        .iter()
+        .all(|voter| voters_in_zone(voter, voters) * 2 < voters.len())
 }
 
 fn voters_in_zone(of: &Candidate<'_>, voters: &[Candidate<'_>]) -> usize {

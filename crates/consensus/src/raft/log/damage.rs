@@ -109,7 +109,7 @@ impl RaftLog {
     /// Makes the log appear to be empty after `applied`. The group must then store no entry.
     pub(crate) fn suspend(&self, applied: Option<LogId>) {
         *self.workarounds.hidden.lock() = applied;
-        (self.workarounds.is_suspended).store(true, Ordering::Release);
+        self.workarounds.is_suspended.store(true, Ordering::Release);
     }
 
     pub(crate) fn is_suspended(&self) -> bool {
@@ -229,7 +229,8 @@ impl RaftLog {
         let Range { start, end } = indexes;
         let read = |end: u64| {
             let stored_at = |index: u64| index.saturating_add(self.base + 1);
-            (self.store).read(self.group, stored_at(start), stored_at(end), bytes_max)
+            self.store
+                .read(self.group, stored_at(start), stored_at(end), bytes_max)
         };
         let stored = read(end).or_else(|error| {
             let damaged = self.damaged_run_from(start).map_or(end, |run| run.start);

@@ -85,8 +85,11 @@ impl RaftLog {
             "a replica must remember the end of the entries that it discards"
         );
         self.raise_last_cleared(last).await?;
-        self.durable(|done| (self.store).truncate_after(self.group, self.base + from, done))
-            .await
+        self.durable(|done| {
+            self.store
+                .truncate_after(self.group, self.base + from, done)
+        })
+        .await
     }
 
     /// Like [`Self::skip_to`], but lowers neither record unless it is unreadable.

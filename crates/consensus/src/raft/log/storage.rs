@@ -78,7 +78,9 @@ impl RaftLog {
     async fn read_when_repaired(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
         loop {
             let turn = self.replay_reads.acquire().await;
-            if let Some(entries) = (self.read_before_damage(from, until, REPLAY_READ_BYTES)).await?
+            if let Some(entries) = self
+                .read_before_damage(from, until, REPLAY_READ_BYTES)
+                .await?
             {
                 return Ok(entries);
             }
@@ -88,7 +90,10 @@ impl RaftLog {
                 if self.workarounds.is_stopped.load(Ordering::Acquire) {
                     return Err(io::Error::other(StorageError::Closed));
                 }
-                if (self.damaged_run_from(from)).is_none_or(|run| run.start != from) {
+                if self
+                    .damaged_run_from(from)
+                    .is_none_or(|run| run.start != from)
+                {
                     break;
                 }
             }
@@ -114,8 +119,9 @@ impl RaftLog {
     /// Returns the next committed entries, with their payloads only if those are in memory anyway.
     async fn read_deferring(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
         let (first, end) = (self.base + from + 1, (self.base + 1).saturating_add(until));
-        if let Some(Ok(cached)) =
-            (self.store).read_cached(self.group, first, end, REPLAY_READ_BYTES)
+        if let Some(Ok(cached)) = self
+            .store
+            .read_cached(self.group, first, end, REPLAY_READ_BYTES)
             && cached.first().is_some_and(|entry| entry.index == first)
         {
             return self.decode(&cached);
@@ -146,7 +152,10 @@ impl RaftLog {
         if let Some(loaded) = chunk.find(|loaded| loaded.log_id == entry.log_id) {
             return Ok(loaded);
         }
-        *chunk = (self.read_committed(entry.log_id.index, until).await?).into_iter();
+        *chunk = self
+            .read_committed(entry.log_id.index, until)
+            .await?
+            .into_iter();
         let loaded = chunk.next().filter(|loaded| loaded.log_id == entry.log_id);
         loaded.ok_or_else(|| Malformed::new("log", "a committed entry has changed").io())
     }
@@ -239,7 +248,9 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let entries = (self.read_before_damage(start, end, self.read_bytes_max)).await?;
+        let entries = self
+            .read_before_damage(start, end, self.read_bytes_max)
+            .await?;
         self.workarounds.stall.update(start, entries.is_none());
         let mut entries = entries.unwrap_or_default();
         // The first entries may have been purged during the read. The rest would not follow the

@@ -159,7 +159,8 @@ impl BodyCache {
     }
 
     pub(super) fn count_omitted(&self, bytes: usize) {
-        (self.omitted_bytes).fetch_add(bytes as u64, Ordering::Relaxed);
+        self.omitted_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Returns the size of the largest body that is worth inserting into a cache with this limit.
@@ -169,7 +170,8 @@ impl BodyCache {
 
     /// Sets the size limit, up to [`Self::LIMIT_MAX`], and evicts the excess.
     pub fn set_limit(&self, bytes: usize) {
-        (self.limit).store(bytes.min(Self::LIMIT_MAX), Ordering::Relaxed);
+        self.limit
+            .store(bytes.min(Self::LIMIT_MAX), Ordering::Relaxed);
         self.update(|_| ());
     }
 
@@ -178,7 +180,9 @@ impl BodyCache {
         let now = Instant::now();
         self.update(|state| {
             state.generations.push_front(Generation::default());
-            (state.suspensions).retain(|_, suspension| now < suspension.until + RELAPSE_WINDOW);
+            state
+                .suspensions
+                .retain(|_, suspension| now < suspension.until + RELAPSE_WINDOW);
         });
     }
 
@@ -194,7 +198,8 @@ impl BodyCache {
         batches: impl IntoIterator<Item = (BatchId, &'a [BodySpan])>,
     ) {
         let resolve = |span: &BodySpan| Some((span.offset, bodies.get(span.body as usize)?.digest));
-        let batches: Vec<(BatchId, Vec<_>)> = (batches.into_iter())
+        let batches: Vec<(BatchId, Vec<_>)> = batches
+            .into_iter()
             .map(|(id, spans)| (id, spans.iter().filter_map(resolve).collect()))
             .collect();
         let full = Self::body_bytes_max(self.limit.load(Ordering::Relaxed));
@@ -288,7 +293,9 @@ impl BodyCache {
             Some(_) | None => SUSPENSION.min,
         };
         let until = now + duration;
-        (state.suspensions).insert(peer, Suspension { until, duration });
+        state
+            .suspensions
+            .insert(peer, Suspension { until, duration });
         drop(state);
         tracing::debug!(%peer, ?duration, "peer lacks a shared body; sending whole entries");
     }

@@ -130,7 +130,8 @@ impl ReceivedPieces {
                 }
                 DIGEST => {
                     let mut digest = Digest::default();
-                    (bulk.try_copy_to_slice(&mut digest)).map_err(|_| truncated())?;
+                    bulk.try_copy_to_slice(&mut digest)
+                        .map_err(|_| truncated())?;
                     missing.push((pieces.len(), len, digest));
                     pieces.push(Bytes::new());
                 }

@@ -97,7 +97,9 @@ async fn entry_of_other_term_is_not_taken_for_damaged_one() {
     assert_eq!((outcome.repaired, outcome.missing.len()), (0, 1));
 
     let successor = outcome.successor.unwrap();
-    let discarded = (world.at(old)).discard_damaged_tail(SHARD, None, &outcome.missing, successor);
+    let discarded = world
+        .at(old)
+        .discard_damaged_tail(SHARD, None, &outcome.missing, successor);
     assert_eq!(discarded.await.unwrap(), Some(last + 2));
     world.reopen(old).await;
     assert!(!texts(&world.converged(&ALL).await).contains(&"lost".to_owned()));
@@ -121,7 +123,9 @@ async fn replica_that_discarded_entries_elects_no_log_without_them() {
     world.start(behind, None).await;
     world.net.cut(NodeId(leader), NodeId(behind));
     let discard = |successor| {
-        (world.at(damaged)).discard_damaged_tail(SHARD, None, &outcome.missing, NodeId(successor))
+        world
+            .at(damaged)
+            .discard_damaged_tail(SHARD, None, &outcome.missing, NodeId(successor))
     };
     assert_eq!(discard(behind).await.unwrap(), None);
     assert_eq!(discard(leader).await.unwrap(), Some(5));
@@ -164,7 +168,9 @@ async fn replica_that_purged_damaged_entry_adopts_later_ones_and_refills_its_pee
     }
     let successor = repair(&world, damaged).await.successor.unwrap();
     let discarded =
-        (world.at(damaged)).discard_damaged_tail(SHARD, None, &outcome.missing, successor);
+        world
+            .at(damaged)
+            .discard_damaged_tail(SHARD, None, &outcome.missing, successor);
     assert_eq!(discarded.await.unwrap(), Some(5));
     world.reopen(damaged).await;
     world.propose("end").await;
@@ -282,7 +288,9 @@ async fn only_a_closed_sole_voter_replays_its_log_without_lost_entries() {
                 lost.extend(entry.is_none().then_some(index));
                 Ok(())
             };
-            let position = (world.at(1)).replay_sole_replica(SHARD, start, |_, _| is_lost, apply);
+            let position = world
+                .at(1)
+                .replay_sole_replica(SHARD, start, |_, _| is_lost, apply);
             let (end, _) = crate::offline::checkpointed_entry(&position.ok()?)?;
             Some((lost, end))
         };

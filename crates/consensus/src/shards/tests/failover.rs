@@ -178,7 +178,9 @@ async fn rejected_entry_fences_term() {
         })
         .await;
         // The followers respond too late for a lease, but elect no successor.
-        (world.net).set_extra_latency(NodeId(old), Duration::from_millis(120));
+        world
+            .net
+            .set_extra_latency(NodeId(old), Duration::from_millis(120));
         let lease = Duration::from_millis(200);
         eventually("the leader lease expires", || {
             (!world.at(old).has_leader_lease(SHARD, lease)).then_some(())

@@ -46,7 +46,9 @@ async fn idle_leader_accepts_proposals_in_its_term_and_followers_apply_them() {
 async fn proposals_during_a_short_lapse_of_the_lease_keep_the_term() {
     let (cluster, leader, term) = idle_cluster().await;
     let (shards, lease) = (cluster.at(leader), Duration::from_millis(200));
-    (cluster.net).set_extra_latency(NodeId(leader), Duration::from_millis(90));
+    cluster
+        .net
+        .set_extra_latency(NodeId(leader), Duration::from_millis(90));
     eventually("the lease expires", || {
         (!shards.has_leader_lease(SHARD, lease)).then_some(())
     })
@@ -54,7 +56,9 @@ async fn proposals_during_a_short_lapse_of_the_lease_keep_the_term() {
     for payload in ["a", "b"] {
         assert!(shards.propose(SHARD, term, &[bytes(payload)]));
     }
-    (cluster.net).set_extra_latency(NodeId(leader), Duration::ZERO);
+    cluster
+        .net
+        .set_extra_latency(NodeId(leader), Duration::ZERO);
     sleep(IDLE).await;
     assert_eq!(cluster.leader().await, (leader, term));
     let entries = cluster.converged(&[1, 2, 3]).await;

@@ -171,7 +171,8 @@ impl Adapter {
     }
 
     pub(super) fn keep_bodies(&mut self) {
-        (self.client).set_message_max(self.message_max.saturating_add(METADATA_BYTES_MAX as u64));
+        self.client
+            .set_message_max(self.message_max.saturating_add(METADATA_BYTES_MAX as u64));
     }
 
     /// Moves the frames that are due to `out`.

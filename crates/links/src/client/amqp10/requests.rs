@@ -219,7 +219,10 @@ impl Adapter {
     /// A queue that the link has bound to an exchange replaces the address of that exchange.
     fn source_address(&self, queue: &str) -> String {
         let is_exchange = matches!(self.terminus(), Some(Terminus::Exchange { .. }));
-        let defined = (self.address.clone()).filter(|_| !is_exchange || queue.is_empty());
+        let defined = self
+            .address
+            .clone()
+            .filter(|_| !is_exchange || queue.is_empty());
         defined.unwrap_or_else(|| queue_address(queue))
     }
 

@@ -248,7 +248,9 @@ impl Pump {
                 is_ready |= room == Room::TimedOut;
                 self.throttle.record_reading(has_room);
                 let polled = source.poll_io(cx, has_room || self.skipped_size.is_some());
-                is_ready |= (polled.map_err(|failure| self.attribute_to_wait(failure))?).is_ready();
+                is_ready |= polled
+                    .map_err(|failure| self.attribute_to_wait(failure))?
+                    .is_ready();
             }
             if let Some(turn) = &mut self.next_turn {
                 is_ready |= turn.poll_start(cx).is_ready();

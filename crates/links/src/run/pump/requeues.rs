@@ -57,7 +57,7 @@ impl Pump {
         // Stalls are common, and the successor learns of a first failure from the source.
         let matters =
             |failures: &SourceFailures| failures.count > 1 || self.throttle.limit == Some(1);
-        (self.failures_after_requeue())
+        self.failures_after_requeue()
             .filter(|failures| is_remote && self.is_held_up() && matters(failures))
             .unwrap_or(self.throttle.failures)
     }

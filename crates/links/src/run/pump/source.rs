@@ -213,8 +213,10 @@ impl Pump {
     /// Returns a delivery's offset. The first delivery without one shows that the source is no
     /// stream.
     fn offset_of(&mut self, delivery: &Delivery) -> Option<u64> {
-        let offset =
-            (self.subscription.may_be_stream).then(|| stream_offset(&delivery.message.properties));
+        let offset = self
+            .subscription
+            .may_be_stream
+            .then(|| stream_offset(&delivery.message.properties));
         self.subscription.may_be_stream = offset.flatten().is_some();
         offset.flatten()
     }
@@ -295,7 +297,10 @@ impl Pump {
 
     /// Returns the failure of a link that has waited too long for the memory to read a message.
     pub(in crate::run) fn lack_of_memory(&self) -> Option<Failure> {
-        let source = (self.source.as_ref()).filter(|_| self.held_bytes.is_overdue())?;
+        let source = self
+            .source
+            .as_ref()
+            .filter(|_| self.held_bytes.is_overdue())?;
         Some(source.failure(format_args!(
             "no memory for a message of {} bytes; other links hold the {} MiB that this link shares with them for large messages",
             self.skipped_size.unwrap_or(source.incomplete_size()),
@@ -314,7 +319,8 @@ impl Pump {
                 .held_bytes
                 .may_need_allowance(source.incomplete_size_max())
         {
-            (self.held_bytes).set_draining(refuses_publishes(&source.consumed_queue));
+            self.held_bytes
+                .set_draining(refuses_publishes(&source.consumed_queue));
         }
     }
 

@@ -134,7 +134,9 @@ pub(crate) async fn find_connection(
         .admin()
         .connections(&filter, detail, PEER_TIMEOUT)
         .await;
-    let found = (reports.responses.into_iter())
+    let found = reports
+        .responses
+        .into_iter()
         .find_map(|(id, infos)| Some((id, infos.into_iter().next()?)));
     let (id, info) = found.ok_or_else(|| Error::not_found(format!("no connection '{name}'")))?;
     if !access.owns(&info) {

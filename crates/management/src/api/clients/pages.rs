@@ -77,7 +77,9 @@ impl<K: Ord + Send> ConnectionRows<K> {
         filter: ConnectionFilter,
         listing: &Listing,
     ) -> ListResponse {
-        let order: Option<Vec<Field>> = (listing.sorted_by().iter())
+        let order: Option<Vec<Field>> = listing
+            .sorted_by()
+            .iter()
             .map(|path| self.field(path))
             .collect();
         if listing.is_paginated()
@@ -113,7 +115,9 @@ impl<K: Ord + Send> ConnectionRows<K> {
         let outlines = admin
             .connection_outlines(filter, self.detail, PEER_TIMEOUT)
             .await;
-        let by_node: Vec<_> = (outlines.responses.into_iter())
+        let by_node: Vec<_> = outlines
+            .responses
+            .into_iter()
             .map(|(id, connections)| (id, name_of(id), connections))
             .collect();
         let mut selection = self.select(node, &by_node, listing);
@@ -124,7 +128,9 @@ impl<K: Ord + Send> ConnectionRows<K> {
             });
             selection = listing.page_in_order(selection)?;
         }
-        let sessions: Vec<SessionId> = (selection.items.iter())
+        let sessions: Vec<SessionId> = selection
+            .items
+            .iter()
             .map(|row| SessionId {
                 node: row.node,
                 number: row.connection.number,
@@ -184,7 +190,9 @@ impl<K: Ord + Send> ConnectionRows<K> {
                 }
             }
         }
-        (selection.items).sort_by(|a, b| a.connection.name.cmp(&b.connection.name));
+        selection
+            .items
+            .sort_by(|a, b| a.connection.name.cmp(&b.connection.name));
         selection
     }
 

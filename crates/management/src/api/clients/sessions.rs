@@ -32,7 +32,10 @@ async fn sessions_of(node: &Node, conn: &NodeConnection) -> Result<Vec<SessionIn
     let is_silent = || Error::unavailable(format!("connection '{name}' did not report in time"));
     let (numbers, detail) = ([conn.info.number].into(), ConnectionDetail::Sessions);
     let found = admin.numbered_connections(conn.node, numbers, detail, PEER_TIMEOUT);
-    let info = (found.await.ok_or_else(is_silent)?.into_iter())
+    let info = found
+        .await
+        .ok_or_else(is_silent)?
+        .into_iter()
         .find(|info| info.name == *name)
         .ok_or_else(|| Error::not_found(format!("no connection '{name}'")))?;
     Ok(info.live.ok_or_else(is_silent)?.sessions)

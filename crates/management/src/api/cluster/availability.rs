@@ -142,7 +142,10 @@ impl Availability {
 
     pub(crate) fn is_up(&self, id: NodeId) -> bool {
         self.reports.has_responded(id)
-            || (self.members.iter()).any(|member| member.id == id && member.activity.is_up())
+            || self
+                .members
+                .iter()
+                .any(|member| member.id == id && member.activity.is_up())
     }
 
     pub(crate) fn name(&self, id: NodeId) -> Option<&str> {
@@ -163,7 +166,9 @@ impl Availability {
 
     /// Returns the members that did not respond.
     pub(crate) fn down(&self) -> impl Iterator<Item = &Member> {
-        (self.members.iter()).filter(|member| !self.reports.has_responded(member.id))
+        self.members
+            .iter()
+            .filter(|member| !self.reports.has_responded(member.id))
     }
 
     /// Returns the shards in the given state.

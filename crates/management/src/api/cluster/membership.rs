@@ -38,7 +38,9 @@ impl From<MembershipError> for Error {
 /// Returns the shards and queues on a node. `replicas` is the replica count that the node reported.
 pub(super) fn share_of(node: &Node, table: &Table, id: NodeId, replicas: Option<u64>) -> NodeShare {
     let directory = node.queue_leaders(table);
-    let led = (directory.shard_leaders()).filter(|leader| *leader == Some(id));
+    let led = directory
+        .shard_leaders()
+        .filter(|leader| *leader == Some(id));
     let (exclusive_queues, queues_in_memory) = table.count_node_local_queues(id);
     NodeShare {
         draining: table.is_draining(id),

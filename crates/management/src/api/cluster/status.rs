@@ -135,7 +135,10 @@ fn shared_values(settings: &Settings) -> [(&'static str, Value); 8] {
 fn member_health(process: &NodeInfo, is_critical: bool, reason: Option<&str>) -> MemberHealth {
     let alarms = [(process.alarm, "memory"), (process.low_on_disk, "disk")];
     let alarms = alarms.into_iter().filter(|(low, _)| *low);
-    let problem = (process.storage_failure.as_ref()).or(process.replica_failure.as_ref());
+    let problem = process
+        .storage_failure
+        .as_ref()
+        .or(process.replica_failure.as_ref());
     MemberHealth {
         serves: process.is_serving && problem.is_none(),
         problem: match reason {

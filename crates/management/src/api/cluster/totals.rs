@@ -75,7 +75,8 @@ impl QueueTotals {
             return;
         }
         self.leaderless_shards = leaderless.len();
-        let stored = (node.admin())
+        let stored = node
+            .admin()
             .stored_messages(leaderless, &self.unresponsive, PEER_TIMEOUT)
             .await;
         self.uncounted_shards = self.leaderless_shards.saturating_sub(stored.len());

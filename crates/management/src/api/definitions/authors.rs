@@ -60,7 +60,9 @@ pub(super) fn with_author(table: &Table, vhost: &str, mut row: Value) -> Value {
 pub(super) fn parse_author(key: ParameterKey, row: &JsonBody) -> Result<Option<Definition>, Error> {
     // A file that was written by hand may use the field as a comment.
     let field = row.0.get(FIELD).filter(|field| field.is_object());
-    let author = (field.map(AuthorJson::deserialize).transpose())
+    let author = field
+        .map(AuthorJson::deserialize)
+        .transpose()
         .map_err(|error| Error::bad_request(format!("invalid {FIELD}: {error}")))?;
     let imported = author
         .map(from_json)

@@ -43,15 +43,15 @@ impl PreviousArguments {
                 .into_iter()
                 .flatten();
             for (position, row) in rows.enumerate().filter(|(_, row)| !row[FIELD].is_null()) {
-                let arguments = (row[FIELD]
+                let arguments = row[FIELD]
                     .as_str()
-                    .and_then(|text| STANDARD.decode(text).ok()))
-                .filter(|raw| warren_protocol::Table::parse(raw).is_ok())
-                .ok_or_else(|| {
-                    Error::bad_request(format!(
-                        "{list}[{position}]: {FIELD} is not a field table in base64"
-                    ))
-                })?;
+                    .and_then(|text| STANDARD.decode(text).ok())
+                    .filter(|raw| warren_protocol::Table::parse(raw).is_ok())
+                    .ok_or_else(|| {
+                        Error::bad_request(format!(
+                            "{list}[{position}]: {FIELD} is not a field table in base64"
+                        ))
+                    })?;
                 let name = row["name"].as_str().unwrap_or_default().to_owned();
                 let object = match list {
                     "queues" => Destination::Queue(name),

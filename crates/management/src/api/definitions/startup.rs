@@ -263,6 +263,8 @@ fn time_until_turn(node: &Node) -> Duration {
     let leader = node.metadata().leader();
     let order = |id| (Some(id) != leader, id);
     let table = node.metadata().table().read();
-    let earlier = (table.nodes()).filter(|other| other.up && order(other.id) < order(node.id()));
+    let earlier = table
+        .nodes()
+        .filter(|other| other.up && order(other.id) < order(node.id()));
     TURN * earlier.count() as u32
 }

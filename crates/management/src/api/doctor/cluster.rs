@@ -149,7 +149,11 @@ fn check_serving(
         // `partial_failures` reports it.
         return;
     }
-    if let Some(failure) = (report.storage_failure.as_ref()).or(report.replica_failure.as_ref()) {
+    if let Some(failure) = report
+        .storage_failure
+        .as_ref()
+        .or(report.replica_failure.as_ref())
+    {
         let cause = findings.for_monitor(format!(": {failure}"));
         let remedy = match report.storage_failure {
             Some(_) => {

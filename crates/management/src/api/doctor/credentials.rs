@@ -21,7 +21,11 @@ pub(super) async fn check(node: &Node, cache: &DefaultPasswordCache, findings: &
         .first_user
         .as_ref()
         .map(|user| user.name.as_str());
-    let suspects: Vec<_> = (node.metadata().table().read().users())
+    let suspects: Vec<_> = node
+        .metadata()
+        .table()
+        .read()
+        .users()
         .map(|user| (user.name.as_str(), is_unchosen(&user.password_hash)))
         .filter(|(name, is_marked)| *is_marked || *name == GUEST || Some(*name) == first)
         .map(|(name, is_marked)| (name.to_owned(), is_marked))

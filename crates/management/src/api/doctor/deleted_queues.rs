@@ -10,7 +10,10 @@ pub(super) fn check(cluster: &Availability, vhosts: &BTreeSet<String>, findings:
     for (member, report) in cluster.running() {
         let queues = report.stuck_dead_letters.iter();
         for stuck in queues.filter(|stuck| vhosts.contains(&stuck.vhost)) {
-            let key = (stuck.routing_key.as_ref()).map(|key| format!(" with routing key '{key}'"));
+            let key = stuck
+                .routing_key
+                .as_ref()
+                .map(|key| format!(" with routing key '{key}'"));
             let summary = format!(
                 "The deleted queue '{}' in vhost '{}' still holds {} for exchange '{}'{}.",
                 stuck.queue,

@@ -30,7 +30,10 @@ pub(super) async fn check_queues(
     findings: &mut Findings,
 ) {
     let notable = counts.queues.iter().filter_map(|(id, (_, stats))| {
-        let stats = (stats.details().groups).filter(|s| s.is_at_skip_limit || s.lacks_keys())?;
+        let stats = stats
+            .details()
+            .groups
+            .filter(|s| s.is_at_skip_limit || s.lacks_keys())?;
         let table = node.metadata().table().read();
         let queue = table.queue_by_id(*id)?;
         vhosts.contains(queue.vhost).then(|| GroupedQueue {

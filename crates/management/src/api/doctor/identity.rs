@@ -35,7 +35,8 @@ pub(super) fn is_refused(cluster: &Availability, name: &str) -> bool {
 /// Whether the metadata group has no quorum without the rolled-back nodes.
 pub(super) fn is_majority_rolled_back(cluster: &Availability) -> bool {
     let voters = cluster.members.iter().filter(|member| member.is_voter);
-    let rolled_back = (cluster.running())
+    let rolled_back = cluster
+        .running()
         .filter(|(member, report)| member.is_voter && report.identity.is_rolled_back);
     rolled_back.count() * 2 >= voters.count().max(1)
 }
@@ -62,11 +63,14 @@ fn fork_remedy(cluster: &Availability) -> String {
     let forks = refusals(cluster).filter(|(_, link)| is_fork(link));
     let refused: BTreeSet<&str> = forks.map(|(_, link)| link.peer.as_str()).collect();
     // A rolled-back node reaches both sides, so the quorums that it sees may include refused nodes.
-    let sees_both_sides =
-        (cluster.running()).any(|(member, _)| refused.contains(member.name.as_str()));
+    let sees_both_sides = cluster
+        .running()
+        .any(|(member, _)| refused.contains(member.name.as_str()));
     let is_serving = cluster.leader.is_some()
         && !is_majority_rolled_back(cluster)
-        && (cluster.shards.iter())
+        && cluster
+            .shards
+            .iter()
             .all(|shard| matches!(shard.state, ShardState::Running | ShardState::Degraded));
     if sees_both_sides || !is_serving {
         return COMBINE_FORKED_DATA.to_owned();
@@ -127,7 +131,8 @@ fn check_cluster_names(cluster: &Availability, findings: &mut Findings) {
         }
     }
     if members_by_name.len() > 1 {
-        let names = (members_by_name.iter())
+        let names = members_by_name
+            .iter()
             .map(|(name, members)| format!("{name:?} on {}", list(members)));
         let summary = format!("cluster.name is {}.", Vec::from_iter(names).join(", but "));
         let remedy =
@@ -137,7 +142,9 @@ fn check_cluster_names(cluster: &Availability, findings: &mut Findings) {
 }
 
 fn check_rollbacks(cluster: &Availability, findings: &mut Findings) {
-    let rolled_back = (cluster.running()).filter(|(_, report)| report.identity.is_rolled_back);
+    let rolled_back = cluster
+        .running()
+        .filter(|(_, report)| report.identity.is_rolled_back);
     let names: Vec<&str> = rolled_back
         .map(|(member, _)| member.name.as_str())
         .collect();

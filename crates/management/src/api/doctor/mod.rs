@@ -94,9 +94,12 @@ pub(crate) async fn get(
     // Run the queries concurrently, because each may wait for an unresponsive node.
     let (cluster, counts, outlines, connections, failed_links) = tokio::join!(
         Availability::observe_after_elections(&node),
-        (node.admin()).selected_queue_counts(QueueSelection::Notable, PEER_TIMEOUT),
-        (node.admin()).connection_outlines(&consuming, ConnectionDetail::Consumers, PEER_TIMEOUT),
-        (node.admin()).connections(&holding, ConnectionDetail::Consumers, PEER_TIMEOUT),
+        node.admin()
+            .selected_queue_counts(QueueSelection::Notable, PEER_TIMEOUT),
+        node.admin()
+            .connection_outlines(&consuming, ConnectionDetail::Consumers, PEER_TIMEOUT),
+        node.admin()
+            .connections(&holding, ConnectionDetail::Consumers, PEER_TIMEOUT),
         failures::find_for(&node, &access),
     );
 

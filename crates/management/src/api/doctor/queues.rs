@@ -143,7 +143,9 @@ fn is_bounded(table: &Table, queue: &QueueView<'_>) -> bool {
         settings.message_ttl_ms,
         settings.length_max,
         settings.bytes_max,
-        (settings.stream).and_then(|stream| stream.bytes_max.or(stream.age_max_ms)),
+        settings
+            .stream
+            .and_then(|stream| stream.bytes_max.or(stream.age_max_ms)),
     ];
     limits.iter().any(Option::is_some)
 }
@@ -197,7 +199,9 @@ fn stuck_consumer(
     consumer: &ConsumerInfo,
 ) -> Option<Finding> {
     let queue = table.queue_by_id(QueueId(consumer.queue))?;
-    let timeout_ms = (consumer.timeout_ms).or(table.queue_settings(&queue).consumer_timeout_ms);
+    let timeout_ms = consumer
+        .timeout_ms
+        .or(table.queue_settings(&queue).consumer_timeout_ms);
     // A timeout states how long the application expects its work to take.
     let timeout_ms = timeout_ms.filter(|timeout_ms| *timeout_ms > 0);
     if consumer.stalled_ms < timeout_ms.map_or(STALL_MAX_MS, |timeout_ms| timeout_ms / 2) {

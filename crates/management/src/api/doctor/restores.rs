@@ -44,7 +44,8 @@ fn abandoned(
         let latest_ms = updated.entry(progress.restore).or_insert(0);
         *latest_ms = progress.updated_ms.max(*latest_ms);
     }
-    (queues.into_iter())
+    queues
+        .into_iter()
         .map(|(id, progress)| {
             (
                 id,

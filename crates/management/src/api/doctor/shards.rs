@@ -50,7 +50,10 @@ fn shard_lost(
             ),
         ),
     };
-    let damaged = (shard.replicas.iter()).filter(|replica| replica.state == ReplicaState::Damaged);
+    let damaged = shard
+        .replicas
+        .iter()
+        .filter(|replica| replica.state == ReplicaState::Damaged);
     let damaged = names(cluster, damaged.map(|replica| replica.node));
     if is_majority_rolled_back(cluster) {
         // Both commands need a quorum of the metadata group.
@@ -159,8 +162,10 @@ fn check_replicas(cluster: &Availability, findings: &mut Findings) {
         return;
     };
     let missing = short.iter().flat_map(|shard| {
-        let placed =
-            (shard.replicas.iter()).filter(move |replica| shard.placed.contains(&replica.node));
+        let placed = shard
+            .replicas
+            .iter()
+            .filter(move |replica| shard.placed.contains(&replica.node));
         placed.filter(|replica| !replica.is_voter || !replica.state.is_working())
     });
     let nodes = names(cluster, missing.map(|replica| replica.node));
@@ -185,7 +190,9 @@ fn check_node_count(node: &Node, cluster: &Availability, findings: &mut Findings
     let table = node.metadata().table().read();
     let (members, wanted) = (cluster.members.len(), usize::from(table.default_replicas()));
     let was_replicated = |shard: &ShardHealth| {
-        (table.placement(shard.id)).is_some_and(|placed| placed.bootstrap_members.len() > 1)
+        table
+            .placement(shard.id)
+            .is_some_and(|placed| placed.bootstrap_members.len() > 1)
     };
     if members >= wanted || (members <= 1 && !cluster.shards.iter().any(was_replicated)) {
         return;

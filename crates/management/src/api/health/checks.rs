@@ -304,7 +304,11 @@ fn node_health_response(process: Option<&NodeInfo>) -> Response {
             failed("resource alarm(s) in effect", ())
         }
         Some(process) => {
-            match (process.storage_failure.as_ref()).or(process.replica_failure.as_ref()) {
+            match process
+                .storage_failure
+                .as_ref()
+                .or(process.replica_failure.as_ref())
+            {
                 Some(failure) => failed(failure, ()),
                 None => check_response(process.is_serving, "the node is not serving clients"),
             }

@@ -20,7 +20,9 @@ pub(super) async fn check_permissions(
 ) -> Result<(), Error> {
     let requirements = parameter.requirements(vhost);
     let checked = node.access().check_link(&caller.principal, &requirements);
-    (checked.await).map_err(|error| Error::bad_request(error.to_string()))?;
+    checked
+        .await
+        .map_err(|error| Error::bad_request(error.to_string()))?;
     if !caller.is_administrator() && !records_authors(node) && uses_unknown_names(parameter) {
         return Err(Error::unavailable(
             "until all nodes are upgraded, only an administrator can start this link, because older nodes cannot restrict it to its author's rights",
@@ -71,7 +73,12 @@ pub(super) async fn author_after_resume(
     };
     if let Some(current) = current.filter(|_| caller.is_administrator()) {
         let requirements = parameter.requirements(&key.vhost);
-        if is_paused || !(node.access().is_author_refused(&current, &requirements)).await {
+        if is_paused
+            || !node
+                .access()
+                .is_author_refused(&current, &requirements)
+                .await
+        {
             return Ok(current);
         }
     }
@@ -101,7 +108,9 @@ pub(super) async fn check_limits(
     change: &AuthoredChange,
 ) -> Result<(), Error> {
     let checked = warren_links::check_limits(node.admin().forwarding().host(), author, change);
-    (checked.await).map_err(|error| Error::bad_request(error.to_string()))
+    checked
+        .await
+        .map_err(|error| Error::bad_request(error.to_string()))
 }
 
 /// Returns the command that makes a change, and records its author if all nodes support that.

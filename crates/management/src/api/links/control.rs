@@ -244,7 +244,11 @@ async fn restart(node: &Node, (id, link): (LinkId, Link)) -> Result<StatusCode, 
         return Err(Error::bad_request("the link is paused; resume it instead"));
     }
     let (parameter, short_id) = (id.parameter(), id.short());
-    let is_halted = (node.metadata().table().read().link_progress(&parameter))
+    let is_halted = node
+        .metadata()
+        .table()
+        .read()
+        .link_progress(&parameter)
         .is_some_and(|progress| progress.halts.contains_key(&short_id));
     if is_halted {
         let action = LinkAction::Store {

@@ -109,7 +109,9 @@ impl Observed {
             found.map(|(_, name)| (*name).to_owned())
         };
         let unlimited = (!shovel.has_limit()).then_some(Remaining::Unlimited);
-        let unconsumed = (status.remaining).map(|left| left.saturating_sub(status.pending));
+        let unconsumed = status
+            .remaining
+            .map(|left| left.saturating_sub(status.pending));
         Shovel {
             src_uri: Some(source.to_string()),
             src_protocol: Some(shovel.source_uris.protocol_name().to_owned()),

@@ -162,7 +162,9 @@ impl LocalClient {
             client.write(&bytes).await?;
             if let Some(reply) = reply {
                 let payload = client.expect(reply).await?.payload;
-                (handshake.handle_reply(&payload)).map_err(|_| unexpected_reply(reply))?;
+                handshake
+                    .handle_reply(&payload)
+                    .map_err(|_| unexpected_reply(reply))?;
             }
         }
         Ok(client)

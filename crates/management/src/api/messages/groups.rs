@@ -27,7 +27,8 @@ pub(crate) async fn list(
     let groups = browse::blocked_groups(node.admin(), queue, LISTED_MAX).await?;
     let holders = groups.iter().filter_map(|group| group.consumer);
     let sessions: Vec<SessionId> = holders.map(|holder| holder.session).collect();
-    let connections = (node.admin())
+    let connections = node
+        .admin()
         .connections_of(&sessions, ConnectionDetail::Consumers, PEER_TIMEOUT)
         .await;
     let row = |group| {
@@ -60,7 +61,9 @@ fn describe(
     BlockedGroup {
         key: key_text(group),
         reason: reason.to_owned(),
-        consumer: (group.consumer).and_then(|holder| tag_of(holder, connection?)),
+        consumer: group
+            .consumer
+            .and_then(|holder| tag_of(holder, connection?)),
         connection: visible.map(|connection| connection.name.clone()),
         age_ms: group.age_ms,
         count: group.waiting,

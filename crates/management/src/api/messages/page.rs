@@ -30,10 +30,10 @@ impl MessagePage {
             let invalid =
                 || Error::bad_request(format!("{name} must be an integer from 0 to {max}"));
             let parse = |text: &str| text.parse::<u32>().ok().filter(|n| *n <= max);
-            (parameters
+            parameters
                 .get(name)
-                .map(|text| parse(text).ok_or_else(invalid)))
-            .transpose()
+                .map(|text| parse(text).ok_or_else(invalid))
+                .transpose()
         };
         Ok(Self {
             count: bounded("count", COUNT_MAX)?.unwrap_or(10),

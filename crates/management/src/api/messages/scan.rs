@@ -214,7 +214,10 @@ impl QueueScan {
         batch: Vec<(u64, Bytes, QueueRef)>,
     ) -> Result<(Self, BTreeMap<QueueRef, u64>), Error> {
         complete_despite_disconnect(async move {
-            let left = (self.browser.move_messages(batch, &mut self.messages)).await?;
+            let left = self
+                .browser
+                .move_messages(batch, &mut self.messages)
+                .await?;
             Ok((self, left))
         })
         .await
@@ -263,7 +266,10 @@ impl QueueScan {
 
     /// Returns the bookmark of the messages that have not been examined, if there are any.
     pub(super) fn rest(&self) -> Option<String> {
-        (self.browser.bookmark().encode()).filter(|_| !self.is_complete)
+        self.browser
+            .bookmark()
+            .encode()
+            .filter(|_| !self.is_complete)
     }
 
     pub(super) fn finish(self) -> Json<BulkResult> {

@@ -85,13 +85,24 @@ pub(super) fn describe(Selection { selector, id }: &Selection) -> Vec<String> {
     let names = headers.as_object().into_iter().flat_map(Map::keys);
     let conditions = [
         id.map(|id| format!("id {id}")),
-        (selector.message_id.as_ref()).map(|id| format!("message id '{id}'")),
-        (selector.routing_key.as_ref()).map(|key| format!("routing key '{key}'")),
-        (selector.body_contains.as_ref()).map(|_| "text in the body".to_owned()),
+        selector
+            .message_id
+            .as_ref()
+            .map(|id| format!("message id '{id}'")),
+        selector
+            .routing_key
+            .as_ref()
+            .map(|key| format!("routing key '{key}'")),
+        selector
+            .body_contains
+            .as_ref()
+            .map(|_| "text in the body".to_owned()),
         (selector.min_age_ms > 0).then(|| format!("age from {} ms", selector.min_age_ms)),
         selector.max_age_ms.map(|ms| format!("age up to {ms} ms")),
     ];
-    (conditions.into_iter().flatten())
+    conditions
+        .into_iter()
+        .flatten()
         .chain(names.map(|name| format!("header '{name}'")))
         .collect()
 }
@@ -106,7 +117,8 @@ fn check_size(name: &str, bytes: usize) -> Result<(), Error> {
 }
 
 fn fields_as_text(fields: &Map<String, Value>) -> Map<String, Value> {
-    (fields.iter())
+    fields
+        .iter()
         .map(|(name, value)| (name.clone(), as_text(value)))
         .collect()
 }

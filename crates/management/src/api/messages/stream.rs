@@ -75,9 +75,10 @@ pub(super) async fn read(
     let from = match start {
         Start::Offset(offset) => offset,
         Start::FromEnd(count) => stats.next_offset.saturating_sub(count),
-        Start::Timestamp(ms) => {
-            (session.resolve(stream, StreamStart::Timestamp(ms)).await).map_err(failed)?
-        }
+        Start::Timestamp(ms) => session
+            .resolve(stream, StreamStart::Timestamp(ms))
+            .await
+            .map_err(failed)?,
     };
     let offsets = from.max(stats.first_offset)..stats.next_offset;
     let mut browser = StreamBrowser::new(session, stream, name, offsets);

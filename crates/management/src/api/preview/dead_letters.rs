@@ -109,7 +109,9 @@ pub(super) fn route<'a>(
         EnvelopeDetail::Key => route.cacheable,
         EnvelopeDetail::Empty => false,
     };
-    let queues = (route.queues.iter())
+    let queues = route
+        .queues
+        .iter()
         .filter(|target| !route.histories().contains(&target.id))
         .filter_map(|target| table.queue_by_id(target.id))
         .filter(|queue| !excludes(letter, queue.name));

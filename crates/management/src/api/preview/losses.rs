@@ -94,7 +94,9 @@ pub(super) async fn ask_leaders(node: &Node, candidates: Vec<Candidate>) -> Loss
         .map(|found| (found.queue, found.restriction))
         .collect();
     let losses = node.admin().forecast_losses(queues, PEER_TIMEOUT).await;
-    (candidates.into_iter().zip(losses))
+    candidates
+        .into_iter()
+        .zip(losses)
         .map(|(found, loss)| (found.queue.id, (found, loss)))
         .collect()
 }
@@ -211,7 +213,8 @@ pub(super) fn to_row((candidate, loss): (Candidate, Option<Loss>)) -> Option<Que
         at_risk: loss.at_risk,
         deletes_queue: loss.deletes_queue,
         refuses_publishes: loss.refuses_publishes,
-        dead_letter_exchange: (candidate.dead_letters)
+        dead_letter_exchange: candidate
+            .dead_letters
             .filter(|_| loss.total() + loss.at_risk > loss.deleted)
             .map(|target| String::from_utf8_lossy(&target.exchange).into_owned()),
         accuracy,

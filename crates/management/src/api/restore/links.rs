@@ -58,7 +58,10 @@ pub(super) async fn restore(
     if node.metadata().table().read().level() < FeatureLevel::COMPLETE_RESTORES {
         return Err(RestoreError::Unsupported.into());
     }
-    let rows = (list.definitions.as_ref()).and_then(|body| body.0.get("parameters")?.as_array());
+    let rows = list
+        .definitions
+        .as_ref()
+        .and_then(|body| body.0.get("parameters")?.as_array());
     let mut commands = Vec::new();
     for row in rows.into_iter().flatten() {
         commands.extend(command_for(&node.metadata().table().read(), row)?);
@@ -93,7 +96,9 @@ fn command_for(table: &Table, row: &Value) -> Result<Option<Command>, Error> {
     let action = LinkAction::Restore(Box::new(RestoredLink {
         value: value.to_owned(),
         remaining: progress.remaining,
-        position: (progress.source).map(|source| StreamPosition { source, offset }),
+        position: progress
+            .source
+            .map(|source| StreamPosition { source, offset }),
         downstream_name: progress.downstream_name,
     }));
     Ok(Some(Command::ChangeLink(Box::new(LinkChange {

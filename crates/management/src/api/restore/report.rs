@@ -16,18 +16,25 @@ pub(super) fn build(
     let upload_bytes = upload_budget(node.admin());
     let table = node.metadata().table().read();
     let row = |(queue, state): (&QueueInfo, &TargetState)| {
-        let settings = (preview.into_iter().chain([&*table]))
+        let settings = preview
+            .into_iter()
+            .chain([&*table])
             .find_map(|table| Some(table.queue_settings(&find(table, queue)?)))
             .unwrap_or_default();
-        let of_vhost = (table.vhost_details(&queue.vhost))
+        let of_vhost = table
+            .vhost_details(&queue.vhost)
             .and_then(|details| details.default_queue_type.as_deref());
         let mut defaults = of_vhost
             .into_iter()
             .chain([node.settings().default_queue_type]);
         RestoreTarget {
-            ttl_ms: (settings.stream).map_or(settings.message_ttl_ms, |stream| stream.age_max_ms),
+            ttl_ms: settings
+                .stream
+                .map_or(settings.message_ttl_ms, |stream| stream.age_max_ms),
             length_max: settings.length_max,
-            bytes_max: (settings.stream).map_or(settings.bytes_max, |stream| stream.bytes_max),
+            bytes_max: settings
+                .stream
+                .map_or(settings.bytes_max, |stream| stream.bytes_max),
             has_dead_letter_exchange: settings.dead_letters.is_some(),
             needs_explicit_type: defaults.any(|kind| kind != "classic"),
             is_claimed_by_other: *state == TargetState::Conflict(LoadConflict::OtherRestore),

@@ -192,7 +192,8 @@ pub(crate) fn describe_object(object: &ObjectChange<'_>) -> Option<ChangedObject
         secret_changed: object.secret_changed && description.after.is_some(),
         before: description.before.unwrap_or_default(),
         after: description.after.unwrap_or_default(),
-        cause: (object.is_auto_deleted)
+        cause: object
+            .is_auto_deleted
             .then_some(Cause::LastBindingGone.name())
             .or(object.is_pruned().then_some("pruned"))
             .map(str::to_owned),

@@ -18,7 +18,8 @@ pub(crate) async fn undo(
     parameters: QueryParams,
 ) -> Result<Json<RoutingUndo>, Error> {
     require_history(&node)?;
-    let id: u64 = (id.parse())
+    let id: u64 = id
+        .parse()
         .map_err(|_| Error::not_found(format!("no change '{id}' in the routing history")))?;
     if parameters.flag("dry_run")? {
         return Ok(Json(

@@ -38,7 +38,8 @@ const PUBLISHERS: ConnectionRows<u32> = ConnectionRows {
             queue,
             ..RowNames::default()
         };
-        (conn.publishers.iter())
+        conn.publishers
+            .iter()
             .map(|(id, stream)| (*id, names(stream.clone())))
             .collect()
     },
@@ -56,7 +57,9 @@ const CONSUMERS: ConnectionRows<ConsumerKey> = ConnectionRows {
     outline: consumer_names,
     build: |_, conn| {
         // Both lists have the connection's subscriptions, in the same order.
-        (conn.info.live.iter())
+        conn.info
+            .live
+            .iter()
             .flat_map(|live| live.consumers.iter().zip(&live.stream_consumers))
             .map(|(common, consumer)| (consumer_key(common), consumer_json(conn, consumer)))
             .collect()
@@ -90,7 +93,12 @@ pub(crate) async fn publishers(
     let (Some(vhost), Some(stream)) = (&scope.vhost, &scope.queue) else {
         return list(PUBLISHERS, &node, &access, &scope, &listing).await;
     };
-    let id = (node.metadata().table().read().queue(vhost, stream)).map(|stream| stream.id);
+    let id = node
+        .metadata()
+        .table()
+        .read()
+        .queue(vhost, stream)
+        .map(|stream| stream.id);
     let filter = ConnectionFilter {
         vhost: Some(vhost.clone()),
         protocol: Some(ClientProtocol::Stream),

@@ -91,7 +91,9 @@ pub(crate) async fn get(
     );
     let mut row = row.ok_or_else(|| stream.error(StreamError::NotFound))?;
     row.clients = both.map(|(tracking, stats)| StreamClients {
-        consumer_details: (stats.readers.iter())
+        consumer_details: stats
+            .readers
+            .iter()
             .map(|reader| describe_reader(&table, &stats, reader))
             .collect(),
         offsets: offsets::stored_offsets(&tracking, &stats),
@@ -149,7 +151,10 @@ struct NamedStream<'a> {
 
 impl<'a> NamedStream<'a> {
     fn find(node: &Node, vhost: &'a str, name: &'a str) -> Result<Self, Error> {
-        let id = (node.streams().find(vhost, name)).map_err(|_| not_found(vhost, name))?;
+        let id = node
+            .streams()
+            .find(vhost, name)
+            .map_err(|_| not_found(vhost, name))?;
         Ok(Self { vhost, name, id })
     }
 

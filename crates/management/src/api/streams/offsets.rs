@@ -23,10 +23,15 @@ pub(crate) async fn tracking(
 ) -> Result<Json<Value>, Error> {
     let stream = NamedStream::find(&node, &vhost, &name)?;
     let session = node.streams().session();
-    let tracking = (session.tracking(stream.id).await).map_err(|error| stream.error(error))?;
+    let tracking = session
+        .tracking(stream.id)
+        .await
+        .map_err(|error| stream.error(error))?;
     let by_name = |numbers: &[(Vec<u8>, u64)]| -> Map<String, Value> {
         let entries = numbers.iter();
-        (entries.map(|(name, n)| (String::from_utf8_lossy(name).into(), json!(n)))).collect()
+        entries
+            .map(|(name, n)| (String::from_utf8_lossy(name).into(), json!(n)))
+            .collect()
     };
     let (offsets, writers) = (by_name(&tracking.offsets), by_name(&tracking.publishers));
     Ok(Json(match parameters.get("type") {

@@ -115,7 +115,7 @@ fn binding_keys(body: &JsonBody) -> Result<Vec<String>, Error> {
     let limit = PARTITIONS_MAX + 1;
     let keys: Vec<String> = match (count, body.optional_str("binding-keys")?) {
         (Some(count), None) => {
-            let count = (count.as_u64()).or_else(|| count.as_str()?.parse().ok());
+            let count = count.as_u64().or_else(|| count.as_str()?.parse().ok());
             (0..count.unwrap_or(0))
                 .take(limit)
                 .map(|n| n.to_string())

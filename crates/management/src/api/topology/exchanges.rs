@@ -143,7 +143,10 @@ pub(crate) async fn put(
         internal: body.flag("internal")?,
         arguments: body.arguments()?,
     };
-    (node.metadata().table().read()).translate_exchange(&mut declare);
+    node.metadata()
+        .table()
+        .read()
+        .translate_exchange(&mut declare);
     let headers = effects::without_effect_header(&Definition::Exchange(declare.clone()));
     propose_if_permitted(&node, &access, Command::DeclareExchange(declare)).await?;
     Ok((put_status(existed), headers))

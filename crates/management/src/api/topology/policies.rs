@@ -150,7 +150,10 @@ pub(crate) fn requested_policy(
 ) -> Result<Policy, Error> {
     check_name("policy name", &name)?;
     let policy = parse_policy(kind, PolicySource::Request, vhost, name, body)?;
-    (node.metadata().table().read()).check_policy_grouping(&policy)?;
+    node.metadata()
+        .table()
+        .read()
+        .check_policy_grouping(&policy)?;
     Ok(policy)
 }
 

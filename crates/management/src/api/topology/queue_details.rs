@@ -111,7 +111,8 @@ pub(crate) async fn check_parked(
     State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Response {
-    let counts = (node.admin())
+    let counts = node
+        .admin()
         .selected_queue_counts(QueueSelection::Parked, PEER_TIMEOUT / 2)
         .await;
     let table = node.metadata().table().read();

@@ -70,7 +70,7 @@ async fn update(
         expected: Vec::new(),
         arguments: Vec::new(),
     };
-    (node.access())
+    node.access()
         .check_change(&access.principal, &Command::UpdateArguments(empty.into()))
         .await?;
     let (planned, headers, mut warnings) = {
@@ -140,12 +140,12 @@ fn absent_names(
         Destination::Exchange(name) => table.exchange(vhost, name).map(|found| found.arguments),
     };
     let stored = arguments::to_json(stored.unwrap_or_default());
-    (remove
+    remove
         .iter()
-        .filter(|name| stored.get(name.as_str()).is_none()))
-    .take(Preview::OBJECTS_MAX)
-    .map(|name| format!("there is no argument '{name}' to remove"))
-    .collect()
+        .filter(|name| stored.get(name.as_str()).is_none())
+        .take(Preview::OBJECTS_MAX)
+        .map(|name| format!("there is no argument '{name}' to remove"))
+        .collect()
 }
 
 /// Takes over the other fields of a declaration, so that a change of one is refused with its reason.

@@ -80,7 +80,10 @@ fn for_each_match(
     for vhost in vhosts.iter().filter(|vhost| scrape.includes_vhost(vhost)) {
         let mut after = String::new();
         loop {
-            let mut chunk: Vec<_> = (table.read().queues_after(vhost, &after).take(CHUNK_SIZE))
+            let mut chunk: Vec<_> = table
+                .read()
+                .queues_after(vhost, &after)
+                .take(CHUNK_SIZE)
                 .map(|queue| (queue.name.to_owned(), queue.id, queue.place))
                 .collect();
             for (name, id, place) in &chunk {

@@ -55,7 +55,9 @@ impl Admin {
         timeout: Duration,
     ) -> Result<AppliedTopology, ApplyError> {
         let metadata = self.cluster.metadata();
-        let next_id = (metadata.read_changes(|history| Ok(history.retained().end))).await?;
+        let next_id = metadata
+            .read_changes(|history| Ok(history.retained().end))
+            .await?;
         let proposed_ms = self.cluster.clock.now_ms();
         self.commit_topology(&mut change, actor, timeout).await?;
         let is_own = is_record_of(&change);

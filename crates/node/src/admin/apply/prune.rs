@@ -97,7 +97,9 @@ impl Admin {
             return Vec::new();
         }
         let reported = self.queue_counts(Some(ids.clone()), USAGE_TIMEOUT).await;
-        let leaders = (self.cluster).queue_leaders(&self.cluster.metadata().table().read());
+        let leaders = self
+            .cluster
+            .queue_leaders(&self.cluster.metadata().table().read());
         let usage = |id| {
             if let Some((_, queue)) = self.find_queue(id) {
                 reported.reporting_node(queue.location, &leaders)?;

@@ -170,7 +170,10 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     let (sender, receiver) = oneshot::channel();
-    (admin.cluster.local).spawn_blocking(move || drop(sender.send(work())));
+    admin
+        .cluster
+        .local
+        .spawn_blocking(move || drop(sender.send(work())));
     match receiver.await {
         Ok(result) => result,
         // The runtime is shutting down, and will drop this task.

@@ -83,8 +83,9 @@ impl BackupPlan {
         }
         let is_selected = |vhost: &str| only.is_none_or(|only| only == vhost);
         let vhosts = table.vhosts().filter(|vhost| is_selected(vhost));
-        let histories =
-            (table.history_queues()).filter(|queue| queue.durable && is_selected(queue.vhost));
+        let histories = table
+            .history_queues()
+            .filter(|queue| queue.durable && is_selected(queue.vhost));
         for queue in vhosts
             .flat_map(|vhost| table.queues(vhost))
             .chain(histories)
@@ -119,7 +120,10 @@ impl BackupPlan {
         &self,
         responses: &BTreeMap<ShardId, T>,
     ) -> Result<(), BackupError> {
-        let silent = (self.shards.iter()).filter(|(shard, _)| !responses.contains_key(shard));
+        let silent = self
+            .shards
+            .iter()
+            .filter(|(shard, _)| !responses.contains_key(shard));
         let mut queues = silent.flat_map(|(_, queues)| queues);
         let mut names = Vec::from_iter(queues.by_ref().take(NAMED_QUEUES_MAX).map(describe));
         if let others @ 1.. = queues.count() {

@@ -139,7 +139,9 @@ impl Sources {
 
     pub(super) fn failure(&self, shard: ShardId, node: NodeId, error: &SourceError) -> BackupError {
         let table = self.admin().cluster.metadata().table().read();
-        let node = (table.node(node)).map_or_else(|| node.to_string(), |node| node.name.clone());
+        let node = table
+            .node(node)
+            .map_or_else(|| node.to_string(), |node| node.name.clone());
         match error {
             SourceError::DiskAlarm => BackupError::DiskAlarm,
             SourceError::MemoryAlarm => BackupError::MemoryAlarm(node),

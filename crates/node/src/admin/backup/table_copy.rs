@@ -36,8 +36,9 @@ impl TableCopy {
             bytes: 0,
             bytes_max: admin.alarms.memory.limit(Pool::Backups),
         });
-        let (found, index) =
-            (scan.await).map_err(|error| BackupError::Definitions(error.to_string()))?;
+        let (found, index) = scan
+            .await
+            .map_err(|error| BackupError::Definitions(error.to_string()))?;
         let mut charge = admin.alarms.memory.charge(Pool::Backups);
         if found.bytes > found.bytes_max || !charge.try_set(round_down(found.bytes)) {
             return Err(BackupError::TableMemory(found.bytes));
@@ -45,7 +46,9 @@ impl TableCopy {
         let table = run_blocking(admin, move || {
             Table::restore(found.records.into_iter(), index)
         });
-        let table = (table.await).map_err(|error| BackupError::Definitions(error.to_string()))?;
+        let table = table
+            .await
+            .map_err(|error| BackupError::Definitions(error.to_string()))?;
         Ok(Self { table, charge })
     }
 }

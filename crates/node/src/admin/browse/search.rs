@@ -89,7 +89,8 @@ impl QueueBrowser {
         }
         self.at.end.get_or_insert(step.next);
         self.at.after = step.last.or(self.at.after);
-        (step.messages).retain(|found| selection.id.is_none_or(|id| id == self.id_of(found)));
+        step.messages
+            .retain(|found| selection.id.is_none_or(|id| id == self.id_of(found)));
         Ok(*step)
     }
 

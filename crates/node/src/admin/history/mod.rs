@@ -236,7 +236,12 @@ impl Admin {
             .copied()
             .collect();
         led.sort_unstable();
-        let is_complete = (self.cluster.metadata().table().read().active_shards())
+        let is_complete = self
+            .cluster
+            .metadata()
+            .table()
+            .read()
+            .active_shards()
             .map(|shard| shard.0)
             .eq(led);
         let partial = !collected.unresponsive.is_empty() || !is_complete;

@@ -103,7 +103,8 @@ fn summarize(samples: &[Arc<HistorySample>]) -> Option<Arc<HistorySample>> {
                 .filter_map(|sample| sample.nodes.get(id).copied()),
         )
     };
-    let node_metrics = (nodes.iter())
+    let node_metrics = nodes
+        .iter()
         .filter_map(|id| Some((**id, merge_node(samples, **id)?)))
         .collect();
     Some(Arc::new(HistorySample {

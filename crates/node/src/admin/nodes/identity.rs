@@ -49,7 +49,10 @@ impl Admin {
 
     /// Returns the links that were recently refused, by either side.
     pub fn refused_links(&self) -> Vec<RefusedLink> {
-        let refused = (self.cluster.transport()).map_or_else(Vec::new, Transport::refused_peers);
+        let refused = self
+            .cluster
+            .transport()
+            .map_or_else(Vec::new, Transport::refused_peers);
         let links = refused.into_iter().map(|peer| RefusedLink {
             // `cluster.peers` may still list the address of a replaced node.
             is_wanted: peer.is_wanted && !peer.reason.contains(&describe_replaced(&peer.name)),

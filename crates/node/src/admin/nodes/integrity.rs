@@ -70,7 +70,11 @@ impl Admin {
         let table = self.cluster.metadata().table_difference();
         let mut differences = Vec::from_iter(table.map(|table| report(None, &table)));
         let shards = self.integrity.shard_differences.lock().clone();
-        differences.extend((shards.iter()).map(|(shard, found)| report(Some(shard.0), found)));
+        differences.extend(
+            shards
+                .iter()
+                .map(|(shard, found)| report(Some(shard.0), found)),
+        );
         let damage = self.storage.log().damage();
         let runs = damage.iter().flat_map(|damage| &damage.runs);
         IntegrityReport {

@@ -167,7 +167,11 @@ impl Admin {
             return Err(MembershipError::NodeIsUp { name });
         }
         let survey = self.placement.survey_after_elections().await;
-        let shards = (survey.shards.iter().filter(|shard| shard.may_need(node))).count();
+        let shards = survey
+            .shards
+            .iter()
+            .filter(|shard| shard.may_need(node))
+            .count();
         if shards > 0 && !force {
             return Err(MembershipError::ShardsWithoutQuorum { name, shards });
         }

@@ -224,7 +224,10 @@ impl Admin {
                 && !self.cluster.local.is_stopping()
                 && health.thread_failure().is_none()
                 && health.link_failure().is_none(),
-            storage_failure: (self.storage.failure().map(|error| error.to_string()))
+            storage_failure: self
+                .storage
+                .failure()
+                .map(|error| error.to_string())
                 .or_else(|| health.disk_failure()),
             health: health.report(),
             replica_failure: self.placement.replica_failure(),

@@ -80,7 +80,9 @@ impl Admin {
             return;
         }
         let table = metadata.table().read();
-        let changed: BTreeSet<(&str, &str)> = (logins.iter().zip(digests))
+        let changed: BTreeSet<(&str, &str)> = logins
+            .iter()
+            .zip(digests)
             .filter(|((user, vhost), digest)| table.access_digest(user, vhost) != **digest)
             .map(|((user, vhost), _)| (user.as_str(), vhost.as_str()))
             .collect();
@@ -99,7 +101,9 @@ impl Admin {
     ) -> Option<StandingReport> {
         let metadata = self.cluster.metadata();
         let table = metadata.may_route().then(|| metadata.table().read())?;
-        let digests = (logins.iter()).map(|(user, vhost)| table.access_digest(user, vhost));
+        let digests = logins
+            .iter()
+            .map(|(user, vhost)| table.access_digest(user, vhost));
         Some(StandingReport {
             is_up: table.is_alive(node, incarnation),
             digests: digests.collect(),

@@ -66,7 +66,9 @@ impl From<QueueStatsReport> for TotalsResponse {
         let totals = report.totals.into_iter();
         Self {
             led_shards: report.led_shards.iter().map(|shard| shard.0).collect(),
-            totals: (totals.map(|(shard, totals)| (shard.map(|s| s.0), totals))).collect(),
+            totals: totals
+                .map(|(shard, totals)| (shard.map(|s| s.0), totals))
+                .collect(),
         }
     }
 }
@@ -77,7 +79,9 @@ impl From<TotalsResponse> for QueueStatsReport {
         Self {
             led_shards: response.led_shards.into_iter().map(ShardId).collect(),
             queues: Vec::new(),
-            totals: (totals.map(|(shard, totals)| (shard.map(ShardId), totals))).collect(),
+            totals: totals
+                .map(|(shard, totals)| (shard.map(ShardId), totals))
+                .collect(),
         }
     }
 }
@@ -86,7 +90,10 @@ impl QueueCounts {
     /// Sums the result of [`Admin::queue_totals`] over the unreplicated queues, and the shards that
     /// `includes` accepts.
     pub fn total(&self, includes: impl Fn(ShardId) -> bool) -> MessageTotals {
-        let shards = (self.shard_totals.iter()).filter(|(shard, _)| includes(**shard));
+        let shards = self
+            .shard_totals
+            .iter()
+            .filter(|(shard, _)| includes(**shard));
         let mut sum = MessageTotals::default();
         for totals in shards
             .map(|(_, totals)| totals)
@@ -262,8 +269,9 @@ impl Admin {
             )
         };
         let pending = requests.into_iter().map(|(node, wanted)| async move {
-            let ids: Option<Vec<QueueId>> =
-                (wanted.as_ref()).map(|ids| ids.iter().copied().map(QueueId).collect());
+            let ids: Option<Vec<QueueId>> = wanted
+                .as_ref()
+                .map(|ids| ids.iter().copied().map(QueueId).collect());
             let requested_shards = ids.as_deref().map(|ids| self.shards_of(Some(ids)));
             let own_rows = |ids| Query::Rows(WantedRows::Queues(ids));
             let query = ids.as_deref().map_or(query, own_rows);

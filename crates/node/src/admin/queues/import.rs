@@ -28,8 +28,9 @@ impl Admin {
         crate::admin::browse::check_keeps_moved_messages(&self.publish, to).map_err(|error| {
             PublishError::Refused(Refusal::precondition_failed(error.to_string()))
         })?;
-        let records =
-            (messages.iter()).map(|(message, due_ms)| self.import_record(message, *due_ms));
+        let records = messages
+            .iter()
+            .map(|(message, due_ms)| self.import_record(message, *due_ms));
         let records: Result<Vec<Vec<u8>>, Refusal> = records.collect();
         let records = records.map_err(PublishError::Refused)?;
         let (report, mut results) = mpsc::unbounded_channel();
@@ -70,7 +71,9 @@ impl Admin {
         stored.append(&mut record);
         RecordFlags::MOVED.set_in(&mut record);
         let metadata = RecordMetadata {
-            delay_ms: (due_ms.min(i64::MAX as u64)).saturating_sub(self.cluster.clock.now_ms()),
+            delay_ms: due_ms
+                .min(i64::MAX as u64)
+                .saturating_sub(self.cluster.clock.now_ms()),
             ..RecordMetadata::from_properties(message.properties, RecordFlags::default())
         };
         let level = self.cluster.level();

@@ -38,10 +38,13 @@ impl Admin {
         let mut totals: BTreeMap<String, MessageTotals> = BTreeMap::new();
         for group in self.active_groups().await {
             for (vhost, sums) in &group.idle.vhosts {
-                (totals.entry(vhost.to_string()).or_default()).add_idle(sums);
+                totals.entry(vhost.to_string()).or_default().add_idle(sums);
             }
             self.visit_rows(&group.rows, |queue, (_, counts, stats)| {
-                (totals.entry(queue.vhost.to_owned()).or_default()).add_queue(counts, stats);
+                totals
+                    .entry(queue.vhost.to_owned())
+                    .or_default()
+                    .add_queue(counts, stats);
             })
             .await;
         }

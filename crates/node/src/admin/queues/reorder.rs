@@ -93,7 +93,7 @@ impl Admin {
         }
         let reports = self.processes(STAGE_TIMEOUT).await;
         by_node.iter().try_for_each(|(node, growths)| {
-            let free_bytes = (reports.get(*node)).map(|report| {
+            let free_bytes = reports.get(*node).map(|report| {
                 report
                     .queued_bytes_limit
                     .saturating_sub(report.queued_bytes)
@@ -128,10 +128,17 @@ impl Admin {
     async fn with_backlogs(&self, mut reorders: Vec<Reorder>) -> Vec<Reorder> {
         let ids = reorders.iter().map(|reorder| reorder.queue.id).collect();
         let reported = self.queue_counts(Some(ids), STAGE_TIMEOUT).await;
-        let leaders = (self.cluster).queue_leaders(&self.cluster.metadata().table().read());
+        let leaders = self
+            .cluster
+            .queue_leaders(&self.cluster.metadata().table().read());
         let ready = |reorder: &Reorder| {
             reported.reporting_node(reorder.queue.location, &leaders)?;
-            Some((reported.queues.get(&reorder.queue.id)).map_or(0, |(counts, _)| counts.ready))
+            Some(
+                reported
+                    .queues
+                    .get(&reorder.queue.id)
+                    .map_or(0, |(counts, _)| counts.ready),
+            )
         };
         let is_long = reorders.iter().filter_map(ready).sum::<u64>() > UNCHECKED_MESSAGES_MAX;
         reorders.retain(|reorder| ready(reorder).is_none_or(|count| is_long && count > 0));
@@ -196,7 +203,10 @@ fn check_node(growths: &[Growth], free_bytes: Option<u64>) -> Result<(), Reorder
         return Ok(());
     };
     let free_bytes = free_bytes.ok_or_else(|| ReorderError::Unresponsive(label.clone()))?;
-    let needed_bytes = (growths.iter().map(|growth| growth.bytes)).fold(0, u64::saturating_add);
+    let needed_bytes = growths
+        .iter()
+        .map(|growth| growth.bytes)
+        .fold(0, u64::saturating_add);
     if needed_bytes <= free_bytes {
         return Ok(());
     }

@@ -119,7 +119,9 @@ async fn run_rounds(handles: Arc<PublishHandles>, rounds: Arc<Rounds>, history: 
         let (started, signals) = (Instant::now(), rounds.signals.load(Ordering::Relaxed));
         let outcome = run_round(&handles, &rounds, history).await;
         let has_timed_out = started.elapsed() >= COMMAND_TIMEOUT
-            && (outcome.as_ref()).is_some_and(|outcome| !outcome.failed.is_empty());
+            && outcome
+                .as_ref()
+                .is_some_and(|outcome| !outcome.failed.is_empty());
         let outcome = outcome.filter(|outcome| outcome.failed.is_empty());
         let pause = outcome.as_ref().map_or(RETRY_DELAY, |_| PAUSE_MIN);
         // However many clients bind, publishers get at least half of the time.
@@ -132,7 +134,9 @@ async fn run_rounds(handles: Arc<PublishHandles>, rounds: Arc<Rounds>, history: 
             sleep(RETRY_DELAY).await;
         }
         let costs = outcome.into_iter().flat_map(|outcome| outcome.deferred);
-        let Some(cost) = (costs.map(|(_, cost)| cost)).min_by_key(|cost| cost.disk + cost.memory)
+        let Some(cost) = costs
+            .map(|(_, cost)| cost)
+            .min_by_key(|cost| cost.disk + cost.memory)
         else {
             continue;
         };
@@ -244,7 +248,11 @@ async fn replay(
         }
     }
     sender.wait_for_results(0).await?;
-    let failed = (round.bindings.iter().zip(sender.has_failed)).filter(|(_, failed)| *failed);
+    let failed = round
+        .bindings
+        .iter()
+        .zip(sender.has_failed)
+        .filter(|(_, failed)| *failed);
     outcome.failed = failed
         .map(|(binding, _)| binding.record_key.clone())
         .collect();

@@ -130,8 +130,9 @@ impl<'a> ReplaySender<'a> {
         }
         let properties = Properties::parse(message.properties).unwrap_or_default();
         let headers = properties.headers.unwrap_or_default();
-        let delay_has_passed =
-            (headers.get(DELIVERY_DELAY)).is_some_and(|delay| delay_ms(&delay) <= stored.age_ms);
+        let delay_has_passed = headers
+            .get(DELIVERY_DELAY)
+            .is_some_and(|delay| delay_ms(&delay) <= stored.age_ms);
         for (to, is_delayed) in self.targets(binding, &message, headers) {
             self.has_failed[index] |= is_unavailable(self.handles, to);
             if self.has_failed[index] {

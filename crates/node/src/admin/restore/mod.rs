@@ -108,14 +108,17 @@ impl Restore {
         targets.require_all()?;
         self.wait_until_ready(&targets).await?;
         let stepped_ms = self.handles.cluster.clock.stepped_ms();
-        (frames.iter_mut()).for_each(|frame| shift_times(frame, -stepped_ms));
+        frames
+            .iter_mut()
+            .for_each(|frame| shift_times(frame, -stepped_ms));
         let upload = Upload::new(&targets, frames, pace)?;
         let concurrency =
             (IN_FLIGHT_BYTES / upload.part_bytes_max()).clamp(1, CONCURRENT_SHARDS_MAX);
         let in_flight_bytes = concurrency.min(upload.shard_count()) * upload.part_bytes_max();
         let mut charge = self.handles.alarms.memory.charge(Pool::Buffers);
         charge.set(in_flight_bytes as u64);
-        let loads: Vec<_> = (upload.into_shards())
+        let loads: Vec<_> = upload
+            .into_shards()
             .map(|parts| self.load_shard(&targets, parts))
             .collect();
         stream::iter(loads)
@@ -199,7 +202,8 @@ impl Restore {
         for mut items in parts {
             let ids: BTreeSet<QueueId> = items.iter().flat_map(LoadItem::queues).collect();
             let group: Vec<_> = ids.iter().filter_map(|id| targets.found.get(id)).collect();
-            let ttls = (group.iter())
+            let ttls = group
+                .iter()
                 .filter_map(|target| Some(LoadItem::Ttls(target.load.queue, target.ttls.clone()?)));
             items.splice(..0, ttls);
             let states = self.request(&group, LoadStep::Load(items)).await?;

@@ -79,7 +79,12 @@ async fn sample(admin: Arc<Admin>) {
             info.received_bytes + info.sent_bytes + messages * MESSAGE_BYTES,
         )
     });
-    (admin.backups.restore_pacer.traffic.lock()).add_sample(Instant::now(), totals.collect());
+    admin
+        .backups
+        .restore_pacer
+        .traffic
+        .lock()
+        .add_sample(Instant::now(), totals.collect());
 }
 
 impl Traffic {
@@ -97,8 +102,9 @@ impl Traffic {
 
     fn add_sample(&mut self, now: Instant, totals: BTreeMap<NodeId, u64>) {
         if let Some((since, before)) = &self.sample {
-            let added =
-                (totals.iter()).filter_map(|(node, total)| total.checked_sub(*before.get(node)?));
+            let added = totals
+                .iter()
+                .filter_map(|(node, total)| total.checked_sub(*before.get(node)?));
             self.pace = match added.sum::<u64>() as f64 > BUSY_RATE * (now - *since).as_secs_f64() {
                 true => Pace::Yielding,
                 false => Pace::Full,

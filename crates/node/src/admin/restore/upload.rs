@@ -83,7 +83,9 @@ impl Upload {
 
     /// Returns the parts of each shard, in order.
     pub(super) fn into_shards(self) -> impl Iterator<Item = Vec<Vec<LoadItem>>> {
-        (self.shards.into_values()).map(|parts| parts.into_iter().map(|(_, items)| items).collect())
+        self.shards
+            .into_values()
+            .map(|parts| parts.into_iter().map(|(_, items)| items).collect())
     }
 
     fn add_message(

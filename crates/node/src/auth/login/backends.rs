@@ -220,7 +220,7 @@ impl AccessControl {
         guesses.count(attempt, Instant::now());
         let report = login.await;
         let now = Instant::now();
-        let is_counted_twice = (report.refusals.iter()).any(|(name, _)| *name == "internal");
+        let is_counted_twice = report.refusals.iter().any(|(name, _)| *name == "internal");
         if is_counted_twice {
             failures.uncount(source, now);
             guesses.uncount(attempt, now);
@@ -290,7 +290,11 @@ impl AccessControl {
             }
         }
         // Backends that ran concurrently may have answered in any order.
-        let position = |name| (self.backends().iter()).position(|e| e.backend.name() == name);
+        let position = |name| {
+            self.backends()
+                .iter()
+                .position(|e| e.backend.name() == name)
+        };
         report.refusals.sort_by_key(|(name, _)| position(*name));
         report
     }

@@ -119,7 +119,9 @@ impl Estimate {
             round.is_plausible(self.offset_ms),
             Reverse(self.offset_ms),
         );
-        let best = (round.peers.iter())
+        let best = round
+            .peers
+            .iter()
             .filter(|peer| peer.confirmed_at_ms.is_some() || !round.has_older_member)
             .max_by_key(|peer| peer.rank(round));
         if let Some(peer) = best.filter(|peer| peer.rank(round) > own_rank) {
@@ -166,7 +168,8 @@ impl Round<'_> {
         let of_peers = self.peers.iter().filter_map(|peer| peer.recorded);
         // The newest record counts. A node that stopped before the others has an earlier time, or a
         // later one if it missed a correction of all clocks.
-        let newest = (of_peers.chain(self.recorded))
+        let newest = of_peers
+            .chain(self.recorded)
             .max_by_key(|record| (record.index, Reverse(record.time_ms)));
         let recorded_ms = newest.map_or(0, |record| signed(record.time_ms));
         self.monotonic_ms + offset_ms >= PLAUSIBLE_TIME_MIN_MS.max(recorded_ms - RECORDED_MARGIN_MS)

@@ -40,7 +40,10 @@ struct Comparison {
 /// Compares clocks until the node stops, and records the agreed time in `log`.
 pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore>) {
     let mut comparison = Comparison::default();
-    while let Some(cluster) = (cluster.upgrade()).filter(|cluster| cluster.clock.is_compared) {
+    while let Some(cluster) = cluster
+        .upgrade()
+        .filter(|cluster| cluster.clock.is_compared)
+    {
         if cluster.local.is_stopping() {
             return;
         }
@@ -53,7 +56,9 @@ pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore
             && clock.recorded.is_due(time_ms);
         if is_due || steps != earlier_steps {
             let index = cluster.metadata().table().read().index();
-            (clock.recorded).update(&*log, TimeRecord { time_ms, index }, &steps);
+            clock
+                .recorded
+                .update(&*log, TimeRecord { time_ms, index }, &steps);
         }
         if cluster.clock.is_settled() {
             let pause = cluster.local.schedule.sleep_aligned(INTERVAL);
@@ -68,7 +73,9 @@ pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore
 impl Comparison {
     async fn run_round(&mut self, cluster: &Cluster) {
         let links = cluster.links();
-        let asked = (links.iter().map(|link| &link.hello))
+        let asked = links
+            .iter()
+            .map(|link| &link.hello)
             .filter(|peer| peer.level >= FeatureLevel::CLOCK_COMPARISON);
         let responses = join_all(asked.map(|peer| read_peer(cluster, peer.node))).await;
         let (peers, steps): (Vec<_>, Vec<_>) = responses.iter().flatten().cloned().unzip();
@@ -76,7 +83,10 @@ impl Comparison {
         // Count names, because a replacement shares its name with the node that it replaces. The
         // Raft membership is used because the table may be stale after a crash.
         let status = cluster.metadata().status();
-        let names = (status.members.iter().map(|member| &member.name))
+        let names = status
+            .members
+            .iter()
+            .map(|member| &member.name)
             .chain(links.iter().map(|link| &link.hello.name))
             .chain([&status.name]);
         let members = (!status.members.is_empty()).then(|| names.collect::<BTreeSet<_>>().len());
@@ -84,7 +94,9 @@ impl Comparison {
         let has_quorum = status.has_lease || members.is_some_and(|count| reached * 2 > count);
         self.quorum_since = has_quorum.then(|| self.quorum_since.unwrap_or_else(Instant::now));
         let has_all = members == Some(reached) && peers.len() == responses.len();
-        let has_waited = (self.quorum_since).is_some_and(|since| since.elapsed() >= STARTUP_GRACE);
+        let has_waited = self
+            .quorum_since
+            .is_some_and(|since| since.elapsed() >= STARTUP_GRACE);
         // An older member still counts while it is down for its own upgrade.
         self.has_older_member =
             responses.len() < links.len() || (self.has_older_member && !has_all);
@@ -124,7 +136,9 @@ impl Comparison {
 async fn read_peer(cluster: &Cluster, peer: NodeId) -> Option<(PeerReading, ClockSteps)> {
     let sent_ms = cluster.clock.monotonic_ms();
     let until = Instant::now() + REQUEST_TIMEOUT;
-    let report: ClockReport = (cluster.admin_request(peer, &AdminRequest::Clock, until)).await?;
+    let report: ClockReport = cluster
+        .admin_request(peer, &AdminRequest::Clock, until)
+        .await?;
     let round_trip_ms = cluster.clock.monotonic_ms() - sent_ms;
     let reading = PeerReading {
         wall_offset_ms: signed(report.wall_ms) - sent_ms - round_trip_ms / 2,
@@ -132,7 +146,9 @@ async fn read_peer(cluster: &Cluster, peer: NodeId) -> Option<(PeerReading, Cloc
         error_ms: round_trip_ms / 2 + 1,
         is_settled: report.is_settled,
         // Counted from the request, so that passing a confirmation on never makes it newer.
-        confirmed_at_ms: (report.confirmed_ago_ms).map(|ago_ms| sent_ms - signed(ago_ms)),
+        confirmed_at_ms: report
+            .confirmed_ago_ms
+            .map(|ago_ms| sent_ms - signed(ago_ms)),
         recorded: report.recorded,
     };
     // The timeout does not cover a pause of this process after the response has arrived.
@@ -157,12 +173,16 @@ fn update(
             error_ms: 0,
             recorded: round.recorded,
         };
-        let peers = (round.peers.iter().zip(peer_steps)).map(|(peer, steps)| NodeSteps {
-            steps,
-            cluster_ms: peer.is_settled.then(|| time_ms(peer.cluster_offset_ms)),
-            error_ms: peer.error_ms,
-            recorded: peer.recorded,
-        });
+        let peers = round
+            .peers
+            .iter()
+            .zip(peer_steps)
+            .map(|(peer, steps)| NodeSteps {
+                steps,
+                cluster_ms: peer.is_settled.then(|| time_ms(peer.cluster_offset_ms)),
+                error_ms: peer.error_ms,
+                recorded: peer.recorded,
+            });
         let nodes: Vec<_> = peers.chain([own]).collect();
         let may_add = level >= FeatureLevel::STEADY_CLOCKS;
         *steps = ClockSteps::after(&nodes, time_ms(after.offset_ms), may_add);

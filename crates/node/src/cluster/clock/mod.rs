@@ -132,7 +132,10 @@ impl ClusterClock {
             return (wall_ms, wall_ms);
         }
         let monotonic_ms = self.monotonic_ms();
-        let offset_ms = (self.estimate.read()).current_offset_ms(signed(wall_ms) - monotonic_ms);
+        let offset_ms = self
+            .estimate
+            .read()
+            .current_offset_ms(signed(wall_ms) - monotonic_ms);
         // The queues take 0 for "no time".
         (wall_ms, (monotonic_ms + offset_ms).max(1).unsigned_abs())
     }

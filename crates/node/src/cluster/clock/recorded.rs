@@ -67,7 +67,8 @@ impl RecordedTime {
 
     /// Returns whether `now_ms` is far enough from the recorded time to replace it.
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
-        (self.get()).is_none_or(|last| now_ms.abs_diff(last.time_ms) >= INTERVAL_MS)
+        self.get()
+            .is_none_or(|last| now_ms.abs_diff(last.time_ms) >= INTERVAL_MS)
     }
 
     /// Records a time. Does not wait for the disk.

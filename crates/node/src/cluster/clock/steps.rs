@@ -49,7 +49,8 @@ impl ClockSteps {
     /// Returns the steps that keep the queue time of `nodes` continuous, given that the cluster's time is
     /// now `cluster_ms`. Without `may_add`, it only selects one of the nodes' lists.
     pub(super) fn after(nodes: &[NodeSteps], cluster_ms: i64, may_add: bool) -> Self {
-        let mut running: Vec<(i64, &NodeSteps)> = (nodes.iter())
+        let mut running: Vec<(i64, &NodeSteps)> = nodes
+            .iter()
             .filter_map(|node| Some((node.cluster_ms? - node.steps.total_ms(), node)))
             .collect();
         running.sort_by_key(|(queue_ms, _)| *queue_ms);
@@ -69,7 +70,8 @@ impl ClockSteps {
     }
 
     fn after_downtime(nodes: &[NodeSteps], cluster_ms: i64, may_add: bool) -> Self {
-        let newest = (nodes.iter())
+        let newest = nodes
+            .iter()
             .filter_map(|node| Some((&node.steps, node.recorded?)))
             .max_by_key(|(steps, record)| (steps.count, record.index, Reverse(record.time_ms)));
         let Some((steps, record)) = newest else {

@@ -170,7 +170,8 @@ fn choose_leader(
     if mutant!(PinsIgnored) {
         pinned = None;
     }
-    (pinned.map(|node| node.id))
+    pinned
+        .map(|node| node.id)
         .or_else(|| table.shard_override(shard))
         .filter(|node| replicas.contains(node) && is_eligible(node))
         .or_else(|| replicas.iter().copied().find(is_eligible))

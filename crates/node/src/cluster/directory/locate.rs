@@ -50,7 +50,11 @@ impl Cluster {
     pub(crate) fn is_shard_unavailable(&self, shard: ShardId) -> bool {
         let linked = self.linked_peers();
         let is_reachable = |node: NodeId| node == self.id() || linked.contains(&node);
-        if (self.leaders.get(shard)).is_some_and(|leader| is_reachable(leader.node)) {
+        if self
+            .leaders
+            .get(shard)
+            .is_some_and(|leader| is_reachable(leader.node))
+        {
             return false;
         }
         let table = self.metadata().table().read();
@@ -98,9 +102,10 @@ impl Cluster {
         let cluster = self.clone();
         Locality::new(move |location| match location {
             QueueLocation::Node(node, _) => node == cluster.id(),
-            QueueLocation::Shard(shard) => {
-                (cluster.leaders.get(shard)).is_some_and(|leader| leader.node == cluster.id())
-            }
+            QueueLocation::Shard(shard) => cluster
+                .leaders
+                .get(shard)
+                .is_some_and(|leader| leader.node == cluster.id()),
         })
     }
 

@@ -56,7 +56,10 @@ impl RingAssignment {
         is_led: impl Fn(ShardId) -> bool,
     ) -> Option<Cow<'_, [ShardId]>> {
         let pool = table.pool_for(queue);
-        let shards = (self.pools.get(&pool)).or_else(|| self.pools.get(&Pool::General))?;
+        let shards = self
+            .pools
+            .get(&pool)
+            .or_else(|| self.pools.get(&Pool::General))?;
         let needs_one_node = pool == Pool::Reduced(1) || table.default_replicas() == 1;
         // One node that is down is enough to make such a shard unavailable.
         if needs_one_node && shards.iter().any(|shard| is_led(*shard)) {

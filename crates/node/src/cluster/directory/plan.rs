@@ -47,7 +47,9 @@ pub(super) fn plan_on(table: &Table, ring: &Ring) -> Plan {
     };
     let mut plan = vec![Vec::new(); all.len()];
     for shards in table.pools().values() {
-        let (waiting, movable): (Vec<_>, Vec<_>) = (shards.iter().map(demand))
+        let (waiting, movable): (Vec<_>, Vec<_>) = shards
+            .iter()
+            .map(demand)
             .partition(|demand| needs_absent_node(table, demand.current));
         for demand in waiting {
             plan[usize::from(demand.shard.0)] = demand.current.to_vec();

@@ -274,7 +274,9 @@ impl Protocol for Amqp091 {
     }
 
     fn holds_deliveries(&self) -> bool {
-        (self.session.channels()).any(|channel| channel.unacked + channel.acks_uncommitted > 0)
+        self.session
+            .channels()
+            .any(|channel| channel.unacked + channel.acks_uncommitted > 0)
     }
 
     fn counts(&self) -> MessageCounts {
@@ -282,7 +284,9 @@ impl Protocol for Amqp091 {
     }
 
     fn report_routing(&mut self, now: Instant) {
-        (self.queues.publisher).count_traffic(Self::PROFILE.protocol, now);
+        self.queues
+            .publisher
+            .count_traffic(Self::PROFILE.protocol, now);
     }
 
     fn unfinished_bytes(&self) -> u64 {

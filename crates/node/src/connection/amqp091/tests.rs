@@ -49,7 +49,9 @@ async fn wait_for_counts(node: &Node, ready: u64, unacked: u64) {
     let until = Instant::now() + TEST_TIMEOUT;
     loop {
         let queues = node.admin.local_queue_counts().await;
-        let counts = (queues.values()).map(|(counts, _)| (counts.ready, counts.unacked));
+        let counts = queues
+            .values()
+            .map(|(counts, _)| (counts.ready, counts.unacked));
         let counts = Vec::from_iter(counts);
         if counts == [(ready, unacked)] {
             return;
@@ -239,10 +241,13 @@ async fn get_after_link_loss_waits_until_its_getter_has_reattached() {
 
     let me = node.cluster.id();
     node.workers.broadcast(|| WorkerMessage::PeerGone(me, None));
-    (node.messenger).broadcast_to_sessions(|| InboxMessage::NodeLost(me));
+    node.messenger
+        .broadcast_to_sessions(|| InboxMessage::NodeLost(me));
     // The session reports its status only after it has handled the loss of the link.
     let all = node.registry.scan(|_| true);
-    let described = (node.registry).describe(&all, ConnectionDetail::default(), TEST_TIMEOUT);
+    let described = node
+        .registry
+        .describe(&all, ConnectionDetail::default(), TEST_TIMEOUT);
     assert!(described.await[0].live.is_some());
     // Frames are read in order, so the reply on channel 2 shows that the get is pending.
     send_get(&mut client).await;
@@ -251,11 +256,12 @@ async fn get_after_link_loss_waits_until_its_getter_has_reattached() {
     assert_eq!(reply.name(), "channel.open-ok");
 
     let (shard, term) = node.cluster.leaders().led_by(me)[0];
-    (node.messenger).notify_sessions_of_leader(&Arc::new(ReattachGuard {
-        cluster: Arc::downgrade(&node.cluster),
-        shard,
-        leader: AnnouncedLeader { term, node: me },
-    }));
+    node.messenger
+        .notify_sessions_of_leader(&Arc::new(ReattachGuard {
+            cluster: Arc::downgrade(&node.cluster),
+            shard,
+            leader: AnnouncedLeader { term, node: me },
+        }));
     assert_eq!(read_get_ok(&mut client).await, 1);
     wait_for_counts(&node, 0, 2).await;
 }
@@ -273,9 +279,11 @@ async fn remote_session_that_ends_after_the_leaders_reset_loses_its_messages() {
     wait_for_counts(&node, 0, 2).await;
 
     // The reset ends only the local session.
-    (node.workers).broadcast(|| WorkerMessage::Reset(node.cluster.incarnation()));
+    node.workers
+        .broadcast(|| WorkerMessage::Reset(node.cluster.incarnation()));
     wait_for_counts(&node, 1, 1).await;
-    (node.workers).broadcast(|| WorkerMessage::PeerGone(peer, Some(incarnation)));
+    node.workers
+        .broadcast(|| WorkerMessage::PeerGone(peer, Some(incarnation)));
     wait_for_counts(&node, 2, 0).await;
 }
 

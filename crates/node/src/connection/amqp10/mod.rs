@@ -61,7 +61,11 @@ impl Amqp10 {
         }
         Self {
             connection,
-            backlog: (identity.handles.alarms.memory).charge(Pool::BlockedPublishes),
+            backlog: identity
+                .handles
+                .alarms
+                .memory
+                .charge(Pool::BlockedPublishes),
             queues: QueueClient::new(identity),
             // The header is already in the read buffer, so no event announces it.
             awaits_room: true,
@@ -90,7 +94,8 @@ impl Amqp10 {
             .then(|| self.alarm_since.unwrap_or_else(Instant::now));
         self.connection.set_pressure(Pressure {
             is_alarm,
-            is_alarm_prolonged: (self.alarm_since)
+            is_alarm_prolonged: self
+                .alarm_since
                 .is_some_and(|at| at.elapsed() >= ALARM_STALL_MAX),
             is_window_full: self.awaits_room,
             is_memory_exhausted: self.queues.identity.handles.alarms.is_backlog_exhausted(),
@@ -160,7 +165,9 @@ impl Protocol for Amqp10 {
     /// An open connection retries through [`Self::deadline`]. Its receivers keep postponing the
     /// retry, which must not postpone the other deadlines.
     fn retry_at(&self) -> Option<Instant> {
-        (self.queues.retry_at()).filter(|_| self.connection.view().stage != Stage::Running)
+        self.queues
+            .retry_at()
+            .filter(|_| self.connection.view().stage != Stage::Running)
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -175,7 +182,9 @@ impl Protocol for Amqp10 {
         let configured = Heartbeats::negotiated(self.connection.view().heartbeat_s);
         let send_after = match self.connection.client_idle_timeout_ms() {
             // While a full backlog stops reading, only a write reveals that the client has gone.
-            0 => (configured.send_after).filter(|_| self.connection.has_backlog()),
+            0 => configured
+                .send_after
+                .filter(|_| self.connection.has_backlog()),
             timeout_ms => Some(Duration::from_millis((timeout_ms / 2).into())),
         };
         Heartbeats {
@@ -189,11 +198,13 @@ impl Protocol for Amqp10 {
     }
 
     fn begin_iteration(&mut self, now: Instant, is_reading: bool) {
-        (self.queues).begin_iteration(&self.connection, now, is_reading);
+        self.queues
+            .begin_iteration(&self.connection, now, is_reading);
     }
 
     fn handle_message<S>(&mut self, message: InboxMessage, socket: &mut ClientSocket<S>) {
-        (self.queues).handle_message(&mut self.connection, message, socket);
+        self.queues
+            .handle_message(&mut self.connection, message, socket);
     }
 
     fn process<S>(&mut self, socket: &mut ClientSocket<S>, wakeup: Wakeup) {
@@ -212,7 +223,7 @@ impl Protocol for Amqp10 {
 
     fn end_iteration(&mut self, _: Wakeup) {
         self.connection.flush_confirms();
-        (self.queues)
+        self.queues
             .record_backlog(|| self.has_unprocessed_input || self.connection.has_backlog());
         self.backlog.set(self.connection.shared_bytes());
     }
@@ -234,7 +245,8 @@ impl Protocol for Amqp10 {
 
     fn opened(&mut self) {
         self.queues.publisher.firehose.protocol = Self::PROFILE.protocol;
-        (self.queues).recognize_link(self.connection.client_properties());
+        self.queues
+            .recognize_link(self.connection.client_properties());
         self.queues.opened(&self.connection);
     }
 
@@ -293,7 +305,9 @@ impl Protocol for Amqp10 {
     }
 
     fn holds_deliveries(&self) -> bool {
-        (self.connection.consumers()).any(|consumer| consumer.unacked > 0)
+        self.connection
+            .consumers()
+            .any(|consumer| consumer.unacked > 0)
     }
 
     fn counts(&self) -> MessageCounts {
@@ -301,7 +315,9 @@ impl Protocol for Amqp10 {
     }
 
     fn report_routing(&mut self, now: Instant) {
-        (self.queues.publisher).count_traffic(Self::PROFILE.protocol, now);
+        self.queues
+            .publisher
+            .count_traffic(Self::PROFILE.protocol, now);
     }
 
     fn unfinished_bytes(&self) -> u64 {

@@ -226,8 +226,15 @@ impl Lifecycle {
             ..negotiated
         };
         let (inbox, kill) = (self.sender.clone(), self.kill.clone());
-        self.registration = Some((self.handles.registry).insert(info, &self.origin, inbox, kill));
-        (self.handles.counters.churn).count(ChurnEvent::ConnectionOpened, 1);
+        self.registration = Some(
+            self.handles
+                .registry
+                .insert(info, &self.origin, inbox, kill),
+        );
+        self.handles
+            .counters
+            .churn
+            .count(ChurnEvent::ConnectionOpened, 1);
         let actor = self.actor(session);
         audit::connected(&actor, session.vhost, session.client);
         self.span = spans::connection(&actor.user, session.vhost, &actor.peer);
@@ -260,7 +267,10 @@ impl Lifecycle {
     pub(crate) fn withdraw(&mut self) {
         self.memory.report(0, 0);
         if self.registration.take().is_some() {
-            (self.handles.counters.churn).count(ChurnEvent::ConnectionClosed, 1);
+            self.handles
+                .counters
+                .churn
+                .count(ChurnEvent::ConnectionClosed, 1);
         }
     }
 

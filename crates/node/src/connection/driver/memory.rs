@@ -35,7 +35,8 @@ impl ConnectionMemory {
 
     /// Returns whether the connection must release its buffers.
     pub(crate) fn should_release(&mut self, now: Instant, spare: SpareUse) -> bool {
-        (self.review).should_release(now, spare, self.alarms.memory.is_scarce())
+        self.review
+            .should_release(now, spare, self.alarms.memory.is_scarce())
     }
 
     /// Frees a large, empty output buffer while memory is scarce, and returns whether it did. Before

@@ -298,9 +298,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
 
     fn revoke(&mut self, revocation: Revocation) {
         match (revocation, self.stage()) {
-            (Revocation::UserDeleted(user), Stage::Login) => {
-                (self.protocol).complete_login(Err(LoginError::UserDeleted(user)))
-            }
+            (Revocation::UserDeleted(user), Stage::Login) => self
+                .protocol
+                .complete_login(Err(LoginError::UserDeleted(user))),
             (expired @ Revocation::Expired, _) => self.protocol.close_expired(&expired.to_string()),
             (revocation, _) => self.protocol.close(&revocation.to_string()),
         }
@@ -382,7 +382,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             socket.required + self.inbox.deferred_bytes() + self.protocol.waiting_delivery_bytes();
         self.protocol.unread().set_unread(unread);
         let unfinished = self.protocol.unfinished_bytes();
-        (self.lifecycle.memory).report(unfinished, socket.reclaimable);
+        self.lifecycle.memory.report(unfinished, socket.reclaimable);
     }
 
     fn track_stage(&mut self) {
@@ -431,7 +431,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             return Ok(());
         }
         let (heartbeats, session) = (self.protocol.heartbeats(), self.protocol.session());
-        match (self.socket).check_heartbeats(session.out(), heartbeats, wants_input) {
+        match self
+            .socket
+            .check_heartbeats(session.out(), heartbeats, wants_input)
+        {
             Ok(true) => session.heartbeat(),
             Ok(false) => {}
             Err(timeout) => self.protocol.close_silent().then_some(()).ok_or(timeout)?,
@@ -446,8 +449,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             return false;
         }
         self.protocol.input_max().is_some_and(|input_max| {
-            let input_max =
-                (self.lifecycle.memory).input_max(input_max, self.protocol.is_blocked());
+            let input_max = self
+                .lifecycle
+                .memory
+                .input_max(input_max, self.protocol.is_blocked());
             self.socket
                 .has_room(self.protocol.session().out(), input_max)
         })

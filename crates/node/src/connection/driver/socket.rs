@@ -298,13 +298,18 @@ impl<S> ClientSocket<S> {
         wants_input: bool,
     ) -> Result<bool, Timeout> {
         let now = Instant::now();
-        if (heartbeats.silence_max()).is_some_and(|max| now >= self.last_read + max) {
+        if heartbeats
+            .silence_max()
+            .is_some_and(|max| now >= self.last_read + max)
+        {
             if wants_input {
                 return Err(Timeout::Heartbeats(heartbeats.interval_s));
             }
             self.last_read = now;
         }
-        let is_due = (heartbeats.send_after).is_some_and(|after| now >= self.last_write + after);
+        let is_due = heartbeats
+            .send_after
+            .is_some_and(|after| now >= self.last_write + after);
         if is_due {
             self.last_write = now;
         }

@@ -175,7 +175,8 @@ impl ClientIdentity {
         let limits = ConnectionLimits::lookup(&table, vhost, self.user());
         drop(table);
         let access = &self.handles.access;
-        let counted = (access.usage)
+        let counted = access
+            .usage
             .open(vhost, self.user(), limits, permitted.is_ok())
             .map_err(|refusal| AdmissionErrorKind::ConnectionLimit.with_text(refusal.text))?;
         if let Err(Refusal { text: reason, .. }) = permitted {
@@ -213,7 +214,10 @@ impl ClientIdentity {
         if let Some(used) = &mut self.usage {
             let closed = used.channels().saturating_sub(open);
             let opened = handles.access.usage.open_channel(used, open, limit);
-            (handles.counters.churn).count(ChurnEvent::ChannelClosed, closed);
+            handles
+                .counters
+                .churn
+                .count(ChurnEvent::ChannelClosed, closed);
             opened?;
             handles.counters.churn.count(ChurnEvent::ChannelOpened, 1);
             handles.access.usage_changed();
@@ -233,7 +237,10 @@ impl ClientIdentity {
         };
         let (handles, open) = (&self.handles, session.channels as u64);
         let closed = used.channels().saturating_sub(open);
-        (handles.counters.churn).count(ChurnEvent::ChannelClosed, closed);
+        handles
+            .counters
+            .churn
+            .count(ChurnEvent::ChannelClosed, closed);
         if handles.access.usage.count_channels(used, open) {
             handles.access.usage_changed();
         }
@@ -242,7 +249,10 @@ impl ClientIdentity {
     /// Removes the connection and its channels from the usage counts.
     pub(super) fn release_usage(&mut self) {
         if let Some(used) = self.usage.take() {
-            (self.handles.counters.churn).count(ChurnEvent::ChannelClosed, used.channels());
+            self.handles
+                .counters
+                .churn
+                .count(ChurnEvent::ChannelClosed, used.channels());
             self.handles.access.usage.close(used);
             self.handles.access.usage_changed();
         }

@@ -268,7 +268,11 @@ impl QueueClient {
             let Some((_, epoch_bits, auto_settle, credit_batch, is_link)) = attached else {
                 continue;
             };
-            if is_link && !(self.link_of(item.consumer)).is_some_and(LinkCredit::admit_delivery) {
+            if is_link
+                && !self
+                    .link_of(item.consumer)
+                    .is_some_and(LinkCredit::admit_delivery)
+            {
                 continue;
             }
             let Some(block) = deliveries.blocks.get(item.block as usize) else {
@@ -300,7 +304,8 @@ impl QueueClient {
 
     /// Lists the session's consumers for the admin API.
     pub(crate) fn consumers(&self, session: &impl QueueSession) -> Vec<ConsumerInfo> {
-        (session.consumers())
+        session
+            .consumers()
             .filter_map(|consumer| self.consumer_info(&consumer))
             .collect()
     }
@@ -331,7 +336,8 @@ impl QueueClient {
             acks: !consumer.no_ack,
             arguments: consumer.arguments.to_vec(),
             unacked: consumer.unacked,
-            stalled_ms: (consumer.stalled_since_ms)
+            stalled_ms: consumer
+                .stalled_since_ms
                 .map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
             ..of_queue.or_else(|| self.streams.describe(consumer.number))?
         })

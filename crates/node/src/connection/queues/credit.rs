@@ -162,7 +162,7 @@ impl QueueClient {
             credit = attachment.window.shrink(used);
         } else if let growth @ 1.. = attachment.window.possible_growth(used)
             // A leader drops credit for a consumer that it has not attached yet.
-            && !(self.pending.values()).any(|request| request.kind.consumer() == Some(consumer))
+            && !self.pending.values().any(|request| request.kind.consumer() == Some(consumer))
         {
             attachment.window.resize(attachment.window.bytes + growth);
             credit = credit.saturating_add(growth);

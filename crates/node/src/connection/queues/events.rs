@@ -28,7 +28,7 @@ impl QueueClient {
         self.events
             .report_opened(ClientObject::Channel(channel), is_new, |info| {
                 ["channel.created", "channel.closed"].map(|key| {
-                    (self.client_event(key))
+                    self.client_event(key)
                         .with("pid", self.channel_pid(channel))
                         .with("name", format!("{} ({number})", info.name))
                         .with("number", i32::from(number))
@@ -38,7 +38,7 @@ impl QueueClient {
     }
 
     pub(super) fn report_consumer(&self, consumer: &ConsumerStatus<'_>, is_new: bool) {
-        let of_queue = (self.attachments.get(&consumer.number)).map(|a| {
+        let of_queue = self.attachments.get(&consumer.number).map(|a| {
             (
                 a.queue.id,
                 a.subscription.exclusive,
@@ -58,7 +58,7 @@ impl QueueClient {
                 let table = self.handles.cluster.metadata().table().read();
                 let queue = table.queue_by_id(queue).map_or("", |queue| queue.name);
                 ["consumer.created", "consumer.deleted"].map(|key| {
-                    (self.client_event(key))
+                    self.client_event(key)
                         .with("queue", queue)
                         .with("consumer_tag", consumer.tag)
                         .with("channel", self.channel_pid(consumer.channel))
@@ -74,7 +74,7 @@ impl QueueClient {
         self.handles.cluster.events.emit(|| {
             let table = self.handles.cluster.metadata().table().read();
             let name = table.queue_by_id(queue).map_or("", |queue| queue.name);
-            (self.client_event("queue.purged"))
+            self.client_event("queue.purged")
                 .with("name", name)
                 .with("message_count", messages.cast_signed())
         });
@@ -90,7 +90,9 @@ impl QueueClient {
         message: &Message<'_>,
     ) {
         if self.publisher.is_traced(self.identity.vhost())
-            && let Some(queue) = (self.streams.delivering)
+            && let Some(queue) = self
+                .streams
+                .delivering
                 .or_else(|| Some(self.attachments.get(&consumer)?.queue.id))
         {
             self.publisher.trace_delivery(&TracedDelivery {

@@ -249,17 +249,21 @@ impl QueueClient {
             // committed its settlements, because its client would disconnect once cancelled.
             let has_unsettled = |shard| a.auto_settle && self.publisher.has_in_flight(shard);
             a.is_disconnected
-                && (a.shard()).is_some_and(|s| {
+                && a.shard().is_some_and(|s| {
                     self.handles.cluster.is_shard_unavailable(s) && !has_unsettled(s)
                 })
         };
         let is_cancellable = |a: &Attachment| {
             let table = self.handles.cluster.metadata().table().read();
             // Cancelling would delete an auto-delete queue along with its messages.
-            (table.queue_by_id(a.queue.id)).is_some_and(|q| q.kind != QUORUM && !q.auto_delete)
+            table
+                .queue_by_id(a.queue.id)
+                .is_some_and(|q| q.kind != QUORUM && !q.auto_delete)
         };
         let pending = self.pending_consumers();
-        let unavailable: BTreeSet<u32> = (self.attachments.iter())
+        let unavailable: BTreeSet<u32> = self
+            .attachments
+            .iter()
             .filter(|(_, a)| a.is_consuming && is_unavailable(a) && is_cancellable(a))
             .map(|(consumer, _)| *consumer)
             .filter(|consumer| !pending.contains(consumer))

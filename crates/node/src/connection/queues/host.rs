@@ -226,7 +226,9 @@ impl QueueClient {
 
     fn is_auto_delete(&self, queue: QueueRef) -> bool {
         let table = self.handles.cluster.metadata().table().read();
-        (table.queue_by_id(queue.id)).is_some_and(|queue| queue.auto_delete)
+        table
+            .queue_by_id(queue.id)
+            .is_some_and(|queue| queue.auto_delete)
     }
 
     fn find_reply_address(&self, channel: u16, id: u64, address: String) {

@@ -137,7 +137,9 @@ impl QueueClient {
         };
         let stepped_ms = self.handles.cluster.clock.stepped_ms();
         let modification = Modification {
-            due_ms: (modification.due_ms).map(|due_ms| shifted(due_ms, -stepped_ms)),
+            due_ms: modification
+                .due_ms
+                .map(|due_ms| shifted(due_ms, -stepped_ms)),
             ..*modification
         };
         if !self

@@ -161,7 +161,9 @@ impl QueueClient {
     /// Returns whether this session's publishes take messages out of the memory of a node with an alarm.
     fn relieves_alarm(&self) -> bool {
         let alarms = &self.handles.alarms;
-        (self.drained_node.get()).is_some_and(|node| alarms.is_low_on_memory(*node))
+        self.drained_node
+            .get()
+            .is_some_and(|node| alarms.is_low_on_memory(*node))
             && !alarms.low_on_any_node().disk
             && alarms.memory.alarm_threshold() > 0
     }
@@ -226,7 +228,8 @@ impl QueueClient {
         if self.publisher.unfinished_items() < before && session.view().stage == Stage::Ending {
             return Some(DROPPED_AT_CLOSE.to_owned());
         }
-        (unknown.map(|error| error.to_string()))
+        unknown
+            .map(|error| error.to_string())
             .or_else(|| self.check_unfinished_publishes(session))
     }
 

@@ -208,7 +208,9 @@ impl QueueClient {
 
     fn is_quorum(&self, queue: QueueId) -> bool {
         let table = self.handles.cluster.metadata().table().read();
-        (table.queue_by_id(queue)).is_some_and(|queue| queue.kind == QUORUM)
+        table
+            .queue_by_id(queue)
+            .is_some_and(|queue| queue.kind == QUORUM)
     }
 
     /// Delivers the message of a get, or refuses the get if its awaited settlement has failed.
@@ -400,7 +402,10 @@ impl QueueClient {
         // After a reconnect, a get must not overtake its getter's settlements and reattach request,
         // or the leader would requeue all of the getter's unacked messages.
         if let QueueRequestKind::Get { consumer, .. } = request.kind
-            && (self.attachments.get(&consumer)).is_some_and(|getter| getter.is_disconnected)
+            && self
+                .attachments
+                .get(&consumer)
+                .is_some_and(|getter| getter.is_disconnected)
         {
             return self.schedule_retry(id, request);
         }
@@ -445,7 +450,9 @@ impl QueueClient {
             session: self.id,
             id: request.retries.id(id),
             queue: request.queue.id,
-            kind: (self.attach_link(&request.kind)).unwrap_or_else(|| request.kind.clone()),
+            kind: self
+                .attach_link(&request.kind)
+                .unwrap_or_else(|| request.kind.clone()),
         };
         if self
             .handles

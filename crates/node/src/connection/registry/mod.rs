@@ -127,11 +127,15 @@ pub struct ConnectionInfo {
 impl ConnectionFilter {
     /// Checks all conditions but `queues` and `holds_deliveries`.
     pub(crate) fn matches(&self, info: &ConnectionInfo) -> bool {
-        (self.name.as_ref()).is_none_or(|name| *name == info.name)
-            && (self.vhost.as_ref()).is_none_or(|vhost| *vhost == info.vhost)
-            && (self.user.as_ref()).is_none_or(|user| *user == info.user)
-            && (self.is_external_user).is_none_or(|wanted| wanted == info.is_external_user)
-            && (self.protocol).is_none_or(|protocol| protocol == info.protocol)
+        self.name.as_ref().is_none_or(|name| *name == info.name)
+            && self.vhost.as_ref().is_none_or(|vhost| *vhost == info.vhost)
+            && self.user.as_ref().is_none_or(|user| *user == info.user)
+            && self
+                .is_external_user
+                .is_none_or(|wanted| wanted == info.is_external_user)
+            && self
+                .protocol
+                .is_none_or(|protocol| protocol == info.protocol)
     }
 }
 
@@ -340,7 +344,8 @@ impl Registry {
         detail: ConnectionDetail,
         timeout: Duration,
     ) -> Vec<ConnectionInfo> {
-        (self.status_requests).fetch_add(chosen.len() as u64, Ordering::Relaxed);
+        self.status_requests
+            .fetch_add(chosen.len() as u64, Ordering::Relaxed);
         let until = Instant::now() + timeout;
         let request_status = |entry: &Arc<RegistryEntry>| {
             let (sender, receiver) = oneshot::channel();

@@ -38,7 +38,9 @@ impl ObjectTable {
             ConnectionDetail::Consumers => {
                 let consumers = self.consumers.range(keys.clone());
                 outline.consumers = consumers.map(|(_, consumer)| consumer.clone()).collect();
-                outline.publishers = (self.publishers.range(keys))
+                outline.publishers = self
+                    .publishers
+                    .range(keys)
                     .map(|(key, stream)| (key.1, stream.clone()))
                     .collect();
             }

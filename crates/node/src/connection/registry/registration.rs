@@ -99,7 +99,9 @@ impl Registration {
         let before = self.entry.channels.load(Relaxed);
         if before != channels {
             self.entry.channels.store(channels, Relaxed);
-            (self.registry.channels).fetch_add(channels.wrapping_sub(before), Relaxed);
+            self.registry
+                .channels
+                .fetch_add(channels.wrapping_sub(before), Relaxed);
         }
     }
 

@@ -142,8 +142,9 @@ impl Definitions {
     }
 
     async fn propose(&self, name: &str, command: Command) -> Result<CommandOutcome, ResponseCode> {
-        let proposed =
-            (self.proposer).propose_for(&|| self.actor.clone(), command, COMMAND_TIMEOUT);
+        let proposed = self
+            .proposer
+            .propose_for(&|| self.actor.clone(), command, COMMAND_TIMEOUT);
         let proposed = proposed
             .await
             .map_err(|error| self.code_for(name, &refusal_for(&error)))?;

@@ -132,7 +132,9 @@ impl StreamHost {
     ) -> impl Future<Output = ()> + Send + use<> {
         // The response to a query follows the connection's earlier stores, so the next member finds
         // the offset at which this one stopped.
-        let stored = (self.streams()).stored_offset(membership.stream, membership.name.as_bytes());
+        let stored = self
+            .streams()
+            .stored_offset(membership.stream, membership.name.as_bytes());
         let cluster = self.handles.cluster.clone();
         async move {
             // Without a leader, the group must still move on.

@@ -98,7 +98,7 @@ impl StreamHost {
 
     /// Appends the results of the operations that have finished.
     pub(super) fn poll_completions(&mut self, done: &mut Vec<Completion>, cx: &mut Context<'_>) {
-        (self.appends).poll(cx, |ticket, result| {
+        self.appends.poll(cx, |ticket, result| {
             done.push(Completion::Appended(ticket, result))
         });
         while let Poll::Ready(Some(stream)) = self.deletions.poll_next_unpin(cx) {
@@ -186,7 +186,8 @@ impl StreamHost {
     }
 
     pub(super) fn streams(&mut self) -> &StreamSession {
-        (self.streams).get_or_insert_with(|| self.handles.streams.session_of(self.id))
+        self.streams
+            .get_or_insert_with(|| self.handles.streams.session_of(self.id))
     }
 
     pub(super) fn with_table<T>(&self, read: impl FnOnce(&Table) -> T) -> T {
@@ -326,7 +327,9 @@ impl Host for StreamHost {
         };
         self.with_table(|table| {
             let mut route = Route::default();
-            (table.route(&publish, &mut route)).map_err(|_| ResponseCode::StreamNotFound)?;
+            table
+                .route(&publish, &mut route)
+                .map_err(|_| ResponseCode::StreamNotFound)?;
             let queues = route
                 .queues
                 .iter()
@@ -440,7 +443,9 @@ impl Host for StreamHost {
             consumer: format!("stream.subid-{}", key.id),
         };
         self.readers.start(key, async move {
-            (subscribed.await).inspect(|subscription| subscription.set_label(label))
+            subscribed
+                .await
+                .inspect(|subscription| subscription.set_label(label))
         });
     }
 

@@ -119,8 +119,14 @@ fn session_config(
     let local_host = || Some(origin.local?.ip().to_canonical().to_string());
     let local_port = origin.local.map(|local| local.port());
     Config {
-        properties: (properties.map(|(key, value)| (key.to_owned(), value))).into(),
-        advertised_host: (listener.advertised_host.clone().or_else(local_host)).unwrap_or_default(),
+        properties: properties
+            .map(|(key, value)| (key.to_owned(), value))
+            .into(),
+        advertised_host: listener
+            .advertised_host
+            .clone()
+            .or_else(local_host)
+            .unwrap_or_default(),
         advertised_port: listener.advertised_port.or(local_port).unwrap_or_default(),
         initial_frame_max: limits.initial_frame_max,
         frame_max: listener.frame_max,

@@ -175,7 +175,8 @@ impl Readers {
                 self.fetch_batch(ready.key, ready.subscription);
             } else {
                 progress.delivered(next_offset, messages);
-                (self.by_key.entry(ready.key))
+                self.by_key
+                    .entry(ready.key)
                     .and_modify(|reader| reader.next_offset = Some(next_offset));
                 self.ready.push_back(ready);
             }

@@ -64,7 +64,9 @@ pub(super) fn consumer_info(subscription: &Subscription) -> ConsumerInfo {
         queue: subscription.stream.id.0,
         arguments: field_table(&subscription.properties),
         active: true,
-        single_active: (subscription.is_group_member()).then(|| subscription.is_active()),
+        single_active: subscription
+            .is_group_member()
+            .then(|| subscription.is_active()),
         ..ConsumerInfo::default()
     }
 }

@@ -181,7 +181,10 @@ fn running_incarnation(cluster: &Cluster, peer: NodeId) -> Option<Incarnation> {
 /// Asks a peer whether this incarnation holds its lease and is not shutting down. A peer that is
 /// marked as lagging needs no lease, because it keeps its clients and queues without one.
 async fn is_serving(cluster: &Cluster, peer: NodeId, incarnation: Incarnation) -> bool {
-    let link = (cluster.links().into_iter()).find(|link| link.hello.node == peer);
+    let link = cluster
+        .links()
+        .into_iter()
+        .find(|link| link.hello.node == peer);
     // A link to a later incarnation means that the peer has restarted.
     let Some(link) = link.filter(|link| link.hello.incarnation <= incarnation) else {
         return false;

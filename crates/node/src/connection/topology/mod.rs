@@ -303,7 +303,9 @@ impl ClientIdentity {
         let table = self.handles.cluster.metadata().table().read();
         self.principal()
             .check_binding(&table, self.vhost(), command)?;
-        (self.handles.access).check_event_source(&table, self.principal(), &command.source)
+        self.handles
+            .access
+            .check_event_source(&table, self.principal(), &command.source)
     }
 
     /// Predicts the effect of a command on one record from the local routing table.

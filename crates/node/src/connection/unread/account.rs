@@ -234,7 +234,10 @@ impl UnreadAccount {
         let exceeds_share = is_link && !self.unblocks_links && usage.of_links > usage.share();
         let is_prefetch = is_prefetch || exceeds_share;
         // Stalled links must leave a bypass to those who empty their destinations.
-        let heard_at = (self.unblocks_links.then_some(now)).or((!is_link).then_some(self.heard_at));
+        let heard_at = self
+            .unblocks_links
+            .then_some(now)
+            .or((!is_link).then_some(self.heard_at));
         let waiter = Waiter {
             bytes,
             is_link,

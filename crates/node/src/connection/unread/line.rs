@@ -102,7 +102,9 @@ impl Line {
             return Some((oldest, None));
         }
         // Clients that were last heard when the pool filled are like those that filled it.
-        let latest = (self.by_last_heard.last())
+        let latest = self
+            .by_last_heard
+            .last()
             .filter(|(heard_at, _)| *heard_at > self.filled_at.map(|at| at + TICK));
         let candidates = [
             (self.readers.first(), Bypass::Readers),

@@ -30,7 +30,10 @@ impl PlacementView {
     pub(crate) async fn intact_copies(&self) -> IntactCopies {
         let (me, until) = (self.cluster.id(), Instant::now() + RESPONSE_TIMEOUT);
         let is_current = |node: &NodeId| {
-            let level = (self.cluster.transport()).and_then(|links| links.peer_level(*node));
+            let level = self
+                .cluster
+                .transport()
+                .and_then(|links| links.peer_level(*node));
             level.is_none_or(|level| level >= FeatureLevel::REPLICA_REPORTS)
         };
         let (current, older): (BTreeSet<_>, _) = self
@@ -55,7 +58,9 @@ impl IntactCopies {
     /// Whether the peers have intact copies of the routing table, and of each of this node's shards.
     pub(crate) fn cover_node(&self) -> bool {
         let has_table = !self.older.is_empty()
-            || (self.peers()).any(|report| report.may_route && !report.is_corrupt);
+            || self
+                .peers()
+                .any(|report| report.may_route && !report.is_corrupt);
         let own = self.reports.get(&self.me).into_iter();
         let own = own.flat_map(|report| &report.replicas);
         let mut needed = own.filter(|(_, replica)| replica.condition != Condition::Superseded);
@@ -120,7 +125,11 @@ impl IntactCopies {
         let sets = leader.voter_sets();
         let counts = |node| self.counts(shard, leader, node);
         let is_intact = |node| {
-            counts(node) && (self.reports.get(&node)).is_none_or(|report| !report.is_corrupt)
+            counts(node)
+                && self
+                    .reports
+                    .get(&node)
+                    .is_none_or(|report| !report.is_corrupt)
         };
         let mut voters = sets.iter().flatten().copied();
         voters.clone().all(|voter| voter != self.me)
@@ -128,8 +137,14 @@ impl IntactCopies {
     }
 
     fn counts(&self, shard: u16, leader: &ReplicaReport, node: NodeId) -> bool {
-        let keeps_up = (leader.leading.as_ref()).is_some_and(|led| led.caught_up.contains(&node.0));
-        let replica = (self.reports.get(&node)).and_then(|report| report.replicas.get(&shard));
+        let keeps_up = leader
+            .leading
+            .as_ref()
+            .is_some_and(|led| led.caught_up.contains(&node.0));
+        let replica = self
+            .reports
+            .get(&node)
+            .and_then(|report| report.replicas.get(&shard));
         let works = replica.is_some_and(|replica| {
             replica.condition == Condition::Running
                 && !replica.is_damaged

@@ -72,8 +72,9 @@ pub(super) fn assess(
         Some(replica) => replica.log_end() > best,
         None => involved.contains(&node),
     };
-    let ahead =
-        (evidence.current()).filter(|(node, report)| report.is_rolled_back && may_be_ahead(*node));
+    let ahead = evidence
+        .current()
+        .filter(|(node, report)| report.is_rolled_back && may_be_ahead(*node));
     refuse_if_any(ahead.map(|(node, _)| node).collect(), NotLost::RolledBack)?;
     let has_all = |node: NodeId| {
         view.holders()

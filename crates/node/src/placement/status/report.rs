@@ -78,7 +78,8 @@ pub(crate) struct LeaderReport {
 
 impl ReplicaReport {
     pub(crate) fn log_end(&self) -> Option<LogPosition> {
-        (self.log_end).map(|(term, index)| LogPosition { term, index })
+        self.log_end
+            .map(|(term, index)| LogPosition { term, index })
     }
 
     pub(crate) fn voter_sets(&self) -> Vec<Vec<NodeId>> {
@@ -111,7 +112,11 @@ impl LeaderReport {
         let keeps_up = |node: &NodeId| *node == me || status.has_caught_up(*node);
         Self {
             has_lease,
-            caught_up: (responding.clone().filter(keeps_up).map(|node| node.0)).collect(),
+            caught_up: responding
+                .clone()
+                .filter(keeps_up)
+                .map(|node| node.0)
+                .collect(),
             responding: responding.map(|node| node.0).collect(),
         }
     }
@@ -153,13 +158,22 @@ impl PlacementView {
         // the replica may have failed to open since.
         let has_acked_on_link = |replica: &ReplicaStatus| {
             let link = links.iter().find(|link| link.hello.node == replica.node);
-            (link.zip(replica.acked_ago)).is_some_and(|(link, ago)| ago <= link.since.elapsed())
+            link.zip(replica.acked_ago)
+                .is_some_and(|(link, ago)| ago <= link.since.elapsed())
         };
-        let open = (self.shards.shards().into_iter().filter(is_wanted)).filter_map(|shard| {
-            let report = self.replica_report(shard, damaged.contains(&shard), has_acked_on_link);
-            Some((shard, report?))
-        });
-        let replicas = (adopting.into_iter().chain(superseded))
+        let open = self
+            .shards
+            .shards()
+            .into_iter()
+            .filter(is_wanted)
+            .filter_map(|shard| {
+                let report =
+                    self.replica_report(shard, damaged.contains(&shard), has_acked_on_link);
+                Some((shard, report?))
+            });
+        let replicas = adopting
+            .into_iter()
+            .chain(superseded)
             .chain(unopened)
             .chain(open);
         let rollback = self.cluster.metadata().rollback_status();
@@ -171,7 +185,8 @@ impl PlacementView {
             is_corrupt: self.is_corrupt(),
             stop_intent: self.stop_intent(),
             linked: links.iter().map(|link| link.hello.node.0).collect(),
-            replicas: (replicas.filter(|(shard, _)| is_wanted(shard)))
+            replicas: replicas
+                .filter(|(shard, _)| is_wanted(shard))
                 .map(|(shard, report)| (shard.0, report))
                 .collect(),
         }
@@ -200,7 +215,10 @@ impl PlacementView {
         );
         let me = self.cluster.id();
         // Sessions use a leader only after its worker has announced it.
-        let is_announced = (self.cluster.leaders().get(shard))
+        let is_announced = self
+            .cluster
+            .leaders()
+            .get(shard)
             .is_some_and(|leader| leader.node == me && status.leading == Some(leader.term));
         let leading = is_announced.then(|| {
             LeaderReport::new(&status, me, self.shards.is_sole_leader(shard), is_reachable)

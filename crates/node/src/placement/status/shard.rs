@@ -252,7 +252,10 @@ impl ShardHealth {
     pub(super) fn require_log_end(&mut self, target: LogPosition) -> bool {
         let mut is_any_behind = false;
         for replica in &mut self.replicas {
-            let is_short = (self.log_ends.get(&replica.node)).is_some_and(|end| *end < target);
+            let is_short = self
+                .log_ends
+                .get(&replica.node)
+                .is_some_and(|end| *end < target);
             if is_short && replica.state == ReplicaState::Current {
                 replica.state = ReplicaState::CatchingUp;
                 is_any_behind = true;
@@ -273,7 +276,9 @@ impl ShardHealth {
         }
         let leader = self.leader?;
         // An older release reveals lag only in that the shard cannot do without its leader.
-        let has_hidden_lag = (self.dispensable.as_ref())
+        let has_hidden_lag = self
+            .dispensable
+            .as_ref()
             .is_some_and(|nodes| !nodes.contains(&leader))
             && self.placed.len() >= REDUNDANT_VOTERS_MIN
             && self.placed.iter().all(is_current);
@@ -433,7 +438,9 @@ impl<'a> ShardView<'a> {
         let Some((leading, progress)) = report.filter(|_| own == ReplicaState::Current) else {
             return own;
         };
-        let has_later_term = (self.report_of(node)).is_some_and(|own| own.term > leading.term);
+        let has_later_term = self
+            .report_of(node)
+            .is_some_and(|own| own.term > leading.term);
         if has_later_term || self.is_stalled(node) || !progress.responding.contains(&node.0) {
             ReplicaState::Stalled
         } else if progress.caught_up.contains(&node.0) {

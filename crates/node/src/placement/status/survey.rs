@@ -84,8 +84,10 @@ impl PlacementView {
         let until = Instant::now() + LEADER_WAIT;
         loop {
             let survey = self.survey().await;
-            let is_electing =
-                (survey.shards.iter()).any(|shard| shard.state == ShardState::NoLeader);
+            let is_electing = survey
+                .shards
+                .iter()
+                .any(|shard| shard.state == ShardState::NoLeader);
             // Do not retry for an unresponsive node, which has already used up its timeout.
             if !is_electing || !survey.is_complete || Instant::now() >= until {
                 return survey;
@@ -138,14 +140,18 @@ impl PlacementView {
             .iter()
             .filter(|(_, report)| report.may_route());
         ShardSurvey {
-            shards: (records.into_iter())
+            shards: records
+                .into_iter()
                 .map(|record| ShardHealth::new(&record, &evidence))
                 .map(|shard| {
                     shard.with_broken_links(|from, to| self.health.is_link_broken(from, to))
                 })
                 .collect(),
             routing: routing.map(|(node, _)| *node).collect(),
-            leaving: (evidence.reports.keys().copied())
+            leaving: evidence
+                .reports
+                .keys()
+                .copied()
                 .filter(|node| evidence.is_leaving(*node))
                 .collect(),
             are_all_stopping: is_complete && evidence.are_all_stopping(),
@@ -160,10 +166,14 @@ impl PlacementView {
     ) -> (Vec<ShardRecord>, Evidence) {
         let is_table_current = self.cluster.metadata().may_route();
         let table = self.cluster.metadata().table().read();
-        let shards = (table.active_shards()).filter(|shard| only.is_none_or(|only| only == *shard));
+        let shards = table
+            .active_shards()
+            .filter(|shard| only.is_none_or(|only| only == *shard));
         let records = shards.map(|id| ShardRecord {
             id,
-            placed: (table.placement(id)).map_or_else(Vec::new, |placed| placed.replicas.clone()),
+            placed: table
+                .placement(id)
+                .map_or_else(Vec::new, |placed| placed.replicas.clone()),
             announced: self.cluster.leaders().get(id).map(|leader| leader.node),
             recovery: table.recovery(id),
         });

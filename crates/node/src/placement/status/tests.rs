@@ -435,7 +435,10 @@ fn older_release_is_believed_as_leader_and_prevents_a_verdict_of_loss() {
         PeerReport::Older((1..=7).map(report).collect())
     };
     let mut scene = Scene::new(&[1, 2, 3]);
-    (scene.evidence.reports).insert(NodeId(1), older(r#"{"led": [0], "shards": [SAFE]}"#));
+    scene
+        .evidence
+        .reports
+        .insert(NodeId(1), older(r#"{"led": [0], "shards": [SAFE]}"#));
     let health = scene.health();
     assert_eq!(
         (health.state, health.leader),

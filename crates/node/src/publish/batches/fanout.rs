@@ -34,7 +34,10 @@ impl SharedRuns {
     /// Adds the run of one message, as part of the open run if it follows that in every batch.
     fn add(&mut self, next: Run, bytes_min: usize) {
         if let Some(open) = &mut self.open {
-            let ends = (open.places.iter()).map(|&(batch, offset)| (batch, offset + open.len));
+            let ends = open
+                .places
+                .iter()
+                .map(|&(batch, offset)| (batch, offset + open.len));
             if ends.eq(next.places.iter().copied()) {
                 open.len += next.len;
                 return;
@@ -46,7 +49,8 @@ impl SharedRuns {
 
     fn close(&mut self, bytes_min: usize) {
         if let Some(run) = self.open.take().filter(|run| run.len as usize >= bytes_min) {
-            (self.batches).extend(run.places.iter().map(|(batch, _)| *batch));
+            self.batches
+                .extend(run.places.iter().map(|(batch, _)| *batch));
             self.closed.push(run);
         }
     }

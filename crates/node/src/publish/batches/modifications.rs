@@ -22,7 +22,9 @@ impl Publisher {
         (consumer, position): (u32, u64),
         mut modification: Modification<'_>,
     ) -> bool {
-        let room = (self.limit(IN_FLIGHT_BYTES_MAX)).saturating_sub(self.annotation_bytes);
+        let room = self
+            .limit(IN_FLIGHT_BYTES_MAX)
+            .saturating_sub(self.annotation_bytes);
         let fits = modification.annotations.len() <= room;
         if !fits {
             modification.annotations = &[];

@@ -101,7 +101,8 @@ impl Publisher {
         let messenger = &self.handles.messenger;
         let dispatch = match is_retained {
             true => messenger.send_retained(address, batch),
-            false => (messenger.send_to_worker(address, ToQueueLeader::Publish(batch)))
+            false => messenger
+                .send_to_worker(address, ToQueueLeader::Publish(batch))
                 .map_or(Dispatch::Refused, |()| Dispatch::InFlight),
         };
         match dispatch {
@@ -122,7 +123,11 @@ impl Publisher {
 
     /// Handles the loss of the link to a node.
     pub(crate) fn node_lost(&mut self, node: NodeId) {
-        let lost = (self.to_workers.in_flight.iter()).filter(|(_, batch)| batch.node == node);
+        let lost = self
+            .to_workers
+            .in_flight
+            .iter()
+            .filter(|(_, batch)| batch.node == node);
         let lost = Vec::from_iter(lost.map(|(number, batch)| (*number, batch.is_retained)));
         for (number, is_retained) in lost {
             match is_retained {

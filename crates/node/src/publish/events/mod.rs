@@ -161,7 +161,8 @@ impl EventTask {
                     self.enqueue(created, Some(session.incarnation), None);
                 }
                 self.presence.insert(session, object, closed.clone());
-                (self.updates).push(PresenceUpdate::Opened(session, object, closed));
+                self.updates
+                    .push(PresenceUpdate::Opened(session, object, closed));
             }
             Report::Closed(session, object) => {
                 let ended = self.presence.remove(session, object);
@@ -226,7 +227,9 @@ impl EventTask {
     fn mark_orphans(&mut self) {
         let table = self.handles.cluster.metadata().table().read();
         let has_ended = |(node, incarnation)| {
-            (table.node(node)).is_none_or(|record| record.last_ended() >= incarnation)
+            table
+                .node(node)
+                .is_none_or(|record| record.last_ended() >= incarnation)
         };
         self.presence.mark_orphans(has_ended, Instant::now());
     }
@@ -274,7 +277,9 @@ impl EventTask {
         if !cluster.metadata().may_route() {
             return;
         }
-        let session = (self.session).get_or_insert_with(|| StandalonePublisher::open(handles));
+        let session = self
+            .session
+            .get_or_insert_with(|| StandalonePublisher::open(handles));
         let frame_max = cluster.settings().limits.frame_max;
         let vhosts = cluster
             .metadata()
@@ -284,7 +289,10 @@ impl EventTask {
         while session.publisher.has_room()
             && let Some(waiting) = self.backlog.pop_front()
         {
-            if (waiting.incarnation).is_none_or(|own| own == cluster.incarnation()) {
+            if waiting
+                .incarnation
+                .is_none_or(|own| own == cluster.incarnation())
+            {
                 let message = OutgoingMessage {
                     exchange: EVENT_EXCHANGE.as_bytes(),
                     routing_key: waiting.event.key().as_bytes(),

@@ -57,7 +57,8 @@ impl Presence {
         let number = session.number;
         let range = (number, ClientObject::Consumer(0))..=(number, ClientObject::Connection);
         let objects: Vec<_> = owned.objects.range(range).map(|(key, _)| key.1).collect();
-        (objects.into_iter())
+        objects
+            .into_iter()
             .filter_map(|object| self.remove(session, object))
             .collect()
     }
@@ -90,7 +91,9 @@ impl Presence {
     }
 
     pub(super) fn has_orphans(&self) -> bool {
-        (self.owners.values()).any(|owned| owned.orphaned_at.is_some())
+        self.owners
+            .values()
+            .any(|owned| owned.orphaned_at.is_some())
     }
 
     /// Forgets all orphans, because this node was cut off while others reported them.

@@ -150,7 +150,11 @@ impl RouteCache {
             self.clear(version);
             return None;
         }
-        if !(self.routes.get(self.last)).is_some_and(|last| last.matches(route_key)) {
+        if !self
+            .routes
+            .get(self.last)
+            .is_some_and(|last| last.matches(route_key))
+        {
             let hash = self.hasher.hash_one(route_key);
             let routes = &self.routes;
             let same = |&i: &u32| routes[i as usize].matches(route_key);

@@ -21,7 +21,8 @@ const QUEUES: [&str; 3] = ["first-queue", "second-queue", "third-queue"];
 /// Starts successors of the stopped nodes from `first` on. They get new ports, because a stopped node
 /// keeps its socket.
 pub(super) async fn start_again(nodes: &mut [Arc<Node>], disks: &[Disk], first: usize) {
-    let mut peers: Vec<_> = (nodes.iter())
+    let mut peers: Vec<_> = nodes
+        .iter()
         .map(|node| PeerAddress {
             name: node.name().into(),
             address: node.config().address.clone(),
@@ -138,7 +139,9 @@ async fn nodes_with_corrupt_replicas_of_different_shards_do_not_wait_for_each_ot
         assert!(disk.flip_record(log, "vote", 12, 1));
     }
     start_again(&mut nodes, &disks, 0).await;
-    let events = (nodes.iter()).map(|node| Box::pin(node.wait_for_recovery(&HealthyHost)));
+    let events = nodes
+        .iter()
+        .map(|node| Box::pin(node.wait_for_recovery(&HealthyHost)));
     let (event, first, _) = timeout(CLUSTER_TIMEOUT, select_all(events)).await.unwrap();
     assert!(matches!(event, RecoveryEvent::Quarantine { .. }) && first < 2);
     // The other node has refilled its replica, so both shards keep a quorum.

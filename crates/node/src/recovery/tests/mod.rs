@@ -122,7 +122,8 @@ fn lose_message(node: &Node, position: u64) {
         position,
         count: 1,
     });
-    (node.workers).send_to_shard(SHARD, ShardMessage::Diverge(entry.take()));
+    node.workers
+        .send_to_shard(SHARD, ShardMessage::Diverge(entry.take()));
 }
 
 async fn publish_one_more(node: &Arc<Node>) {
@@ -192,10 +193,10 @@ async fn lost_incarnation_is_not_reused_and_lost_identity_is_corruption() {
     let (disk, config) = (Disk::new(), || testing::config(FeatureLevel::NEWEST));
     let delete = |key: &'static str| {
         let storage = disk.open();
-        (storage
+        storage
             .state()
-            .write(Space::Node, vec![Write::Delete(key.into())]))
-        .unwrap();
+            .write(Space::Node, vec![Write::Delete(key.into())])
+            .unwrap();
         storage.close().unwrap();
     };
     let first = start_on(&disk, config()).await.unwrap();

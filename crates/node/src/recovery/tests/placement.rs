@@ -20,7 +20,7 @@ async fn propose(node: &Node, command: Command) {
 /// Waits until one of `nodes` has the shard's only replica, and returns its position.
 async fn sole_replica(nodes: &[Arc<Node>]) -> usize {
     let is_alone = |node: &Arc<Node>| {
-        (node.shard_status(SHARD))
+        node.shard_status(SHARD)
             .is_some_and(|status| !status.changing && status.voters == [node.id()])
     };
     eventually("one node has the shard", async || {
@@ -49,8 +49,13 @@ async fn leader_without_lease_does_not_undo_a_move() {
     let nodes = three_nodes().await;
     join_all(nodes.iter().map(|node| node.metadata().shutdown())).await;
     let move_unknown_to_tables = async || {
-        let leader = (nodes.iter()).find(|node| node.placement.shards.is_sole_leader(SHARD))?;
-        let moved = (leader.placement.shards).set_replicas(SHARD, vec![leader.id()]);
+        let leader = nodes
+            .iter()
+            .find(|node| node.placement.shards.is_sole_leader(SHARD))?;
+        let moved = leader
+            .placement
+            .shards
+            .set_replicas(SHARD, vec![leader.id()]);
         moved.await.ok().map(|()| leader.clone())
     };
     let leader = eventually("the shard has moved", move_unknown_to_tables).await;

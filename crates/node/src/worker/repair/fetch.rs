@@ -112,7 +112,11 @@ impl PeerFetch<'_> {
                 break;
             };
             // The end of the peer's log may consist of entries that the leader will overwrite.
-            let progress = (self.status.replicas.iter()).find(|replica| replica.node == self.peer);
+            let progress = self
+                .status
+                .replicas
+                .iter()
+                .find(|replica| replica.node == self.peer);
             let reached =
                 progress.map_or(response.last_entry, |replica| replica.matched.unwrap_or(0));
             let (asked, is_stranded) = (wanted.len(), reached < self.log_resumes_at);

@@ -108,10 +108,14 @@ fn replay(
     let mut lost = BTreeSet::new();
     let apply = |index, entry: Option<&[u8]>| {
         lost.extend(entry.is_none().then_some(index));
-        (replay.apply(&mut replica.state, index, entry)).map_err(io::Error::other)
+        replay
+            .apply(&mut replica.state, index, entry)
+            .map_err(io::Error::other)
     };
     let start = (position.as_deref(), is_sole_founder);
-    let position = (handles.shards).replay_sole_replica(shard, start, is_lost, apply)?;
+    let position = handles
+        .shards
+        .replay_sole_replica(shard, start, is_lost, apply)?;
     let Some(first_index) = lost.first().filter(|_| mode == ReplayMode::Store) else {
         return Ok(());
     };
@@ -129,7 +133,10 @@ fn replay(
     let generation = generation_of(handles, shard, &replica);
     let name = format!("log-{}-{first_index}", shard.0);
     let note = serde_json::to_vec(&note)?.into();
-    (generation.store.keep_evidence(&name, note, None)).map_err(io::Error::other)?;
+    generation
+        .store
+        .keep_evidence(&name, note, None)
+        .map_err(io::Error::other)?;
     handles.counters.repairs.evidence_changed.notify_one();
     let checkpoint = Checkpoint::new(&mut replica, generation, &position, handles.cluster.level());
     checkpoint.write().map_err(io::Error::other)?;

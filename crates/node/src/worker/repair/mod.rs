@@ -106,7 +106,9 @@ impl WorkerHandles {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
-        (self.cluster.local).spawn_blocking(move || drop(sender.send(work())));
+        self.cluster
+            .local
+            .spawn_blocking(move || drop(sender.send(work())));
         receiver.await.ok()
     }
 }
@@ -173,7 +175,9 @@ impl Worker {
         if let Some(replica) = &mut replica {
             replica.forget_removed_sources(|| handles.shards.last_deleted_entry(shard));
         }
-        let status = (replica.as_ref()).and_then(|replica| replica.store.damage.status(shard));
+        let status = replica
+            .as_ref()
+            .and_then(|replica| replica.store.damage.status(shard));
         handles.counters.repairs.set_damage(shard, status);
         let replica = replica.filter(|replica| !replica.store.damage.is_busy)?;
         if handles.cluster.local.is_stopping() {
@@ -253,7 +257,9 @@ impl Worker {
             && (lacking == 0 || fault == Fault::Corrupt)
             && let Some(next) = replica.entry_to_probe(index, limits)
         {
-            (self.handles.workers).report_damage(shard, DamagedSource::Entry(next));
+            self.handles
+                .workers
+                .report_damage(shard, DamagedSource::Entry(next));
         }
         match source {
             _ if has_cached => replica.store.damage.retry_soon(source, self.now.monotonic),
@@ -341,11 +347,16 @@ async fn inspect(
     let (mut salvage, inspection) = handles.run_blocking(read).await??;
     let peers = fetch::from_peers(&handles, shard, source, &mut salvage).await;
     let finish = move || Step::Inspected {
-        stand_in: (salvage.failure.as_ref()).and_then(|_| inspection.stand_in(&salvage.patch)),
+        stand_in: salvage
+            .failure
+            .as_ref()
+            .and_then(|_| inspection.stand_in(&salvage.patch)),
         salvage,
         peers,
     };
     let step = Box::new(handles.run_blocking(finish).await?);
-    (handles.workers).send_repair(shard, RepairMessage::Step(store, source, step));
+    handles
+        .workers
+        .send_repair(shard, RepairMessage::Step(store, source, step));
     Some(())
 }

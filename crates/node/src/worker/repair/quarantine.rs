@@ -51,7 +51,8 @@ impl Worker {
         let mut values = BTreeMap::new();
         for &(queue, position) in &salvage.lacking {
             if let Some((record, arrived_ms)) = active.leader.cached_record(queue, position) {
-                let value = (values.entry((record.as_ptr(), record.len())))
+                let value = values
+                    .entry((record.as_ptr(), record.len()))
                     .or_insert_with(|| stored::value(record, arrived_ms));
                 salvage.patch.insert((queue, position), value.clone());
             }
@@ -155,7 +156,10 @@ impl Worker {
         let view = table.queue_by_id(queue);
         let names = view.map(|view| (view.vhost.to_owned(), view.name.to_owned()));
         let names_of_deleted = || {
-            let index = (self.replicas.values()).find_map(|replica| replica.state.queue(queue))?;
+            let index = self
+                .replicas
+                .values()
+                .find_map(|replica| replica.state.queue(queue))?;
             let source = index.dead_letter_source()?;
             Some((source.vhost.to_string(), source.queue.to_string()))
         };

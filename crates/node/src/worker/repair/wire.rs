@@ -66,7 +66,10 @@ pub(super) fn decode_answers(mut bytes: Bytes, count: usize) -> Option<Answers> 
         last_entry: bytes.try_get_u64().ok()?,
         ..Answers::default()
     };
-    let values = (bytes.try_get_u32().ok()).filter(|values| *values as usize <= count)?;
+    let values = bytes
+        .try_get_u32()
+        .ok()
+        .filter(|values| *values as usize <= count)?;
     for _ in 0..values {
         let len = bytes.try_get_u32().ok()? as usize;
         decoded

@@ -162,7 +162,8 @@ impl Worker {
             .collect();
         // Find sessions whose incarnation ended, or whose node was forgotten, while the shard had
         // no leader.
-        let mut ended: BTreeMap<NodeId, Incarnation> = (state.sessions())
+        let mut ended: BTreeMap<NodeId, Incarnation> = state
+            .sessions()
             .filter(|_| self.now.table_is_current)
             .map(|(session, _)| (session.node, session.incarnation))
             .collect();

@@ -34,7 +34,9 @@ pub(super) fn entry_needed_by_peers(
     // A new leader does not know yet where a replica's log ends, so only an attempt to send a snapshot
     // shows that the log is of no use to it.
     let has_sent_snapshot = replica.pins.has_recent_snapshot();
-    let (receivers, followers): (Vec<&ReplicaStatus>, Vec<_>) = (status.replicas.iter())
+    let (receivers, followers): (Vec<&ReplicaStatus>, Vec<_>) = status
+        .replicas
+        .iter()
         .filter(|peer| linked.contains(&peer.node) && is_up(&peer.node))
         .partition(|peer| has_sent_snapshot && peer.matched < status.purged);
     drop(table);
@@ -58,7 +60,9 @@ pub(super) fn entry_needed_by_peers(
         };
         bytes <= limits.log_bytes_max || (bytes <= allowance && has_room())
     };
-    let by_snapshot = (pins.entry_needed_by_receivers(may_keep)).filter(|_| !receivers.is_empty());
+    let by_snapshot = pins
+        .entry_needed_by_receivers(may_keep)
+        .filter(|_| !receivers.is_empty());
     let matched = followers.iter().map(|peer| peer.matched.unwrap_or(0));
     let by_log = matched.filter(|matched| may_keep(*matched, None));
     let needed = by_log.chain(by_snapshot).min();
@@ -73,11 +77,15 @@ pub(super) fn is_snapshot_urgent(
     status: Option<&ShardStatus>,
     now: Duration,
 ) -> bool {
-    let since = (replica.lacks_quorum_since).filter(|_| replica.pins.has_recent_snapshot());
+    let since = replica
+        .lacks_quorum_since
+        .filter(|_| replica.pins.has_recent_snapshot());
     let lacks_quorum = status.is_some_and(lacks_quorum_without_snapshot);
     replica.lacks_quorum_since = lacks_quorum.then(|| since.unwrap_or(now));
     // A new leader has yet to hear from the replicas that follow its log.
-    (replica.lacks_quorum_since).is_some_and(|since| now >= since + Timing::REPLICA_SILENCE)
+    replica
+        .lacks_quorum_since
+        .is_some_and(|since| now >= since + Timing::REPLICA_SILENCE)
 }
 
 fn lacks_quorum_without_snapshot(status: &ShardStatus) -> bool {

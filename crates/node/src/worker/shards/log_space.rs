@@ -43,7 +43,9 @@ impl LogSpace {
         self.report(handles, unapplied, copies);
         // The new bytes count once, so that a single message is refused only if it does not fit.
         budget.update_accepted(0, bytes);
-        let fits = (budget.status()).is_none_or(|status| status.has_room_for_accepted());
+        let fits = budget
+            .status()
+            .is_none_or(|status| status.has_room_for_accepted());
         if fits {
             self.unchecked_bytes.set(0);
             self.unapplied_bytes.set(unapplied + bytes);
@@ -71,6 +73,9 @@ impl LogSpace {
 
     fn report(&self, handles: &WorkerHandles, bytes: u64, copies: u64) {
         let (before, copies_before) = self.reported.replace((bytes, copies));
-        (handles.storage.budget()).update_accepted(before * copies_before, bytes * copies);
+        handles
+            .storage
+            .budget()
+            .update_accepted(before * copies_before, bytes * copies);
     }
 }

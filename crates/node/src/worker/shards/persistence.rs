@@ -71,7 +71,10 @@ impl Worker {
         number: u64,
         task: impl FnOnce() + Send + 'static,
     ) {
-        let queue = (self.persistence.stream_reads.entry((shard, number)))
+        let queue = self
+            .persistence
+            .stream_reads
+            .entry((shard, number))
             .or_default()
             .clone();
         self.run_serially(queue, task);
@@ -235,7 +238,10 @@ impl Worker {
             return;
         };
         let job = replica.next_job(handles.cluster.settings().logs, level, |request| {
-            (handles.storage.budget()).try_reserve(request.space, request.purpose)
+            handles
+                .storage
+                .budget()
+                .try_reserve(request.space, request.purpose)
         });
         if let Entry::Occupied(reply) = self.persistence.base_replies.entry(shard)
             && let Some(base) = replica.report_base()
@@ -319,7 +325,9 @@ pub(super) fn log_reader(
         }
         let read = handles.shards.read(shard, index);
         if !matches!(read, Ok(Some(_)) | Err(StorageError::Closed)) {
-            (handles.workers).report_damage(shard, DamagedSource::Entry(index));
+            handles
+                .workers
+                .report_damage(shard, DamagedSource::Entry(index));
         }
         read
     })

@@ -83,7 +83,9 @@ impl Worker {
         }
         self.run_stream_read(shard, read_queue_of(&read), move || {
             let response = chunks.perform(version, read, &steps, &mut reader);
-            (reader.handles.messenger)
+            reader
+                .handles
+                .messenger
                 .send_to_session(session, vec![ToSession::Response { id, response }]);
         });
     }
@@ -107,7 +109,7 @@ impl Worker {
 fn read_queue_of(read: &StreamRead) -> u64 {
     // Fibonacci hashing, because the positions are often multiples of a power of two.
     let hash = |position: u64| position.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (read.backlog_position()).map_or(0, |position| {
+    read.backlog_position().map_or(0, |position| {
         hash(position) >> (u64::BITS - READ_QUEUE_BITS)
     })
 }

@@ -94,7 +94,9 @@ impl Scrub {
         shards.rotate_left(first_shard);
         for shard in shards {
             let (reply, listed) = oneshot::channel();
-            (self.handles.workers).send_repair(shard, RepairMessage::ListChunks(reply));
+            self.handles
+                .workers
+                .send_repair(shard, RepairMessage::ListChunks(reply));
             let mut chunks = listed.await.unwrap_or_default();
             let first_chunk = turn % chunks.len().max(1);
             chunks.rotate_left(first_chunk);

@@ -204,7 +204,11 @@ impl Worker {
 
     /// Deletes a staged snapshot that log replication has made obsolete.
     pub(super) fn drop_obsolete_snapshot(&mut self, shard: ShardId) {
-        if (self.replicas.get(&shard)).is_some_and(ShardReplica::has_obsolete_snapshot) {
+        if self
+            .replicas
+            .get(&shard)
+            .is_some_and(ShardReplica::has_obsolete_snapshot)
+        {
             self.discard_snapshot(shard);
         }
     }

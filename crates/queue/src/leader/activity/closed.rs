@@ -122,7 +122,9 @@ impl ClosedQueue {
     /// Returns the open queue. The caller sets its mode and cache limit.
     pub(in crate::leader) fn reopen(self, now: Duration, suspended_ms: u64) -> ServedQueue {
         let definition = self.definition;
-        let queue = (self.state).reopen(definition.name.clone(), definition.settings.clone());
+        let queue = self
+            .state
+            .reopen(definition.name.clone(), definition.settings.clone());
         let flow = queue.flow;
         let mut meter = FlowMeter::new(Duration::from_millis(self.opened_ms));
         meter.resume(now, &flow);

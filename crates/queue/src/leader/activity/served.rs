@@ -75,7 +75,9 @@ impl ServedQueue {
         step: &mut StepContext<'_>,
     ) -> Self {
         let (settings, now) = (definition.settings.clone(), step.now);
-        let stream = (settings.stream).map(|_| Box::new(ServedStream::new(step.state.stream(id))));
+        let stream = settings
+            .stream
+            .map(|_| Box::new(ServedStream::new(step.state.stream(id))));
         let mut queue = match term {
             None => Queue::new(settings),
             Some(term) => {
@@ -229,7 +231,9 @@ impl ServedQueue {
             sums: QueueSums::of(&counts, &gauges, self.queue.flow),
             oldest_ms: has_ready.then(|| context.now_ms() - gauges.oldest_age_ms),
             has_notable_groups: gauges.groups.is_some_and(GroupStats::is_notable),
-            stream_lags: (gauges.stream).map(|lags| [lags.consumer_lag, lags.stored_offset_lag]),
+            stream_lags: gauges
+                .stream
+                .map(|lags| [lags.consumer_lag, lags.stored_offset_lag]),
         }
     }
 
@@ -247,7 +251,10 @@ impl ServedQueue {
         };
         let details = QueueGauges {
             active_ms: self.last_activity.0,
-            stream: (self.stream.as_ref().zip(index.and_then(QueueIndex::stream)))
+            stream: self
+                .stream
+                .as_ref()
+                .zip(index.and_then(QueueIndex::stream))
                 .map(|(served, stream)| served.gauges(stream)),
             ..self.queue.gauges(arrived_ms, heads, context)
         };

@@ -136,7 +136,10 @@ impl QueueLeader {
 
     /// Opens a deleted queue from its index, if an earlier leader has left dead letters in it.
     pub(super) fn open_deleted(&mut self, id: QueueId, step: &mut StepContext<'_>) {
-        let is_inherited = (self.term.as_mut()).is_some_and(|t| t.with_dead_letters.remove(&id));
+        let is_inherited = self
+            .term
+            .as_mut()
+            .is_some_and(|t| t.with_dead_letters.remove(&id));
         let index = step.state.queue(id);
         let Some(index) = index.filter(|_| is_inherited && !self.serves(id)) else {
             return;
@@ -165,7 +168,10 @@ impl QueueLeader {
         served.queue.keep_only_dead_letters();
         let unlogged = || source_of(&served.definition, step.now.table_index).into();
         let mut deleted = DeletedQueue {
-            source: (served.dead_letter_source.get_or_insert_with(unlogged)).clone(),
+            source: served
+                .dead_letter_source
+                .get_or_insert_with(unlogged)
+                .clone(),
             served,
             progress_at: step.now.monotonic,
             lost: BTreeMap::new(),
@@ -229,7 +235,10 @@ impl QueueLeader {
                 let is_loss = strategy != Some(DeadLetterStrategy::AtMostOnce);
                 deleted.count_lost(LossCause::Unroutable, is_loss.into());
             }
-            (deleted.served.queue).complete_dead_letter(position, outcome, step.now.wall_ms);
+            deleted
+                .served
+                .queue
+                .complete_dead_letter(position, outcome, step.now.wall_ms);
         }
         self.flush_dead_letters(id, step);
     }
@@ -266,7 +275,10 @@ impl QueueLeader {
             self.timers.remove(&(wake_ms, id));
             deleted.report_losses(id, step);
         }
-        let wake_ms = (deleted.served.wake_ms).get_or_insert(now.wall_ms + UNREADABLE_RETRY_MS);
+        let wake_ms = deleted
+            .served
+            .wake_ms
+            .get_or_insert(now.wall_ms + UNREADABLE_RETRY_MS);
         self.timers.insert((*wake_ms, id));
         self.deleted_queues.insert(id, deleted);
     }

@@ -43,7 +43,9 @@ impl QueueLeader {
         };
         for target in targets {
             if let Some(offsets) = target.offsets {
-                (writer.entry).load(target.queue, &LoadChange::NextOffset(offsets.start));
+                writer
+                    .entry
+                    .load(target.queue, &LoadChange::NextOffset(offsets.start));
             }
         }
         items.iter().for_each(|item| writer.add(item));
@@ -93,10 +95,12 @@ impl ContentsWriter<'_> {
                 }
             }
             LoadItem::StoredOffset(queue, name, offset) => {
-                (self.entry).stream(*queue, &StreamChange::Offset(name.clone(), Some(*offset)));
+                self.entry
+                    .stream(*queue, &StreamChange::Offset(name.clone(), Some(*offset)));
             }
             LoadItem::Publisher(queue, publisher) => {
-                (self.entry).load(*queue, &LoadChange::Publisher(publisher.clone()));
+                self.entry
+                    .load(*queue, &LoadChange::Publisher(publisher.clone()));
             }
         }
     }
@@ -116,7 +120,9 @@ impl ContentsWriter<'_> {
         let (offset, items_before) = (self.batch.block.len() as u32, self.batch.items.len());
         for placed in &message.placements {
             if self.advance_progress(placed) && self.admit(placed, record) {
-                (self.batch.items).push((placed.queue, offset, record.len() as u32));
+                self.batch
+                    .items
+                    .push((placed.queue, offset, record.len() as u32));
             }
         }
         if self.batch.items.len() > items_before {
@@ -140,8 +146,10 @@ impl ContentsWriter<'_> {
 
     /// Counts a message as loaded. Returns false if it has been loaded before.
     fn advance_progress(&mut self, placed: &LoadedPlacement) -> bool {
-        let served =
-            (self.queues.get_mut(&placed.queue)).filter(|_| self.loading.contains(&placed.queue));
+        let served = self
+            .queues
+            .get_mut(&placed.queue)
+            .filter(|_| self.loading.contains(&placed.queue));
         let progress = served.and_then(|served| served.queue.load_state_mut()?.progress.as_mut());
         let Some(progress) = progress.filter(|p| placed.position >= p.next_position) else {
             return false;
@@ -172,7 +180,9 @@ impl ContentsWriter<'_> {
             position: admitted.position,
             count: 1,
         };
-        (self.batch.states).extend(admitted.state.map(|state| (span, state)));
+        self.batch
+            .states
+            .extend(admitted.state.map(|state| (span, state)));
         true
     }
 
@@ -185,7 +195,7 @@ impl ContentsWriter<'_> {
         // Each run takes an extent on every replica.
         batch.items.sort_by_key(|(queue, ..)| *queue);
         self.entry.time(batch.arrived_ms);
-        (self.entry).batch(
+        self.entry.batch(
             LOAD_SESSION,
             batch.number,
             batch.items.iter().copied(),

@@ -26,7 +26,10 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
     ) {
         if !self.is_ready_to_load(request, step) {
-            return (step.out.outbox).respond(session, id, QueueResponse::NotLeader);
+            return step
+                .out
+                .outbox
+                .respond(session, id, QueueResponse::NotLeader);
         }
         let response = QueueResponse::Load(Box::new(self.execute_load(request, step)));
         self.defer_until_applied(DeferredAction::Respond(session, id, response), step);

@@ -75,7 +75,11 @@ impl QueueLeader {
                 .outbox
                 .respond(session, request.id, QueueResponse::NotLeader);
         }
-        if (self.queues.get(&id)).is_some_and(|served| served.is_duplicate_get(&request)) {
+        if self
+            .queues
+            .get(&id)
+            .is_some_and(|served| served.is_duplicate_get(&request))
+        {
             return;
         }
         if let QueueRequestKind::EarlyCount {
@@ -392,14 +396,16 @@ impl ServedQueue {
                 .queue
                 .consume(consumer, subscription, options, context)
                 .map(|()| QueueResponse::Done),
-            (_, unacked) => (self.queue.reattach(
-                consumer,
-                subscription,
-                options,
-                unacked.unwrap_or_default(),
-                context,
-            ))
-            .map(|lost| QueueResponse::Attached { lost }),
+            (_, unacked) => self
+                .queue
+                .reattach(
+                    consumer,
+                    subscription,
+                    options,
+                    unacked.unwrap_or_default(),
+                    context,
+                )
+                .map(|lost| QueueResponse::Attached { lost }),
         };
         let (id, response) = (
             request.id,
@@ -467,7 +473,9 @@ impl ServedQueue {
             }
             QueueOperation::Search(request) => {
                 let respond = |step| Disposition::Now(QueueResponse::Searched(Box::new(step)));
-                return (queue.search_step(request, context)).map_or(Disposition::Later, respond);
+                return queue
+                    .search_step(request, context)
+                    .map_or(Disposition::Later, respond);
             }
             QueueOperation::LastValue { routing_key } => {
                 // Position 0 is never used, so browsing before position 1 finds nothing.
@@ -541,7 +549,9 @@ impl ServedQueue {
         last_gets.for_each(drop);
         let session = consumers.start().session;
         self.waiting.discard(session, |request| {
-            (request.kind.consumer())
+            request
+                .kind
+                .consumer()
                 .is_some_and(|number| consumers.contains(&ConsumerId { session, number }))
         });
     }
@@ -550,7 +560,10 @@ impl ServedQueue {
     pub(super) fn has_session(&self, session: SessionId) -> bool {
         self.queue.has_session(session)
             || self.waiting.has_session(session)
-            || (self.stream.as_ref()).is_some_and(|s| s.has_readers(consumers_of(session)))
+            || self
+                .stream
+                .as_ref()
+                .is_some_and(|s| s.has_readers(consumers_of(session)))
             || self.last_gets.range(consumers_of(session)).next().is_some()
     }
 }

@@ -260,7 +260,7 @@ impl Rig {
             .end_iteration(&mut step)
             .map(|after| self.now.monotonic + after);
         let is_ticked = |served: &ServedQueue| !served.is_dirty && served.idle_stats.is_none();
-        if !self.keeps_active && (self.leader.queues.get(&QUEUE)).is_some_and(|s| is_ticked(s)) {
+        if !self.keeps_active && self.leader.queues.get(&QUEUE).is_some_and(|s| is_ticked(s)) {
             self.leader.deactivate(QUEUE, &mut step);
         }
         assert_idle_totals(&mut self.leader, &mut step);

@@ -35,7 +35,8 @@ fn delete_containing(rig: &mut Rig, digits: &str) -> Vec<SearchStep> {
 }
 
 fn listed(rig: &mut Rig) -> Vec<(u64, bool)> {
-    (rig.browse(MessageSet::Ready).iter())
+    rig.browse(MessageSet::Ready)
+        .iter()
         .map(|found| (number_of(&found.record), found.redelivered))
         .collect()
 }

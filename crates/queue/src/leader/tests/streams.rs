@@ -51,7 +51,9 @@ impl StreamStorage for TestEnv {
     }
 
     fn values(&mut self, queue: QueueId, positions: Range<u64>, _: usize) -> Option<StoredValues> {
-        let values = (positions.take(3)).map(|at| self.read(RecordSource::Stored(queue, at)));
+        let values = positions
+            .take(3)
+            .map(|at| self.read(RecordSource::Stored(queue, at)));
         let values: Vec<Bytes> = values.collect::<Option<_>>()?;
         Some(StoredValues {
             bytes: values.concat().into(),
@@ -99,7 +101,8 @@ impl Rig {
     }
 
     fn resolve(&mut self, start: StreamStart) -> u64 {
-        (self.number(StreamRequest::Query(StreamQuery::Resolve(start)))).unwrap()
+        self.number(StreamRequest::Query(StreamQuery::Resolve(start)))
+            .unwrap()
     }
 
     fn stream_stats(&self) -> StreamStats {

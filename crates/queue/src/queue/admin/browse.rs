@@ -165,7 +165,9 @@ impl Queue {
     }
 
     pub(in crate::queue) fn has_parked(&self) -> bool {
-        (self.dead_letters.as_ref()).is_some_and(|dead| !dead.parked.is_empty())
+        self.dead_letters
+            .as_ref()
+            .is_some_and(|dead| !dead.parked.is_empty())
     }
 
     /// Whether the queue has no ready, delayed or parked messages.
@@ -175,7 +177,10 @@ impl Queue {
 
     /// Counts the messages that are delayed, parked or being dead-lettered.
     pub(crate) fn undeliverable_count(&self) -> u64 {
-        let parked = (self.dead_letters.as_ref()).map_or(0, |dead| dead.parked.len());
+        let parked = self
+            .dead_letters
+            .as_ref()
+            .map_or(0, |dead| dead.parked.len());
         self.delayed.len() as u64 + parked as u64 + self.dead_lettering()
     }
 

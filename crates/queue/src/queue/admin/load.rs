@@ -156,7 +156,10 @@ impl Queue {
             self.update_keys(KeyUpdate {
                 now_ms,
                 // The node's budget for keys still applies to a queue that lacks its policy.
-                capacity: (self.settings.deduplication).map_or(u32::MAX, |rule| rule.keys_max),
+                capacity: self
+                    .settings
+                    .deduplication
+                    .map_or(u32::MAX, |rule| rule.keys_max),
                 added: vec![(
                     key,
                     KeyHolder {

@@ -13,14 +13,17 @@ impl Queue {
         let in_flight = self.replicated.as_ref().map_or(0, |log| log.in_flight);
         let ranks = self.ready.ranks.iter();
         let ready = ranks.filter_map(|rank| rank.positions_from(0).next());
-        let unacked =
-            (self.consumers.holders()).filter_map(|holder| holder.unacked.lowest_position());
+        let unacked = self
+            .consumers
+            .holders()
+            .filter_map(|holder| holder.unacked.lowest_position());
         // Messages that have or had a delay are kept by due time, but each also has a state.
         let mut with_state = self.states.iter().next().map(|(position, _)| position);
         if mutant!(DelayedCountAsFinished) {
             with_state = None;
         }
-        let all = (ready.chain(unacked))
+        let all = ready
+            .chain(unacked)
             .chain(with_state)
             .chain((in_flight > 0).then_some(self.next));
         QueueProgress {

@@ -117,7 +117,9 @@ impl Queue {
     /// that started now would miss them.
     fn has_overdue_delays(&self, now_ms: u64) -> bool {
         (self.is_busy() || self.is_behind())
-            && (self.delayed.first())
+            && self
+                .delayed
+                .first()
                 .is_some_and(|(due_ms, _)| now_ms.saturating_sub(*due_ms) > LOOKAHEAD_MS)
     }
 
@@ -125,9 +127,10 @@ impl Queue {
         match set {
             MessageSet::Ready => self.ready.len(),
             MessageSet::Delayed => self.delayed.len() as u64,
-            MessageSet::Parked => {
-                (self.dead_letters.as_ref()).map_or(0, |dead| dead.parked.len() as u64)
-            }
+            MessageSet::Parked => self
+                .dead_letters
+                .as_ref()
+                .map_or(0, |dead| dead.parked.len() as u64),
         }
     }
 
@@ -164,7 +167,8 @@ impl Queue {
             }
             MessageSet::Parked => {
                 let from = after.map_or(0, |cursor| cursor.position.saturating_add(1));
-                (self.dead_letters.iter())
+                self.dead_letters
+                    .iter()
                     .flat_map(|dead| dead.parked.range(from.min(before)..before))
                     .map(|(position, _)| cursor_at(*position))
                     .take(count)
@@ -180,7 +184,10 @@ impl Queue {
         info: &MessageInfo,
         now_ms: u64,
     ) -> BrowsedMessage {
-        let parked = (self.dead_letters.as_ref()).and_then(|dead| dead.parked.get(&info.position));
+        let parked = self
+            .dead_letters
+            .as_ref()
+            .and_then(|dead| dead.parked.get(&info.position));
         let since_ms = match parked {
             Some(parked) => parked.since_ms,
             None if info.arrived_ms > 0 && self.delay_key(info.position).is_some() => {

@@ -41,8 +41,10 @@ impl Consumers {
 
     /// Records a poll if a draining link has credit left.
     pub(in crate::queue) fn record_drains(&mut self, now_ms: u64) {
-        let mut seekers =
-            (self.report_seekers.iter()).filter_map(|index| self.list[*index as usize].as_ref());
+        let mut seekers = self
+            .report_seekers
+            .iter()
+            .filter_map(|index| self.list[*index as usize].as_ref());
         if seekers.any(|consumer| {
             consumer.link_credit() > 0
                 && consumer.link.as_ref().is_some_and(|link| link.grant.drain)
@@ -56,7 +58,9 @@ impl Consumers {
         let next = self.next_in_turn().and_then(|_| self.rotation.front());
         match next {
             Some((priority, _)) => *priority != FEDERATION_PRIORITY,
-            None => (self.polled_ms).is_some_and(|at| at.abs_diff(now_ms) < POLL_DEMAND_MS),
+            None => self
+                .polled_ms
+                .is_some_and(|at| at.abs_diff(now_ms) < POLL_DEMAND_MS),
         }
     }
 }

@@ -31,7 +31,10 @@ impl Consumers {
         let best = self.get(senior);
         // Prefer a consumer with unacked messages: a leader may have delivered to it and failed
         // before logging its election.
-        let incumbent = (self.contenders.iter().map(|index| self.get(*index)))
+        let incumbent = self
+            .contenders
+            .iter()
+            .map(|index| self.get(*index))
             .filter(|c| c.appears_active() || Some(c.id) == self.active)
             .filter(|c| !c.is_suspended())
             .max_by_key(|c| (c.appears_active(), Some(c.id) == self.active, c.id))

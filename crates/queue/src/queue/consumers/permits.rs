@@ -197,7 +197,9 @@ impl Queue {
         if self.is_grouped() {
             return self.find_deliverable(context).is_some();
         }
-        (self.ready.first()).is_some_and(|head| !self.awaited().contains(&head))
+        self.ready
+            .first()
+            .is_some_and(|head| !self.awaited().contains(&head))
     }
 
     /// Whether messages may wait for the consumer whose turn it is.
@@ -267,7 +269,9 @@ impl Consumers {
     /// Offers the consumers of the highest priority their round-robin shares of `ready` messages.
     fn begin_round(&mut self, ready: u64, until_ms: u64, sink: &mut impl EventSink) {
         let highest = self.rotation.front().map(|(priority, _)| *priority);
-        let members: Vec<u32> = (self.rotation.iter())
+        let members: Vec<u32> = self
+            .rotation
+            .iter()
             .take_while(|(priority, _)| Some(*priority) == highest)
             .map(|(_, index)| *index)
             .filter(|index| {

@@ -138,7 +138,9 @@ impl Queue {
         };
         self.consumers.grant_reservation(index, bytes);
         self.dispatch(context);
-        let Some(consumer) = (self.consumers.get_mut(index))
+        let Some(consumer) = self
+            .consumers
+            .get_mut(index)
             .filter(|consumer| consumer.reservation == Reservation::Granted(bytes))
         else {
             return;

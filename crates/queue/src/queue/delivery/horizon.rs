@@ -156,11 +156,14 @@ impl Queue {
         if self.is_restored(info.position) {
             return true;
         }
-        let inherited = (self.replicated.as_ref())
+        let inherited = self
+            .replicated
+            .as_ref()
             .filter(|replicated| info.position < replicated.inherited)
             .map(|replicated| &replicated.horizon.inherited);
-        let scale =
-            (inherited.and_then(DeliveryHorizon::scale)).unwrap_or(self.settings.priority_scale());
+        let scale = inherited
+            .and_then(DeliveryHorizon::scale)
+            .unwrap_or(self.settings.priority_scale());
         self.sequence_of(scale, info).is_none_or(|(sequence, key)| {
             inherited.is_some_and(|horizon| key < horizon.bound(sequence))
         })
@@ -219,8 +222,9 @@ impl Queue {
         };
         horizon.inherited.assume_scale(before);
         horizon.applied.assume_scale(before);
-        for ended in
-            (horizon.progress).extract_if(.., |progress| progress.sequence != Sequence::DELAYED)
+        for ended in horizon
+            .progress
+            .extract_if(.., |progress| progress.sequence != Sequence::DELAYED)
         {
             horizon.rescaled_at = horizon.rescaled_at.max(ended.reached);
         }
@@ -305,7 +309,9 @@ impl Queue {
         }
         if !has_ttls {
             let progress =
-                (replicated.horizon).progress(scale, Sequence::DELAYED, replicated.inherited);
+                replicated
+                    .horizon
+                    .progress(scale, Sequence::DELAYED, replicated.inherited);
             let lead = base + progress.pace(elapsed_ms);
             let sets = self
                 .ready

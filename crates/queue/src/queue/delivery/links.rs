@@ -140,7 +140,9 @@ impl Queue {
         sink: &mut impl EventSink,
     ) -> Option<Bytes> {
         let record = self.records.get(position)?;
-        let annotated = (self.annotations.get(position))
+        let annotated = self
+            .annotations
+            .get(position)
             .and_then(|added| added.apply_or_report(record.bytes(), sink));
         Some(annotated.unwrap_or_else(|| record.block.slice_ref(record.bytes())))
     }

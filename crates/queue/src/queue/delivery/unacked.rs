@@ -54,7 +54,9 @@ impl UnackedSet {
     pub(in crate::queue) fn remove(&mut self, position: u64) -> Option<UnackedMessage> {
         let at = match self.ordered.front() {
             Some((first, _)) if first.position == position => Ok(0),
-            Some(_) | None => (self.ordered).binary_search_by_key(&position, |(h, _)| h.position),
+            Some(_) | None => self
+                .ordered
+                .binary_search_by_key(&position, |(h, _)| h.position),
         };
         let Some((message, is_unacked @ true)) = at.ok().and_then(|at| self.ordered.get_mut(at))
         else {
@@ -68,7 +70,9 @@ impl UnackedSet {
     }
 
     pub(in crate::queue) fn get_mut(&mut self, position: u64) -> Option<&mut UnackedMessage> {
-        let at = (self.ordered).binary_search_by_key(&position, |(message, _)| message.position);
+        let at = self
+            .ordered
+            .binary_search_by_key(&position, |(message, _)| message.position);
         match at.ok().and_then(|at| self.ordered.get_mut(at)) {
             Some((message, true)) => Some(message),
             Some((_, false)) | None => self.out_of_order.get_mut(&position),

@@ -78,7 +78,8 @@ impl Fences {
     }
 
     pub(super) fn allow_scan_of(&self, position: u64) -> bool {
-        (self.iter()).all(|fence| fence.scan_end.is_none_or(|end| position < end))
+        self.iter()
+            .all(|fence| fence.scan_end.is_none_or(|end| position < end))
     }
 
     fn iter(&self) -> impl Iterator<Item = &Fence> {

@@ -27,7 +27,10 @@ impl Queue {
         if is_needed && has_caught_up && !groups.grace_ms.contains(&now_ms) {
             groups.grace_ms = now_ms..now_ms + GRACE_MAX_MS;
         }
-        (groups.grace_ms.contains(&now_ms)).then_some(groups.grace_ms.end)
+        groups
+            .grace_ms
+            .contains(&now_ms)
+            .then_some(groups.grace_ms.end)
     }
 
     /// Ends the grace period once the drops are applied and the consumers have had their turn.

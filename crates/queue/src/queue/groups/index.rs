@@ -256,11 +256,11 @@ impl Group {
         }
         let mut first = self.queued.first_key_value();
         if mutant!(RetryOvertaken) {
-            first = (self
+            first = self
                 .queued
                 .iter()
-                .find(|(_, state)| **state == MemberState::Ready))
-            .or(first);
+                .find(|(_, state)| **state == MemberState::Ready)
+                .or(first);
         }
         match first {
             None => GroupStatus::Empty,
@@ -290,7 +290,9 @@ impl Group {
     /// Returns the ready messages that are not yet deliverable, up to the first delayed one.
     fn undeliverable(&self) -> impl Iterator<Item = u64> {
         let is_unblocked = matches!(self.status(), GroupStatus::Deliverable(_));
-        (self.queued.iter().skip(is_unblocked.into()))
+        self.queued
+            .iter()
+            .skip(is_unblocked.into())
             .map_while(|(position, state)| (*state == MemberState::Ready).then_some(*position))
     }
 }

@@ -121,7 +121,10 @@ impl GroupState {
 impl Queue {
     /// Discards the group state, so that it is derived again. No message may be detached.
     pub(super) fn rebuild_groups(&mut self) {
-        let kept = (self.groups.take()).map(|groups| (groups.deliveries, groups.backoff));
+        let kept = self
+            .groups
+            .take()
+            .map(|groups| (groups.deliveries, groups.backoff));
         let (deliveries, backoff) = kept.unwrap_or_default();
         if self.settings.group_by.is_none() {
             return;
@@ -181,7 +184,9 @@ impl Queue {
     /// Records that all changes so far are in the leader's entries up to number `entry`. Returns true
     /// to request a call of [`Self::release_groups`] once that entry is applied.
     pub(crate) fn seal_groups(&mut self, entry: u64) -> bool {
-        (self.groups.as_mut()).is_some_and(|groups| groups.fences.seal(entry))
+        self.groups
+            .as_mut()
+            .is_some_and(|groups| groups.fences.seal(entry))
     }
 
     /// Unblocks the groups that waited for the entries up to number `applied`.

@@ -29,7 +29,9 @@ impl Queue {
 
     /// Returns whether every queued message is known to wait for its group.
     pub(in crate::queue) fn needs_other_groups(&self) -> bool {
-        (self.groups.as_ref()).is_some_and(|groups| groups.index.first_deliverable().is_none())
+        self.groups
+            .as_ref()
+            .is_some_and(|groups| groups.index.first_deliverable().is_none())
             && self.next_to_scan() == Err(Obstacle::Blocked)
     }
 
@@ -83,8 +85,10 @@ impl Queue {
         for holder in self.consumers.holders() {
             for message in holder.unacked.iter() {
                 let age_ms = now_ms.saturating_sub(message.since_ms);
-                let row =
-                    (state.index.key_of(message.position)).and_then(|key| listed.get_mut(&key));
+                let row = state
+                    .index
+                    .key_of(message.position)
+                    .and_then(|key| listed.get_mut(&key));
                 if let Some(row) = row.filter(|row| age_ms >= row.age_ms) {
                     (row.consumer, row.age_ms) = (Some(holder.id), age_ms);
                 }

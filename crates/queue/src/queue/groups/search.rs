@@ -78,7 +78,9 @@ impl Queue {
 
     /// Whether the queue has no groups, or a search has found this ready message to be deliverable.
     pub(in crate::queue) fn group_allows_delivery(&self, position: u64) -> bool {
-        (self.groups.as_ref()).is_none_or(|groups| groups.index.is_deliverable(position))
+        self.groups
+            .as_ref()
+            .is_none_or(|groups| groups.index.is_deliverable(position))
     }
 
     /// Whether a get must wait, because a message may soon be deliverable.
@@ -107,7 +109,9 @@ impl Queue {
 
     /// Whether the last search stopped at a record that waits for its repair.
     pub(in crate::queue) fn search_awaits_repair(&self) -> bool {
-        (self.groups.as_ref()).is_some_and(|groups| groups.obstacle == Some(Obstacle::Unreadable))
+        self.groups
+            .as_ref()
+            .is_some_and(|groups| groups.obstacle == Some(Obstacle::Unreadable))
     }
 
     /// Handles a message that has just been added to the ready or delayed ones. If the scan has caught
@@ -129,7 +133,11 @@ impl Queue {
         }
         let is_cached = self.records.contains(position);
         let state = self.member_state(position);
-        let key = (self.settings.group_by.as_ref()).and_then(|by| group_key(record.bytes(), by));
+        let key = self
+            .settings
+            .group_by
+            .as_ref()
+            .and_then(|by| group_key(record.bytes(), by));
         let groups = self.group_state();
         groups.index.insert(position, key.as_deref(), state);
         groups.cursor = position + 1;
@@ -323,7 +331,8 @@ impl Queue {
     pub(super) fn first_queued_from(&self, from: u64) -> Option<u64> {
         let undelayed = self.first_undelayed_from(from);
         // The other messages are sorted by their due times, but each has a delivery state.
-        (self.states.positions_from(from))
+        self.states
+            .positions_from(from)
             .take_while(|position| undelayed.is_none_or(|first| *position < first))
             .find(|position| self.member_state(*position) != MemberState::Unacked)
             .or(undelayed)
@@ -375,7 +384,8 @@ impl Queue {
         context: &mut impl QueueEnv,
         next: impl FnOnce(&mut Self, usize) -> Vec<u64>,
     ) -> Result<MessageInfo, LookupMiss> {
-        (self.lookup(position, context)).inspect_err(|_| self.hint_next(position, next))
+        self.lookup(position, context)
+            .inspect_err(|_| self.hint_next(position, next))
     }
 
     fn group_state(&mut self) -> &mut GroupState {

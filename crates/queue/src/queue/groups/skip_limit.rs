@@ -60,7 +60,10 @@ impl Queue {
     /// Whether the scan must stop. The limit also applies to blocked groups: a consumer without a
     /// prefetch could otherwise keep the keys of a whole backlog in memory.
     pub(super) fn is_at_skip_limit(&self) -> bool {
-        let blocked = (self.groups.as_ref()).map_or(0, |groups| groups.index.totals().blocked);
+        let blocked = self
+            .groups
+            .as_ref()
+            .map_or(0, |groups| groups.index.totals().blocked);
         self.skipped().max(blocked) >= self.skip_limit()
     }
 
@@ -71,7 +74,9 @@ impl Queue {
     }
 
     fn skipped(&self) -> u64 {
-        (self.groups.as_ref()).map_or(0, |groups| groups.index.totals().queued)
+        self.groups
+            .as_ref()
+            .map_or(0, |groups| groups.index.totals().queued)
     }
 
     fn skip_limit(&self) -> u64 {

@@ -70,7 +70,9 @@ impl ReadState {
     }
 
     fn has_window_at(&self, position: u64) -> bool {
-        (self.windows.iter()).any(|positions| positions.first() == Some(&position))
+        self.windows
+            .iter()
+            .any(|positions| positions.first() == Some(&position))
     }
 }
 
@@ -210,7 +212,11 @@ impl Queue {
             return;
         };
         // The first read shows how large the records are.
-        let fitting = (self.cache_limit.bytes().checked_div(reading.record_bytes)).unwrap_or(0);
+        let fitting = self
+            .cache_limit
+            .bytes()
+            .checked_div(reading.record_bytes)
+            .unwrap_or(0);
         let count = fitting.min(WINDOW_GROWTH * self.records.window_uses().max(1));
         let mut positions = next(self, count as usize);
         positions.retain(|at| *at != awaited && !self.records.contains(*at));
@@ -257,17 +263,23 @@ impl Queue {
         if self.is_grouped() {
             return self.search_awaits_repair();
         }
-        (self.ready.first()).is_some_and(|head| self.is_unreadable(head))
+        self.ready
+            .first()
+            .is_some_and(|head| self.is_unreadable(head))
     }
 
     /// Whether a message could not be read, and waits for a repair.
     pub(in crate::queue) fn is_unreadable(&self, position: u64) -> bool {
-        (self.read_state()).is_some_and(|reading| reading.unreadable.contains(&position))
+        self.read_state()
+            .is_some_and(|reading| reading.unreadable.contains(&position))
     }
 
     /// Makes the next lookups read the unreadable messages again. Returns whether there are any.
     pub(crate) fn forget_unreadable(&mut self) -> bool {
-        let reading = (self.replicated.as_mut()).and_then(|state| state.reading.as_mut());
+        let reading = self
+            .replicated
+            .as_mut()
+            .and_then(|state| state.reading.as_mut());
         reading.is_some_and(|reading| !std::mem::take(&mut reading.unreadable).is_empty())
     }
 
@@ -284,7 +296,10 @@ impl Queue {
     /// Returns the records that the next read should fetch for this queue, apart from its windows.
     pub(crate) fn wants(&self) -> impl Iterator<Item = WantedRecords> {
         self.read_state().into_iter().flat_map(|reading| {
-            let awaited = (reading.awaited.iter()).filter(|at| !reading.has_window_at(**at));
+            let awaited = reading
+                .awaited
+                .iter()
+                .filter(|at| !reading.has_window_at(**at));
             awaited.filter_map(|&at| match self.is_scattered() {
                 true => Some(WantedRecords::single(at)),
                 false => self.want_at(at),

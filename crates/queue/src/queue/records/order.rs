@@ -29,7 +29,9 @@ impl OrderProperties {
         Self {
             priority: metadata.priority,
             due_ms: (metadata.delay_ms > 0).then(ready_ms),
-            deadline_ms: (metadata.ttl_ms).map(|ttl_ms| ready_ms().saturating_add(ttl_ms)),
+            deadline_ms: metadata
+                .ttl_ms
+                .map(|ttl_ms| ready_ms().saturating_add(ttl_ms)),
         }
     }
 

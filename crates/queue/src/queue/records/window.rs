@@ -127,7 +127,11 @@ impl RecordWindow {
     fn seek(&mut self, position: u64) -> usize {
         let is_first = |at: usize| {
             self.positions.get(at).is_none_or(|own| *own >= position)
-                && (at == 0 || (self.positions.get(at - 1)).is_some_and(|own| *own < position))
+                && (at == 0
+                    || self
+                        .positions
+                        .get(at - 1)
+                        .is_some_and(|own| *own < position))
         };
         let near = [self.hint, self.hint + 1]
             .into_iter()

@@ -238,7 +238,9 @@ impl Extent {
 
     /// Returns the wrapping sum of the positions of messages whose offsets add up to `offsets`.
     fn sum_of(&self, messages: u32, offsets: u64) -> u64 {
-        (self.first.wrapping_mul(messages.into())).wrapping_add(offsets)
+        self.first
+            .wrapping_mul(messages.into())
+            .wrapping_add(offsets)
     }
 
     /// Removes the messages at offsets `from..until`. Returns how many were live, and the wrapping

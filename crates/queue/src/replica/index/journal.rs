@@ -114,7 +114,9 @@ impl QueueIndex {
     pub fn take_journal_update(&mut self, level: FeatureLevel) -> JournalUpdate {
         let before = self.journal.take();
         let had_journal = before.is_some();
-        let stored = (self.extents_from(0)).take_while(|e| e.location == ExtentLocation::Stored);
+        let stored = self
+            .extents_from(0)
+            .take_while(|e| e.location == ExtentLocation::Stored);
         let (end, extent_bytes) = stored.fold((0, 0), |(_, bytes), extent| {
             (extent.end(), bytes + extent.encoded_bytes())
         });

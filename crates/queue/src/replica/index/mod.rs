@@ -331,7 +331,8 @@ impl QueueIndex {
             self.empty_extents = 0;
         }
         if self.extents.capacity() > CAPACITY_KEPT.max(4 * self.extents.len()) {
-            (self.extents).shrink_to(CAPACITY_KEPT.max(2 * self.extents.len()));
+            self.extents
+                .shrink_to(CAPACITY_KEPT.max(2 * self.extents.len()));
         }
     }
 

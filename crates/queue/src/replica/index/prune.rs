@@ -21,8 +21,12 @@ impl QueueIndex {
         let runs = extents
             .take_while(|extent| extent.first < positions.end)
             .flat_map(live_runs);
-        runs.map(|run| (run.end.min(positions.end)).saturating_sub(run.start.max(positions.start)))
-            .sum()
+        runs.map(|run| {
+            run.end
+                .min(positions.end)
+                .saturating_sub(run.start.max(positions.start))
+        })
+        .sum()
     }
 
     /// Estimates the encoded size of the keys, delivery states and annotations, which dominate a

@@ -49,7 +49,11 @@ impl QueueIndex {
 
     /// Makes a stream that has never had a message start at offset 1.
     pub(crate) fn skip_unused_first_offset(&mut self) {
-        if let Some(stream) = (self.stream.as_mut()).filter(|stream| stream.next_offset() == 0) {
+        if let Some(stream) = self
+            .stream
+            .as_mut()
+            .filter(|stream| stream.next_offset() == 0)
+        {
             stream.start_at(1);
             self.dirty = true;
         }

@@ -63,14 +63,16 @@ pub(super) fn check(table: &Table, undo: &Undo) -> Result<(), Refusal> {
         queues_by_vhost: BTreeMap::new(),
         queue_ids: 0,
     };
-    let objects = (undo.records.iter()).filter(|record| !is_hidden(&record.key));
+    let objects = undo.records.iter().filter(|record| !is_hidden(&record.key));
     // Clients may declare more objects after the undo was planned. If nothing else is left, the
     // proposer must find out whether another undo came first.
     let accepts_equal = table.level() >= FeatureLevel::TOLERANT_UNDO
         && !objects.clone().all(|record| is_redeclared(table, record));
     let objects = objects.filter(|record| !(accepts_equal && is_redeclared(table, record)));
     let mut conflicts = objects.filter_map(|record| Some((record, check.record(record).err()?)));
-    let mut reasons: Vec<_> = (conflicts.by_ref().take(NAMED_MAX))
+    let mut reasons: Vec<_> = conflicts
+        .by_ref()
+        .take(NAMED_MAX)
         .map(|(record, conflict)| {
             let values = [record.expected.as_deref(), record.restored.as_deref()];
             format!("{} {conflict}", label(&record.key, values))
@@ -170,16 +172,16 @@ impl UndoCheck<'_> {
                     table.find_queue(table.find_vhost(&queue.vhost)?, queue.name.as_bytes())?;
                 Some(record::queue_value(&table.queues[slot].as_record()))
             }
-            Definition::Binding(binding) => {
-                (table.find_binding(binding).ok()?).map(|_| record::empty_value())
-            }
-            Definition::Policy(policy) => {
-                (table.policy(&policy.vhost, policy.operator, &policy.name))
-                    .map(record::policy_value)
-            }
-            Definition::Permission(granted) => {
-                (table.permission(&granted.user, &granted.vhost)).map(record::permission_value)
-            }
+            Definition::Binding(binding) => table
+                .find_binding(binding)
+                .ok()?
+                .map(|_| record::empty_value()),
+            Definition::Policy(policy) => table
+                .policy(&policy.vhost, policy.operator, &policy.name)
+                .map(record::policy_value),
+            Definition::Permission(granted) => table
+                .permission(&granted.user, &granted.vhost)
+                .map(record::permission_value),
             Definition::TopicPermission(granted) => table
                 .topic_permission(&granted.user, &granted.vhost, &granted.exchange)
                 .map(record::topic_permission_value),
@@ -254,7 +256,9 @@ impl UndoCheck<'_> {
         };
         match &binding.destination {
             Destination::Queue(name) => {
-                let queue_type = (table.queue(vhost, name).map(|queue| queue.kind))
+                let queue_type = table
+                    .queue(vhost, name)
+                    .map(|queue| queue.kind)
                     .or_else(|| restored(record::queue_key(vhost, name)))
                     .ok_or_else(|| text::no_queue(vhost, name))?;
                 if (source_type, queue_type) == (DELAYED, STREAM) {
@@ -280,8 +284,11 @@ impl UndoCheck<'_> {
             .policy(&policy.vhost, false, &policy.name)
             .is_some();
         let hash = blake3::hash(&record::policy_value(policy));
-        let has_author =
-            (self.table.authors.get(&key)).is_some_and(|author| hash == author.value_hash);
+        let has_author = self
+            .table
+            .authors
+            .get(&key)
+            .is_some_and(|author| hash == author.value_hash);
         if federates && is_update && !has_author && !self.reverts(&record::author_key(&key)) {
             return Err(Conflict::UnknownAuthor);
         }
@@ -304,7 +311,8 @@ impl UndoCheck<'_> {
     }
 
     fn reverts(&self, key: &[u8]) -> bool {
-        (self.undo.records)
+        self.undo
+            .records
             .binary_search_by(|record| record.key.as_slice().cmp(key))
             .is_ok()
     }

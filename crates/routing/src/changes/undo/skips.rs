@@ -78,7 +78,9 @@ fn ends(key: &[u8]) -> Vec<Vec<u8>> {
         queue,
     } = KeyNames::of(key);
     let vhost = vhost.unwrap_or_default();
-    (exchanges.iter().flatten())
+    exchanges
+        .iter()
+        .flatten()
         .map(|name| record::exchange_key(&vhost, name))
         .chain(queue.map(|name| record::queue_key(&vhost, &name)))
         .collect()

@@ -54,7 +54,8 @@ fn of_value(value: &Value<'_>) -> u64 {
         Value::Timestamp(seconds) => combine(5, seconds),
         Value::Decimal { scale, value } => combine(6, hash::pair(scale.into(), value)),
         Value::Array(array) => array.iter().map(|item| of_value(&item)).fold(7, combine),
-        Value::Table(table) => (table.iter())
+        Value::Table(table) => table
+            .iter()
             .map(|(key, item)| of_entry(hash::bytes(key.as_bytes()), &item))
             .fold(8, combine),
     }

@@ -194,7 +194,8 @@ impl Headers {
     fn candidates(&self, message: &ParsedProperties<'_>) -> SmallVec<[u32; 16]> {
         let mut numbers = SmallVec::new();
         let present = fingerprint::of_message(message);
-        (self.index).find_subsets(present, |number| numbers.push(number));
+        self.index
+            .find_subsets(present, |number| numbers.push(number));
         // An `any` binding is found once for each condition that holds.
         numbers.sort_unstable();
         numbers.dedup();
@@ -217,7 +218,8 @@ impl ExchangeType for Headers {
         let is_condition = |key: &[u8]| key != b"x-match" && (with_x || !key.starts_with(b"x-"));
         let conditions = || {
             let arguments = binding.arguments.iter();
-            (arguments.map(|(key, value)| (key.as_bytes(), value)))
+            arguments
+                .map(|(key, value)| (key.as_bytes(), value))
                 .filter(|(key, _)| is_condition(key))
         };
         let rule = HeadersRule {
@@ -312,7 +314,9 @@ mod tests {
             let arguments = cell(number / 30, number % 30);
             let conditions = Table::parse(&arguments).unwrap().iter();
             let conditions = conditions.map(|(key, value)| (key.as_bytes(), value));
-            (exchange.index).insert(&fingerprint::of_conditions(conditions), number);
+            exchange
+                .index
+                .insert(&fingerprint::of_conditions(conditions), number);
         }
         let (headers, mut encoded) = (cell(2, 1), Vec::new());
         let properties = Properties {

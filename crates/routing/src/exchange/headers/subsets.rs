@@ -68,7 +68,8 @@ impl SubsetIndex {
         let mut pending: SmallVec<[(Node, &[u64]); 8]> = smallvec![(ROOT, set)];
         while let Some((node, mut rest)) = pending.pop() {
             let ends = self.ends.range((node, 0)..);
-            (ends.take_while(|(end, _)| *end == node)).for_each(|(_, owner)| found(*owner));
+            ends.take_while(|(end, _)| *end == node)
+                .for_each(|(_, owner)| found(*owner));
             // Each side skips ahead to the other's next element.
             while let Some(first) = rest.first()
                 && let Some(((parent, element), edge)) = self.edges.range((node, *first)..).next()

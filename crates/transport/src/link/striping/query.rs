@@ -54,7 +54,9 @@ pub(super) enum QueryState {
 impl Query {
     /// Sends a query. Returns `None` if the link is down.
     pub(super) fn send(link: &Arc<Link>, token: LinkToken, class: TrafficClass) -> Option<Self> {
-        let (id, reply) = (link.request(TrafficClass::Control, encode(token, class))).ok()?;
+        let (id, reply) = link
+            .request(TrafficClass::Control, encode(token, class))
+            .ok()?;
         Some(Self {
             link: link.clone(),
             id,

@@ -167,7 +167,8 @@ mod tests {
         fn receive(&self, number: u8, arrival: Arrival) {
             let frame = Frame::from_head(vec![number]);
             let handle = |frame| self.record(&frame);
-            (self.receiver).receive(number.into(), frame, arrival, 1_000, handle);
+            self.receiver
+                .receive(number.into(), frame, arrival, 1_000, handle);
         }
 
         fn record(&self, frame: &Frame) {
@@ -225,7 +226,9 @@ mod tests {
             fixture.record(&frame);
             assert!(!is_closed());
         };
-        (fixture.receiver).receive(1, Frame::from_head(vec![1]), ThreadLink, 1_000, handle);
+        fixture
+            .receiver
+            .receive(1, Frame::from_head(vec![1]), ThreadLink, 1_000, handle);
         assert!(is_closed());
         assert_eq!(*fixture.handled.borrow(), [1]);
     }

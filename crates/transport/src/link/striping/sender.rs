@@ -205,9 +205,15 @@ impl State {
     fn retain(&mut self, number: u64, frame: &Frame, now: Instant) -> Option<Arc<Link>> {
         let carrier = &mut self.carriers[self.current?];
         let retained_bytes = self.retained_bytes + weight(frame.wire_len());
-        let link = (carrier.link.clone()).filter(|_| retained_bytes <= RETAINED_BYTES_MAX)?;
+        let link = carrier
+            .link
+            .clone()
+            .filter(|_| retained_bytes <= RETAINED_BYTES_MAX)?;
         debug_assert!(
-            (carrier.retained.back()).is_none_or(|last| last.number < number),
+            carrier
+                .retained
+                .back()
+                .is_none_or(|last| last.number < number),
             "retained messages must be in order"
         );
         carrier.retained.push_back(Retained {

@@ -61,7 +61,9 @@ fn standard_output() -> Result<ArchiveWriter, Failure> {
             "an archive is binary; redirect standard output to a file or a pipe".to_owned(),
         ));
     }
-    let output = (io::stdout().as_fd().try_clone_to_owned())
+    let output = io::stdout()
+        .as_fd()
+        .try_clone_to_owned()
         .map_err(|error| Failure::Output(error.to_string()))?;
     Ok(ArchiveWriter::new(output.into()))
 }

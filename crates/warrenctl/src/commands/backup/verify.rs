@@ -32,11 +32,11 @@ pub(super) fn open_verified(
 /// Reports the confirmed messages that a backup is known to lack.
 pub(super) fn warn_of_losses(manifest: &Manifest, queues: &[StoredQueue]) {
     if manifest.restoring_queues > 0 {
-        let example = (queues
+        let example = queues
             .iter()
             .map(|queue| &queue.info)
-            .find(|info| info.is_restoring))
-        .map(|info| format!(", such as '{}' in vhost '{}'", info.name, info.vhost));
+            .find(|info| info.is_restoring)
+            .map(|info| format!(", such as '{}' in vhost '{}'", info.name, info.vhost));
         output::write_status(&format!(
             "warning: the backup may hold only part of {} that a restore was loading{}; keep that restore's backup",
             count(manifest.restoring_queues as usize, "queue"),

@@ -155,7 +155,8 @@ fn member_health(
         node.alarms = Some(health.alarms.clone());
         node.quorum_critical = Some(health.quorum_critical);
         node.record_links(cluster, |other| health.linked.contains(&other.name));
-    } else if let Err(failure) = (client.for_member(cluster, member))
+    } else if let Err(failure) = client
+        .for_member(cluster, member)
         .and_then(|client| node.query(&client.with_remaining_timeout(spent)))
     {
         node.problem = Some(failure.to_string());
@@ -181,7 +182,10 @@ impl NodeHealth {
 
     /// Records which of the other running members the node has peer links to.
     fn record_links(&mut self, cluster: &Cluster, is_linked: impl Fn(&ClusterMember) -> bool) {
-        let others = (cluster.members.iter()).filter(|other| other.name != self.name && other.up);
+        let others = cluster
+            .members
+            .iter()
+            .filter(|other| other.name != self.name && other.up);
         let (linked, missing): (Vec<_>, Vec<_>) = others.partition(|other| is_linked(other));
         self.links = Some(format!("{}/{}", linked.len(), linked.len() + missing.len()));
         self.links_missing = Some(missing.iter().map(|other| other.name.clone()).collect());
@@ -203,7 +207,9 @@ impl DegradedShards {
     /// Finds the degraded shards in a response from `/api/ring`.
     fn from_ring(ring: &Ring) -> Self {
         let is_up = |name: &Option<String>| {
-            (ring.members.iter()).any(|member| Some(&member.name) == name.as_ref() && member.up)
+            ring.members
+                .iter()
+                .any(|member| Some(&member.name) == name.as_ref() && member.up)
         };
         let mut degraded = Self::default();
         for placement in &ring.placements {

@@ -315,7 +315,11 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
     if up < wanted {
         return Ok(Some(format!("{up} of {wanted} nodes are up")));
     }
-    if let Some(member) = (cluster.members.iter()).find(|m| m.serves_clients == Some(false)) {
+    if let Some(member) = cluster
+        .members
+        .iter()
+        .find(|m| m.serves_clients == Some(false))
+    {
         let name = output::cell_of(&member.name);
         return Ok(Some(format!(
             "{name} is up, but does not serve clients yet"
@@ -332,13 +336,18 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
             "{led} of {all} shards have a leader; shard {leaderless} has none"
         )));
     }
-    let arriving =
-        (ring.moves.iter()).filter(|row| row.what == MoveKind::Replica && row.to.is_some());
+    let arriving = ring
+        .moves
+        .iter()
+        .filter(|row| row.what == MoveKind::Replica && row.to.is_some());
     if let arriving @ 1.. = arriving.count() {
         let replicas = output::count_as(arriving, "replica is", "replicas are");
         return Ok(Some(format!("{replicas} still catching up")));
     }
-    let degraded = (ring.placements.iter()).find(|shard| shard.state == Some(ShardState::Degraded));
+    let degraded = ring
+        .placements
+        .iter()
+        .find(|shard| shard.state == Some(ShardState::Degraded));
     Ok(degraded.map(|shard| format!("shard {} lacks a working replica", shard.shard)))
 }
 
@@ -408,7 +417,11 @@ pub fn client_for_node(context: &Context, name: &str) -> Result<Client, Failure>
     let cluster = fetch_cluster(context)?;
     let bare = name.strip_prefix("rabbit@").unwrap_or(name);
     let names = || cluster.members.iter().map(|member| member.name.as_str());
-    match (cluster.members.iter()).find(|member| member.name == name || member.name == bare) {
+    match cluster
+        .members
+        .iter()
+        .find(|member| member.name == name || member.name == bare)
+    {
         Some(member) => context.client.for_member(&cluster, member),
         None => Err(Failure::Data(format!(
             "no node '{name}' in the cluster; its members are {}",

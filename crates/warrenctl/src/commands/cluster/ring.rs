@@ -180,7 +180,10 @@ struct PlannedMove<'a> {
 
 /// Returns the pending moves, followed by those that a rebalance would make.
 fn planned_moves(ring: &Ring) -> Vec<PlannedMove<'_>> {
-    let pending = (ring.moves.iter()).map(|step| (step, "when the node has caught up"));
+    let pending = ring
+        .moves
+        .iter()
+        .map(|step| (step, "when the node has caught up"));
     let all = pending.chain(ring.given.iter().map(|step| (step, "with a rebalance")));
     let planned = all.map(|(step, when)| match step.what {
         MoveKind::Replica => PlannedMove { step, when: "now" },
@@ -279,7 +282,9 @@ fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
 }
 
 fn show(context: &Context) -> Result<(), Failure> {
-    let ring = (context.client).get_typed::<Ring>("/api/ring", &[("queues", "true")])?;
+    let ring = context
+        .client
+        .get_typed::<Ring>("/api/ring", &[("queues", "true")])?;
     let mut members = output::to_rows(&ring.members);
     output::sort(&mut members, "name");
     let shards = ring.placements.iter().map(|shard| shard_row(&ring, shard));

@@ -57,9 +57,13 @@ pub fn run(context: &Context) -> Result<(), Failure> {
 
 /// Returns a line if the members' feature levels differ, or else their versions.
 fn upgrade_line(cluster: &Cluster) -> Option<String> {
-    let levels =
-        (cluster.members.iter()).filter_map(|member| Some((member.level?, member.name.as_str())));
-    let versions = (cluster.members.iter())
+    let levels = cluster
+        .members
+        .iter()
+        .filter_map(|member| Some((member.level?, member.name.as_str())));
+    let versions = cluster
+        .members
+        .iter()
         .filter_map(|member| Some((member.version.as_deref()?, member.name.as_str())));
     format_differences("level", levels).or_else(|| format_differences("version", versions))
 }

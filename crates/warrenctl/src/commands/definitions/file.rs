@@ -60,8 +60,9 @@ impl DefinitionsFile {
         }
         let syntax = Syntax::detect(Path::new(&name), &text);
         let text = syntax.without_empty_documents(text);
-        let json =
-            (syntax.parse(&text)).map_err(|error| Failure::Data(format!("{name} {error}")))?;
+        let json = syntax
+            .parse(&text)
+            .map_err(|error| Failure::Data(format!("{name} {error}")))?;
         if !json.is_object() {
             return Err(Failure::Data(format!(
                 "{name}, line 1: expected a JSON or YAML object with lists such as queues and bindings"
@@ -78,7 +79,8 @@ impl DefinitionsFile {
 
     fn require_complete(self) -> Result<Self, Failure> {
         let name = &self.name;
-        (self.syntax.check_unique_keys(&self.text))
+        self.syntax
+            .check_unique_keys(&self.text)
             .map_err(|error| Failure::Data(format!("{name}: {error}")))?;
         let last = self.json.as_object().and_then(|all| all.iter().next_back());
         let reason = match last {
@@ -123,8 +125,9 @@ impl DefinitionsFile {
         let mut lines = HashMap::new();
         let located = label.replace_all(message, |found: &Captures<'_>| {
             let list = &found[1];
-            let lines =
-                (lines.entry(list.to_owned())).or_insert_with(|| match self.json.get(list) {
+            let lines = lines
+                .entry(list.to_owned())
+                .or_insert_with(|| match self.json.get(list) {
                     Some(_) => self
                         .syntax
                         .entry_lines(&self.text, list)

@@ -333,7 +333,7 @@ pub(super) fn import_summary(report: &ImportReport) -> String {
 /// Summarizes the changes to existing objects, if any. Users are listed by name, because a wrong
 /// change locks them out.
 pub(super) fn change_summary(report: &ImportReport) -> Option<String> {
-    let named = (report.changed_users.iter()).map(|user| {
+    let named = report.changed_users.iter().map(|user| {
         format!(
             "{}: {}",
             output::cell_of(&user.name),

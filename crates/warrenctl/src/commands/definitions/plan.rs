@@ -132,12 +132,16 @@ pub fn apply(context: &Context, options: &ApplyOptions) -> Result<(), Failure> {
 impl<'a> Deployment<'a> {
     fn read(context: &'a Context, scope: &'a Scope) -> Result<Self, Failure> {
         let file = DefinitionsFile::read(Some(&scope.file))?;
-        let vhost = (scope.vhost.clone().or_else(|| only_vhost(&file))).ok_or_else(|| {
-            Failure::Usage(format!(
-                "{} does not name exactly one virtual host; select the target with --vhost",
-                file.name
-            ))
-        })?;
+        let vhost = scope
+            .vhost
+            .clone()
+            .or_else(|| only_vhost(&file))
+            .ok_or_else(|| {
+                Failure::Usage(format!(
+                    "{} does not name exactly one virtual host; select the target with --vhost",
+                    file.name
+                ))
+            })?;
         Ok(Self {
             context,
             scope,

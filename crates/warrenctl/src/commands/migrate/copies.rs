@@ -73,7 +73,9 @@ impl Copies {
 
     /// Returns the queues that the migration has created, and that still exist.
     pub(super) fn created(&self) -> impl Iterator<Item = (&QueueName, &Value)> {
-        (self.queues.iter()).filter(|(name, _)| self.records.get(*name) == Some(&true))
+        self.queues
+            .iter()
+            .filter(|(name, _)| self.records.get(*name) == Some(&true))
     }
 
     /// Returns the definitions of all records, including new ones for the source's `queues`.
@@ -94,7 +96,8 @@ impl Copies {
                 && row["messages"] != 0
                 && row["consumers"].as_u64().unwrap_or(0) == 0
         };
-        (self.records.keys())
+        self.records
+            .keys()
             .filter(|name| self.get(name).is_some_and(is_at_risk))
             .collect()
     }

@@ -93,7 +93,10 @@ impl<'a> DefinitionsCopy<'a> {
         notes.extend(self.kept_user.iter().map(|user| {
             format!("user '{user}' keeps its Warren password, tags and permissions, because this command logs in with it")
         }));
-        let linked = (self.topology.queues.iter())
+        let linked = self
+            .topology
+            .queues
+            .iter()
             .filter(|queue| QueueKind::of(queue) == QueueKind::Linkable);
         let messages = linked
             .clone()

@@ -84,7 +84,10 @@ impl LinkStatuses {
         ignored_shovels: &BTreeSet<QueueName>,
     ) -> BTreeSet<QueueName> {
         let is_stalled = |(_, status): &(&QueueName, &LinkStatus)| status.holds_stalled_messages();
-        let shovels = (self.shovels.iter()).filter(|(key, _)| !ignored_shovels.contains(*key));
+        let shovels = self
+            .shovels
+            .iter()
+            .filter(|(key, _)| !ignored_shovels.contains(*key));
         let shovels = shovels.filter(is_stalled).map(|((vhost, name), _)| {
             let queue = name.split_once(':').map_or("", |(_, queue)| queue);
             (vhost.clone(), queue.to_owned())

@@ -118,7 +118,8 @@ impl Links {
         let (policies, mut parameters) =
             self.define(wanted, |queue| routes.of_queue(&queue.vhost, &queue.name));
         let kept = policies.iter().chain(&parameters).map(path_of).collect();
-        let unchanged = (parameters.iter())
+        let unchanged = parameters
+            .iter()
             .filter(|row| self.shovels.get(&name_of(row)) == Some(&row["value"]));
         self.check_none_is_stalled(client, &unchanged.map(name_of).collect())?;
         parameters.extend(records);
@@ -143,7 +144,8 @@ impl Links {
         unchanged_shovels: &BTreeSet<QueueName>,
     ) -> Result<(), Failure> {
         let stalled = LinkStatuses::read(client)?.stalled_queues(unchanged_shovels);
-        let stalled: Vec<_> = (stalled.iter())
+        let stalled: Vec<_> = stalled
+            .iter()
             .filter(|(vhost, _)| self.exist_in(vhost))
             .collect();
         match name_queues(&stalled) {

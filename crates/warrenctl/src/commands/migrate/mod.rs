@@ -255,7 +255,8 @@ fn drain(context: &Context, options: &Drain) -> Result<(), Failure> {
         // A consumer that has moved would read the copied messages again.
         let is_unnamed_stream =
             queue.kind == QueueKind::Stream && queue.link.is_none() && !is_named;
-        let reason = (is_unnamed_stream.then_some("a stream must be named with --queue"))
+        let reason = is_unnamed_stream
+            .then_some("a stream must be named with --queue")
             .or_else(|| queue.reason_not_to_drain());
         let is_selected = options.queues.is_empty() || is_named;
         let link = match is_selected && reason.is_none() {
@@ -285,7 +286,9 @@ fn link(
     wanted: &[(&QueueProgress, LinkKind)],
     routes: &Routes,
 ) -> Result<(), Failure> {
-    let names = (progress.linkable()).map(|queue| (queue.vhost.clone(), queue.name.clone()));
+    let names = progress
+        .linkable()
+        .map(|queue| (queue.vhost.clone(), queue.name.clone()));
     let mut records = progress.copies.definitions(names);
     let vhosts = list::<Value>(client, "/api/vhosts", &[("columns", "name")])?;
     records.extend(
@@ -293,7 +296,7 @@ fn link(
             .iter()
             .filter_map(|row| routes.definition(text(row, "name"))),
     );
-    (progress.links).replace(client, wanted, routes, records)
+    progress.links.replace(client, wanted, routes, records)
 }
 
 fn check_feature_level(client: &Client, routes: &Routes) -> Result<(), Failure> {
@@ -315,8 +318,10 @@ fn finish(context: &Context, options: &Finish) -> Result<(), Failure> {
         .with_progress("waiting for RabbitMQ to stay empty and unused", || {
             await_completion(client, &source, options)
         })?;
-    let orphans =
-        (progress.orphans.iter()).filter(|orphan| !options.skip.skipped.contains(&orphan.name));
+    let orphans = progress
+        .orphans
+        .iter()
+        .filter(|orphan| !options.skip.skipped.contains(&orphan.name));
     if let Some(named) = first_and_more(orphans.clone().map(Orphan::object)) {
         context.confirm(&format!(
             "Delete the empty, unused copy of {named}, which RabbitMQ no longer has"
@@ -359,7 +364,10 @@ fn await_completion(
         let read_at = Instant::now();
         let progress = Progress::read(client, source)?;
         // A stream's counts cannot prove that its link has reached the end.
-        let streams = (progress.queues.iter()).filter(|queue| queue.kind == QueueKind::Stream);
+        let streams = progress
+            .queues
+            .iter()
+            .filter(|queue| queue.kind == QueueKind::Stream);
         let copied: u64 = streams.map(|stream| stream.status.forwarded).sum();
         if std::mem::replace(&mut last_copied, copied) != copied {
             idle_since = None;

@@ -28,8 +28,10 @@ pub(super) fn collect(
     definitions: &Value,
     message_max: Option<u64>,
 ) -> Result<Vec<String>, Failure> {
-    let linked =
-        (topology.queues.iter()).filter(|queue| QueueKind::of(queue) == QueueKind::Linkable);
+    let linked = topology
+        .queues
+        .iter()
+        .filter(|queue| QueueKind::of(queue) == QueueKind::Linkable);
     let linked: Vec<&Value> = linked.collect();
     let mut notes = unlinked_queue_notes(&topology.queues);
     notes.extend(linked_queue_notes(&linked, &source.list("consumers")?));
@@ -105,8 +107,9 @@ fn unlinked_queue_notes(queues: &[Value]) -> Vec<String> {
 }
 
 fn linked_queue_notes(queues: &[&Value], consumers: &[Value]) -> Vec<String> {
-    let exclusive =
-        (consumers.iter()).filter(|row| row["exclusive"] == true && row["consumer_tag"] != NAME);
+    let exclusive = consumers
+        .iter()
+        .filter(|row| row["exclusive"] == true && row["consumer_tag"] != NAME);
     let exclusive: Vec<_> = exclusive.map(|row| Object::queue(&row["queue"])).collect();
     let has_low_limit = |queue: &Value| {
         let limit = setting(queue, "delivery-limit").as_u64();
@@ -169,7 +172,9 @@ fn routing_notes(definitions: &Value) -> Vec<String> {
 }
 
 fn non_durable_exchange_note(topology: &Topology) -> Option<String> {
-    let lasting = (topology.queues.iter())
+    let lasting = topology
+        .queues
+        .iter()
         .filter(|row| row["durable"] == true && QueueKind::of(row) != QueueKind::Temporary);
     let upstream = topology.upstream_of(lasting.map(Object::queue));
     let non_durable = topology

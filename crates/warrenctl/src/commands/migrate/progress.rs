@@ -69,7 +69,11 @@ impl Progress {
         let links = Links::read(client, source.vhost())?;
         // Clients come first: one that publishes and leaves then shows in at least one list.
         let mut clients = BTreeMap::<(String, String), usize>::new();
-        for connection in (source.list("connections")?.iter()).filter(|row| !is_link(row)) {
+        for connection in source
+            .list("connections")?
+            .iter()
+            .filter(|row| !is_link(row))
+        {
             let key = ["user", "peer_host"].map(|key| output::cell(&connection[key]));
             *clients.entry(key.into()).or_default() += 1;
         }
@@ -97,7 +101,9 @@ impl Progress {
 
     /// Returns the queues and streams that exist on both sides and can be linked.
     pub(super) fn linkable(&self) -> impl Iterator<Item = &QueueProgress> {
-        (self.queues.iter()).filter(|queue| queue.kind != QueueKind::Temporary && queue.is_copied)
+        self.queues
+            .iter()
+            .filter(|queue| queue.kind != QueueKind::Temporary && queue.is_copied)
     }
 
     /// Returns the operator's next step, or `None` if nothing is left or unexplained. Objects
@@ -105,13 +111,21 @@ impl Progress {
     pub(super) fn next_step(&self, skipped: &[String]) -> Option<String> {
         let counts = |name: &String| !skipped.contains(name);
         let remainder = Remainder {
-            queues: (self.queues.iter().filter(|queue| counts(&queue.name))).collect(),
-            orphans: (self.orphans.iter().filter(|orphan| counts(&orphan.name))).collect(),
-            obstacles: (self
+            queues: self
+                .queues
+                .iter()
+                .filter(|queue| counts(&queue.name))
+                .collect(),
+            orphans: self
+                .orphans
+                .iter()
+                .filter(|orphan| counts(&orphan.name))
+                .collect(),
+            obstacles: self
                 .obstacles
                 .iter()
-                .filter(|obstacle| counts(&obstacle.name)))
-            .collect(),
+                .filter(|obstacle| counts(&obstacle.name))
+                .collect(),
             clients: self.clients.values().sum(),
         };
         remainder.next_step()
@@ -123,11 +137,14 @@ impl Progress {
     }
 
     fn status(&self, skipped: &[String]) -> MigrationStatus {
-        let clients = (self.clients.iter()).map(|((user, host), connections)| SourceClient {
-            user: user.clone(),
-            host: host.clone(),
-            connections: *connections,
-        });
+        let clients = self
+            .clients
+            .iter()
+            .map(|((user, host), connections)| SourceClient {
+                user: user.clone(),
+                host: host.clone(),
+                connections: *connections,
+            });
         let orphans = self.orphans.iter().map(|orphan| OrphanedCopy {
             vhost: orphan.vhost.clone(),
             queue: orphan.name.clone(),
@@ -226,7 +243,10 @@ fn read_queues(
             status: status.cloned().unwrap_or_default(),
         }
     };
-    let originals = (topology.queues.iter()).filter(|queue| queue["exclusive"] != true);
+    let originals = topology
+        .queues
+        .iter()
+        .filter(|queue| queue["exclusive"] != true);
     let mut queues: Vec<_> = originals.map(progress).collect();
     queues.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     Ok(queues)
@@ -248,7 +268,10 @@ fn remaining(queue: &Value) -> Option<u64> {
 }
 
 fn find_orphans(topology: &Topology, copies: &Copies) -> Vec<Orphan> {
-    let lasting = (topology.queues.iter()).filter(|row| QueueKind::of(row) != QueueKind::Temporary);
+    let lasting = topology
+        .queues
+        .iter()
+        .filter(|row| QueueKind::of(row) != QueueKind::Temporary);
     let lasting: BTreeSet<QueueName> = lasting.map(name_of).collect();
     let is_positive = |count: &Value| count.as_u64().is_some_and(|count| count > 0);
     let orphans = copies.created().filter(|(name, copy)| {
@@ -275,8 +298,12 @@ fn find_obstacles(
         source.get("/api/nodes")?,
         list(client, "/api/bindings", &[])?,
     );
-    let stopped = (nodes.as_array().into_iter().flatten()).filter(|node| node["running"] == false);
-    let delaying = (topology.exchanges.iter()).filter(|row| {
+    let stopped = nodes
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|node| node["running"] == false);
+    let delaying = topology.exchanges.iter().filter(|row| {
         row["messages_delayed"]
             .as_u64()
             .is_some_and(|count| count > 0)
@@ -284,8 +311,12 @@ fn find_obstacles(
     let mut obstacles: Vec<_> = stopped
         .map(|node| Obstacle::stopped_node(text(node, "name")))
         .collect();
-    obstacles
-        .extend((topology.lacking_bindings(&bindings).into_iter()).map(Obstacle::missing_binding));
+    obstacles.extend(
+        topology
+            .lacking_bindings(&bindings)
+            .into_iter()
+            .map(Obstacle::missing_binding),
+    );
     obstacles.extend(delaying.map(|row| Obstacle::delayed_messages(Object::exchange(row))));
     Ok(obstacles)
 }

@@ -60,7 +60,10 @@ fn has_messages(queue: &QueueProgress) -> bool {
     let status = &queue.status;
     let is_copied_stream = queue.kind == QueueKind::Stream
         && (status.state.as_deref(), status.pending) == (Some("running"), 0)
-        && (queue.remaining.zip(queue.messages)).is_some_and(|(source, copy)| copy >= source);
+        && queue
+            .remaining
+            .zip(queue.messages)
+            .is_some_and(|(source, copy)| copy >= source);
     queue.remaining != Some(0) && !is_copied_stream
 }
 
@@ -76,7 +79,7 @@ fn is_undrained(queue: &QueueProgress, kind: QueueKind) -> bool {
 
 impl Remainder<'_> {
     pub(super) fn next_step(&self) -> Option<String> {
-        (self.step_for_links())
+        self.step_for_links()
             .or_else(|| self.step_for_clients())
             .or_else(|| self.step_for_leftovers())
     }

@@ -104,7 +104,10 @@ impl Topology {
     /// Returns the objects that disappear with the source's clients: temporary queues, the exchanges
     /// of federation links, and auto-delete exchanges that are bound only to such objects.
     pub(super) fn temporary_objects(&self) -> BTreeSet<Object<'_>> {
-        let queues = (self.queues.iter()).filter(|row| QueueKind::of(row) == QueueKind::Temporary);
+        let queues = self
+            .queues
+            .iter()
+            .filter(|row| QueueKind::of(row) == QueueKind::Temporary);
         let internal = self.exchanges.iter().filter(|row| is_internal(row));
         let mut temporary: BTreeSet<_> = queues.map(Object::queue).collect();
         temporary.extend(internal.map(Object::exchange));

@@ -78,7 +78,9 @@ pub fn check_ports(context: &Context, address: Option<IpAddr>) -> Result<(), Fai
         ));
     }
     // Peer links use UDP, which a TCP connect cannot probe.
-    let tcp_listeners = (listeners.iter()).filter(|listener| listener["protocol"] != "clustering");
+    let tcp_listeners = listeners
+        .iter()
+        .filter(|listener| listener["protocol"] != "clustering");
     let mut closed = Vec::new();
     for listener in tcp_listeners {
         let (protocol, port) = (output::cell(&listener["protocol"]), &listener["port"]);

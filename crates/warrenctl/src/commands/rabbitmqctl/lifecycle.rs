@@ -144,7 +144,9 @@ fn drain(context: &Context) -> Result<(), Failure> {
     suspend(context)?;
     let (node, path) = (probes::node_name(context)?, "/api/connections");
     let response = context.client.get(path, &[])?;
-    let own = (listing::rows(&response, path)?.iter()).filter(|row| row["node"] == node);
+    let own = listing::rows(&response, path)?
+        .iter()
+        .filter(|row| row["node"] == node);
     for name in own.filter_map(|row| row["name"].as_str()) {
         match connection::close(context, name, "Node was put into maintenance mode") {
             // The connection may have closed after it was listed.

@@ -275,7 +275,8 @@ impl State {
     }
 
     fn is_on(&self, name: &str) -> bool {
-        (self.is_running(name)).unwrap_or_else(|| self.is_configured(name))
+        self.is_running(name)
+            .unwrap_or_else(|| self.is_configured(name))
     }
 
     fn is_configured(&self, name: &str) -> bool {

@@ -154,8 +154,9 @@ pub fn run(context: &Context, probe: &Probe) -> Result<(), Failure> {
             context.print_object(&context.client.get(&path, &[])?["memory"])
         }
         Probe::LogTail { number } => {
-            let log =
-                (context.client).get_typed::<Log>("/api/log", &[("limit", &number.to_string())])?;
+            let log = context
+                .client
+                .get_typed::<Log>("/api/log", &[("limit", &number.to_string())])?;
             let lines = log
                 .lines
                 .iter()

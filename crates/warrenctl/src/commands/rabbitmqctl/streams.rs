@@ -249,7 +249,9 @@ fn add_super_stream(context: &Context, new: &NewSuperStream) -> Result<(), Failu
 
 /// Returns the stream and the name of a consumer's group, if it is in one.
 fn group_of(consumer: &Value) -> Option<(&str, &str)> {
-    let group = (consumer["queue"]["name"].as_str()).zip(consumer["properties"]["name"].as_str());
+    let group = consumer["queue"]["name"]
+        .as_str()
+        .zip(consumer["properties"]["name"].as_str());
     group.filter(|_| consumer["activity_status"] != "up")
 }
 

@@ -160,7 +160,8 @@ fn fetch(
         ("since", &options.since),
         ("until", &options.until),
     ];
-    let query: Vec<(&str, &str)> = (filters.into_iter())
+    let query: Vec<(&str, &str)> = filters
+        .into_iter()
         .filter(|(name, _)| paging.iter().all(|(other, _)| name != other))
         .filter_map(|(name, value)| Some((name, value.as_deref()?)))
         .chain(paging.iter().map(|(name, value)| (*name, value.as_str())))

@@ -135,7 +135,11 @@ impl<'a> RouteTree<'a> {
             };
         }
         let mut condition = quoted(&binding.routing_key);
-        if (binding.arguments.as_object()).is_some_and(|all| !all.is_empty()) {
+        if binding
+            .arguments
+            .as_object()
+            .is_some_and(|all| !all.is_empty())
+        {
             condition = format!("{condition} {}", cell(&binding.arguments));
         }
         let (mark, why) = (mark(binding.matched), cell_of(&binding.why));
@@ -150,7 +154,10 @@ fn result(response: &Explanation) -> String {
     if let Some(reason) = &response.unroutable {
         return format!("Unroutable: {}.", cell_of(reason));
     }
-    let reached = (response.queues.iter()).filter(|queue| queue.left_out != Some(true));
+    let reached = response
+        .queues
+        .iter()
+        .filter(|queue| queue.left_out != Some(true));
     let reached = output::count(reached.count(), "queue");
     match response.steps.iter().any(|step| step.random) {
         true => format!("Can reach {reached}, depending on a random choice."),

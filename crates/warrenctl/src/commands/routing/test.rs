@@ -73,8 +73,10 @@ fn outcome(file: &DefinitionsFile, report: &Report) -> Result<usize, Failure> {
 }
 
 fn explain(file: &DefinitionsFile, report: &Report, is_wide: bool) -> String {
-    let skipped =
-        (report.skipped_bindings.iter()).map(|note| format!("Not tested: {}\n", cell_of(note)));
+    let skipped = report
+        .skipped_bindings
+        .iter()
+        .map(|note| format!("Not tested: {}\n", cell_of(note)));
     let failures = report.failures.iter().map(|failure| {
         let tree = route_tree::format_steps(
             &failure.vhost,

@@ -81,7 +81,11 @@ fn describe(plan: &RoutingUndo) -> String {
     {
         text.push_str("A deleted queue returns empty.\n");
     }
-    if (plan.objects.iter()).any(|object| object.kind == "exchange" && object.before.is_null()) {
+    if plan
+        .objects
+        .iter()
+        .any(|object| object.kind == "exchange" && object.before.is_null())
+    {
         text.push_str("Bindings of exclusive and server-named queues do not return.\n");
     }
     text

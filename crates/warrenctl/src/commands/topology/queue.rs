@@ -201,8 +201,11 @@ fn quorum_path(queue: &VhostResource, endpoint: &str) -> String {
 pub fn quorum_status(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
     let path = quorum_path(queue, "status");
     let mut response = context.client.get_typed::<QuorumStatus>(&path, &[])?;
-    if let Some(leader) =
-        (response.replicas.leader.as_ref()).filter(|leader| response.asked != **leader)
+    if let Some(leader) = response
+        .replicas
+        .leader
+        .as_ref()
+        .filter(|leader| response.asked != **leader)
         && let Ok(client) = cluster::client_for_node(context, leader)
         && let Ok(from_leader) = client.get_typed(&path, &[])
     {

@@ -32,10 +32,9 @@ pub(super) async fn authorize(
             }
             continue;
         }
-        (node
-            .access()
-            .check_change(&caller.principal, &creation(definition)?))
-        .await?;
+        node.access()
+            .check_change(&caller.principal, &creation(definition)?)
+            .await?;
         if let Definition::Exchange(exchange) = definition
             && exchange.kind == "topic"
         {
@@ -117,7 +116,8 @@ async fn author_of(
         return Ok(None);
     };
     let (key, author) = (policy_key(&policy.vhost, &policy.name), authored.author);
-    let in_file = (named.iter())
+    let in_file = named
+        .iter()
         .find(|named| matches!(named, Definition::Author(imported) if imported.key == key))
         .filter(|_| caller.is_administrator());
     let own = || Definition::Author(Box::new(ImportedAuthor { key, author }));

@@ -148,7 +148,8 @@ impl TopologyFile {
             return Err(": must be an object".to_owned());
         };
         let body = JsonBody(fields);
-        let definition = (self.parse_entry(list, vhost.to_owned(), &body))
+        let definition = self
+            .parse_entry(list, vhost.to_owned(), &body)
             .map_err(|error| format!("{}: {}", describe_entry(list, &body), error.into_reason()))?;
         for name in fields::ignored(list, &body.0).map_err(|reason| format!(": {reason}"))? {
             if self.ignored_fields.insert((list, name.to_owned())) {

@@ -11,11 +11,16 @@ pub(super) fn find(node: &Node, vhost: &str) -> BTreeSet<Destination> {
     let mut ends = BTreeSet::new();
     let homes = Vec::from_iter(node.metadata().table().read().vhosts().map(str::to_owned));
     for home in homes {
-        let values: Vec<String> = (node.metadata().table().read().parameters(&home))
+        let values: Vec<String> = node
+            .metadata()
+            .table()
+            .read()
+            .parameters(&home)
             .filter(|(key, _)| key.component == SHOVEL)
             .map(|(_, value)| value.to_owned())
             .collect();
-        let shovels = (values.iter())
+        let shovels = values
+            .iter()
             .filter_map(|value| Parameter::parse(SHOVEL, &serde_json::from_str(value).ok()?)?.ok());
         for shovel in shovels {
             let Parameter::Shovel(shovel) = shovel else {

@@ -58,7 +58,9 @@ pub(super) async fn describe(
         .count();
     plan.further_objects = further_objects(node, &planned.change, listed).await;
     // Pruned queues are listed once, with their consumers.
-    let pruned: BTreeSet<_> = (plan.pruned.iter())
+    let pruned: BTreeSet<_> = plan
+        .pruned
+        .iter()
         .filter_map(|store| (store.kind == "queue").then_some(&store.name))
         .collect();
     plan.preview

@@ -127,7 +127,10 @@ impl<'a> Cascade<'a> {
             true => Vec::new(),
             false => queue.backlog.expire(),
         };
-        let dead_letter_exchange = (queue.settings.dead_letters.as_ref())
+        let dead_letter_exchange = queue
+            .settings
+            .dead_letters
+            .as_ref()
             .map(|target| String::from_utf8_lossy(&target.exchange).into_owned());
         self.rows.push(RestoredQueue {
             dead_letter_exchange,

@@ -179,7 +179,9 @@ impl QueueClient {
             }
         } else {
             consumer.converter.record_eviction();
-            let _ = (consumer.task).send(TaskCommand::Rewind(consumer.next_offset));
+            let _ = consumer
+                .task
+                .send(TaskCommand::Rewind(consumer.next_offset));
         }
         let _ = consumer.task.send(self.streams.fetch_command());
     }

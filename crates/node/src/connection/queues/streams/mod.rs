@@ -84,7 +84,9 @@ struct Prefetch {
 impl StreamConsumers {
     /// Returns each consumer with its stream.
     pub(super) fn streams(&self) -> impl Iterator<Item = (u32, QueueId)> {
-        (self.consumers.iter()).map(|(number, consumer)| (*number, consumer.stream))
+        self.consumers
+            .iter()
+            .map(|(number, consumer)| (*number, consumer.stream))
     }
 
     /// Returns the settings of a consumer for the admin API.
@@ -140,7 +142,9 @@ impl StreamConsumers {
 impl QueueClient {
     pub(super) fn is_stream(&self, queue: QueueRef) -> bool {
         let table = self.handles.cluster.metadata().table().read();
-        (table.queue_by_id(queue.id)).is_some_and(|view| view.kind == STREAM)
+        table
+            .queue_by_id(queue.id)
+            .is_some_and(|view| view.kind == STREAM)
     }
 
     /// Returns whether a consumer with link credit reads a stream.
@@ -160,8 +164,10 @@ impl QueueClient {
         let (selection, converter) = self.stream_options(stream, subscription, arguments)?;
         // Send earlier publishes first, so that the start is resolved after them.
         self.flush();
-        let session =
-            (self.streams.session).get_or_insert_with(|| self.handles.streams.session_of(self.id));
+        let session = self
+            .streams
+            .session
+            .get_or_insert_with(|| self.handles.streams.session_of(self.id));
         let subscribed = session.subscribe(stream, selection.start, selection.values);
         let bounds = subscription.is_none().then(|| {
             let (link, queries) = LinkCredit::new();

@@ -225,7 +225,9 @@ impl Model {
             let (seed, position, key) = (self.seed, got.position, self.key(got.position));
             assert_eq!(got.number, position, "seed {seed}");
             let held = self.held.iter().map(|other| &other.position);
-            let rival = (unfinished.range(..position).chain(held))
+            let rival = unfinished
+                .range(..position)
+                .chain(held)
                 .find(|at| key.is_some() && self.key(**at) == key);
             assert_eq!(rival, None, "seed {seed}: message {position} was delivered");
             self.held.push(got);

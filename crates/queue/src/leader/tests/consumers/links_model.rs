@@ -27,8 +27,13 @@ impl Model {
         match random.below(12) {
             0..3 => {
                 let key = KEYS[random.below(4) as usize];
-                let priority =
-                    (self.rig.env.settings.group_by.is_none()).then(|| random.below(9) as u8);
+                let priority = self
+                    .rig
+                    .env
+                    .settings
+                    .group_by
+                    .is_none()
+                    .then(|| random.below(9) as u8);
                 self.live.insert(number, key);
                 self.rig.publish([TestMessage {
                     routing_key: Some(key),

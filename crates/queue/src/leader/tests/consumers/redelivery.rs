@@ -124,7 +124,10 @@ fn second_delivery_is_always_flagged() {
                 }
                 2 | 3 => rig.consume(random.below(4) as u32, 1 + random.below(150) as u32, 0),
                 4 => rig.release(random.below(4) as u32),
-                5 => (unacked.iter().take(3)).for_each(|got| rig.settle(got, Settlement::Requeue)),
+                5 => unacked
+                    .iter()
+                    .take(3)
+                    .for_each(|got| rig.settle(got, Settlement::Requeue)),
                 6 => rig.is_stalled = !rig.is_stalled,
                 7 => rig.commit_all(),
                 8 | 9 => rig.advance(random.below(700)),

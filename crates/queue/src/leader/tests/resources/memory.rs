@@ -56,7 +56,12 @@ fn few_unacked_messages_do_not_keep_their_blocks_alive() {
     }
     rig.consume(1000, 0, 0);
     let again = std::mem::take(&mut rig.received);
-    assert!((again.iter().map(|got| &got.record)).eq(kept.iter().map(|got| &got.record)));
+    assert!(
+        again
+            .iter()
+            .map(|got| &got.record)
+            .eq(kept.iter().map(|got| &got.record))
+    );
     for got in &again {
         rig.settle(got, Settlement::Accept);
     }

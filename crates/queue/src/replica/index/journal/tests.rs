@@ -80,7 +80,8 @@ impl Replica {
             }
             4 => {
                 let state = DeliveryState::default().delayed(random.below(1000), 1);
-                (self.index).set_state(position, random.below(100) as u32, state);
+                self.index
+                    .set_state(position, random.below(100) as u32, state);
             }
             5 if random.below(10) == 0 => drop(self.index.remove(position, 5000)),
             _ => drop(self.index.remove(position, random.below(40) as u32)),
@@ -203,7 +204,9 @@ fn bytes_written_per_delayed_message_do_not_depend_on_the_backlog() {
         let mut replica = Replica::default();
         for _ in 0..count / 100 {
             let first = replica.publish(100);
-            (replica.index).set_state(first, 100, DeliveryState::default().delayed(first, 9));
+            replica
+                .index
+                .set_state(first, 100, DeliveryState::default().delayed(first, 9));
             replica.index.moved_to_store(u64::MAX);
             if replica.entry % 25 == 0 {
                 replica.checkpoint(FeatureLevel::NEWEST);

@@ -87,7 +87,9 @@ impl DeliveryStateMap {
 
     /// Returns positions and states in position order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, DeliveryState)> {
-        (self.pages.iter()).flat_map(|(number, page)| page.states(*number))
+        self.pages
+            .iter()
+            .flat_map(|(number, page)| page.states(*number))
     }
 
     /// Returns the positions from `from` onwards that have a state, in order.

@@ -96,10 +96,13 @@ impl Claims {
 
     /// Tries to claim the queues that are not claimed yet, and updates their states.
     fn claim(&mut self, api: &RestoreApi<'_>) -> Result<(), Failure> {
-        let (queues, mut unclaimed): (Vec<_>, Vec<_>) =
-            (self.queues.iter().cloned().zip(&mut self.targets))
-                .filter(|(_, target)| !is_claimed(target))
-                .unzip();
+        let (queues, mut unclaimed): (Vec<_>, Vec<_>) = self
+            .queues
+            .iter()
+            .cloned()
+            .zip(&mut self.targets)
+            .filter(|(_, target)| !is_claimed(target))
+            .unzip();
         for (page, targets) in queues
             .chunks(PAGE_QUEUES)
             .zip(unclaimed.chunks_mut(PAGE_QUEUES))

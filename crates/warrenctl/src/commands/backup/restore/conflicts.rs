@@ -21,7 +21,9 @@ const NAMED_LOSSES_MAX: usize = 10;
 
 /// Returns the queues and exchanges that the cluster has with other properties.
 pub(super) fn differing(source: &Source, dry_run: &ImportReport) -> Result<Vec<Skip>, Failure> {
-    let causes: BTreeMap<_, _> = (dry_run.without_effect.iter())
+    let causes: BTreeMap<_, _> = dry_run
+        .without_effect
+        .iter()
         .filter_map(|note| Some((&note.object, note.what.strip_prefix(DIFFERS)?)))
         .collect();
     let mut conflicts = Vec::new();
@@ -112,7 +114,9 @@ fn describe(losses: &[QueueLoss]) -> String {
 
 /// Returns the failure of a restore that has conflicts.
 pub(super) fn failure(outcome: &str, conflicts: &[Skip]) -> Failure {
-    let lines = (conflicts.iter()).map(|skip| format!("  {}: {}\n", skip.object, skip.reason));
+    let lines = conflicts
+        .iter()
+        .map(|skip| format!("  {}: {}\n", skip.object, skip.reason));
     Failure::Data(format!(
         "{outcome}, because of {}:\n{}Use --skip-conflicts to restore the rest, --append to add to a queue that has messages, or --queue with --as to restore under another name.",
         count(conflicts.len(), "conflict"),

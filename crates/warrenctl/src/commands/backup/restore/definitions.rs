@@ -102,7 +102,9 @@ impl Document {
     }
 
     pub(super) fn to_json(&self) -> String {
-        let lists = (self.lists.iter())
+        let lists = self
+            .lists
+            .iter()
             .map(|(list, rows)| format!(",{}:[{}]", json!(list), rows.join(",")));
         // The version marks an export, whose arguments an import does not translate.
         format!(r#"{{"rabbit_version":""{}}}"#, lists.collect::<String>())
@@ -168,7 +170,9 @@ impl<'a> Importer<'a> {
     ) -> Result<(), Failure> {
         let send = |document: Document| match document.lists.is_empty() {
             true => Ok(()),
-            false => (self.api).send_pages(Step::Links, &[], Some(&document.to_json())),
+            false => self
+                .api
+                .send_pages(Step::Links, &[], Some(&document.to_json())),
         };
         let mut document = Document::default();
         self.source.read_definitions(&mut |list, row| {
@@ -227,7 +231,9 @@ impl<'a> Importer<'a> {
             let placeholders = |counts: &ObjectCounts| counts.vhosts + counts.users;
             preview.added = preview.added.saturating_sub(placeholders(&report.creates));
             preview.changed = preview.changed.saturating_sub(report.changes.users);
-            (preview.objects).retain(|object| !["vhost", "user"].contains(&object.kind.as_str()));
+            preview
+                .objects
+                .retain(|object| !["vhost", "user"].contains(&object.kind.as_str()));
         }
         for counts in [&mut report.listed, &mut report.creates, &mut report.changes] {
             counts.vhosts *= u64::from(stage == Stage::Vhosts);
@@ -281,7 +287,8 @@ impl<'a> Importer<'a> {
                 add(list, row, index == 0)?;
             }
         } else {
-            (self.source).read_definitions(&mut |list, row| add(list, row, true))?;
+            self.source
+                .read_definitions(&mut |list, row| add(list, row, true))?;
         }
         if !document.lists.is_empty() {
             total.merge(send(document)?);

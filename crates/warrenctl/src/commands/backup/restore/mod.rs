@@ -125,15 +125,16 @@ impl Restore<'_> {
         self.load_queues(&plan).map_err(advise_repeat)?;
         if plan.forecast.depends_on_time() && !plan.is_loaded {
             let forecast = || Forecast::new(self.source, self.api, options);
-            plan.forecast = (self
+            plan.forecast = self
                 .context
-                .with_progress("counting expired messages", forecast))
-            .map_err(advise_repeat)?;
+                .with_progress("counting expired messages", forecast)
+                .map_err(advise_repeat)?;
         }
         let own_user = self.import_rest(&plan).map_err(advise_repeat)?;
         let notes = format_without_effect(&self.report);
         if !notes.is_empty() {
-            (self.context).print_status(&format!("not in effect:\n{}", notes.trim_end()));
+            self.context
+                .print_status(&format!("not in effect:\n{}", notes.trim_end()));
         }
         // Once the progress is cleared, repeating the command would load everything again. It must
         // therefore report its result first, and then must not look as if it had failed.
@@ -218,7 +219,7 @@ impl Restore<'_> {
 
     /// Imports the operator's own user, and clears the progress.
     fn end(&self, plan: &Plan, own_user: Option<&str>) -> Result<(), Failure> {
-        let ended = (self.api).send_pages(Step::End, &plan.loads.queues, own_user);
+        let ended = self.api.send_pages(Step::End, &plan.loads.queues, own_user);
         let failure = match ended {
             Ok(()) | Err(Failure::Data(_)) => return ended,
             Err(failure) => failure,
@@ -238,7 +239,9 @@ impl Restore<'_> {
 
     fn import(&mut self, stages: &[Stage]) -> Result<(), Failure> {
         self.context.with_progress("importing definitions", || {
-            (stages.iter()).try_for_each(|stage| self.importer.import(*stage, &mut self.report))
+            stages
+                .iter()
+                .try_for_each(|stage| self.importer.import(*stage, &mut self.report))
         })
     }
 }

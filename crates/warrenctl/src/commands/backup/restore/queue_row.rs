@@ -60,7 +60,8 @@ impl QueueRow {
     pub(super) fn make_inert(&mut self) -> Result<()> {
         self.fields.remove(EXACT_ARGUMENTS);
         self.fields.remove(PREVIOUS_ARGUMENTS);
-        (self.arguments).retain(|name, _| !REMOVING_ARGUMENTS.contains(&name.as_str()));
+        self.arguments
+            .retain(|name, _| !REMOVING_ARGUMENTS.contains(&name.as_str()));
         set(&mut self.fields, "auto_delete", false)?;
         set(&mut self.arguments, RESTORED_COPY.0, RESTORED_COPY.1)
     }

@@ -162,7 +162,9 @@ fn describe(departures: &Departures<'_>) -> String {
     ];
     let causes = causes.iter().filter(|(number, _)| *number > 0);
     let causes = Vec::from_iter(causes.map(|(number, cause)| format!("{number} {cause}")));
-    let target = (queue.dead_letter_exchange.as_ref())
+    let target = queue
+        .dead_letter_exchange
+        .as_ref()
         .map(|exchange| format!(" (to dead-letter exchange {exchange:?})"));
     format!(
         "{} keeps {}{} of {}: {}{}",
@@ -177,11 +179,11 @@ fn describe(departures: &Departures<'_>) -> String {
 
 /// Returns nothing for an empty list.
 fn list(heading: &str, mut lines: impl Iterator<Item = String>) -> String {
-    let shown: String = (lines
+    let shown: String = lines
         .by_ref()
         .take(LINES_MAX)
-        .map(|line| format!("  {line}\n")))
-    .collect();
+        .map(|line| format!("  {line}\n"))
+        .collect();
     match lines.count() {
         0 if shown.is_empty() => shown,
         0 => format!("{heading}:\n{shown}"),

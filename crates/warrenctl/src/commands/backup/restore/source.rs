@@ -169,7 +169,8 @@ impl Source {
             skip.messages = backlogs.remove(object).unwrap_or(0);
             self.skipped.push(skip);
         }
-        (self.queues).retain(|queue| backlogs.contains_key(&Object::of_queue(&queue.info)));
+        self.queues
+            .retain(|queue| backlogs.contains_key(&Object::of_queue(&queue.info)));
     }
 
     /// Adapts the definitions to the cluster. `targets` has the state of each queue.
@@ -212,7 +213,9 @@ impl Source {
             };
             // A copy has no dead-letter exchange, so it would drop its pending dead letters.
             for placement in message.placements.iter_mut().filter(|_| self.is_copy) {
-                (placement.state).take_if(|state| matches!(state.phase, Phase::DeadLettering(_)));
+                placement
+                    .state
+                    .take_if(|state| matches!(state.phase, Phase::DeadLettering(_)));
             }
             visit(message)
         })

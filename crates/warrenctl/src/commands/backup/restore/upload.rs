@@ -61,7 +61,10 @@ pub(super) fn run(
         partitions::divide(&unfinished.queues),
         budget.min(IN_FLIGHT_BYTES_MAX) as usize,
     );
-    let largest = (claims.queues.iter().map(|queue| queue.record_bytes_max))
+    let largest = claims
+        .queues
+        .iter()
+        .map(|queue| queue.record_bytes_max)
         .fold(REQUEST_BYTES_MIN, usize::max);
     let workers = (in_flight_bytes / largest).max(1).min(waiting.len());
     let first_partitions = waiting.split_off(waiting.len() - workers);
@@ -73,7 +76,8 @@ pub(super) fn run(
     let upload = Upload {
         source,
         api,
-        queues: (unfinished.iter())
+        queues: unfinished
+            .iter()
             .map(|(queue, target)| (queue.info.number, (&queue.info, target.next_position)))
             .collect(),
         in_flight_bytes,
@@ -107,7 +111,8 @@ impl Upload<'_> {
                 .chain(std::iter::from_fn(next_partition));
             let mut sections = partitions.flat_map(|partition| partition.sections);
             sections.try_for_each(|section| {
-                (self.source).read_messages(section, &mut |message| requests.add_message(message))
+                self.source
+                    .read_messages(section, &mut |message| requests.add_message(message))
             })
         });
         let mut shared = self.shared();
@@ -192,7 +197,9 @@ impl Requests<'_, '_> {
 
     fn add_message(&mut self, mut message: MessageFrame) -> Result<(), Failure> {
         message.placements.retain(|placement| {
-            (self.upload.queues.get(&placement.queue))
+            self.upload
+                .queues
+                .get(&placement.queue)
                 .is_some_and(|(_, next)| placement.position >= *next)
         });
         if message.placements.is_empty() {

@@ -128,7 +128,9 @@ impl Forecast {
         let documents = batch::read_definitions(source, &batches, policies)?;
         let mut incomplete = Vec::new();
         for (mut batch, document) in batches.into_iter().zip(documents) {
-            let (objects, saved): (Vec<Object>, Vec<SavedQueue>) = (batch.objects.iter())
+            let (objects, saved): (Vec<Object>, Vec<SavedQueue>) = batch
+                .objects
+                .iter()
                 .filter_map(|object| {
                     Some((object.clone(), self.queues.get(object)?.summary()?.clone()))
                 })
@@ -242,7 +244,8 @@ impl Forecast {
 
     /// Whether a later forecast may differ.
     pub(super) fn depends_on_time(&self) -> bool {
-        (self.queues.values())
+        self.queues
+            .values()
             .any(|queue| queue.checked.target.ttl_ms.is_some() || may_lose_messages(&queue.checked))
     }
 }
@@ -345,7 +348,9 @@ fn may_lose_messages(
     queue.has_departing_messages
         || target.length_max.is_some_and(|max| queue.messages > max)
         || target.bytes_max.is_some_and(|max| queue.bytes > max)
-        || (target.ttl_ms).is_some_and(|ttl_ms| queue.oldest_ms.saturating_add(ttl_ms) <= *now_ms)
+        || target
+            .ttl_ms
+            .is_some_and(|ttl_ms| queue.oldest_ms.saturating_add(ttl_ms) <= *now_ms)
         || matches!(queue.info.kind, QueueKind::Stream(offsets) if offsets.start < offsets.first)
 }
 

@@ -145,9 +145,16 @@ impl<'a> Survey<'a> {
         if self.options.restart_ttl || message.arrived_ms == 0 {
             since_ms = since_ms.max(self.now_ms);
         }
-        let original = (self.queue.info.ttls.iter()).find(|(end, _)| placement.position < *end);
-        let of_queue =
-            (self.target.ttl_ms).map(|ttl_ms| ttl_ms.max(original.map_or(0, |step| step.1)));
+        let original = self
+            .queue
+            .info
+            .ttls
+            .iter()
+            .find(|(end, _)| placement.position < *end);
+        let of_queue = self
+            .target
+            .ttl_ms
+            .map(|ttl_ms| ttl_ms.max(original.map_or(0, |step| step.1)));
         let mut ttls = metadata.ttl_ms.into_iter().chain(of_queue);
         if state == SavedState::Ready
             && ttls.any(|ttl_ms| since_ms.saturating_add(ttl_ms) <= self.now_ms)
