@@ -213,7 +213,7 @@ impl Repository {
         let mut cargo = self.test_compiler("build", "rustc-tests")?;
         cargo.args(TEST_PACKAGES).args(["--bin", program]);
         // Cargo enables the features of dev-dependencies only when it builds a test, so add a small one.
-        run::execute(cargo.args(["--test", "simulated"]))?;
+        run::execute(cargo.args(["--test", "seeds"]))?;
         Ok(self.target().join("tests/release").join(program))
     }
 

@@ -1,7 +1,7 @@
 //! Fuzzes the frame decoder and encoder, treating the input as a receive buffer and as a frame body.
 #![no_main]
 
-#[path = "../../tests/frames/exercise.rs"]
+#[path = "../../tests/amqp10/frames/exercise.rs"]
 mod exercise;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

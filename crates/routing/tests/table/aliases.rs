@@ -1,0 +1,74 @@
+//! LavinMQ's spellings, before and after all nodes support them.
+
+use crate::world::*;
+use warren_model::{Command, FeatureLevel};
+use warren_protocol::OwnedValue;
+
+fn mixed_cluster() -> TableFixture {
+    let mut world = TableFixture::new();
+    world.run_ok(Command::RaiseLevel { level: 8 });
+    world
+}
+
+const UPGRADE: Command = Command::RaiseLevel {
+    level: FeatureLevel::ARGUMENT_ALIASES.0,
+};
+
+#[test]
+fn exchange_alias_needs_the_level_and_a_new_exchange() {
+    for alias in [
+        ("x-delayed-exchange", OwnedValue::Bool(true)),
+        ("x-alternate-exchange", text("other")),
+    ] {
+        let (mut world, mut sent) = (mixed_cluster(), exchange("x", "topic"));
+        sent.arguments = args([alias]);
+        let translated = |world: &TableFixture| {
+            let mut declare = sent.clone();
+            world.table.translate_exchange(&mut declare);
+            world
+                .table
+                .check_supported_exchange(&declare)
+                .map(|()| declare)
+        };
+        assert!(
+            translated(&world)
+                .unwrap_err()
+                .text
+                .contains("newer release")
+        );
+        // An older node proposes the declaration as it is.
+        world.run_ok(Command::DeclareExchange(sent.clone()));
+        assert_eq!(translated(&world).unwrap(), sent);
+        world.run_ok(UPGRADE);
+        assert_eq!(translated(&world).unwrap(), sent);
+        world.run_ok(delete_exchange("x"));
+        assert_ne!(translated(&world).unwrap(), sent);
+    }
+}
+
+#[test]
+fn key_header_needs_the_level_and_a_new_queue() {
+    let (mut world, mut sent) = (mixed_cluster(), queue("old"));
+    sent.arguments = args([("x-deduplication-header", text("order"))]);
+    let refusal = world.table.check_supported_values(&sent).unwrap_err();
+    assert!(refusal.text.contains("newer release"));
+    world.run(Command::DeclareQueue(sent.clone()));
+    assert_eq!(world.table.check_supported_values(&sent), Ok(()));
+    world.run_ok(UPGRADE);
+    for (name, header) in [("old", None), ("new", Some("order"))] {
+        let mut declare = queue(name);
+        declare.arguments.clone_from(&sent.arguments);
+        world.table.translate_queue(&mut declare);
+        world.run(Command::DeclareQueue(declare));
+        let stored = world.table.queue(&sent.vhost, name).unwrap();
+        assert_eq!(
+            world
+                .table
+                .queue_settings(&stored)
+                .deduplication_header
+                .as_deref(),
+            header
+        );
+    }
+    world.assert_consistent();
+}

@@ -1,0 +1,30 @@
+//! Tests of the routing table through its commands and lookups.
+
+#![allow(clippy::unwrap_used)]
+
+mod aliases;
+mod binding_scan;
+mod cascades;
+mod changes;
+mod consistent_hash;
+mod consumer_groups;
+mod declares;
+mod exchanges;
+mod headers;
+mod history;
+mod imports;
+mod lagging;
+mod limits;
+mod links;
+mod message_groups;
+mod parameters;
+mod plans;
+mod policies;
+mod properties;
+mod recorded;
+mod records;
+mod ring;
+mod single_destination;
+mod updates;
+mod vhost_details;
+mod world;

@@ -1,0 +1,6 @@
+//! Tests that run the `warrenctl` program.
+
+#![allow(clippy::unwrap_used)]
+
+mod certificates;
+mod commands;
