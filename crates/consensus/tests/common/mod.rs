@@ -1,5 +1,5 @@
 //! Three nodes in one process, linked by the real transport on loopback. The loopback test and the
-//! examples share this set-up.
+//! examples of the `warren` crate share this set-up.
 #![allow(dead_code)]
 
 use std::net::UdpSocket;

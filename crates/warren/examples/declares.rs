@@ -4,7 +4,7 @@
 //! `cargo run --release --example declares [seconds per measurement]`
 #![allow(clippy::unwrap_used, missing_docs)]
 
-#[path = "../tests/common/mod.rs"]
+#[path = "../../consensus/tests/common/mod.rs"]
 mod common;
 
 use std::sync::Arc;
