@@ -86,10 +86,10 @@ impl Database {
         let watermark = SyncWatermark::open(path)
             .map_err(|error| io_error(path, "open the sync watermark file", &error))?;
         verify::check_before_open(path, &watermark)?;
-        let [state, queue, message] = settings.families();
+        let [layout, state, queue, message] = settings.families();
         let started_paused = starts_paused(path);
         let mut families = [
-            (Family::Layout, rocksdb::Options::default()),
+            (Family::Layout, layout),
             (Family::State, state),
             (Family::Queue, queue),
             (Family::Message, message),
@@ -322,6 +322,26 @@ impl Database {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_family_writes_the_released_table_format() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path(), &RocksSettings::default()).unwrap();
+        for family in Family::ALL {
+            let handle = database.family(family).unwrap();
+            database.db.put_cf(handle, "key", "value").unwrap();
+        }
+        database.flush().unwrap();
+        let files = database.db.live_files().unwrap();
+        for family in Family::ALL {
+            let is_own = |file: &&LiveFile| file.column_family_name == family.name();
+            let name = &files.iter().find(is_own).unwrap().name;
+            let bytes = std::fs::read(dir.path().join(name.trim_start_matches('/'))).unwrap();
+            // A table ends with its format (4 bytes) and a magic number (8 bytes).
+            let footer: &[u8; 12] = bytes.last_chunk().unwrap();
+            assert_eq!(footer[..4], 7u32.to_le_bytes(), "{family:?}");
+        }
+    }
 
     #[test]
     fn newer_layout_version_is_refused() {

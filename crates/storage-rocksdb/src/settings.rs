@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, Options};
 
+/// The format of table files. RocksDB's default changes between its releases, and an earlier Warren
+/// could then not open the files, so raising this needs a feature level.
+const TABLE_FORMAT: i32 = 7;
 /// Size in keys of the sliding window in which RocksDB counts deletions in a file.
 const DELETIONS_WINDOW: usize = 4096;
 /// The fraction of deletions among a file's keys that triggers its compaction.
@@ -103,11 +106,13 @@ impl RocksSettings {
         options
     }
 
-    /// The options of the column families `state`, `queue` and `message`, in this order.
-    pub(crate) fn families(&self) -> [Options; 3] {
+    /// The options of the column families `default`, `state`, `queue` and `message`, in this order.
+    pub(crate) fn families(&self) -> [Options; 4] {
+        let mut layout = Options::default();
+        layout.set_block_based_table_factory(&table_options());
         let cache = Cache::new_lru_cache(self.block_cache_bytes);
         let family = |buffer_bytes: usize| {
-            let mut blocks = BlockBasedOptions::default();
+            let mut blocks = table_options();
             blocks.set_block_cache(&cache);
             // Otherwise index and filter blocks live outside the cache and grow with the stored
             // data.
@@ -146,9 +151,16 @@ impl RocksSettings {
         message.set_blob_compression_type(DBCompressionType::Lz4);
         message.set_blob_gc_age_cutoff(1.0);
         [
+            layout,
             family(self.write_buffers_bytes / 6),
             short_lived(self.write_buffers_bytes / 3),
             message,
         ]
     }
+}
+
+fn table_options() -> BlockBasedOptions {
+    let mut options = BlockBasedOptions::default();
+    options.set_format_version(TABLE_FORMAT);
+    options
 }
