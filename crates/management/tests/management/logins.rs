@@ -7,6 +7,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::json;
+use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_node::{PasswordHashing, Settings};
@@ -46,23 +47,16 @@ async fn login_status(api: &Api, user: &str, password: &str) -> u16 {
 async fn correct_password_succeeds_during_flood_from_same_address() {
     let api = start_with_throttling(5).await;
     let wrong: Vec<String> = (0..20).map(|n| format!("wrong {n}")).collect();
-    let flood = join_all(
-        wrong
-            .iter()
-            .map(|password| login_status(&api, "someone", password)),
-    );
-    let started = Instant::now();
-    let (statuses, (another, another_after)) = tokio::join!(flood, async {
-        (
-            login_status(&api, "another", "right").await,
-            started.elapsed(),
-        )
-    });
+    let refused = Cell::new(0);
+    let flood = join_all(wrong.iter().map(|password| {
+        login_status(&api, "someone", password).inspect(|_| refused.set(refused.get() + 1))
+    }));
+    let another = login_status(&api, "another", "right").map(|status| (status, refused.get()));
+    let (statuses, (another, refused_earlier)) = tokio::join!(flood, another);
     assert_eq!((statuses, another), (vec![401; 20], 200));
-    let all_after = started.elapsed();
     assert!(
-        another_after < all_after / 2,
-        "{another_after:?} of {all_after:?}"
+        refused_earlier < 10,
+        "the login waited for {refused_earlier} of 20 guesses"
     );
 
     // The targeted user can also log in, even for the first time.

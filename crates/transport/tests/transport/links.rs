@@ -39,8 +39,15 @@ impl Killable {
 
 #[tokio::test]
 async fn shutdown_notifies_peer_and_fails_pending_requests() {
-    let (a, b) = pair().await;
-    let began = Instant::now();
+    // With this idle timeout, only the notification can end the link.
+    let ca = Ca::new();
+    let without_timeout = |name, id, peers| Config {
+        idle_timeout: LONG_TIMEOUT * 100,
+        ..config(ca.tls(name), name, id, peers)
+    };
+    let a = Node::start(without_timeout("a", 1, vec![])).await;
+    let b = Node::start(without_timeout("b", 2, vec![a.peer()])).await;
+    until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
     let (outcome, ()) = tokio::join!(
         a.transport
             .request(b.id, TrafficClass::Control, text("keep"), LONG_TIMEOUT),
@@ -53,11 +60,6 @@ async fn shutdown_notifies_peer_and_fails_pending_requests() {
         }
     );
     assert_eq!(outcome, Err(RequestError::LinkLost));
-    assert!(
-        began.elapsed() < Duration::from_millis(1_400),
-        "before the idle timeout, but it took {:?}",
-        began.elapsed()
-    );
     assert_eq!(b.log.downs(), 1, "shutdown returns after link_down");
     until("a sees the link go down", || a.log.downs() == 1).await;
     assert_eq!(

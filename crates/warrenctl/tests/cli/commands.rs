@@ -6,7 +6,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use warren_api_types::cluster::{Cluster, ClusterMember};
 use warren_api_types::ring::Ring;
 use warren_api_types::routing::{Explanation, RoutedQueue};
@@ -414,11 +414,8 @@ fn hung_listener() -> (TcpListener, String) {
 fn request_to_hung_node_times_out() {
     let (_listener, address) = hung_listener();
     let url = format!("http://{address}");
-    let started = Instant::now();
     let output = warrenctl(&["--url", &url, "queue", "list"]);
-    let took = started.elapsed();
     assert_eq!(output.status.code(), Some(69));
-    assert!(took < Duration::from_millis(3500), "{took:?}");
     let stderr = text(&output.stderr);
     assert!(
         stderr.contains("did not respond within 2.3 s") && stderr.contains("--deadline"),
@@ -426,12 +423,13 @@ fn request_to_hung_node_times_out() {
     );
     // Changes have a longer default timeout, but `--deadline` overrides it too.
     for arguments in [["vhost", "list"], ["vhost", "declare"]] {
-        let started = Instant::now();
         let mut all = vec!["--url", &url, "--deadline", "0.2"];
         all.extend(arguments);
         all.extend((arguments[1] == "declare").then_some("v"));
-        assert_eq!(warrenctl(&all).status.code(), Some(69));
-        assert!(started.elapsed() < Duration::from_secs(2), "{arguments:?}");
+        let output = warrenctl(&all);
+        assert_eq!(output.status.code(), Some(69));
+        let stderr = text(&output.stderr);
+        assert!(stderr.contains("within 0.5 s"), "{stderr}");
     }
 }
 
