@@ -157,7 +157,7 @@ spec:
               app.kubernetes.io/name: warren
       containers:
         - name: warren
-          image: "warren:1.0.0"
+          image: "warren:1.1.0"
           imagePullPolicy: IfNotPresent
           env:
             - name: WARREN_DEFAULT_PASSWORD
