@@ -1,5 +1,6 @@
 //! [`Batch`]: performs many runs in parallel, and reports their failures and their coverage.
 
+use crate::failure::Failure;
 use crate::processes::{child_command, in_parallel, lock, run_child};
 use crate::spec::{RunSpec, Script, from_minutes};
 use std::cmp::Reverse;
@@ -27,7 +28,7 @@ pub(crate) struct Batch {
     jobs: Option<usize>,
     runs: usize,
     simulated_ms: u64,
-    failed: Vec<String>,
+    failed: Vec<Failure>,
     coverage: Coverage,
     /// The required subjects that no run has covered.
     missed: Vec<String>,
@@ -67,14 +68,14 @@ impl Batch {
                 let result = run_child(spec, &mut child_command("one", spec)?)?;
                 // Hold the lock while printing, so that reports do not interleave.
                 let (batch, _, on_result) = &mut *lock(&state);
-                print!("{}", result.text);
+                println!("{}", result.summary);
                 on_result(spec, &result.coverage);
                 batch.runs += 1;
                 batch.simulated_ms += result.simulated_ms;
                 batch.coverage.add(&result.coverage);
-                batch
-                    .failed
-                    .extend(result.violated.map(|name| format!("{spec} ({name})")));
+                if result.violated.is_some() {
+                    batch.failed.push(Failure::save(spec, &result));
+                }
             }
         })
     }
@@ -158,7 +159,8 @@ impl Batch {
         self.runs
     }
 
-    /// Prints the totals. Returns whether every run passed, and the required subjects were covered.
+    /// Prints the totals, and a line for each violation. Returns whether every run passed, and the
+    /// required subjects were covered.
     pub(crate) fn report(&self) -> bool {
         let (simulated, real) = (self.simulated_ms as f64 / 1000.0, self.began.elapsed());
         println!("{}", self.coverage);
@@ -176,7 +178,10 @@ impl Batch {
         );
         match self.failed.len() {
             0 => println!("all invariants held"),
-            count => println!("FAILED: {count} of {}: {}", self.runs, join(&self.failed)),
+            count => println!("FAILED: {count} of {} seeds", self.runs),
+        }
+        for failure in &self.failed {
+            println!("{failure}");
         }
         if !self.missed.is_empty() {
             println!("FAILED: never reached {}", join(&self.missed));

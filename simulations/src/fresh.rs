@@ -63,8 +63,14 @@ pub(crate) fn run(
     println!("running the seeds of commit {id}");
     let mut batch = Batch::new(limit, jobs);
     batch.run(specs(&id).take(count.unwrap_or(usize::MAX)))?;
-    let (passed, count) = (batch.report(), batch.runs());
-    println!("repeat with: cargo xtask simulate fresh --commit {id} --seeds {count}");
+    let (passed, runs) = (batch.report(), batch.runs());
+    if let Some(count) = count.filter(|count| runs < *count) {
+        println!(
+            "{} of {count} seeds were SKIPPED: time limit reached",
+            count - runs
+        );
+    }
+    println!("repeat with: cargo xtask simulate fresh --commit {id} --seeds {runs}");
     Ok(passed)
 }
 

@@ -8,6 +8,7 @@
 
 mod batch;
 mod determinism;
+mod failure;
 mod fresh;
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -74,10 +75,6 @@ enum Action {
         /// Write every event and packet to FILE.
         #[arg(long, value_name = "FILE")]
         record: Option<PathBuf>,
-        /// Make the oracle expect a queue that is never declared, to test that violations are
-        /// detected and reported.
-        #[arg(long, hide = true)]
-        sabotage: bool,
     },
     /// Run one seed as the child process of a batch.
     #[command(hide = true)]
@@ -219,8 +216,7 @@ fn run_action(action: Action) -> anyhow::Result<bool> {
             spec,
             trace,
             record,
-            sabotage,
-        } => single::replay(spec, sabotage, trace, record.as_deref()),
+        } => single::replay(spec, trace, record.as_deref()),
         Action::Determinism {
             seed,
             seeds,

@@ -16,7 +16,10 @@ pub(crate) struct SeedResult {
     pub(crate) simulated_ms: u64,
     pub(crate) violated: Option<String>,
     pub(crate) coverage: Coverage,
-    pub(crate) text: String,
+    /// One line about the run.
+    pub(crate) summary: String,
+    /// Empty if the run passed. Otherwise the first line names the violation, and the rest explains it.
+    pub(crate) details: String,
 }
 
 /// Runs `work` on `jobs` threads, by default one per core, and returns the first error.
@@ -55,9 +58,11 @@ pub(crate) fn run_child(spec: RunSpec, process: &mut Command) -> anyhow::Result<
         simulated_ms: 0,
         violated: Some("stuck or crashed".to_owned()),
         coverage: Coverage::default(),
-        text: format!(
-            "{spec}: FAILED, the simulator exited abnormally: {}",
-            String::from_utf8_lossy(&output.stderr)
+        summary: format!("{spec}: FAILED, the simulator exited abnormally"),
+        details: format!(
+            "{spec} ended the simulator with {}: {}",
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim_start()
         ),
     };
     Ok(parse_result(&String::from_utf8_lossy(&output.stdout)).unwrap_or_else(crashed))
@@ -65,12 +70,14 @@ pub(crate) fn run_child(spec: RunSpec, process: &mut Command) -> anyhow::Result<
 
 fn parse_result(output: &str) -> Option<SeedResult> {
     let (head, text) = output.split_once('\n')?;
+    let (summary, details) = text.split_once('\n')?;
     let mut words = head.split(' ');
     Some(SeedResult {
         simulated_ms: words.next()?.parse().ok()?,
         violated: Some(words.next()?.to_owned()).filter(|name| name != PASSED),
         coverage: words.map(Subject::parse).collect::<Option<_>>()?,
-        text: text.to_owned(),
+        summary: summary.to_owned(),
+        details: details.to_owned(),
     })
 }
 

@@ -18,7 +18,8 @@ const WATCHDOG_INTERVAL: Duration = Duration::from_millis(20);
 const STUCK_CHECKS: u32 = 3000;
 
 /// Performs a run for a batch. The first output line is machine-readable: simulated milliseconds, the
-/// violated invariant, and what the run covered. The rest is for the user.
+/// violated invariant, and what the run covered. The second is a summary. After a violation, the third
+/// describes it, and the last events follow.
 pub(crate) fn run_for_batch(spec: RunSpec) -> anyhow::Result<bool> {
     let began = Instant::now();
     let report = run_on_thread(spec.options(), Detail::Last, &spec.replay_command())?;
@@ -33,25 +34,20 @@ pub(crate) fn run_for_batch(spec: RunSpec) -> anyhow::Result<bool> {
         .subjects()
         .for_each(|subject| print!(" {subject}"));
     println!("\n{spec}: {}", summary(&report, began.elapsed()));
-    print_failure(&report, &spec.to_string(), &spec.replay_command());
+    print_violation(&report, &spec.to_string());
+    print_last_events(&report);
     Ok(report.violation.is_none())
 }
 
 /// Repeats a run, and prints or records its events.
-pub(crate) fn replay(
-    spec: RunSpec,
-    sabotage: bool,
-    trace: bool,
-    record: Option<&Path>,
-) -> anyhow::Result<bool> {
+pub(crate) fn replay(spec: RunSpec, trace: bool, record: Option<&Path>) -> anyhow::Result<bool> {
     let detail = match (record, trace) {
         (Some(_), _) => Detail::Packets,
         (None, true) => Detail::All,
         (None, false) => Detail::Last,
     };
-    let (began, mut options) = (Instant::now(), spec.options());
-    options.sabotage = sabotage;
-    let report = run_on_thread(options, detail, &spec.replay_command())?;
+    let began = Instant::now();
+    let report = run_on_thread(spec.options(), detail, &spec.replay_command())?;
     if let Some(file) = record {
         let all = report.timeline.all().join("\n") + "\n";
         std::fs::write(file, all).with_context(|| format!("failed to write {}", file.display()))?;
@@ -172,14 +168,18 @@ fn cpu_time() -> Option<Duration> {
 
 /// Prints the last events of a failed run, the violation, and the command that reproduces it.
 fn print_failure(report: &Report, run: &str, command: &str) {
+    print_last_events(report);
+    print_violation(report, run);
     if report.violation.is_some() {
-        report
-            .timeline
-            .last()
-            .iter()
-            .for_each(|event| println!("  {event}"));
-        print_violation(report, run);
         println!("reproduce with: {command}");
+    }
+}
+
+fn print_last_events(report: &Report) {
+    if report.violation.is_some() {
+        for event in report.timeline.last() {
+            println!("  {event}");
+        }
     }
 }
 

@@ -14,6 +14,10 @@ pub(crate) struct Script {
     /// Simulated minutes of load and faults [default: derived from each seed].
     #[arg(long)]
     pub(crate) minutes: Option<f64>,
+    /// Make the oracle expect a queue that is never declared, to test that violations are
+    /// detected and reported.
+    #[arg(long, hide = true)]
+    sabotage: bool,
 }
 
 /// One run.
@@ -28,8 +32,10 @@ pub(crate) struct RunSpec {
 
 impl Script {
     pub(crate) fn of(scenario: Option<&'static Scenario>) -> Self {
-        let minutes = None;
-        Self { scenario, minutes }
+        Self {
+            scenario,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn with_seed(self, seed: u64) -> RunSpec {
@@ -40,10 +46,12 @@ impl Script {
 impl RunSpec {
     pub(crate) fn options(self) -> Options {
         let work = self.script.minutes.map(from_minutes);
-        match self.script.scenario {
+        let mut options = match self.script.scenario {
             Some(scenario) => scenario.options(self.seed, work),
             None => Options::from_seed(self.seed, work),
-        }
+        };
+        options.sabotage = self.script.sabotage;
+        options
     }
 
     /// Returns the arguments that select this run.
@@ -55,6 +63,7 @@ impl RunSpec {
         if let Some(minutes) = self.script.minutes {
             arguments.extend(["--minutes".to_owned(), minutes.to_string()]);
         }
+        arguments.extend(self.script.sabotage.then(|| "--sabotage".to_owned()));
         arguments
     }
 

@@ -79,3 +79,28 @@ fn violation_is_reported_with_replay_command() {
     assert!(text.contains("violated"), "{text}");
     assert!(text.contains(&command), "{text}");
 }
+
+#[test]
+fn failing_batch_prints_one_line_per_violation_and_saves_its_events() {
+    let script = ["--scenario", "queues", "--minutes", "0.1", "--sabotage"];
+    let text = fails(&[&["run", "--first", "3", "--seeds", "2"], &script[..]].concat());
+    assert!(text.lines().count() < 20, "{text}");
+    for seed in [3, 4] {
+        let violation = format!("seed {seed} of queues violated");
+        let lines = Vec::from_iter(text.lines().filter(|line| line.contains(&violation)));
+        assert_eq!(lines.len(), 1, "{text}");
+        let (_, rest) = lines[0].split_once("; events in ").unwrap();
+        let (file, command) = rest.split_once("; reproduce with: ").unwrap();
+        let expected = format!(
+            "cargo xtask simulate replay --seed {seed} {}",
+            script.join(" ")
+        );
+        assert_eq!(command, expected);
+        let events = std::fs::read_to_string(file).unwrap();
+        std::fs::remove_file(file).unwrap();
+        assert!(
+            events.contains(&violation) && events.lines().count() > 20,
+            "{events}"
+        );
+    }
+}

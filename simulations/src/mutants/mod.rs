@@ -9,6 +9,7 @@
 
 mod table;
 
+use crate::failure::Failure;
 use crate::fresh;
 use crate::processes::{child_command, in_parallel, lock, run_child};
 use crate::spec::{RunSpec, from_minutes};
@@ -71,7 +72,7 @@ pub(crate) fn find(arguments: &crate::MutantArguments) -> anyhow::Result<bool> {
         began.elapsed().as_secs_f64()
     );
     for failure in baseline.values().flatten() {
-        print!("FAILED without a mutant: {failure}");
+        println!("FAILED without a mutant: {failure}");
     }
     let skipped: Vec<&str> = lock(&entries).by_ref().map(|e| e.mutant.name()).collect();
     if !skipped.is_empty() {
@@ -113,7 +114,7 @@ fn select(arguments: &crate::MutantArguments, table: &MutantTable) -> anyhow::Re
 struct Search<'a> {
     arguments: &'a crate::MutantArguments,
     /// The runs that were repeated without a mutant, each with its report if it failed.
-    baseline: Mutex<BTreeMap<String, Option<String>>>,
+    baseline: Mutex<BTreeMap<String, Option<Failure>>>,
 }
 
 impl Search<'_> {
@@ -165,7 +166,10 @@ impl Search<'_> {
         }
         let result = run_child(spec, child_command("one", spec)?.env_remove(VARIABLE))?;
         let passes = result.violated.is_none();
-        lock(&self.baseline).insert(spec.to_string(), (!passes).then_some(result.text));
+        lock(&self.baseline).insert(
+            spec.to_string(),
+            (!passes).then(|| Failure::save(spec, &result)),
+        );
         Ok(passes)
     }
 }
