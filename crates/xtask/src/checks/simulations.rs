@@ -1,8 +1,8 @@
 //! The simulator steps.
 //!
 //! The `simulate` step runs fixed seeds of the generator until they have covered every workload, fault
-//! and operation, and `pinned` runs every scenario. The `fresh` step runs seeds derived from the commit
-//! id for a few minutes. It then checks that a sample of mutants, chosen in the same way, is detected.
+//! and operation, and `pinned` runs every scenario. The `fresh` step runs 1,000 seeds that are derived
+//! from the commit id. It then checks that a sample of mutants, chosen in the same way, is detected.
 //!
 //! Each commit is therefore tested with new seeds. The run is still reproducible, because the
 //! simulator prints the seeds and the command that repeats them.
@@ -13,8 +13,8 @@ use super::TimeBudget;
 use crate::repository::Repository;
 use crate::simulate::simulate;
 
-/// Wall-clock minutes to spend on fresh seeds.
-const FRESH_MINUTES: u64 = 10;
+/// A fault that one seed in 300 reveals escapes this many seeds once in 30 runs.
+const FRESH_SEEDS: &str = "1000";
 /// Number of mutants to sample. Seeds that are known to detect a mutant run first, so each takes
 /// only seconds.
 const MUTANT_SAMPLE_SIZE: &str = "6";
@@ -42,16 +42,13 @@ fn minutes_for_all_seeds(limit: TimeBudget) -> String {
     limit.minutes_left(u16::MAX.into()).max(1).to_string()
 }
 
-/// Runs fresh seeds and a sample of mutants, as far as the time budget allows.
-///
-/// Both are only samples, so a slow machine runs fewer and reports that.
+/// Runs fresh seeds and a sample of mutants. Only a time budget reduces their number.
 pub fn run_fresh_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
-    let minutes = limit.minutes_left(FRESH_MINUTES);
-    println!("running fresh seeds for {minutes} of {FRESH_MINUTES} minutes");
-    if minutes > 0 {
-        let minutes = minutes.to_string();
-        simulate(repository, &["fresh", "--minutes", &minutes])?;
-    }
+    let minutes = minutes_for_all_seeds(limit);
+    simulate(
+        repository,
+        &["fresh", "--seeds", FRESH_SEEDS, "--minutes", &minutes],
+    )?;
     // Mutants have no shorter limit of their own, because it could expire while other steps occupy
     // the CPU.
     let left = limit.minutes_left(u16::MAX.into());
