@@ -34,7 +34,7 @@ const KUBERNETES: [(&str, &str); 4] = [
 /// A group of black-box tests. Only `Standard` belongs to the standard tier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Suite {
-    Standard,
+    Standard(Subset),
     Scenarios,
     Clients,
     Frameworks,
@@ -48,26 +48,61 @@ pub enum Suite {
     Timed,
 }
 
+/// A selection from the standard suite.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subset {
+    All,
+    /// The tests of the basic tier. They need only Python packages, and run in one process.
+    Core,
+    /// The tests outside `Core`.
+    Rest,
+}
+
+impl Suite {
+    fn name(self) -> String {
+        if let Self::Standard(_) = self {
+            return "standard".to_owned();
+        }
+        format!("{self:?}").to_lowercase()
+    }
+
+    /// Returns the value of pytest's `--subset`, if the suite has one.
+    fn subset(self) -> Option<&'static str> {
+        let Self::Standard(subset) = self else {
+            return None;
+        };
+        match subset {
+            Subset::All => None,
+            Subset::Core => Some("core"),
+            Subset::Rest => Some("rest"),
+        }
+    }
+}
+
 /// Runs `suite`, passing `arguments` to pytest.
 pub fn run(repository: &Repository, suite: Suite, arguments: &[String]) -> Result<()> {
-    // The standard suite skips the tests whose programs are missing.
-    match suite == Suite::Standard {
-        true => drop(system_packages::install_if_permitted(&requirements(suite))?),
-        false => system_packages::ensure(&requirements(suite))?,
+    let is_concurrent = matches!(suite, Suite::Standard(Subset::All | Subset::Rest));
+    if is_concurrent {
+        // The standard suite skips the tests whose programs are missing.
+        system_packages::install_if_permitted(&requirements(suite))?;
+    } else {
+        system_packages::ensure(&requirements(suite))?;
     }
     repository.build()?;
     let python = python::environment(repository)?;
     let programs = prepare_programs(repository, suite)?;
-    let pytest = || {
-        let mut pytest = pytest(repository, &python, "tests/blackbox");
-        pytest.args(["--suite", &format!("{suite:?}").to_lowercase()]);
+    let pytest = |process: &str| {
+        let mut pytest = pytest(repository, &python, "tests/blackbox", process);
+        pytest.args(["--suite", &suite.name()]);
+        pytest.args(suite.subset().map(|name| format!("--subset={name}")));
         pytest.envs(programs.iter().cloned());
         pytest
     };
-    if suite == Suite::Standard && arguments.is_empty() {
+    if is_concurrent && arguments.is_empty() {
         return run_all_parts(repository, pytest);
     }
-    run::execute(pytest().args(arguments))
+    let name = suite.name();
+    run::execute(pytest(suite.subset().unwrap_or(&name)).args(arguments))
 }
 
 /// Fetches or builds the programs that `suite` runs, and returns the environment variables that
@@ -76,7 +111,11 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
     let directory = repository.target().join("packages");
     let mut variables = vec![("WARREN_PACKAGES", directory.clone())];
     match suite {
-        Suite::Standard | Suite::Scenarios | Suite::Frameworks | Suite::Browser | Suite::Soak => {}
+        Suite::Standard(_)
+        | Suite::Scenarios
+        | Suite::Frameworks
+        | Suite::Browser
+        | Suite::Soak => {}
         // Only the packaged build has the speed that these tests assert.
         Suite::Timed => {
             let built = repository.build_shipped()?;
@@ -124,10 +163,13 @@ pub fn screenshot() -> Result<()> {
 }
 
 /// Returns a pytest command for `tests`, with the paths of the release binaries in its environment.
-pub fn pytest(repository: &Repository, python: &Path, tests: &str) -> Command {
+/// It records the duration of each test in a file that is named after `process`.
+pub fn pytest(repository: &Repository, python: &Path, tests: &str, process: &str) -> Command {
     let mut pytest = repository.command(python);
     pytest.args(["-m", "pytest", tests]);
     pytest.arg(format!("--skip-log={}", skips::log(repository).display()));
+    let durations = repository.target().join(format!("durations/{process}.tsv"));
+    pytest.arg(format!("--duration-log={}", durations.display()));
     // Cache bytecode in the target directory. On a machine that disables bytecode files, every
     // process would otherwise recompile all its imports.
     pytest
@@ -148,9 +190,9 @@ pub fn pytest(repository: &Repository, python: &Path, tests: &str) -> Command {
 /// The tests mostly wait, so those that use the shared cluster run concurrently with those that
 /// start their own. Tests that need the whole machine run afterwards. `suites.py`
 /// assigns each test to a part.
-fn run_all_parts(repository: &Repository, pytest: impl Fn() -> Command) -> Result<()> {
+fn run_all_parts(repository: &Repository, pytest: impl Fn(&str) -> Command) -> Result<()> {
     let part = |name: &str| {
-        let mut pytest = pytest();
+        let mut pytest = pytest(name);
         pytest.args(["--part", name]);
         pytest
     };
@@ -185,7 +227,8 @@ fn requirements(suite: Suite) -> Vec<Requirement> {
         Requirement::package("procps", "kill, which Warren's package depends on"),
     ];
     match suite {
-        Suite::Standard => {
+        Suite::Standard(Subset::Core) => required.clear(),
+        Suite::Standard(Subset::All | Subset::Rest) => {
             required.extend(browser_requirements());
             required.extend(systemd_requirement());
         }

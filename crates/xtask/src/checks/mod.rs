@@ -1,9 +1,10 @@
 //! `cargo xtask test`: runs a test tier, or single steps.
 //!
-//! The standard tier is deterministic and gates every change. The full tier adds the slow steps and
-//! those that use random seeds or assert on timing. `steps` defines the steps and their tiers; this
-//! module schedules them. Each test runner prints its own results, so this module adds only a
-//! heading, the duration of each step, and the tests that it skipped for a missing prerequisite.
+//! Contributors run the basic tier, and CI adds the extended one. Together they are the standard
+//! tier, which is deterministic. The full tier adds the slow steps and those that use random seeds or
+//! assert on timing. `steps` defines the steps and `tiers` their order; this module runs them. Each
+//! test runner prints its own results, so this module adds only a heading, the duration of each step,
+//! and the tests that it skipped for a missing prerequisite.
 
 mod adapters;
 mod background;
@@ -23,6 +24,7 @@ mod rules;
 mod simulations;
 mod skips;
 mod steps;
+mod tiers;
 mod web;
 mod workflows;
 
@@ -35,16 +37,17 @@ use crate::repository::Repository;
 use background::BackgroundJob;
 pub use blackbox::screenshot;
 use rules::pure_packages;
-use steps::{BACKGROUND, FOREGROUND, FULL_ONLY, LINTS, Step};
+use steps::Step;
+use tiers::Stage;
 
 /// Options of `test`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples: cargo xtask test\n          cargo xtask test full\n          cargo xtask test rules unit\n          cargo xtask test blackbox -- -k topic\n          cargo xtask test crash --minutes 10 --kinds kill,partition"
+    after_help = "Examples: cargo xtask test\n          cargo xtask test standard\n          cargo xtask test rules unit\n          cargo xtask test blackbox -- -k topic\n          cargo xtask test crash --minutes 10 --kinds kill,partition"
 )]
 pub struct Arguments {
     /// Tiers or steps to run.
-    #[arg(value_enum, default_value = "standard")]
+    #[arg(value_enum, default_value = "basic")]
     steps: Vec<Step>,
     /// Continue with the remaining steps after a failure.
     #[arg(long)]
@@ -71,6 +74,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         xtask: std::env::current_exe().context("failed to get the path of the xtask executable")?,
         limit: TimeBudget::within(arguments.limit),
         started_at: Instant::now(),
+        started_steps: 0,
         summary: Vec::new(),
         failures: Vec::new(),
     };
@@ -91,6 +95,7 @@ struct StepRunner<'a> {
     xtask: PathBuf,
     limit: TimeBudget,
     started_at: Instant,
+    started_steps: usize,
     summary: Vec<String>,
     failures: Vec<String>,
 }
@@ -102,15 +107,8 @@ impl StepRunner<'_> {
             if self.should_stop() {
                 break;
             }
-            if step == Step::Quick {
-                self.run_steps(&step.expand())?;
-            } else if step == Step::Standard {
-                self.run_steps(&LINTS)?;
-                self.run_steps(&[Step::Build])?;
-                self.run_concurrent_steps()?;
-            } else if step == Step::Full {
-                self.run_steps(&[Step::Standard])?;
-                self.run_steps(&FULL_ONLY)?;
+            if let Some(stages) = tiers::stages(step) {
+                stages.iter().try_for_each(|stage| self.run_stage(stage))?;
             } else {
                 self.print_heading(step);
                 let start = Instant::now();
@@ -121,24 +119,24 @@ impl StepRunner<'_> {
         Ok(())
     }
 
-    fn print_heading(&self, step: Step) {
-        let all = self.arguments.steps.iter().flat_map(|step| step.expand());
-        let (number, minutes) = (
-            self.summary.len() + 1,
-            self.started_at.elapsed().as_secs() / 60,
-        );
-        let (name, count) = (step.name(), all.count());
+    fn print_heading(&mut self, step: Step) {
+        self.started_steps += 1;
+        let requested = self.arguments.steps.iter().copied();
+        let count: usize = requested.map(tiers::foreground_count).sum();
+        let (name, number) = (step.name(), self.started_steps);
+        let minutes = self.started_at.elapsed().as_secs() / 60;
         println!("\n== {name} (step {number} of {count}, after {minutes} min)");
     }
 
-    /// Runs the rest of the standard tier, overlapping CPU-bound steps with those that mostly wait.
-    fn run_concurrent_steps(&mut self) -> Result<()> {
-        if self.should_stop() {
-            return Ok(());
+    /// Runs a stage's foreground steps beside its background steps, and waits for both.
+    fn run_stage(&mut self, stage: &Stage) -> Result<()> {
+        if self.should_stop() || stage.background.is_empty() {
+            return self.run_steps(stage.foreground);
         }
-        let name = "simulator";
-        let mut job = self.start_in_background(name, &BACKGROUND)?;
-        let result = self.run_steps(&FOREGROUND);
+        let names = Vec::from_iter(stage.background.iter().map(|step| step.name()));
+        let name = &names.join("+");
+        let mut job = self.start_in_background(name, stage.background)?;
+        let result = self.run_steps(stage.foreground);
         if self.should_stop() && job.abort()? {
             self.summary
                 .push(summary_line(name, job.duration(), "aborted"));
@@ -199,7 +197,7 @@ impl StepRunner<'_> {
 }
 
 fn summary_line(name: &str, time: Duration, outcome: &str) -> String {
-    format!("{name:13} {:8.1} s  {outcome}", time.as_secs_f64())
+    format!("{name:16} {:8.1} s  {outcome}", time.as_secs_f64())
 }
 
 /// The deadline for all steps, if `--limit` was given.
@@ -241,6 +239,7 @@ mod tests {
             xtask: PathBuf::new(),
             limit: TimeBudget::within(None),
             started_at: Instant::now(),
+            started_steps: 0,
             summary: Vec::new(),
             failures: Vec::new(),
         };

@@ -20,7 +20,7 @@ const PREVIOUS_RELEASE: &str = "40bca2c";
 pub fn check(repository: &Repository) -> Result<()> {
     repository.build()?;
     let python = python::environment(repository)?;
-    let mut pytest = blackbox::pytest(repository, &python, "tests/released");
+    let mut pytest = blackbox::pytest(repository, &python, "tests/released", "released");
     run::execute(pytest.args(["--ignore", UPGRADE_TESTS]))
 }
 
@@ -38,7 +38,7 @@ pub fn check_upgrades(repository: &Repository, arguments: &[String]) -> Result<(
     let warrenctl = servers.join(format!("{PREVIOUS_RELEASE}-warrenctl"));
     build_program(repository, PREVIOUS_RELEASE, "warrenctl", &warrenctl)?;
     let python = python::environment(repository)?;
-    let mut pytest = blackbox::pytest(repository, &python, UPGRADE_TESTS);
+    let mut pytest = blackbox::pytest(repository, &python, UPGRADE_TESTS, "upgrades");
     pytest
         .env("WARREN_RELEASED", &servers)
         .env("WARREN_UPGRADE_FROM", upgrades.join(","));

@@ -1,11 +1,9 @@
-//! The test steps, the tier that each belongs to, and their order.
-//!
-//! A unit test checks that every step is in exactly one tier and that the manual lists it there.
+//! The test steps, and the command that each runs. `tiers` defines their order.
 
 use anyhow::{Result, bail};
 use clap::ValueEnum;
 
-use super::blackbox::{self, Suite};
+use super::blackbox::{self, Subset, Suite};
 use super::{
     Arguments, TimeBudget, bench, cargo, cluster, crash, docs, install, python, released, rules,
     simulations, web, workflows,
@@ -16,7 +14,11 @@ use crate::run;
 /// A step, or a name for several steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Step {
-    /// The standard tier, which CI runs: every step from fmt to simulate.
+    /// Unit tests, the simulator's fixed seeds, the released data and the core black-box tests.
+    Basic,
+    /// The lints, the other black-box tests and a short crash test.
+    Extended,
+    /// The basic and the extended tier, which CI runs.
     Standard,
     /// The standard tier, then every step from deny to timed.
     Full,
@@ -49,6 +51,10 @@ pub enum Step {
     Released,
     /// Python clients against one node and three nodes, and a browser smoke test.
     Blackbox,
+    /// The part of `blackbox` that covers routing, a failover and `warrenctl`.
+    BlackboxCore,
+    /// The rest of `blackbox`.
+    BlackboxRest,
     /// `cargo xtask cluster` with its options, and the server without a configuration file.
     Cluster,
     /// One minute of the crash test, with a fixed seed.
@@ -99,8 +105,8 @@ pub enum Step {
     CrashFinds,
     /// Simulator: every scenario, which must reach its case.
     Pinned,
-    /// Property tests with a random seed, ten minutes of seeds derived from the commit id,
-    /// and a sample of mutants.
+    /// Property tests with a random seed, 1,000 seeds derived from the commit id, and a sample of
+    /// mutants.
     Fresh,
     /// Simulator: verify that every mutant is detected.
     Mutants,
@@ -110,61 +116,6 @@ pub enum Step {
     /// Black-box tests that assert on latency or response time, on the packaged build.
     Timed,
 }
-
-/// The first steps of the standard tier.
-pub const LINTS: [Step; 7] = [
-    Step::Fmt,
-    Step::Rules,
-    Step::Docs,
-    Step::Python,
-    Step::Web,
-    Step::Clippy,
-    Step::Rustdoc,
-];
-
-/// The steps of the standard tier that run in the background once the programs are built. They use
-/// only idle CPU time.
-pub const BACKGROUND: [Step; 2] = [Step::Compile, Step::Simulate];
-
-/// The steps that run meanwhile: tests of real processes, which mostly wait, and the unit tests, which
-/// need the same ports.
-pub const FOREGROUND: [Step; 5] = [
-    Step::Released,
-    Step::Blackbox,
-    Step::Cluster,
-    Step::CrashShort,
-    Step::Unit,
-];
-
-/// The steps that the full tier adds. They run one at a time, because even idle-priority work
-/// triples the latencies that some of them check.
-pub const FULL_ONLY: [Step; 25] = [
-    Step::Deny,
-    Step::Workflows,
-    Step::Doc,
-    Step::Scenarios,
-    Step::Programs,
-    Step::Clients,
-    Step::Frameworks,
-    Step::Tools,
-    Step::Rabbitmq,
-    Step::Bench,
-    Step::Browser,
-    Step::Providers,
-    Step::Packages,
-    Step::Kubernetes,
-    Step::Upgrades,
-    Step::Install,
-    Step::PlainCargo,
-    Step::Crash,
-    Step::CrashLong,
-    Step::CrashFinds,
-    Step::Pinned,
-    Step::Fresh,
-    Step::Mutants,
-    Step::Soak,
-    Step::Timed,
-];
 
 impl Step {
     /// Runs a single step. The caller expands tiers.
@@ -176,7 +127,7 @@ impl Step {
     ) -> Result<()> {
         let suite = |suite| blackbox::run(repository, suite, &arguments.pytest);
         match self {
-            Self::Standard | Self::Full | Self::Quick => {
+            Self::Basic | Self::Extended | Self::Standard | Self::Full | Self::Quick => {
                 bail!("{} is not a single step", self.name())
             }
             Self::Fmt => run::execute(&mut repository.cargo(&["fmt", "--all", "--check"])),
@@ -191,7 +142,9 @@ impl Step {
             Self::Compile => repository.test(&["--tests", "--no-run"]),
             Self::Unit => repository.test(&["--tests"]),
             Self::Released => released::check(repository),
-            Self::Blackbox => suite(Suite::Standard),
+            Self::Blackbox => suite(Suite::Standard(Subset::All)),
+            Self::BlackboxCore => suite(Suite::Standard(Subset::Core)),
+            Self::BlackboxRest => suite(Suite::Standard(Subset::Rest)),
             Self::Cluster => cluster::check(repository),
             Self::CrashShort => crash::run_with(repository, &["--minutes", "1", "--seed", "1"]),
             Self::Simulate => simulations::run_fixed_seeds(repository, limit),
@@ -226,57 +179,10 @@ impl Step {
         }
     }
 
-    /// Returns the steps that a tier stands for, or else the step itself.
-    pub(super) fn expand(self) -> Vec<Self> {
-        let standard = [&LINTS[..], &[Self::Build], &FOREGROUND, &BACKGROUND].concat();
-        if self == Self::Quick {
-            [&LINTS[..], &[Self::Pure]].concat()
-        } else if self == Self::Standard {
-            standard
-        } else if self == Self::Full {
-            [&standard[..], &FULL_ONLY].concat()
-        } else {
-            vec![self]
-        }
-    }
-
     /// Returns the step's name on the command line.
     pub fn name(self) -> String {
         self.to_possible_value()
             .map(|value| value.get_name().to_owned())
             .unwrap_or_default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_step_is_in_exactly_one_tier() {
-        let all = [&Step::Full.expand()[..], &[Step::Pure]].concat();
-        for step in Step::value_variants() {
-            let is_group = [Step::Standard, Step::Full, Step::Quick].contains(step);
-            let count = all.iter().filter(|other| *other == step).count();
-            assert_eq!(count, usize::from(!is_group), "{step:?}");
-        }
-    }
-
-    #[test]
-    fn manual_lists_each_step_with_its_tier() -> Result<()> {
-        let page = Repository::find()?
-            .root
-            .join("crates/docs/internals/testing.md");
-        let page = std::fs::read_to_string(page)?;
-        for (tier, steps) in [
-            ("standard", &Step::Standard.expand()[..]),
-            ("full", &FULL_ONLY),
-        ] {
-            for step in steps {
-                let row = format!("| `{}` | {tier} |", step.name());
-                assert!(page.contains(&row), "missing row: {row}");
-            }
-        }
-        Ok(())
     }
 }
