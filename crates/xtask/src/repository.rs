@@ -20,7 +20,7 @@ use crate::toolchain;
 
 /// Selects the packages of the test build. The third-party client has no tests, and its dependencies
 /// would take a minute to compile.
-pub const TEST_PACKAGES: [&str; 3] = [
+const TEST_PACKAGES: [&str; 3] = [
     "--workspace",
     "--exclude=warren-client-lapin",
     TEST_FEATURES,
@@ -94,16 +94,22 @@ impl Repository {
         self.compiler(&[subcommand, "--release", &fast_build(&self.root)])
     }
 
-    /// Returns a cargo command in the profile of the test build. `wrapper` names the script in `.cargo`
-    /// that compiles the workspace's own crates.
-    pub fn test_compiler(&self, subcommand: &str, wrapper: &str) -> Result<Command> {
+    /// Returns a cargo command in the profile of the test build.
+    pub fn test_profile(&self, subcommand: &str) -> Result<Command> {
         let arguments = [subcommand, "--release", &fast_build(&self.root)];
         let mut cargo = self.compiler_into(&self.target().join("tests"), &arguments)?;
         cargo.arg("--config=.cargo/test-build.toml");
+        Ok(cargo)
+    }
+
+    /// Returns a cargo command that compiles the packages of the test build.
+    fn test_compiler(&self, subcommand: &str) -> Result<Command> {
+        let mut cargo = self.test_profile(subcommand)?;
         cargo.env(
             "RUSTC_WORKSPACE_WRAPPER",
-            self.root.join(".cargo").join(wrapper),
+            self.root.join(".cargo/rustc-tests"),
         );
+        cargo.args(TEST_PACKAGES);
         Ok(cargo)
     }
 
@@ -192,13 +198,8 @@ impl Repository {
 
     /// Runs the tests of these targets.
     pub fn test(&self, targets: &[&str]) -> Result<()> {
-        let mut cargo = self.test_compiler("test", "rustc-tests")?;
-        run::execute(
-            cargo
-                .arg("--no-fail-fast")
-                .args(TEST_PACKAGES)
-                .args(targets),
-        )
+        let mut cargo = self.test_compiler("test")?;
+        run::execute(cargo.arg("--no-fail-fast").args(targets))
     }
 
     /// Builds the fully optimized simulator with assertions, and returns its path.
@@ -210,8 +211,8 @@ impl Repository {
 
     /// Builds a binary of the test build, such as the simulator, and returns its path.
     pub fn build_test_binary(&self, program: &str) -> Result<PathBuf> {
-        let mut cargo = self.test_compiler("build", "rustc-tests")?;
-        cargo.args(TEST_PACKAGES).args(["--bin", program]);
+        let mut cargo = self.test_compiler("build")?;
+        cargo.args(["--bin", program]);
         // Cargo enables the features of dev-dependencies only when it builds a test, so add a small one.
         run::execute(cargo.args(["--test", "seeds"]))?;
         Ok(self.target().join("tests/release").join(program))

@@ -15,7 +15,8 @@ const CARGO_DENY_VERSION: &str = "0.19.0";
 
 /// Lints all targets, and type-checks the fuzz targets, which are outside the workspace.
 pub fn clippy(repository: &Repository) -> Result<()> {
-    run::execute(linter(repository, "check")?.arg("--all-targets"))?;
+    let mut clippy = linter(repository, "clippy")?;
+    run::execute(clippy.args(["--all-targets", "--", "-D", "warnings"]))?;
     for manifest in [
         "crates/protocol/fuzz/Cargo.toml",
         "crates/amqp10/fuzz/Cargo.toml",
@@ -39,9 +40,9 @@ pub fn rustdoc(repository: &Repository) -> Result<()> {
     run::execute(doc.env("RUSTDOCFLAGS", "-D warnings"))
 }
 
-/// Returns a cargo command that checks the workspace with Clippy.
+/// Returns a cargo command that checks the workspace, and shares the dependencies of the test build.
 fn linter(repository: &Repository, subcommand: &str) -> Result<Command> {
-    let mut cargo = repository.test_compiler(subcommand, "rustc-lints")?;
+    let mut cargo = repository.test_profile(subcommand)?;
     cargo.args(["--workspace", TEST_FEATURES]);
     Ok(cargo)
 }
