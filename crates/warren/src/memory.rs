@@ -69,22 +69,25 @@ fn cgroup_limit(own_cgroup: &str, groups: &Path) -> Option<u64> {
     };
     // Above `memory.high`, the kernel throttles the process so much that it appears to hang.
     let limits = [
-        ("", "memory.max"),
-        ("", "memory.high"),
-        ("memory", "memory.limit_in_bytes"),
+        ("", "memory.max", ""),
+        ("", "memory.high", ""),
+        ("memory", "memory.limit_in_bytes", ""),
+        // Only this shows the limit of a parent that the container cannot see, such as an ECS task.
+        ("memory", "memory.stat", "hierarchical_memory_limit "),
     ];
-    let mut files = Vec::new();
-    for (controller, file) in limits {
+    let mut lowest = u64::MAX;
+    for (controller, file, prefix) in limits {
         let (root, path) = (groups.join(controller), path_of(controller));
         // A container may see the host's path while its own cgroup is mounted as the root.
-        let ancestors = Path::new(path.unwrap_or_default()).ancestors();
-        files.extend(ancestors.map(|group| root.join(group).join(file)));
+        for group in Path::new(path.unwrap_or_default()).ancestors() {
+            let text = read(&root.join(group).join(file))?;
+            let value = text.lines().find_map(|line| line.strip_prefix(prefix));
+            // A missing file, or one that contains `max`, sets no limit.
+            let limit = value.and_then(|value| value.trim().parse().ok());
+            lowest = lowest.min(limit.unwrap_or(u64::MAX));
+        }
     }
-    // A missing file, or one that contains `max`, sets no limit.
-    let limit = |file| Some(read(file)?.trim().parse().unwrap_or(u64::MAX));
-    files.iter().try_fold(u64::MAX, |lowest, file| {
-        Some(lowest.min(limit(file.as_path())?))
-    })
+    Some(lowest)
 }
 
 #[cfg(test)]
@@ -136,5 +139,8 @@ mod tests {
         assert_eq!(lowest(), Some(4096), "as seen from within a container");
         limit("memory/docker/abc", "2048\n");
         assert_eq!(lowest(), Some(2048));
+        let stat = "rss 1\nhierarchical_memory_limit 1024\nhierarchical_memsw_limit 2\n";
+        fs::write(dir.path().join("memory/memory.stat"), stat).unwrap();
+        assert_eq!(lowest(), Some(1024), "the limit of a hidden parent");
     }
 }
