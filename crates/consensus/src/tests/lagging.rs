@@ -74,6 +74,33 @@ impl Scenario {
             self.world.at(&self.leader).on_peer_busy(&notice);
         }
     }
+
+    /// Delays the next commit by 15 s. The leader keeps its quorum, and the follower its working disk.
+    fn delay_commits(&self) {
+        let others = self.world.nodes.iter();
+        for (_, node) in others.filter(|(name, _)| **name != self.follower) {
+            node.disk.set_sync_delay(Duration::from_secs(15));
+        }
+    }
+
+    /// Asserts that the follower returns before its pending mark commits, and does not route until it
+    /// is marked down.
+    async fn assert_follower_returns_without_routing(&self) {
+        let (leader, follower) = (self.world.at(&self.leader), self.world.at(&self.follower));
+        let id = self.world.id(&self.follower);
+        eventually("the node is in contact and has caught up", || {
+            let member = leader.status().members.into_iter().find(|m| m.node == id)?;
+            let is_in_contact = member.last_seen? < Duration::from_millis(100);
+            (is_in_contact && follower.table().version() == leader.table().version()).then_some(())
+        })
+        .await;
+        assert_ne!(self.mark_after(1000).await, Mark::Down, "the mark waits");
+        eventually("the node is marked down", || {
+            assert!(!follower.may_route(), "the node routes before its end");
+            follower.is_marked_down().then_some(())
+        })
+        .await;
+    }
 }
 
 fn large_command() -> Command {
@@ -148,6 +175,38 @@ async fn node_gets_no_lease_while_its_mark_waits_to_commit() {
 
     world.net.stop_dropping_entries();
     world.all_routable().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_node_gets_no_lease_while_it_is_being_marked_down() {
+    let without_grace_period: [fn(&mut Config); 2] = [
+        |config| config.grace_period = Duration::ZERO,
+        |config| config.max_level = FeatureLevel(9),
+    ];
+    for adjust in without_grace_period {
+        let mut scenario = Scenario::new(adjust).await;
+        scenario.world.isolate(&scenario.follower);
+        sleep(Duration::from_secs(2)).await;
+        scenario.delay_commits();
+        sleep(Duration::from_secs(2)).await;
+        scenario.world.net.heal();
+        scenario.assert_follower_returns_without_routing().await;
+
+        for node in scenario.world.nodes.values() {
+            node.disk.set_sync_delay(Duration::ZERO);
+        }
+        scenario.world.revive().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_catches_up_gets_no_lease_while_it_is_being_marked_down() {
+    let scenario = Scenario::lagging(|config| config.lag_max = Duration::from_secs(12)).await;
+    assert_eq!(scenario.mark_after(9000).await, Mark::Lagging);
+    scenario.delay_commits();
+    assert_eq!(scenario.mark_after(3000).await, Mark::Lagging);
+    scenario.world.net.stop_dropping_entries();
+    scenario.assert_follower_returns_without_routing().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -69,7 +69,7 @@ struct LeaseHolder {
     last_seen: Instant,
     /// Whether further leases are refused.
     revoked: bool,
-    /// Whether leases are refused until the node has been marked as lagging.
+    /// Whether leases are refused because a mark of the node waits to commit.
     is_withheld: bool,
     /// When the node last reported that applying an entry keeps it from responding.
     busy_at: Option<Instant>,
@@ -392,11 +392,16 @@ impl<W> LeaseTable<W> {
     /// Refuses leases to `node` until [`Self::stop_withholding`], if its last one expired at least `grace`
     /// ago. Returns whether this call began the refusal.
     pub(crate) fn withhold(&mut self, node: NodeId, grace: Duration, now: Instant) -> bool {
-        let holder = self.holder_mut(node).filter(|holder| !holder.is_withheld);
-        holder.is_some_and(|holder| {
-            holder.is_withheld = holder.until + grace <= now;
-            holder.is_withheld
-        })
+        let Some(LeaderTerm { holders, since, .. }) = &mut self.leading else {
+            return false;
+        };
+        // The routing table may list a node that has not been a member in this term, and may yet join.
+        let holder = holders
+            .entry(node)
+            .or_insert(LeaseHolder::new(*since, *since));
+        let begins = !holder.is_withheld && holder.until + grace <= now;
+        holder.is_withheld |= begins;
+        begins
     }
 
     pub(crate) fn stop_withholding(&mut self, node: NodeId) {

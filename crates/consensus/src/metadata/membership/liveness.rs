@@ -8,6 +8,9 @@
 //!
 //! Only the last mark deletes anything. Time counts against a node only while this leader runs and has
 //! a quorum, and starts again after any interruption.
+//!
+//! A mark may take any time to commit, and cannot be withdrawn. The node gets no lease meanwhile, so it
+//! cannot resume work that the mark would then take away.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +48,8 @@ enum Liveness {
     Silent,
     /// Has the reason.
     Down(&'static str),
+    /// A later process has replaced the incarnation.
+    Restarted,
 }
 
 impl MetadataCore {
@@ -56,8 +61,7 @@ impl MetadataCore {
         }
         let started = Instant::now();
         for (node, incarnation) in self.restarted_nodes() {
-            self.mark(node, incarnation, Liveness::Down("it has restarted"))
-                .await;
+            self.mark(node, incarnation, Liveness::Restarted).await;
         }
         for (record, marked) in self.live_nodes() {
             // A slow proposal may hide an outage that `listening_since` does not reflect yet.
@@ -90,7 +94,7 @@ impl MetadataCore {
         }
         let is_in_contact = report.is_some_and(|(_, at)| at.elapsed() < self.config.lease);
         if record.is_silent && has_restarted {
-            return Some(Liveness::Down("it has restarted"));
+            return Some(Liveness::Restarted);
         }
         let lag_max = match self.tolerates_lag() && !has_restarted {
             true => self.config.lag_max,
@@ -170,9 +174,15 @@ impl MetadataCore {
                 self.propose_withheld(node, Command::Ring(Box::new(mark)))
                     .await;
             }
-            Liveness::Lagging | Liveness::Silent => {}
-            Liveness::Down(reason) => {
+            Liveness::Down(reason) if self.withhold_lease(node) => {
                 tracing::warn!(%node, "marking node down: {reason}");
+                self.propose_withheld(node, Command::NodeDown { node, incarnation })
+                    .await;
+            }
+            Liveness::Lagging | Liveness::Silent | Liveness::Down(_) => {}
+            // The incarnation cannot return, and the node's lease belongs to the new process.
+            Liveness::Restarted => {
+                tracing::warn!(%node, "marking node down: it has restarted");
                 self.propose_while_leading(Command::NodeDown { node, incarnation })
                     .await;
             }
@@ -180,7 +190,8 @@ impl MetadataCore {
     }
 
     /// Returns whether a node has had time to stop its links. If so, it gets no lease until its mark has
-    /// a result, because it would start them again. Later grants require it to apply the mark.
+    /// a result, because it would start them again and accept clients. Later grants require it to apply
+    /// the mark.
     fn withhold_lease(&self, node: NodeId) -> bool {
         let (delay, now) = (self.config.node_down_after, Instant::now());
         self.lease_table

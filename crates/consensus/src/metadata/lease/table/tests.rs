@@ -113,6 +113,15 @@ fn lease_is_withheld_even_from_a_node_that_has_caught_up() {
 }
 
 #[test]
+fn lease_is_withheld_from_a_node_that_joins_later() {
+    let (mut table, start) = leading(&[A]);
+    let now = start + LEASE;
+    assert!(table.withhold(B, LEASE, now));
+    table.admit(B, now);
+    assert!(table.renew(B, at(10), Some(now), true, now).is_err());
+}
+
+#[test]
 fn node_that_is_always_slightly_behind_keeps_its_lease() {
     let (mut table, start) = leading(&[A]);
     for index in 11..100 {
