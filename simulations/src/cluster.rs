@@ -584,7 +584,7 @@ impl Cluster {
         if let Some(RecoveryEvent::Quarantine { reason }) = &end {
             oracle.check_quarantine(number, reason, self);
         }
-        oracle.node_down(number);
+        oracle.node_stops(number);
         drop((listener, stream_listener));
         if end == Some(RecoveryEvent::Restart) {
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;

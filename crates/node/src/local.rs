@@ -35,6 +35,7 @@ pub(crate) struct LocalNode {
     /// The incarnation with which this process started.
     pub(crate) first_incarnation: Incarnation,
     incarnation: AtomicU64,
+    has_announced_stop: AtomicBool,
     stopping: AtomicBool,
     /// One bit for each shard thread that is opening the queues of a new leader.
     opening_threads: AtomicU64,
@@ -62,6 +63,7 @@ impl LocalNode {
             importing_definitions: watch::Sender::new(false),
             first_incarnation: incarnation,
             incarnation: AtomicU64::new(incarnation.0),
+            has_announced_stop: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             opening_threads: AtomicU64::new(0),
         }
@@ -76,6 +78,12 @@ impl LocalNode {
         if let Some(log) = &self.config.log {
             log.name_node(node, name);
         }
+    }
+
+    /// Returns whether this node is about to stop. Unlike [`Self::is_stopping`], this includes the
+    /// time in which its shovels and federation links finish.
+    pub(crate) fn has_announced_stop(&self) -> bool {
+        self.has_announced_stop.load(Ordering::Acquire)
     }
 
     /// Returns whether shutdown has begun.
@@ -143,6 +151,10 @@ impl LocalNode {
 
     pub(crate) fn set_incarnation(&self, incarnation: Incarnation) {
         self.incarnation.store(incarnation.0, Ordering::Release);
+    }
+
+    pub(crate) fn announce_stop(&self) {
+        self.has_announced_stop.store(true, Ordering::Release);
     }
 
     pub(crate) fn begin_shutdown(&self) {

@@ -173,6 +173,9 @@ impl FaultDriver {
         self.publish_conditions(sim, cluster, oracle);
         let until = sim.elapsed() + fault.duration + RECOVERY_GRACE;
         oracle.state().steady_state.extend_disturbance(until);
+        if !matches!(fault.kind, FaultKind::Stop | FaultKind::Upgrade) {
+            oracle.state().deletions.stops.record_fault(until);
+        }
         if fault.kind == FaultKind::SlowDisks {
             oracle.state().moves.disks_are_slow(until);
         }

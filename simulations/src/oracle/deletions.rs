@@ -21,6 +21,15 @@ impl Oracle {
         }
     }
 
+    /// Returns whether a node has a link to a stopping peer whose announcement may not have arrived.
+    pub(crate) fn may_be_unaware_of_stop(&self, number: usize) -> bool {
+        let (now, state) = (self.now(), self.state());
+        let mut stopping = state.deletions.stops.unannounced(now).map(node_name);
+        state.nodes[number].node.as_ref().is_some_and(|node| {
+            stopping.any(|name| node.admin().links().iter().any(|link| link.peer == name))
+        })
+    }
+
     /// Checks the deletions from the routing table and from the disks since the last call.
     pub(crate) fn check_deletions(&self, cluster: &Cluster) {
         let (now, running) = (self.now(), self.running());

@@ -52,6 +52,7 @@ impl Oracle {
         self.record(&node_name(node), "process starts");
         let now = self.now();
         let mut state = self.state();
+        state.deletions.stops.record_start(node);
         let seen = &mut state.nodes[node];
         seen.starts += 1;
         seen.changed_at = now;
@@ -91,6 +92,13 @@ impl Oracle {
         if let Some(last) = last {
             self.observe_roles(&last);
         }
+    }
+
+    /// Records that a node begins a graceful shutdown.
+    pub(crate) fn node_stops(&self, node: usize) {
+        let now = self.now();
+        self.state().deletions.stops.record_stop(node, now);
+        self.node_down(node);
     }
 
     /// Records that a node's process is about to be killed.

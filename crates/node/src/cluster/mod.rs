@@ -25,6 +25,7 @@ use crate::local::LocalNode;
 use clock::ClusterClock;
 use directory::assignment::AssignmentCache;
 use directory::leaders::ShardLeaders;
+use directory::queue_hosts::QueueHosts;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use standing::Standing;
@@ -64,6 +65,7 @@ pub(crate) struct Cluster {
     pub(crate) transport: OnceLock<Transport>,
     /// Peers that currently have a link to this node.
     pub(crate) linked_peers: RwLock<BTreeSet<NodeId>>,
+    pub(crate) queue_hosts: QueueHosts,
     pub(crate) assignment: OnceLock<AssignmentCache>,
     /// Why the links are too slow for this node's timers, if they are.
     pub(crate) network_failure: RwLock<Option<String>>,
@@ -92,6 +94,7 @@ impl Cluster {
             metadata: OnceLock::new(),
             transport: OnceLock::new(),
             linked_peers: RwLock::default(),
+            queue_hosts: QueueHosts::default(),
             assignment: OnceLock::new(),
             network_failure: RwLock::default(),
             packet_loss: RwLock::default(),

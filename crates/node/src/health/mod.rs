@@ -261,8 +261,12 @@ impl Health {
 
     /// Records a peer's report, or forgets it when the link is lost.
     pub(crate) fn set_peer_condition(&self, peer: NodeId, condition: Option<NodeCondition>) {
-        if condition.is_none() {
-            self.loss_reports.lock().remove(&peer);
+        match &condition {
+            Some(condition) => {
+                let accepts = condition.accepts_leadership && condition.disk != DiskState::Hung;
+                self.cluster.queue_hosts.record_report(peer, accepts);
+            }
+            None => drop(self.loss_reports.lock().remove(&peer)),
         }
         let mut peers = self.peers.lock();
         let disk = condition.as_ref().map(|condition| condition.disk);
@@ -297,6 +301,14 @@ impl Health {
             self.cluster
                 .send_to_node(peer, NodeMessage::LossyLinks(lossy.clone()));
         });
+    }
+
+    /// Reports at once that this node is stopping, so that it gets no more leaderships or queues.
+    pub(crate) fn announce_stop(&self) {
+        self.cluster.local.announce_stop();
+        if self.cluster.level() >= FeatureLevel::NODE_CONDITIONS {
+            self.broadcast();
+        }
     }
 
     /// Examines the node until it is dropped. Must run on a thread that never waits for the disk.
@@ -453,20 +465,23 @@ impl Health {
     }
 
     fn broadcast(&self) {
-        let condition = NodeCondition {
+        let mut condition = NodeCondition {
             disk: self.disk.state(),
             linked: self.cluster.linked_peers(),
             has_broken_link: self.has_broken_link(),
             led_shards: self.led_shards(),
-            accepts_leadership: !self.cluster.local.is_stopping()
-                && !self.shared.has_stalled_thread()
+            accepts_leadership: !self.shared.has_stalled_thread()
                 && self.storage.corruption().is_none()
                 && !self.cluster.metadata().is_suspended()
                 && self.cluster.metadata().rollback_status() == RollbackStatus::Participating,
             may_route: self.cluster.metadata().may_route(),
         };
         self.broadcaster.update(
-            || condition,
+            || {
+                // Read under the lock, or a concurrent report could undo the announcement.
+                condition.accepts_leadership &= !self.cluster.local.has_announced_stop();
+                condition
+            },
             |condition| {
                 let message = NodeMessage::Condition(Box::new(condition.clone()));
                 self.cluster.send_to_linked(&message);

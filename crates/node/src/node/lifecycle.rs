@@ -36,6 +36,7 @@ impl Node {
     }
 
     async fn unboxed_shutdown(self: &Arc<Self>) {
+        self.health.announce_stop();
         // Links need the queues and the lease to finish their confirms.
         self.admin.links.shutdown().await;
         self.cluster.local.begin_shutdown();

@@ -296,6 +296,10 @@ impl Handler for NodeCallbacks {
             node.cluster.metadata().on_link_up(peer);
             node.shards.on_link_up(peer.node);
             node.cluster.linked_peers.write().insert(peer.node);
+            let sends_reports = node.cluster.level() >= FeatureLevel::NODE_CONDITIONS;
+            node.cluster
+                .queue_hosts
+                .link_up(peer.node, peer.incarnation, sends_reports);
             node.messenger.resend_retained(peer);
             // The peer may already know of a feature level that this node has yet to apply.
             if peer.level.min(node.config().max_feature_level) >= FeatureLevel::GRACE_PERIODS {
@@ -327,6 +331,7 @@ impl Handler for NodeCallbacks {
         let Some(node) = self.0.upgrade() else { return };
         node.cluster.metadata().on_link_down(peer);
         node.cluster.linked_peers.write().remove(&peer.node);
+        node.cluster.queue_hosts.link_down(peer.node);
         node.alarms.set_peer_alarms(peer.node, None);
         node.alarms.set_stream_space(peer.node, false);
         node.alarms.set_exhausted(peer.node, false);

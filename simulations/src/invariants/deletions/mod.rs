@@ -7,10 +7,12 @@
 
 mod incarnations;
 mod replicas;
+mod stops;
 mod table;
 
 use incarnations::Incarnations;
 use replicas::Replicas;
+use stops::Stops;
 use table::TableChanges;
 
 /// The checks for each kind of deletion.
@@ -18,6 +20,7 @@ use table::TableChanges;
 pub(crate) struct Deletions {
     pub(crate) incarnations: Incarnations,
     pub(crate) replicas: Replicas,
+    pub(crate) stops: Stops,
     pub(crate) table: TableChanges,
 }
 

@@ -17,8 +17,10 @@ const PAUSE: Duration = Duration::from_millis(40);
 pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     while let Some(subscriber) = ctx.connect().await {
         let since = ctx.oracle.now();
+        let may_choose_stopping_node = ctx.oracle.may_be_unaware_of_stop(subscriber.node());
         if ctx.oracle.level() >= FeatureLevel::GRACE_PERIODS
             && let Ok(Some(problem)) = subscribe(ctx, subscriber).await
+            && !may_choose_stopping_node
         {
             // The oracle may observe the end of an incarnation a moment after the client.
             tokio::time::sleep(PAUSE).await;

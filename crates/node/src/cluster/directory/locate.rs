@@ -8,7 +8,7 @@ use crate::cluster::directory::leader_directory::LeaderDirectory;
 use std::sync::Arc;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{NodeId, QueueRef, ShardId};
-use warren_routing::{Locality, Route, Table};
+use warren_routing::{Locality, NodeRecord, Route, Table};
 
 impl Cluster {
     /// Returns the ring assignment for this version of `table`.
@@ -93,8 +93,20 @@ impl Cluster {
             let leader = self.leaders.get(shard).and_then(|l| table.node(l.node));
             leader.is_some_and(|leader| leader.up)
         };
+        let accepts_queues = |node: &NodeRecord| match node.id == self.id() {
+            true => node.incarnation == self.incarnation() && !self.local.has_announced_stop(),
+            false => self.queue_hosts.accepts_queues(node.id, node.incarnation),
+        };
         self.assignment(table)
-            .locate_new_queue(table, self.id(), queue, is_led)
+            .locate_new_queue(table, self.id(), queue, is_led, accepts_queues)
+            .filter(|location| !self.is_previous_incarnation(*location))
+    }
+
+    /// Returns whether `location` is in the memory of this node's previous incarnation, which the
+    /// table shows as alive until the restart has been committed.
+    fn is_previous_incarnation(&self, location: QueueLocation) -> bool {
+        matches!(location, QueueLocation::Node(node, incarnation)
+            if node == self.id() && incarnation != self.incarnation())
     }
 
     /// Returns the test for the queues that this node currently serves.

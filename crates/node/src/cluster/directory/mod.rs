@@ -2,8 +2,8 @@
 //!
 //! [`assignment`] derives preferred leaders from the placement ring, [`leaders`] tracks the shard
 //! leaders that have announced themselves, and [`queue_leaders`] combines both for listings.
-//! [`new_queues`] chooses the location of a new queue. [`incarnations`] tracks which incarnations,
-//! and so which sessions, have ended.
+//! [`new_queues`] chooses the location of a new queue, with the help of [`queue_hosts`].
+//! [`incarnations`] tracks which incarnations, and so which sessions, have ended.
 
 pub(crate) mod assignment;
 pub(crate) mod incarnations;
@@ -12,3 +12,4 @@ pub(crate) mod leaders;
 mod locate;
 pub(crate) mod new_queues;
 pub(crate) mod plan;
+pub(crate) mod queue_hosts;

@@ -12,17 +12,19 @@ use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::ring::Pool;
 use warren_model::{NodeId, ShardId};
 use warren_placement::{choose, shard_of};
-use warren_routing::{Locator, Table};
+use warren_routing::{Locator, NodeRecord, Table};
 
 impl RingAssignment {
     /// Returns the location for a queue declared on `local_node`, ignoring the location in `queue`.
     /// Returns `None` while no eligible node is up. `is_led` tells whether a shard's leader is up.
+    /// A locator places an in-memory queue only on a node that `accepts_queues`.
     pub(crate) fn locate_new_queue(
         &self,
         table: &Table,
         local_node: NodeId,
         queue: &DeclareQueue,
         is_led: impl Fn(ShardId) -> bool,
+        accepts_queues: impl Fn(&NodeRecord) -> bool,
     ) -> Option<QueueLocation> {
         let (vhost, name) = (&queue.vhost, &queue.name);
         let locator = table.locator(queue);
@@ -38,7 +40,8 @@ impl RingAssignment {
         }
         let located = locator.and_then(|locator| {
             let eligible = table.nodes().filter(|n| n.up && !table.is_draining(n.id));
-            let eligible = eligible.filter(|node| !table.is_lagging(node.id));
+            let eligible =
+                eligible.filter(|node| !table.is_lagging(node.id) && accepts_queues(node));
             let eligible: Vec<NodeId> = eligible.map(|node| node.id).collect();
             choose_node(locator, local_node, &eligible, queue)
         });

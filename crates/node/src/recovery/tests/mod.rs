@@ -1,6 +1,7 @@
 //! Tests of whole nodes whose data is incomplete or differs from their peers'.
 
 mod damage;
+mod new_queues;
 mod placement;
 
 use crate::admin::nodes::integrity::DifferingState;
