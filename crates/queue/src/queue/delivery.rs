@@ -175,10 +175,12 @@ impl Queue {
             self.log(QueueChange::Active(active));
         }
         if !self.can_deliver() || self.is_recounting() || self.is_reranking() {
-            return self.suspend_turns(context);
+            self.suspend_turns(context);
+        } else {
+            self.deliver_ready(context);
+            self.dispatch_with_permits(context);
         }
-        self.deliver_ready(context);
-        self.dispatch_with_permits(context);
+        self.return_unused_reservations(context);
     }
 
     pub(super) fn deliver_ready(&mut self, context: &mut impl QueueEnv) {
@@ -196,7 +198,6 @@ impl Queue {
             self.records.preload_after(info.position);
             self.deliver_detached(index, &info, context);
         }
-        self.return_reservations_if_empty(context);
     }
 
     /// Delivers a detached message whose record is in memory.

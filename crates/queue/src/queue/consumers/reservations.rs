@@ -9,9 +9,15 @@
 //! lower priorities wait, or the nearest node would get most of a burst. An overdue answer counts as a
 //! delay, so a paused node does not stop the queue.
 //!
-//! Cost: one round trip to the session for each large message.
+//! Invariant: after a dispatch, a consumer has a reservation only if it wants a message that waits
+//! for the disk, the log or a permit. Any other would hold up the requests of its connection's
+//! other consumers until it expires. The size of a message on disk is an estimate, so even a
+//! delivery may leave the reservation unused.
+//!
+//! Cost: one round trip to the session for each large message. Each dispatch visits the kept
+//! reservations.
 
-use super::{ANSWER_TIMEOUT_MS, Consumers};
+use super::{ANSWER_TIMEOUT_MS, Consumer, Consumers};
 use crate::queue::{MessageInfo, Queue, QueueEnv};
 use warren_model::{ConsumerId, Credit};
 
@@ -57,10 +63,11 @@ impl Queue {
         {
             return true;
         }
+        // A reservation for an unreadable message would be returned and requested without end.
         let head = self
             .ready
             .first()
-            .filter(|head| !self.records.contains(*head));
+            .filter(|head| !self.records.contains(*head) && !self.is_unreadable(*head));
         let bytes = head
             .and_then(|head| self.reservation_for(&self.lookup_in_index(head, context)?, context));
         bytes.is_none_or(|bytes| self.find_reservation(bytes, context).is_some())
@@ -137,38 +144,38 @@ impl Queue {
             return context.reserve(id, 0);
         };
         self.consumers.grant_reservation(index, bytes);
+        self.consumers.reserved.insert(index);
         self.dispatch(context);
-        let Some(consumer) = self
-            .consumers
-            .get_mut(index)
-            .filter(|consumer| consumer.reservation == Reservation::Granted(bytes))
-        else {
-            return;
-        };
-        // The record or the permit could be gone again by the time of another reservation.
-        let is_coming =
-            consumer.permits.are_awaited() || (consumer.can_receive() && self.awaits_head(context));
-        if is_coming {
-            self.consumers.reserved.insert(index);
-        } else if let Some(consumer) = self.consumers.get_mut(index) {
-            consumer.reservation = Reservation::None;
-            context.reserve(id, 0);
+    }
+
+    /// Ends a dispatch by returning the reservations for which no message is coming.
+    #[inline]
+    pub(in crate::queue) fn return_unused_reservations(&mut self, context: &mut impl QueueEnv) {
+        if !self.consumers.reserved.is_empty() {
+            let mut reserved = std::mem::take(&mut self.consumers.reserved);
+            reserved.retain(|index| self.review_reservation(*index, context));
+            self.consumers.reserved = reserved;
         }
     }
 
-    /// Returns the reservations for which no message is left.
-    #[inline]
-    pub(in crate::queue) fn return_reservations_if_empty(&mut self, context: &mut impl QueueEnv) {
-        while self.ready.len() == 0
-            && let Some(index) = self.consumers.reserved.pop_first()
-        {
-            if let Some(consumer) = self.consumers.get_mut(index)
-                && matches!(consumer.reservation, Reservation::Granted(_))
-            {
-                consumer.reservation = Reservation::None;
-                context.reserve(consumer.id, 0);
-            }
+    /// Returns true if a consumer has a reservation and keeps it.
+    #[cold]
+    fn review_reservation(&mut self, index: u32, context: &mut impl QueueEnv) -> bool {
+        let is_granted = |c: &&mut Consumer| matches!(c.reservation, Reservation::Granted(_));
+        let Some(consumer) = self.consumers.get_mut(index).filter(is_granted) else {
+            return false;
+        };
+        let awaits_permits = consumer.permits.are_awaited() || self.permit_wait.until_ms.is_some();
+        // The record or the permit could be gone again by the time of another reservation.
+        let is_coming = consumer.wants_messages()
+            && self.can_deliver()
+            && self.ready.len() > 0
+            && (awaits_permits || self.awaits_head(context));
+        if !is_coming && let Some(consumer) = self.consumers.get_mut(index) {
+            consumer.reservation = Reservation::None;
+            context.reserve(consumer.id, 0);
         }
+        is_coming
     }
 
     /// Offers the message for which a consumer has no memory yet to the others.
@@ -199,6 +206,7 @@ impl Consumers {
     fn record_request(&mut self, index: u32, now_ms: u64) {
         self.last_asked_ms = now_ms;
         self.unanswered.insert(index);
+        self.reserved.remove(&index);
         if !self.asked.insert(index) {
             self.asked = [index].into();
         }

@@ -47,7 +47,6 @@ impl Queue {
         {
             self.deliver_detached(index, &info, context);
         }
-        self.return_reservations_if_empty(context);
     }
 
     /// Detaches the oldest deliverable message. Its record is in memory afterwards.

@@ -1,8 +1,9 @@
 //! Tests that large messages wait for a reservation. Here, a body of three digits is large.
 
+use super::links::TestLink;
 use crate::leader::tests::harness::Rig;
 use crate::protocol::ControlAction::{ReservationDelayed, Reserved};
-use crate::protocol::{QueueRequestKind, QueueResponse, ToSession};
+use crate::protocol::{QueueOperation, QueueRequestKind, QueueResponse, ToSession};
 use crate::testing::plain;
 use warren_model::{Credit, FeatureLevel, QueueSettings};
 
@@ -147,6 +148,60 @@ fn large_message_is_read_only_after_its_reservation() {
     assert_eq!((take_requests(&mut rig), rig.reads), (vec![(1, 3)], reads));
     rig.control(1, Reserved(3));
     assert_eq!(rig.delivered(), [(1, 100)]);
+}
+
+/// Returns a queue whose link 1 drains with a credit of one, and keeps a reservation while the
+/// first of `numbers` is read.
+fn reading_for_link(numbers: [u64; 2]) -> (Rig, TestLink) {
+    let [_, mut rig] = rigs(&QueueSettings::default(), 0);
+    rig.publish(numbers.map(plain));
+    rig.move_to_store();
+    rig.fail_over();
+    rig.has_slow_disk = true;
+    let mut link = TestLink::new(&mut rig, 1, 0);
+    link.flow(&mut rig, 1, true);
+    let [(1, bytes @ 1..)] = take_requests(&mut rig)[..] else {
+        panic!("the link was not asked for a reservation");
+    };
+    rig.control(1, Reserved(bytes));
+    assert_eq!((take_requests(&mut rig), rig.delivered()), (vec![], vec![]));
+    (rig, link)
+}
+
+#[test]
+fn reservation_is_returned_if_the_message_is_smaller_than_estimated() {
+    let (mut rig, link) = reading_for_link([1, 1_000_000]);
+    rig.read();
+    assert_eq!(rig.delivered(), [(1, 1)]);
+    assert_eq!(link.report(&mut rig), Some(1));
+    assert_eq!(take_requests(&mut rig), [(1, 0)]);
+}
+
+#[test]
+fn reservation_is_returned_if_the_link_loses_its_credit_during_the_read() {
+    let (mut rig, mut link) = reading_for_link([100, 101]);
+    link.flow(&mut rig, 0, false);
+    assert_eq!(take_requests(&mut rig), [(1, 0)]);
+}
+
+#[test]
+fn reservation_is_returned_if_the_queue_is_paused_during_the_read() {
+    let (mut rig, _) = reading_for_link([100, 101]);
+    rig.operate(QueueOperation::Pause(true));
+    assert_eq!(take_requests(&mut rig), [(1, 0)]);
+}
+
+#[test]
+fn unreadable_message_needs_no_reservation_and_delays_no_drain() {
+    let (mut rig, first) = reading_for_link([100, 101]);
+    rig.env.is_corrupt = true;
+    rig.read();
+    let mut second = TestLink::new(&mut rig, 2, 0);
+    second.flow(&mut rig, 1, true);
+    for link in [first, second] {
+        assert_eq!(link.report(&mut rig), Some(2));
+    }
+    assert_eq!(take_requests(&mut rig), [(1, 0)]);
 }
 
 #[test]
