@@ -63,11 +63,12 @@ impl Queue {
         {
             return true;
         }
-        // A reservation for an unreadable message would be returned and requested without end.
-        let head = self
-            .ready
-            .first()
-            .filter(|head| !self.records.contains(*head) && !self.is_unreadable(*head));
+        // Until its retry, a reservation for an unreadable message would be returned and requested
+        // without end.
+        let awaits_retry = self.unreadable_retry_ms(context.now_ms()).is_some();
+        let head = self.ready.first().filter(|head| {
+            !(self.records.contains(*head) || awaits_retry && self.is_unreadable(*head))
+        });
         let bytes = head
             .and_then(|head| self.reservation_for(&self.lookup_in_index(head, context)?, context));
         bytes.is_none_or(|bytes| self.find_reservation(bytes, context).is_some())
@@ -152,30 +153,34 @@ impl Queue {
     #[inline]
     pub(in crate::queue) fn return_unused_reservations(&mut self, context: &mut impl QueueEnv) {
         if !self.consumers.reserved.is_empty() {
-            let mut reserved = std::mem::take(&mut self.consumers.reserved);
-            reserved.retain(|index| self.review_reservation(*index, context));
-            self.consumers.reserved = reserved;
+            self.review_reservations(context);
         }
     }
 
-    /// Returns true if a consumer has a reservation and keeps it.
     #[cold]
-    fn review_reservation(&mut self, index: u32, context: &mut impl QueueEnv) -> bool {
-        let is_granted = |c: &&mut Consumer| matches!(c.reservation, Reservation::Granted(_));
-        let Some(consumer) = self.consumers.get_mut(index).filter(is_granted) else {
-            return false;
-        };
-        let awaits_permits = consumer.permits.are_awaited() || self.permit_wait.until_ms.is_some();
-        // The record or the permit could be gone again by the time of another reservation.
-        let is_coming = consumer.wants_messages()
-            && self.can_deliver()
-            && self.ready.len() > 0
-            && (awaits_permits || self.awaits_head(context));
-        if !is_coming && let Some(consumer) = self.consumers.get_mut(index) {
-            consumer.reservation = Reservation::None;
-            context.reserve(consumer.id, 0);
-        }
-        is_coming
+    fn review_reservations(&mut self, context: &mut impl QueueEnv) {
+        let has_message = self.can_deliver() && self.ready.len() > 0;
+        // This may start a read, so it is evaluated once, and only for a consumer that wants messages.
+        let mut awaits_head = None;
+        let mut reserved = std::mem::take(&mut self.consumers.reserved);
+        reserved.retain(|&index| {
+            let is_granted = |c: &&mut Consumer| matches!(c.reservation, Reservation::Granted(_));
+            let Some(consumer) = self.consumers.get_mut(index).filter(is_granted) else {
+                return false;
+            };
+            // The record or the permit could be gone again by the time of another reservation.
+            let is_coming = has_message
+                && consumer.wants_messages()
+                && (consumer.permits.are_awaited()
+                    || self.permit_wait.until_ms.is_some()
+                    || *awaits_head.get_or_insert_with(|| self.awaits_head(context)));
+            if !is_coming && let Some(consumer) = self.consumers.get_mut(index) {
+                consumer.reservation = Reservation::None;
+                context.reserve(consumer.id, 0);
+            }
+            is_coming
+        });
+        self.consumers.reserved = reserved;
     }
 
     /// Offers the message for which a consumer has no memory yet to the others.

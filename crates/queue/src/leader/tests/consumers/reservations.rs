@@ -205,6 +205,24 @@ fn unreadable_message_needs_no_reservation_and_delays_no_drain() {
 }
 
 #[test]
+fn unreadable_message_is_read_again_only_after_a_reservation() {
+    let (mut rig, _) = reading_for_link([100, 101]);
+    rig.env.is_corrupt = true;
+    rig.read();
+    assert_eq!(take_requests(&mut rig), [(1, 0)]);
+    rig.env.is_corrupt = false;
+    rig.consume(2, 1, 0);
+    assert_eq!(take_requests(&mut rig), []);
+    rig.advance(1_000);
+    let [(2, bytes @ 1..)] = take_requests(&mut rig)[..] else {
+        panic!("the retry started without a reservation");
+    };
+    rig.control(2, Reserved(bytes));
+    rig.read();
+    assert_eq!(rig.delivered(), [(2, 100)]);
+}
+
+#[test]
 fn message_beyond_the_credit_needs_a_reservation_and_keeps_the_turn() {
     for mut rig in rigs(&QueueSettings::default(), 0) {
         rig.env.unreserved_bytes_max = Some(8);
