@@ -17,9 +17,11 @@ const PAUSE: Duration = Duration::from_millis(40);
 pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     while let Some(subscriber) = ctx.connect().await {
         let since = ctx.oracle.now();
-        let may_choose_stopping_node = ctx.oracle.may_be_unaware_of_stop(subscriber.node());
+        let durable = ctx.chance(0.2);
+        let may_choose_stopping_node =
+            !durable && ctx.oracle.may_be_unaware_of_stop(subscriber.node());
         if ctx.oracle.level() >= FeatureLevel::GRACE_PERIODS
-            && let Ok(Some(problem)) = subscribe(ctx, subscriber).await
+            && let Ok(Some(problem)) = subscribe(ctx, subscriber, durable).await
             && !may_choose_stopping_node
         {
             // The oracle may observe the end of an incarnation a moment after the client.
@@ -36,11 +38,10 @@ pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
 async fn subscribe(
     ctx: &mut WorkloadContext,
     mut subscriber: Client,
+    durable: bool,
 ) -> Result<Option<String>, ClientError> {
     let queue = format!("sub.{}", subscriber.publisher());
-    subscriber
-        .declare_auto_delete(&queue, ctx.chance(0.2))
-        .await?;
+    subscriber.declare_auto_delete(&queue, durable).await?;
     subscriber.consume(&queue, 0).await?;
     subscriber.bind(&queue, EXCHANGE, &queue).await?;
     let node = ctx.node_other_than(subscriber.node());
