@@ -23,6 +23,7 @@ import pytest
 
 import targets
 from amqp import Channel, Connection
+from launcher import SharedCluster
 from restarts import Restarts
 from suites import PARTS, SUITES, part_of, suite_of
 from targets import Api, ApiError, Target, eventually
@@ -69,17 +70,20 @@ def fit_for_restarts(item: pytest.Item) -> bool:
 
 
 @pytest.fixture(scope="session")
-def target(request: pytest.FixtureRequest) -> Iterator[Target]:
+def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     """The cluster under test."""
     target = targets.from_environment()
-    try:
-        target.up()
-    except AssertionError as error:
-        with contextlib.suppress(AssertionError):
-            target.down(failed=True)
-        pytest.exit(f"the cluster did not start: {error}", 70)
-    yield target
-    target.down(failed=request.session.testsfailed > 0)
+    with contextlib.ExitStack() as stack:
+        try:
+            if target.rabbitmq or target.directory:
+                for node in target.all():
+                    target.wait_ready(node)
+                target.wait_for_leaders()
+            else:
+                target = stack.enter_context(SharedCluster(tmp_path_factory.mktemp("shared")))
+        except (AssertionError, RuntimeError) as error:
+            pytest.exit(f"the cluster did not start: {error}", 70)
+        yield target
 
 
 @pytest.fixture(scope="session")

@@ -23,6 +23,15 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
+def consecutive_free_ports(count: int) -> list[int]:
+    """Returns a range of ports like those of `free_ports`."""
+    for _ in range(BLOCK // count):
+        ports = free_ports(count)
+        if ports == list(range(ports[0], ports[0] + count)):
+            return ports
+    raise AssertionError(f"no {count} consecutive ports are free")
+
+
 @functools.cache
 def _own_block() -> tuple[socket.socket, Iterator[int]]:
     """The claim to a block, and its ports in turn. A socket's abstract name ends with its process, and counts in one network, as ports do."""

@@ -1,8 +1,8 @@
 """The broker under test: where its nodes listen, how to stop and start them, and where it is known to differ.
 
-`WARREN_TARGET=warren` (the default) starts a fresh three-node cluster through `xtask cluster` (`WARREN_XTASK`, default
-target/release/xtask) in a directory of its own and takes it down at the end; with `WARREN_CLUSTER_DIR` a cluster that already runs with that
-data directory is used and left running. `WARREN_TARGET=rabbitmq` uses a RabbitMQ cluster that already runs on ports 5682… and
+With `WARREN_TARGET=warren` (the default), support/launcher.py starts a fresh three-node cluster, and takes it down at the end.
+With `WARREN_CLUSTER_DIR`, the cluster that `cargo xtask cluster` already runs in that data directory is used and left running.
+`WARREN_TARGET=rabbitmq` uses a RabbitMQ cluster that already runs on ports 5682… and
 15682…; `RABBITMQ_PEER` names a command which can `start N` a node again, for the tests that restart nodes.
 RabbitMQ is the check on the tests themselves: `Target.differs` says where the version in use is known to behave otherwise.
 """
@@ -14,11 +14,9 @@ import contextlib
 import http.client
 import json
 import os
-import shutil
 import signal
 import socket
 import subprocess
-import tempfile
 import threading
 import time
 from pathlib import Path
@@ -33,8 +31,12 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 HOST = "127.0.0.1"
 
 
-def eventually(check: Callable[[], Any], timeout: float = 2.0, what: str = "") -> Any:
-    """Calls `check` until it returns something true, and returns that. The last failure is the error when time is up."""
+def eventually(check: Callable[[], Any], timeout: float = 2.0, what: str = "", retried: tuple[type[Exception], ...] = ()) -> Any:
+    """Calls `check` until it returns something true, and returns that. The last failure is the error when time is up.
+
+    Failed assertions and network errors count as failures. So do the exceptions in `retried`, by default those of this directory's clients.
+    """
+    retried = retried or (Closed, Deadline, ApiError)
     deadline = time.monotonic() + timeout
     while True:
         failure: BaseException | None = None
@@ -42,7 +44,7 @@ def eventually(check: Callable[[], Any], timeout: float = 2.0, what: str = "") -
             result = check()
             if result:
                 return result
-        except (AssertionError, Closed, Deadline, OSError, http.client.HTTPException, ApiError) as error:
+        except (AssertionError, OSError, http.client.HTTPException, *retried) as error:
             failure = error
         if time.monotonic() >= deadline:
             raise AssertionError(f"not within {timeout} s: {what or check}") from failure
@@ -276,49 +278,25 @@ class Target:
     def start_process(self, node: int) -> None:
         raise NotImplementedError
 
-    def up(self) -> None:
-        """Makes the cluster ready at the session's start."""
-
-    def down(self, failed: bool = False) -> None:
-        """Takes down what `up` started."""
-
 
 class Warren(Target):
-    """Warren, started through xtask with the repository's own three-node configuration."""
+    """A Warren cluster that `cargo xtask cluster` runs in `directory`. The launcher's clusters replace the addresses and the processes."""
 
     name, amqp_base, http_base = "warren", 5672, 15672
-    quic_base = 7671
+    quic_base, stream_base = 7671, 5552
 
-    def __init__(self) -> None:
-        given = os.environ.get("WARREN_CLUSTER_DIR")
-        self.own = given is None
-        self.directory = Path(given) if given else Path(tempfile.gettempdir()) / f"warren-blackbox-{os.getpid()}"
-        self.xtask = Path(os.environ.get("WARREN_XTASK", REPOSITORY / "target/release/xtask"))
+    def __init__(self, directory: Path | None = None) -> None:
+        self.directory = directory
         self.binary = Path(os.environ.get("WARREN_BIN", REPOSITORY / "target/release/warren"))
-
-    def _cluster(self, *arguments: str) -> None:
-        command = [str(self.xtask), "cluster", *arguments, "--data-dir", str(self.directory)]
-        result = subprocess.run(command, cwd=REPOSITORY, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=180)
-        assert result.returncode == 0, f"{' '.join(command)} ended with {result.returncode}:\n{result.stdout}\n{result.stderr}"
-
-    def up(self) -> None:
-        if self.own:
-            self._cluster("--detach", "--fresh", "--no-build")
-        for node in self.all():
-            self.wait_ready(node)
-        self.wait_for_leaders()
 
     def wait_for_leaders(self) -> None:
         eventually(lambda: has_preferred_leaders(self.api(1).get("ring")), 60, "all shards have their preferred leaders")
 
-    def down(self, failed: bool = False) -> None:
-        if self.own:
-            self._cluster("down")
-            if not failed:  # else data and logs are left for whoever looks into it
-                shutil.rmtree(self.directory, ignore_errors=True)
-
     def start_process(self, node: int) -> None:
-        self._cluster("start", str(node))
+        xtask = os.environ.get("WARREN_XTASK", REPOSITORY / "target/release/xtask")
+        command = [xtask, "cluster", "start", str(node), "--data-dir", self.directory]
+        result = subprocess.run(command, cwd=REPOSITORY, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=180)
+        assert result.returncode == 0, result
 
     def wait_ready(self, node: int, timeout: float = 60.0) -> None:
         eventually(lambda: self.api(node).request("GET", "health", timeout=5)[0] == 200, timeout, f"node {node} is healthy")
@@ -332,10 +310,6 @@ class RabbitMQ(Target):
     """A RabbitMQ cluster that runs already."""
 
     name, amqp_base, http_base = "rabbitmq", 5682, 15682
-
-    def up(self) -> None:
-        for node in self.all():
-            self.wait_ready(node)
 
     def start_process(self, node: int) -> None:
         peer = os.environ.get("RABBITMQ_PEER")
@@ -357,8 +331,8 @@ class RabbitMQ(Target):
 
 def from_environment() -> Target:
     """The target that WARREN_TARGET names."""
-    targets = {"warren": Warren, "rabbitmq": RabbitMQ}
-    name = os.environ.get("WARREN_TARGET", "warren")
+    name, directory = os.environ.get("WARREN_TARGET", "warren"), os.environ.get("WARREN_CLUSTER_DIR")
+    targets = {"warren": Warren(Path(directory) if directory else None), "rabbitmq": RabbitMQ()}
     if name not in targets:
         raise pytest.UsageError(f"WARREN_TARGET={name}: expected one of {sorted(targets)}")
-    return targets[name]()
+    return targets[name]

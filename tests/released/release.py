@@ -8,13 +8,11 @@ Each folder has the name of a commit of main. It holds `data.tar.xz`, data folde
 from __future__ import annotations
 
 import contextlib
-import re
 import tarfile
 from pathlib import Path
 from typing import Iterator
 
-from own import OwnCluster, OwnNode
-from ports import free_ports
+from launcher import Cluster
 from programs import WARRENCTL, run
 from targets import HOST, eventually
 
@@ -22,32 +20,13 @@ FOLDER = Path(__file__).parent
 NODES = ("node1", "node2", "node3")
 
 
-class Configured(OwnCluster):
-    """Three nodes with the configuration files of a release. Only addresses and folders are others."""
-
-    def __init__(self, folder: Path, files: Path, binary: Path | None) -> None:
-        super().__init__(folder, len(NODES))
-        self.files = files
-        for node in self.nodes:
-            node.binary = binary or node.binary
-            self.configure_as_released(node)
-
-    def configure_as_released(self, node: OwnNode) -> None:
-        """Writes a node's configuration file beside its certificates."""
-        text = (self.files / f"{node.name}.toml").read_text()
-        for number, other in enumerate(self.nodes):
-            for usual, port in ((5672, other.amqp), (15672, other.http), (7671, other.quic)):
-                text = text.replace(f'"{HOST}:{usual + number}"', f'"{HOST}:{port}"')
-        text = re.sub(rf'"{HOST}:555[234]"', lambda _: f'"{HOST}:{free_ports(1)[0]}"', text)  # The stream protocol.
-        text = re.sub(r"(?m)^data_dir = .*$", f'data_dir = "{node.folder}/data"', text)
-        text = text.replace('"certificates/', f'"{self.authority.folder}/')
-        (node.folder / "node.toml").write_text(text)
-
-
 @contextlib.contextmanager
-def nodes_of(folder: Path, files: Path, data: Path | None = None, binary: Path | None = None) -> Iterator[Configured]:
+def nodes_of(folder: Path, files: Path, data: Path | None = None, binary: Path | None = None) -> Iterator[Cluster]:
     """Three nodes with these configuration files, on a copy of stored data if there is any; today's, or another binary's."""
-    cluster = Configured(folder, files, binary)
+    cluster = Cluster(folder, len(NODES))
+    cluster.use_files(files)
+    for node in cluster.nodes:
+        node.binary = binary or node.binary
     if data:
         unpack(data, folder)
     try:
@@ -63,14 +42,14 @@ def unpack(archive: Path, folder: Path) -> None:
         packed.extractall(folder)
 
 
-def is_balanced(cluster: Configured) -> bool:
+def is_balanced(cluster: Cluster) -> bool:
     """Returns whether all shards have leaders, nothing moves, and nodes differ by at most one leader."""
     ring = cluster.api(1).get("ring")
     led = [member["shards_owned"] for member in ring["members"]]
     return not ring["moves"] and sum(led) == ring["shards"] and max(led) - min(led) <= 1
 
 
-def save_backup(cluster: Configured, archive: Path, warrenctl: Path) -> None:
+def save_backup(cluster: Cluster, archive: Path, warrenctl: Path) -> None:
     """Creates and packs a backup of a running cluster."""
     directory = cluster.folder / "backup"
     control(cluster, warrenctl, "backup", "create", directory)
@@ -78,7 +57,7 @@ def save_backup(cluster: Configured, archive: Path, warrenctl: Path) -> None:
         packed.add(directory, directory.name, filter=anonymous)
 
 
-def restore_backup(cluster: Configured, archive: Path, warrenctl: Path = WARRENCTL) -> None:
+def restore_backup(cluster: Cluster, archive: Path, warrenctl: Path = WARRENCTL) -> None:
     """Restores a packed backup into an empty cluster, and resumes the shovels, which a restore pauses."""
     unpack(archive, cluster.folder)
     control(cluster, warrenctl, "backup", "restore", cluster.folder / "backup", "--yes")
@@ -87,11 +66,11 @@ def restore_backup(cluster: Configured, archive: Path, warrenctl: Path = WARRENC
         api.put("shovels", shovel["vhost"], shovel["name"], "resume")
 
 
-def control(cluster: Configured, warrenctl: Path, *arguments: str | Path) -> None:
+def control(cluster: Cluster, warrenctl: Path, *arguments: str | Path) -> None:
     run(warrenctl, "--url", f"http://{HOST}:{cluster.nodes[0].http}", "--deadline", "60", *arguments)
 
 
-def save(cluster: Configured, archive: Path) -> None:
+def save(cluster: Cluster, archive: Path) -> None:
     """Packs the data folders of nodes that are gone."""
     with tarfile.open(archive, "w:xz", preset=9) as packed:
         for node in cluster.nodes:

@@ -10,7 +10,8 @@ from typing import Iterator
 import pytest
 
 from interface import interface
-from release import FOLDER, Configured, is_balanced, nodes_of, restore_backup
+from launcher import Cluster
+from release import FOLDER, is_balanced, nodes_of, restore_backup
 from stored import look, lost, without_history
 from targets import REPOSITORY, eventually
 
@@ -25,7 +26,7 @@ def release(request: pytest.FixtureRequest) -> Path:
 
 
 @pytest.fixture(scope="module")
-def cluster(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Configured]:
+def cluster(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Today's nodes with a release's configuration, on what its nodes had stored when they were killed."""
     with nodes_of(tmp_path_factory.mktemp(release.name), release, release / "data.tar.xz") as cluster:
         yield cluster
@@ -35,14 +36,14 @@ def test_there_is_a_release() -> None:
     assert RELEASES and BACKUPS
 
 
-def test_what_it_stored_opens_whole(release: Path, cluster: Configured) -> None:
+def test_what_it_stored_opens_whole(release: Path, cluster: Cluster) -> None:
     stored = json.loads((release / "stored.json").read_text())
     # A queue's counts are incomplete while its leader moves.
     eventually(lambda: is_balanced(cluster), 60, "all nodes lead equal shares")
     assert stored["queues"] and lost(stored, look(cluster)) == []
 
 
-def test_what_programs_use_is_there(release: Path, cluster: Configured) -> None:
+def test_what_programs_use_is_there(release: Path, cluster: Cluster) -> None:
     binaries = [Path(os.environ.get(variable, REPOSITORY / "target/release" / name)) for variable, name in
                 (("WARREN_BIN", "warren"), ("WARRENCTL", "warrenctl"), ("WARREN_XTASK", "xtask"))]
     released = set((release / "interface.txt").read_text().splitlines())

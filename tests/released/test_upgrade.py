@@ -16,7 +16,6 @@ from amqp import ChannelClosed, Connection, refused
 from groups import BY_HEADER, GroupedQueue
 from launcher import TIMEOUT_S, Cluster
 from load import Consumer, Producer, accounts, drained
-from own import OwnCluster
 from procedures import CURRENT, Package, consume_backlogs, restart_under_traffic, shell_blocks, three_machines, traffic
 from programs import WARREN, warrenctl
 from release import FOLDER, is_balanced, nodes_of
@@ -55,7 +54,7 @@ def append(cluster: Target, body: bytes) -> None:
             assert channel.routed("", queue, body)
 
 
-def restart(cluster: OwnCluster, number: int, binary: Path) -> None:
+def restart(cluster: Cluster, number: int, binary: Path) -> None:
     cluster.stop(number)
     cluster.nodes[number - 1].binary = binary
     cluster.start(number)

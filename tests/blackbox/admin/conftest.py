@@ -1,4 +1,4 @@
-"""A cluster of its own for the tests of administration: free ports, TLS for clients, certificates made by openssl, nodes that a test may stop.
+"""Adapts support/launcher.py for the tests of administration: TLS for clients, certificates made by openssl, nodes that a test may stop.
 
 The tests speak HTTP and AMQP with the standard library and pika, as tools do that know nothing of Warren.
 """
@@ -13,35 +13,16 @@ import os
 import signal
 import ssl
 import subprocess
-import time
+import tomllib
 from pathlib import Path
 from typing import Any, Callable, Iterator
 from urllib.parse import quote, urlencode
 
 import pika
 import pytest
-from log_files import read_log
-from ports import free_ports
-from targets import has_preferred_leaders, send_signal
-
-REPOSITORY = Path(__file__).resolve().parents[3]
-HOST = "127.0.0.1"
-
-
-def eventually(check: Callable[[], Any], what: str, timeout: float = 20.0) -> Any:
-    """Calls `check` until it returns something true, and returns that."""
-    deadline = time.monotonic() + timeout
-    while True:
-        failure: BaseException | None = None
-        try:
-            result = check()
-            if result:
-                return result
-        except (AssertionError, OSError, http.client.HTTPException, pika.exceptions.AMQPError) as error:
-            failure = error
-        if time.monotonic() >= deadline:
-            raise AssertionError(f"not within {timeout} s: {what}") from failure
-        time.sleep(0.02)
+from launcher import Cluster, Config, Node, listen, tls_config
+from programs import WARRENCTL
+from targets import HOST, eventually, send_signal
 
 
 def openssl(*arguments: str, cwd: Path) -> None:
@@ -86,49 +67,42 @@ class Answer:
         return json.loads(self.body)
 
 
-class Node:
-    """One process, its addresses, and its API as one user."""
+class AdminNode(Node):
+    """One process, its addresses, and its API as one user. It inherits the test's environment."""
 
-    def __init__(self, cluster: "Cluster", number: int, ports: list[int]) -> None:
-        self.cluster, self.number, self.name = cluster, number, f"node{number}"
-        self.amqp, self.http, self.links, self.amqps, self.https = ports
-        self.process: subprocess.Popen[bytes] | None = None
+    cluster: AdminCluster
+
+    def __init__(self, folder: Path, config: Config) -> None:
+        super().__init__(folder, config)
+        self.number, self.links = int(self.name.removeprefix("node")), self.quic
+        self.amqps, self.https = listen(self, "amqp.tls_listen"), listen(self, "http.tls_listen")
 
     # --- the process ---
 
     def start(self) -> None:
-        log = (self.cluster.directory / f"{self.name}.log").open("ab")
-        self.process = subprocess.Popen([str(self.cluster.binary), "--config", str(self.cluster.config(self))],
-                                        stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.cluster.directory)
+        limits = tomllib.loads(self.cluster.limits or "login_failures_per_minute = 0")
+        self.config = {key: value for key, value in self.config.items() if not key.startswith("limits.")}
+        self.config |= {f"limits.{key}": value for key, value in limits.items()}
+        self.environment = dict(os.environ)
+        super().start()
 
-    def ready(self) -> None:
-        def serves() -> bool:
-            assert self.process and self.process.poll() is None, f"{self.name} has ended: {self.log()[-2000:]}"
-            return self.get("health").status == 200
-
-        eventually(serves, f"{self.name} serves", 60)
+    ready = Node.wait_ready
 
     def log(self) -> str:
-        return read_log(self.cluster.directory / f"{self.name}.log", self.process)
+        return self.read_log("log")
 
     def signal(self, number: int) -> None:
-        assert self.process
-        if self.process.poll() is None:
+        if self.is_running():
             send_signal(self.process.pid, number)
 
     def kill(self) -> None:
-        assert self.process
-        self.process.kill()
-        self.process.wait(20)
+        super().stop(signal.SIGKILL)
 
     def stop(self) -> None:
-        if self.process and self.process.poll() is None:
-            self.process.send_signal(signal.SIGCONT)
-            self.process.terminate()
-            try:
-                self.process.wait(20)
-            except subprocess.TimeoutExpired:
-                self.kill()
+        self.signal(signal.SIGCONT)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            super().stop()
+        self.kill()
 
     # --- its API ---
 
@@ -166,88 +140,52 @@ class Node:
         return connection
 
 
-class Cluster:
-    """Three nodes, or another number of them."""
+class AdminCluster(Cluster):
+    """Three nodes, or another number of them. `limits` is the text of that section, and takes effect at a node's next start."""
+
+    node_type, ctl = AdminNode, WARRENCTL
 
     def __init__(self, directory: Path, limits: str = "", count: int = 3) -> None:
         directory.mkdir(exist_ok=True)
-        self.directory, self.limits = directory, limits
-        self.binary = Path(os.environ.get("WARREN_BIN", REPOSITORY / "target/release/warren"))
-        self.ctl = Path(os.environ.get("WARRENCTL", REPOSITORY / "target/release/warrenctl"))
+        self.limits = limits
         self.connections: list[pika.BlockingConnection] = []
         self.certificates = Certificates(directory / "certificates")
         self.certificates.authority("links")
         self.certificates.authority("clients")
         self.certificates.issue("server", "/O=Warren/CN=server", "clients", ["DNS:localhost", f"IP:{HOST}"])
-        ports = free_ports(5 * count)
-        self.nodes = [Node(self, n + 1, ports[n * 5:n * 5 + 5]) for n in range(count)]
+        files = {"certificate": "server.pem", "key": "server.key", "ca": "clients.pem"}
+        config = {f"client_tls.{key}": self.certificates.path(file) for key, file in files.items()}
+        super().__init__(directory, count, config | {"client_tls.login_from": "common_name", "cluster.name": "admin", "http.metrics_objects_max": 5})
         for node in self.nodes:
-            self.certificates.issue(node.name, f"/CN={node.name}", "links", ["DNS:warren-node", f"DNS:{node.name}"])
+            node.cluster = self
 
-    def config(self, node: Node) -> Path:
-        peers = ", ".join(f'{{ name = "{n.name}", address = "{HOST}:{n.links}" }}' for n in self.nodes)
-        path = self.directory / f"{node.name}.toml"
-        path.write_text(f"""
-[node]
-name = "{node.name}"
-data_dir = "{self.directory / node.name}"
-[amqp]
-listen = "{HOST}:{node.amqp}"
-tls_listen = "{HOST}:{node.amqps}"
-[http]
-listen = "{HOST}:{node.http}"
-tls_listen = "{HOST}:{node.https}"
-metrics_objects_max = 5
-[cluster]
-name = "admin"
-listen = "{HOST}:{node.links}"
-peers = [{peers}]
-shards = 12
-[tls]
-ca = "certificates/links.pem"
-certificate = "certificates/{node.name}.pem"
-key = "certificates/{node.name}.key"
-[client_tls]
-certificate = "certificates/server.pem"
-key = "certificates/server.key"
-ca = "certificates/clients.pem"
-login_from = "common_name"
-[limits]
-{self.limits or "login_failures_per_minute = 0"}
-""")
-        return path
+    def credentials(self, name: str) -> Config:
+        self.certificates.issue(name, f"/CN={name}", "links", ["DNS:warren-node", f"DNS:{name}"])
+        return tls_config(self.certificates.path("links.pem"), self.certificates.path(name))
 
-    def __getitem__(self, number: int) -> Node:
+    def __getitem__(self, number: int) -> AdminNode:
         """A node by its number, from 1."""
         return self.nodes[number - 1]
 
     def start(self) -> None:
-        for node in self.nodes:
-            node.start()
-        for node in self.nodes:
-            node.ready()
+        super().start(*self.all())
         self.wait_for_leaders()
-
-    def wait_for_leaders(self) -> None:
-        """Nodes serve before the last shard has its leader."""
-        eventually(lambda: has_preferred_leaders(self[1].get("ring").json), "all shards have their preferred leaders", 60)
 
     def heal(self) -> None:
         """Brings back what a test has stopped."""
         for node in self.nodes:
-            if node.process is None or node.process.poll() is not None:
+            node.signal(signal.SIGCONT)
+            if not node.is_running():
                 node.start()
         for node in self.nodes:
-            node.signal(signal.SIGCONT)
             node.ready()
-        eventually(lambda: all(n["running"] for n in self[1].get("nodes").json), "all nodes run")
+        eventually(lambda: all(n["running"] for n in self[1].get("nodes").json), 20, "all nodes run")
         self.wait_for_leaders()
 
     def close_connections(self) -> None:
         """Those that the test has opened. A node that it has stopped goes on first: a connection waits for minutes until its close is answered."""
         for node in self.nodes:
-            if node.process and node.process.poll() is None:
-                node.signal(signal.SIGCONT)
+            node.signal(signal.SIGCONT)
         for connection in self.connections:
             with contextlib.suppress(Exception):
                 connection.close()
@@ -272,11 +210,6 @@ login_from = "common_name"
             assert result.returncode == 0, f"warrenctl {' '.join(arguments)} ended with {result.returncode}: {result.stderr}{result.stdout}{self.logs()}"
         return result
 
-    def logs(self) -> str:
-        """How each node that was started is doing, and the end of its log: all that is left of a failure in CI."""
-        states = {node: node.process.poll() for node in self.nodes if node.process}
-        return "".join(f"\n--- {node.name} {'runs' if code is None else f'has ended with {code}'}\n{node.log()[-1500:]}" for node, code in states.items())
-
     def client_context(self, certificate: str | None = None, version: ssl.TLSVersion | None = None) -> ssl.SSLContext:
         """What a client needs to trust the nodes, with a certificate of its own or none."""
         context = ssl.create_default_context(cafile=str(self.certificates.path("clients.pem")))
@@ -288,8 +221,8 @@ login_from = "common_name"
 
 
 @pytest.fixture(scope="session")
-def admin_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("admin"))
+def admin_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AdminCluster]:
+    cluster = AdminCluster(tmp_path_factory.mktemp("admin"))
     try:
         cluster.start()
         yield cluster
@@ -298,7 +231,7 @@ def admin_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]
 
 
 @pytest.fixture
-def cluster(admin_cluster: Cluster) -> Iterator[Cluster]:
+def cluster(admin_cluster: AdminCluster) -> Iterator[AdminCluster]:
     """The cluster, whole at each test's start, without connections of earlier tests."""
     yield admin_cluster
     admin_cluster.close_connections()
@@ -306,9 +239,9 @@ def cluster(admin_cluster: Cluster) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def new_cluster(tmp_path: Path) -> Callable[..., Cluster]:
+def new_cluster(tmp_path: Path) -> Callable[..., AdminCluster]:
     """Makes a cluster of so many nodes, not started, that the test stops itself."""
-    return lambda count, limits="": Cluster(tmp_path / "cluster", limits, count)
+    return lambda count, limits="": AdminCluster(tmp_path / "cluster", limits, count)
 
 
 @pytest.fixture
@@ -319,4 +252,5 @@ def segment() -> Callable[[str], str]:
 
 @pytest.fixture(name="eventually")
 def _eventually() -> Callable[..., Any]:
-    return eventually
+    """`targets.eventually` with the description before the timeout, for checks that use pika."""
+    return lambda check, what, timeout=20.0: eventually(check, timeout, what, retried=(pika.exceptions.AMQPError,))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Callable
 from programs import warrenctl
 
 if TYPE_CHECKING:
-    from .conftest import Cluster
+    from .conftest import AdminCluster as Cluster
 
 VHOST = "outcomes"
 

@@ -12,7 +12,7 @@ import pytest
 from programs import warrenctl
 
 if TYPE_CHECKING:
-    from .conftest import Cluster
+    from .conftest import AdminCluster as Cluster
 
 USAGE, UNAVAILABLE = 64, 69
 VHOST = "layout"

@@ -21,7 +21,7 @@ def connect(nodes):
     clients = []
 
     def connect(node, **options):
-        clients.append(StreamClient((HOST, 5551 + nodes.number(node)), **{"vhost": nodes.vhost, **options}))
+        clients.append(StreamClient((HOST, nodes.target.stream_base + nodes.number(node) - 1), **{"vhost": nodes.vhost, **options}))
         return clients[-1]
 
     yield connect
@@ -81,7 +81,7 @@ def test_any_node_serves_a_stream_from_any_offset(connect, producer):
 
 
 def test_metadata_names_the_address_that_the_client_reached(nodes, connect, producer):
-    client, port = connect(2), 5551 + nodes.number(2)
+    client, port = connect(2), nodes.target.stream_base + nodes.number(2) - 1
     assert client.advertised == {"advertised_host": HOST, "advertised_port": str(port)}
     response = client.call(protocol.METADATA, array([text("s"), text("none")]))
     brokers = array([b"\0\0" + text(HOST) + struct.pack(">I", port)])
