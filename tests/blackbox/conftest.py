@@ -8,7 +8,7 @@ and again, each node in its turn (see `restarts`). Not fit are those marked slow
 
 `--as-written` gives the scenarios that are cut short for CI their full sizes and durations (see `as_written`).
 
-`--suite` and `--part` select tests; `suites.py` defines both.
+`--suite`, `--subset` and `--part` select tests; `suites.py` defines them.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import contextlib
 import itertools
 import re
 import secrets
+from pathlib import Path
 from typing import Any, Iterator
 
 import pytest
@@ -25,7 +26,7 @@ import targets
 from amqp import Channel, Connection
 from launcher import SharedCluster
 from restarts import Restarts
-from suites import PARTS, SUITES, part_of, suite_of
+from suites import PARTS, SUBSETS, SUITES, is_outside_core, part_of, subset_of, suite_of
 from targets import Api, ApiError, Target, eventually
 
 _count = itertools.count(1)
@@ -36,6 +37,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--restarts", action="store_true", help="restart nodes one after the other while the tests that are fit for it run")
     parser.addoption("--as-written", action="store_true", help="run the scenarios at their full sizes and durations")
     parser.addoption("--part", choices=PARTS, help="only the tests of this part")
+    parser.addoption("--subset", choices=SUBSETS, help="only the core of the standard suite, or only the other tests")
     parser.addoption("--suite", choices=list(SUITES), help="only the tests of this suite")
 
 
@@ -51,11 +53,15 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
         terminalreporter.write_line(f"{config.stash[_restarted]} restarts of nodes meanwhile")
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    return True if config.getoption("subset") == "core" and is_outside_core(collection_path) else None
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    suite, part, restarts = (config.getoption(name) for name in ("suite", "part", "restarts"))
+    suite, subset, part, restarts = (config.getoption(name) for name in ("suite", "subset", "part", "restarts"))
 
     def chosen(item: pytest.Item) -> bool:
-        if suite and suite != suite_of(item):
+        if (suite and suite != suite_of(item)) or (subset and subset != subset_of(item)):
             return False
         return (not part or part == part_of(item)) and (not restarts or fit_for_restarts(item))
 

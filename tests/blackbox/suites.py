@@ -8,6 +8,9 @@ which have no such markers. All other tests belong to the standard suite.
 The parts of the standard suite run as concurrent pytest processes, because the tests mostly wait.
 Only `alone` runs after the others: its tests would fail under their load.
 
+The standard suite also has two subsets. `core` is for contributors: `CORE` selects a few minutes of tests
+for one process, which need no browser and no privileges. `rest` is its complement.
+
 pytest.ini loads this module as a plugin, which fails the run if a pattern matches no test.
 """
 
@@ -70,6 +73,34 @@ PATTERNS: dict[str, list[str]] = {
     ],
 }
 
+#: The subset `core` of the standard suite. "spread" selects the variant of a test that uses three nodes.
+CORE = [
+    # Every exchange type, and bindings.
+    "test_bindings.py::*spread*",
+    "test_consistent_hash.py::*spread*",
+    "test_declare.py::*spread*",
+    "test_headers.py::*spread*",
+    "test_routing.py::*spread*",
+    "test_topic.py::*spread*",
+    "queues/test_queue_rules.py::test_only_queues_behind_a_delaying_exchange_*spread*",
+    "routing/test_exchange_history.py::*spread*",
+    "routing/test_single_destination.py::*spread*",
+    # All nodes route alike.
+    "test_equal_nodes.py::test_equal_nodes_without_restarts*",
+    "test_read_your_writes.py::*spread*",
+    # Confirms, consumers and acknowledgements.
+    "test_acks.py::*spread*",
+    "test_confirms.py::*spread*",
+    "test_consumers.py::*spread*",
+    # Failover.
+    "test_failover.py::test_a31_leader_goes_under_two_consumers?quorum-*",
+    "test_failover.py::test_acked_messages_stay_away*",
+    "test_failover.py::test_consumers_that_connect_again*",
+    # warrenctl on three nodes.
+    "admin/test_warrenctl.py::*",
+]
+SUBSETS = ["core", "rest"]
+
 PARTS = ["shared", "one", "own", "admin", "waiting", "alone"]
 
 #: Long tests that run on the second cluster in both modes, so that both clusters finish together.
@@ -87,7 +118,11 @@ def suite_of(item: pytest.Item) -> str:
             raise pytest.UsageError(f"{item.nodeid}: unknown suite {marker.args[0]!r}; expected one of {SUITES}")
         return marker.args[0]
     name = name_of(item)
-    return next((suite for suite, patterns in PATTERNS.items() if any(fnmatchcase(name, pattern) for pattern in patterns)), STANDARD)
+    return next((suite for suite, patterns in PATTERNS.items() if matches(name, patterns)), STANDARD)
+
+
+def subset_of(item: pytest.Item) -> str:
+    return "core" if suite_of(item) == STANDARD and matches(name_of(item), CORE) else "rest"
 
 
 def part_of(item: pytest.Item) -> str:
@@ -106,23 +141,39 @@ def name_of(item: pytest.Item) -> str:
     return f"{item.path.relative_to(DIRECTORY)}::{item.name}"
 
 
+def matches(name: str, patterns: list[str]) -> bool:
+    return any(fnmatchcase(name, pattern) for pattern in patterns)
+
+
+def is_outside_core(path: Path) -> bool:
+    """Returns whether a file or directory has no test of `CORE`, so that pytest need not import it."""
+    return not any((DIRECTORY / pattern.partition("::")[0]).is_relative_to(path) for pattern in CORE)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Checks the patterns before any test is deselected."""
     # These options collect only some tests of a file.
     if config.getoption("lf", False) or any("::" in argument for argument in config.args):
         return
-    names = [name_of(item) for item in items if item.path.is_relative_to(DIRECTORY)]
-    if unmatched := unmatched_patterns([pattern for patterns in PATTERNS.values() for pattern in patterns], names):
+    items = [item for item in items if item.path.is_relative_to(DIRECTORY)]
+    names = list(map(name_of, items))
+    unmatched = unmatched_patterns([pattern for patterns in PATTERNS.values() for pattern in patterns], names)
+    unmatched += unmatched_patterns(CORE, names, [name_of(item) for item in items if subset_of(item) == "core"])
+    if unmatched:
         raise pytest.UsageError(f"patterns in suites.py match no test: {', '.join(unmatched)}")
 
 
-def unmatched_patterns(patterns: list[str], names: list[str]) -> list[str]:
-    """Returns the patterns whose file does not exist, or was collected and has no matching test."""
+def unmatched_patterns(patterns: list[str], names: list[str], eligible: list[str] | None = None) -> list[str]:
+    """Returns the patterns whose file does not exist, or was collected and has no matching test.
+
+    `names` has all collected tests. Only those in `eligible`, by default all, count as a match.
+    """
+    eligible = names if eligible is None else eligible
     collected = {name.partition("::")[0] for name in names}
 
     def is_unmatched(pattern: str) -> bool:
         file = pattern.partition("::")[0]
-        return not any(fnmatchcase(name, pattern) for name in names) if file in collected else not (DIRECTORY / file).is_file()
+        return not any(fnmatchcase(name, pattern) for name in eligible) if file in collected else not (DIRECTORY / file).is_file()
 
     return list(filter(is_unmatched, patterns))

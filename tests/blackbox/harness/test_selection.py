@@ -38,8 +38,24 @@ def test_pattern_without_a_match_fails_the_run(tmp_path: Path) -> None:
     error = run(*PYTEST, "-p", "suites", cwd=tmp_path, status=pytest.ExitCode.USAGE_ERROR).stderr
     assert "test_clients.py::test_client*pika*" in error and "test_clients.py::*" not in error
     assert "test_stuck_follower.py::*" in error, "a pattern for a missing file matches nothing"
+    assert all(pattern in error for pattern in suites.CORE)
 
 
 def test_pattern_is_checked_against_parameters_and_only_for_collected_files() -> None:
     patterns = ["test_acks.py::test_a", "test_acks.py::test_a*", "test_topic.py::test_b"]
     assert suites.unmatched_patterns(patterns, ["test_acks.py::test_a[one]"]) == ["test_acks.py::test_a"]
+
+
+def test_core_pattern_must_match_a_test_of_the_standard_suite() -> None:
+    assert suites.unmatched_patterns(["test_acks.py::*"], ["test_acks.py::test_timed"], eligible=[]) == ["test_acks.py::*"]
+
+
+def test_core_and_rest_partition_the_standard_suite() -> None:
+    """The sample has files with tests of both subsets, of the rest only, and of other suites."""
+
+    def collect(*options: str) -> list[str]:
+        command = [*PYTEST, "-p", "pytest_timeout", "--collect-only", "-q", "routing", "test_failover.py", "--suite", "standard", *options]
+        return [line for line in run(*command, cwd=suites.DIRECTORY).stdout.splitlines() if "::" in line]
+
+    core, rest = collect("--subset", "core"), collect("--subset", "rest")
+    assert core and rest and sorted(core + rest) == sorted(collect())
