@@ -20,10 +20,22 @@ USAGE = 64
 PLACEHOLDERS = {"FRACTION": "0.6", "BYTES": "1000", "HOST:PORT": f"{HOST}:7671"}
 
 
-@pytest.fixture
-def node(tmp_path: Path) -> Iterator[Node]:
-    with Node(tmp_path) as node:
+@pytest.fixture(scope="module")
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with Node(tmp_path_factory.mktemp("remedies")) as node:
         yield node
+
+
+@pytest.fixture
+def node(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Node]:
+    """The tests with a channel work within its virtual host, and share a node. The others change `guest` or the node."""
+    if "channel" in request.fixturenames:
+        node = request.getfixturevalue("shared_node")
+        yield node
+        node.reset_vhost()
+    else:
+        with Node(tmp_path) as node:
+            yield node
 
 
 @pytest.fixture

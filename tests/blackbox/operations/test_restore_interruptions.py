@@ -15,10 +15,16 @@ from targets import HOST, eventually
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-@pytest.fixture
-def node(tmp_path):
-    with Node(tmp_path / "node", {"cluster.shards": 2}) as node:
+@pytest.fixture(scope="module")
+def shared_node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("interruptions"), {"cluster.shards": 2}) as node:
         yield node
+
+
+@pytest.fixture
+def node(shared_node):
+    yield shared_node
+    shared_node.reset_vhost()
 
 
 @pytest.fixture

@@ -97,23 +97,28 @@ def delete_with_dead_letters(node, bodies, durable):
     return site
 
 
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    """A node for the tests that read no counters."""
+    with Cluster(tmp_path_factory.mktemp("dead-letters"), 1, shards=1) as cluster:
+        yield cluster.nodes[0]
+
+
 @pytest.mark.parametrize("durable", [False, True])
-def test_dead_letters_follow_a_replaced_binding(tmp_path, durable):
-    with Cluster(tmp_path, 1, shards=1) as cluster:
-        site = delete_with_dead_letters(cluster.nodes[0], numbered(0, 5), durable)
-        site.channel.queue_declare("spare")
-        site.channel.queue_bind("spare", "dead", "")
-        site.channel.queue_unbind("full", "dead", "")
-        assert sorted(site.take_bodies("spare", 5)) == numbered(0, 5)
+def test_dead_letters_follow_a_replaced_binding(node, durable):
+    site = delete_with_dead_letters(node, numbered(0, 5), durable)
+    site.channel.queue_declare("spare")
+    site.channel.queue_bind("spare", "dead", "")
+    site.channel.queue_unbind("full", "dead", "")
+    assert sorted(site.take_bodies("spare", 5)) == numbered(0, 5)
 
 
-def test_dead_letters_reach_a_new_queue_although_no_older_one_is_left(tmp_path):
-    with Cluster(tmp_path, 1, shards=1) as cluster:
-        site = delete_with_dead_letters(cluster.nodes[0], numbered(0, 5), durable=True)
-        site.channel.queue_declare("spare")
-        site.channel.queue_bind("spare", "dead", "")
-        site.channel.queue_delete("full")
-        assert sorted(site.take_bodies("spare", 5)) == numbered(0, 5)
+def test_dead_letters_reach_a_new_queue_although_no_older_one_is_left(node):
+    site = delete_with_dead_letters(node, numbered(0, 5), durable=True)
+    site.channel.queue_declare("spare")
+    site.channel.queue_bind("spare", "dead", "")
+    site.channel.queue_delete("full")
+    assert sorted(site.take_bodies("spare", 5)) == numbered(0, 5)
 
 
 def test_in_memory_dead_letters_are_limited_and_count_towards_the_alarm(tmp_path):

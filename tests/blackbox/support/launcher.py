@@ -181,6 +181,11 @@ class Node:
     def connect(self, user: str = "guest", password: str = "guest", vhost: str = "/") -> pika.BlockingConnection:
         return pika.BlockingConnection(pika.ConnectionParameters(HOST, self.amqp, vhost, pika.PlainCredentials(user, password)))
 
+    def reset_vhost(self) -> None:
+        """Replaces the default virtual host with an empty one, for the next test that shares this node."""
+        self.api().delete("vhosts", "/")
+        self.api().put("vhosts", "/")
+
 
 class Cluster(Warren):
     """The nodes node1, node2 and so on, which share `config`. As a context manager, it runs and has placed its shards.
