@@ -87,7 +87,9 @@ CORE = [
     "routing/test_single_destination.py::*spread*",
     # All nodes route alike.
     "test_equal_nodes.py::test_equal_nodes_without_restarts*",
-    "test_read_your_writes.py::*spread*",
+    "test_read_your_writes.py::test_a28_with_a_lagging_follower*",
+    "test_read_your_writes.py::test_http_changes_are_seen_at_once?spread?",
+    "test_read_your_writes.py::*race*spread*",
     # Confirms, consumers and acknowledgements.
     "test_acks.py::*spread*",
     "test_confirms.py::*spread*",
