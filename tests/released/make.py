@@ -1,7 +1,7 @@
 """Makes the folder of a release: `python tests/released/make.py COMMIT CHECKOUT`.
 
-CHECKOUT is a checkout of that commit with its release binaries (`cargo build --release`). Three nodes are filled, looked at, backed up and
-killed. It takes a few minutes, and needs what `tests/requirements.txt` names.
+CHECKOUT is a checkout of that commit with its release binaries (`cargo build --release`). Three nodes are filled, restarted, filled further,
+looked at, backed up and killed. It takes a few minutes, and needs what `tests/requirements.txt` names.
 """
 
 from __future__ import annotations
@@ -18,10 +18,22 @@ sys.path[:0] = [str(FOLDER.parent / "blackbox"), str(FOLDER.parent / "blackbox/s
 
 import stored_rules  # noqa: E402  (they import what lies in those folders)
 from interface import interface  # noqa: E402
+from launcher import Cluster  # noqa: E402
 from release import NODES, is_balanced, nodes_of, restore_backup, save, save_backup  # noqa: E402
 from stored import fill, look, lost, without_history  # noqa: E402
 from stored_streams import fill_backlogs, fill_variants  # noqa: E402
 from targets import eventually  # noqa: E402
+
+
+def restart(cluster: Cluster) -> None:
+    """Restarts all nodes, which makes RocksDB write table files. Later changes stay in its write-ahead log.
+
+    There are no blob files: they hold only messages that were stored before feature level 7.
+    """
+    for node in cluster.nodes:
+        node.stop()
+    cluster.up()
+    cluster.wait_for_leaders()
 
 
 def look_at_saved(release: Path, server: Path) -> dict[str, Any]:
@@ -53,6 +65,7 @@ def main(commit: str, checkout: Path) -> None:
         with nodes_of(Path(folder), release, binary=binaries / "warren") as cluster:
             fill(cluster)
             stored_rules.fill(cluster)
+            restart(cluster)
             fill_variants(cluster)
             fill_backlogs(cluster)
             filled = look(cluster)
@@ -60,6 +73,7 @@ def main(commit: str, checkout: Path) -> None:
             lines = interface(cluster, programs, checkout)
             save_backup(cluster, release / "backup.tar.xz", binaries / "warrenctl")
             cluster.kill(*cluster.all())
+            assert all(any((node.folder / "data").glob("*.sst")) for node in cluster.nodes), "a node has no RocksDB table file"
             save(cluster, release / "data.tar.xz")
     stored = look_at_saved(release, binaries / "warren")
     assert counts(stored) == counts(filled), "the release has lost messages of its own"

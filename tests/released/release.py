@@ -2,7 +2,7 @@
 
 Each folder has the name of a commit of main. It holds `data.tar.xz`, data folders of three nodes that were killed, `stored.json`, what is in them,
 `interface.txt`, what programs may rely on, and the configuration files `node1.toml` to `node3.toml`. From 8b40c5b on,
-`backup.tar.xz` is a backup of the same data. `make.py` makes such a folder.
+`backup.tar.xz` is a backup of the same data. From 40bca2c on, the data has RocksDB table files. `make.py` makes such a folder.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from programs import WARRENCTL, run
 from targets import HOST, eventually
 
 FOLDER = Path(__file__).parent
+#: The newest release, which is the previous one for the current code. xtask also builds its warrenctl.
+NEWEST = "40bca2c"
 NODES = ("node1", "node2", "node3")
 
 

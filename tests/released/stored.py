@@ -7,6 +7,7 @@ import random
 from typing import Any, Callable
 
 import stored_level9
+import stored_level10
 import stored_streams
 from amqp import Channel, Connection, Event
 from targets import Target
@@ -46,7 +47,7 @@ def fill(target: Target) -> None:
         channel.confirm_select()
         channel.queue_declare("schlüssel ✓")
         assert channel.routed("", "schlüssel ✓", "grüße".encode(), properties=SAVED)
-    for part in (stored_streams, stored_level9):
+    for part in (stored_streams, stored_level9, stored_level10):
         if target.view(1)["level"] >= part.LEVEL:
             part.fill(target)
 
@@ -149,6 +150,8 @@ def look(target: Target, properties: Callable[[Event], bytes] = raw_properties) 
         found["streams"] = stored_streams.look(target, vhost_of["events"])
     if stored_level9.TYPED in vhost_of:
         found |= stored_level9.look(target)
+    if stored_level10.VHOST in vhost_of.values():
+        found |= stored_level10.look(target)
     return found
 
 
@@ -187,7 +190,7 @@ def lost(was: dict[str, Any], now: dict[str, Any]) -> list[str]:
         same = all(queue[part] == other.get(part) for part in ("messages", "sha256", "state") if part in queue)
         if not same or other["redelivered"] < queue["redelivered"]:
             gone.append(f"messages of {name}: {queue} became {other}")
-    for part in ("streams", "AMQP 1.0 messages", "held messages"):
+    for part in ("streams", "AMQP 1.0 messages", "held messages", "previous arguments"):
         if was.get(part) != now.get(part):
             gone.append(f"{part}: {was.get(part)} became {now.get(part)}")
     for number, change in was.get("routing history", {}).items():

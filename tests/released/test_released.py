@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import tarfile
 from pathlib import Path
 from typing import Iterator
 
@@ -11,7 +12,7 @@ import pytest
 
 from interface import interface
 from launcher import Cluster
-from release import FOLDER, is_balanced, nodes_of, restore_backup
+from release import FOLDER, NEWEST, is_balanced, nodes_of, restore_backup
 from stored import look, lost, without_history
 from targets import REPOSITORY, eventually
 
@@ -34,6 +35,12 @@ def cluster(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 def test_there_is_a_release() -> None:
     assert RELEASES and BACKUPS
+
+
+def test_newest_release_has_rocksdb_tables() -> None:
+    """Without them, no test would notice that RocksDB can no longer read a release's tables."""
+    with tarfile.open(FOLDER / NEWEST / "data.tar.xz") as archive:
+        assert any(entry.name.endswith(".sst") and entry.size for entry in archive)
 
 
 def test_what_it_stored_opens_whole(release: Path, cluster: Cluster) -> None:
