@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::background::{BackgroundJob, in_network_namespace};
+use super::background::BackgroundJob;
 use super::debian_root::{DEBIAN_ROOT_VARIABLE, debian_root, may_mount};
 use super::{python, skips};
 use crate::repository::Repository;
@@ -196,27 +196,12 @@ fn run_all_parts(repository: &Repository, pytest: impl Fn(&str) -> Command) -> R
         pytest.args(["--part", name]);
         pytest
     };
-    // This part's cluster uses the same ports as the shared cluster.
-    let one = in_network_namespace(&part("one"));
-    let mut concurrent = vec![
-        ("shared", part("shared")),
-        ("own", part("own")),
-        ("admin", part("admin")),
-        ("waiting", part("waiting")),
-    ];
-    let mut after = vec!["alone"];
-    match one {
-        Some(one) => concurrent.push(("one", one)),
-        None => after.push("one"),
-    }
-    let mut jobs: Vec<BackgroundJob> = concurrent
-        .into_iter()
-        .map(|(part, mut pytest)| {
-            BackgroundJob::start(repository, &format!("blackbox-{part}"), &mut pytest)
-        })
-        .collect::<Result<_>>()?;
+    let start =
+        |name| BackgroundJob::start(repository, &format!("blackbox-{name}"), &mut part(name));
+    let concurrent = ["shared", "one", "own", "admin", "waiting"];
+    let mut jobs: Vec<BackgroundJob> = concurrent.into_iter().map(start).collect::<Result<_>>()?;
     let mut results: Vec<_> = jobs.iter_mut().map(BackgroundJob::finish).collect();
-    results.extend(after.into_iter().map(|name| run::execute(&mut part(name))));
+    results.push(run::execute(&mut part("alone")));
     results.into_iter().collect()
 }
 
