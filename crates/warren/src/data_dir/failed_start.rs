@@ -7,13 +7,14 @@
 use super::{member_file, quarantine};
 use crate::config::ConfigFile;
 use crate::discovery;
+use crate::listen::bind_error::BindError;
 use crate::restart::restart;
 use crate::setup::peer_access;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_node::NodeError;
 use warren_storage::{Storage, StorageError};
-use warren_transport::{Tls, TokioNetwork};
+use warren_transport::{StartError, Tls, TokioNetwork};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long some peers must serve before they count as a quorum. Their leases may date from this
@@ -29,6 +30,9 @@ pub(crate) async fn recover_node(
     storage: &dyn Storage,
     error: NodeError,
 ) -> anyhow::Error {
+    if let NodeError::Transport(StartError::Bind { address, source }) = error {
+        return BindError::udp(&file.cluster, address, source).into();
+    }
     if error.is_wrong_name() {
         return file
             .sources

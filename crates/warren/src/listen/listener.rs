@@ -2,6 +2,7 @@
 //! to the node. On all listeners, a connection begins with a proxy's header, if any, and then the
 //! TLS handshake, if any.
 
+use crate::listen::bind_error::BindError;
 use crate::listen::client_stream::ClientStream;
 use crate::listen::proxy::{Endpoints, ProxyError, ProxyHeader, TrustedProxies};
 use crate::listen::tls::ClientTls;
@@ -19,8 +20,11 @@ use warren_node::{ConnectionOrigin, Node, SocketKind, SocketPermit, StreamListen
 /// Maximum connections waiting to be accepted.
 const BACKLOG: i32 = 4096;
 
-/// Binds a TCP socket for each address of a listener. The error names the address.
-pub fn bind_all(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
+/// Binds a TCP socket for each address of the listener that `key` configures.
+pub fn bind_all(
+    key: &'static str,
+    addresses: &[SocketAddr],
+) -> Result<Vec<TcpListener>, BindError> {
     let mut sockets = Vec::new();
     for address in addresses {
         // `[::]` also accepts IPv4 by default, and would then conflict with an IPv4 address.
@@ -30,7 +34,8 @@ pub fn bind_all(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
             tracing::info!(%address, "not listening on an address: this machine has no IPv6");
             continue;
         }
-        sockets.push(bind(*address, only_ipv6)?);
+        let socket = bind(*address, only_ipv6);
+        sockets.push(socket.map_err(|cause| BindError::tcp(key, *address, cause))?);
     }
     Ok(sockets)
 }
@@ -46,31 +51,20 @@ pub fn local_addresses(listeners: &[TcpListener]) -> std::io::Result<Vec<String>
     addresses.map(|address| Ok(address?.to_string())).collect()
 }
 
-fn bind(address: SocketAddr, only_ipv6: bool) -> anyhow::Result<TcpListener> {
-    let listen = || -> std::io::Result<TcpListener> {
-        let socket = Socket::new(
-            Domain::for_address(address),
-            Type::STREAM,
-            Some(Protocol::TCP),
-        )?;
-        if only_ipv6 {
-            socket.set_only_v6(true)?;
-        }
-        socket.set_reuse_address(true)?;
-        socket.set_nonblocking(true)?;
-        socket.bind(&address.into())?;
-        socket.listen(BACKLOG)?;
-        TcpListener::from_std(socket.into())
-    };
-    listen().map_err(|error| {
-        let remedy = match error.raw_os_error() {
-            Some(libc::EADDRINUSE) => "check whether another process is using the port",
-            Some(libc::EADDRNOTAVAIL) => "no network interface of this machine has that address",
-            Some(libc::EACCES) => "a port below 1024 needs the capability CAP_NET_BIND_SERVICE",
-            _ => "check the listen address",
-        };
-        anyhow::anyhow!("failed to listen on {address}: {error}; {remedy}")
-    })
+fn bind(address: SocketAddr, only_ipv6: bool) -> std::io::Result<TcpListener> {
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
+    if only_ipv6 {
+        socket.set_only_v6(true)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
 }
 
 /// The messaging protocol that a listener accepts.

@@ -1,5 +1,6 @@
 //! The sockets that clients and local commands connect to, and TLS for clients.
 
+pub(crate) mod bind_error;
 mod client_stream;
 pub(crate) mod listener;
 pub(crate) mod local;

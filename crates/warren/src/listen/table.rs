@@ -4,12 +4,16 @@ use crate::config::ConfigFile;
 use crate::listen::listener::{self, Service};
 use crate::listen::proxy::TrustedProxies;
 use crate::listen::tls::ClientTls;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use warren_management::Routes;
 use warren_node::{Node, StreamListener};
+
+/// The sockets of each listener, by the key that configures its addresses.
+pub(crate) type SocketsByKey = BTreeMap<&'static str, Vec<TcpListener>>;
 
 /// The bound listeners. Clients wait in their backlogs until [`Listeners::start`].
 pub(crate) struct Listeners {
@@ -35,12 +39,24 @@ enum Handler {
 pub(crate) struct ListenAddresses(Vec<(&'static str, bool, Vec<String>)>);
 
 impl Listeners {
-    /// Binds all configured addresses. The error names the address.
+    /// Binds all configured addresses.
     pub(crate) fn bind(file: &ConfigFile) -> anyhow::Result<Self> {
+        let mut bound = SocketsByKey::new();
+        for (key, _, addresses) in file.listeners() {
+            bound.insert(key, listener::bind_all(key, addresses)?);
+        }
+        Ok(Self::with_sockets(file, bound)?)
+    }
+
+    /// Gives each of the `bound` sockets the handler of its key.
+    pub(crate) fn with_sockets(
+        file: &ConfigFile,
+        mut bound: SocketsByKey,
+    ) -> std::io::Result<Self> {
         let (amqp, http, stream) = (&file.amqp, &file.http, &file.stream);
         let to_amqp = || (Handler::Messaging(Service::Amqp), &amqp.trusted_proxies);
         let to_http = || (Handler::Http(Routes::All), &http.trusted_proxies);
-        let (metrics, no_proxies) = (&file.metrics, TrustedProxies::default());
+        let no_proxies = TrustedProxies::default();
         let to_metrics = || (Handler::Http(Routes::Metrics), &no_proxies);
         let to_stream = |host: Option<&String>, advertised_port| {
             let service = Service::Stream(Arc::new(StreamListener {
@@ -59,18 +75,18 @@ impl Listeners {
         );
         let (plain, tls) = (false, true);
         let table = [
-            ("amqp", &amqp.listen, plain, to_amqp()),
-            ("http", &http.listen, plain, to_http()),
-            ("amqp/ssl", &amqp.tls_listen, tls, to_amqp()),
-            ("https", &http.tls_listen, tls, to_http()),
-            ("stream", &stream.listen, plain, to_plain_stream),
-            ("stream/ssl", &stream.tls_listen, tls, to_tls_stream),
-            ("http/prometheus", &metrics.listen, plain, to_metrics()),
-            ("https/prometheus", &metrics.tls_listen, tls, to_metrics()),
+            ("amqp", "amqp.listen", plain, to_amqp()),
+            ("http", "http.listen", plain, to_http()),
+            ("amqp/ssl", "amqp.tls_listen", tls, to_amqp()),
+            ("https", "http.tls_listen", tls, to_http()),
+            ("stream", "stream.listen", plain, to_plain_stream),
+            ("stream/ssl", "stream.tls_listen", tls, to_tls_stream),
+            ("http/prometheus", "metrics.listen", plain, to_metrics()),
+            ("https/prometheus", "metrics.tls_listen", tls, to_metrics()),
         ];
         let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
-        for (name, configured, is_tls, (handler, proxies)) in table {
-            let bound = listener::bind_all(configured)?;
+        for (name, key, is_tls, (handler, proxies)) in table {
+            let bound = bound.remove(key).unwrap_or_default();
             addresses.push((name, is_tls, listener::local_addresses(&bound)?));
             sockets.extend(bound.into_iter().map(|socket| BoundSocket {
                 socket,
