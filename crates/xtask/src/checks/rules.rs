@@ -77,6 +77,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("warren-api-types", &[]),
+    ("warren-definitions-syntax", &[]),
     (
         "warren-definitions",
         &["warren-routing", "warren-api-types"],
@@ -92,6 +93,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-management",
             "warren-storage-rocksdb",
             "warren-auth-backends",
+            "warren-definitions-syntax",
             "warren-rabbitmq-conf",
             "warren-version",
             "warren-certificates",
@@ -104,6 +106,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-node",
             "warren-management",
             "warren-certificates",
+            "warren-definitions-syntax",
             "warren-rabbitmq-conf",
             "warren-version",
         ],

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use regex::{Captures, Regex};
 use serde_json::Value;
 use warren_definitions::routing_tests;
+use warren_definitions_syntax::Syntax;
 
-use super::syntax::Syntax;
 use crate::failure::Failure;
 
 /// The lists that describe and test a topology.

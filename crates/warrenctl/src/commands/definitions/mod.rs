@@ -6,7 +6,6 @@
 pub mod file;
 mod plan;
 pub mod rabbitmq_export;
-mod syntax;
 
 use std::fs::{File, Permissions};
 use std::io::Write as _;

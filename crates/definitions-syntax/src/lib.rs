@@ -1,4 +1,7 @@
 //! The two syntaxes of a definitions file. Both are parsed to the JSON that the API accepts.
+//!
+//! `warrenctl` and `warren --dev` share this crate, so a file means the same to both. It does no
+//! I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -14,17 +17,22 @@ const YAML_NODES_MAX: usize = 20_000_000;
 /// Maximum bytes in all YAML scalars.
 const YAML_TEXT_BYTES_MAX: usize = 512 << 20;
 
+/// The syntax of a definitions file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Syntax {
+pub enum Syntax {
+    /// JSON, as RabbitMQ exports it.
     Json,
+    /// YAML with the same structure.
     Yaml,
 }
 
 /// A syntax error, whose message follows the file's name.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SyntaxError {
+pub enum SyntaxError {
+    /// The JSON parser's error.
     #[error("is not JSON: {0}")]
     Json(#[from] serde_json::Error),
+    /// The YAML parser's error.
     #[error("is not YAML: {}", describe_yaml_error(.0))]
     Yaml(#[from] Box<serde_saphyr::Error>),
 }
@@ -39,7 +47,8 @@ fn describe_yaml_error(error: &serde_saphyr::Error) -> String {
 }
 
 impl Syntax {
-    pub(super) fn detect(path: &Path, text: &str) -> Self {
+    /// Chooses the syntax by the file's extension, or else by its first character.
+    pub fn detect(path: &Path, text: &str) -> Self {
         match path
             .extension()
             .unwrap_or_default()
@@ -55,7 +64,7 @@ impl Syntax {
 
     /// Turns the empty documents with which a rendered template may start into comments. All lines
     /// keep their numbers.
-    pub(super) fn without_empty_documents(self, mut text: String) -> String {
+    pub fn without_empty_documents(self, mut text: String) -> String {
         if self == Self::Yaml {
             let is_empty =
                 |line: &&str| matches!(line.split('#').next().map(str::trim), Some("" | "---"));
@@ -74,7 +83,8 @@ impl Syntax {
         text
     }
 
-    pub(super) fn parse(self, text: &str) -> Result<Value, SyntaxError> {
+    /// Parses a file's text.
+    pub fn parse(self, text: &str) -> Result<Value, SyntaxError> {
         if self == Self::Json {
             return Ok(serde_json::from_str(text)?);
         }
@@ -85,7 +95,7 @@ impl Syntax {
     }
 
     /// Refuses an object that has a key twice, of which parsing would keep only the last.
-    pub(super) fn check_unique_keys(self, text: &str) -> Result<(), serde_json::Error> {
+    pub fn check_unique_keys(self, text: &str) -> Result<(), serde_json::Error> {
         match self {
             Self::Json => serde_json::from_str(text).map(|UniqueKeys| ()),
             // The YAML parser has checked this.
@@ -94,7 +104,7 @@ impl Syntax {
     }
 
     /// Returns the line at which the value of the top-level key `key` starts.
-    pub(super) fn value_line(self, text: &str, key: &str) -> Option<u64> {
+    pub fn value_line(self, text: &str, key: &str) -> Option<u64> {
         if self == Self::Yaml {
             let values: HashMap<String, Spanned<IgnoredAny>> =
                 serde_saphyr::from_str_with_options(text, yaml_options()).ok()?;
@@ -106,7 +116,7 @@ impl Syntax {
     }
 
     /// Returns the line at which each entry of the top-level list `list` starts.
-    pub(super) fn entry_lines(self, text: &str, list: &str) -> Option<Vec<u64>> {
+    pub fn entry_lines(self, text: &str, list: &str) -> Option<Vec<u64>> {
         if self == Self::Yaml {
             return serde_saphyr::with_deserializer_from_str_with_options(
                 text,
