@@ -97,6 +97,7 @@ impl Placer {
     /// Runs until the node stops.
     pub(crate) async fn run(placement: Arc<PlacementView>) {
         let mut placer = Self::new(placement);
+        let mut awaits_first_lease = true;
         while !placer.placement.cluster.local.is_stopping() {
             // Observed first, so that a change during the round causes another.
             let inputs = SteadyState::observe(&placer.placement);
@@ -111,6 +112,18 @@ impl Placer {
                     biased;
                     () = woken => {}
                     () = inputs.changed(&placer.placement) => {}
+                }
+            } else if awaits_first_lease {
+                // Nothing is planned without a lease, which follows the wake-up for this node's join.
+                let routable = placer
+                    .placement
+                    .cluster
+                    .metadata()
+                    .wait_routable(POLL_INTERVAL);
+                tokio::select! {
+                    biased;
+                    () = woken => {}
+                    has_lease = routable => awaits_first_lease = !has_lease,
                 }
             } else {
                 let _ = tokio::time::timeout(POLL_INTERVAL, woken).await;
