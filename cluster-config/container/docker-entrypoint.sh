@@ -24,7 +24,7 @@ for word; do
         case $option in
             --config=*) config=${option#*=} ;;
             --data-dir=*) chosen=${option#*=} ;;
-            --check | --help | --version | -h | -V | export | help | manual | recover-admin) writes= ;;
+            --check | --dev | --help | --version | -h | -V | export | help | manual | recover-admin) writes= ;;
         esac
     done
     previous=${word/*=*/}

@@ -3,7 +3,7 @@
 //!
 //! It also supervises the node's storage. After a write failure it restarts the process once enough
 //! disk space is free. It quarantines corrupt or rolled-back data and restarts, so that the node
-//! resyncs from its peers.
+//! resyncs from its peers. With `--dev` it runs a throwaway node instead, which `dev` describes.
 //!
 //! This binary may depend on any of the workspace's library crates. It supplies the real clock,
 //! network and storage, and leaves all broker logic to `warren-node` and `warren-management`.
@@ -15,6 +15,7 @@ mod cli;
 mod config;
 mod data_dir;
 mod definitions;
+mod dev;
 mod dialer;
 mod discovery;
 mod file_watch;
@@ -27,14 +28,15 @@ mod readiness;
 mod recover;
 mod restart;
 mod run;
+mod services;
 mod setup;
 mod telemetry;
 mod threads;
 mod watchdog;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 use cli::{Arguments, Command};
-use config::{ConfigError, ConfigFile};
+use config::{ConfigError, ConfigFile, Environment};
 use peer_tls::PeerTls;
 use run::{DisplacedData, run};
 use setup::{client_tls, config_dir, files};
@@ -106,8 +108,11 @@ fn main() -> ExitCode {
         return fail(EX_CONFIG, &error);
     }
     restart::configure_allocator();
-    let arguments = Arguments::parse();
+    let arguments = Arguments::from_process();
     let environment = std::env::vars_os().collect();
+    if arguments.dev {
+        return run_dev(&arguments, &environment);
+    }
     let path = arguments.config.as_deref();
     let file = match ConfigFile::load(path, &environment, arguments.data_dir) {
         Ok(file) => file,
@@ -198,6 +203,21 @@ fn main() -> ExitCode {
             fail(EX_CONFIG, &*error)
         }
         Err(error) => fail(EX_UNAVAILABLE, &*error),
+    }
+}
+
+/// Runs `warren --dev`.
+fn run_dev(arguments: &Arguments, environment: &Environment) -> ExitCode {
+    let result = dev::run(
+        &arguments.settings,
+        arguments.definitions.as_deref(),
+        environment,
+    );
+    logging::flush();
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.is_invalid_input() => fail(EX_CONFIG, &error),
+        Err(error) => fail(EX_UNAVAILABLE, &error),
     }
 }
 

@@ -91,7 +91,8 @@ fn report(section: &TlsSection, node: &Node) {
     node.set_certificates(usage, describe(usage, &chain, &section.certificate));
 }
 
-fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
+/// Generates the certificate of a node that has no peers.
+pub(crate) fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
     let issued = warren_certificates::EphemeralCa::new()?.issue_node(&[name])?;
     Ok(issued.load(Tls::from_pem)?)
 }

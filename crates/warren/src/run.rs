@@ -6,13 +6,13 @@ use crate::data_dir::{
 };
 use crate::definitions::StartupDefinitions;
 use crate::discovery;
-use crate::listen::local;
 use crate::listen::table::Listeners;
 use crate::listen::tls::ClientTls;
 use crate::open_files;
 use crate::peer_tls::PeerTls;
 use crate::readiness;
 use crate::restart::restart;
+use crate::services::Services;
 use crate::setup::{node_config, reserve_bytes};
 use crate::telemetry::certificate_expiry::log_certificate_expiry;
 use crate::watchdog;
@@ -96,7 +96,7 @@ pub(crate) async fn run(
             files.clone(),
             peer_tls.tls.clone(),
             auth,
-            &definitions,
+            definitions.has_users(),
         ),
         storage.clone(),
         Arc::new(TokioNetwork::default()),
@@ -119,26 +119,18 @@ pub(crate) async fn run(
     };
     name_file::record(&file.node.data_dir, &file.node.name);
     node.sockets().set_limit(sockets_max);
-    let mut serving = JoinSet::new();
-    let mut api = JoinSet::new();
     let work = &runtimes.work;
     let mut import = JoinSet::new();
     import.spawn_on(definitions.import(node.clone()), work);
+    let Services {
+        mut serving,
+        mut api,
+        addresses,
+    } = Services::start(&node, &file, listeners, client_tls.as_ref(), work);
     let marker_renewal = copy_marker::renew_when_complete(node.clone(), file.node.data_dir.clone());
     serving.spawn_on(marker_renewal, work);
     let members = member_file::keep_current(node.clone(), file.node.data_dir.clone());
     serving.spawn_on(members, work);
-    serving.spawn_on(crate::memory::follow_limit(node.clone()), work);
-    match local::open(&file.node.data_dir) {
-        Ok(socket) => {
-            let http = file.http.listen.iter().chain(file.http.tls_listen.iter());
-            serving.spawn_on(socket.serve(node.clone(), http.copied().collect()), work);
-        }
-        Err(error) => {
-            tracing::warn!(%error, "failed to create the local socket in the data directory; `warren recover-admin` is unavailable, and warrenctl needs a login");
-        }
-    }
-    let addresses = listeners.start(&node, client_tls.as_ref(), work, &mut serving, &mut api);
     peer_tls.report_certificates(&node);
     api.spawn_on(peer_tls.watch(node.clone()), work);
     if let Some(tls) = client_tls {

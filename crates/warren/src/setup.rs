@@ -2,7 +2,6 @@
 
 use crate::config::{self, ConfigFile, ListenAddresses};
 use crate::data_dir::{copy_marker, loss_marker, quarantine};
-use crate::definitions::StartupDefinitions;
 use crate::listen::tls::ClientTls;
 use crate::memory;
 use std::path::{Path, PathBuf};
@@ -90,7 +89,7 @@ pub(crate) fn node_config(
     files: ProcessFiles,
     tls: Tls,
     auth: AuthSettings,
-    definitions: &StartupDefinitions,
+    definitions_have_users: bool,
 ) -> Config {
     let address = |peer: &config::Peer| PeerAddress {
         name: peer.name.clone(),
@@ -197,7 +196,7 @@ pub(crate) fn node_config(
             }),
         },
         max_feature_level: warren_model::FeatureLevel::NEWEST,
-        first_user: file.first_user(definitions.has_users()),
+        first_user: file.first_user(definitions_have_users),
         first_vhost: file.default.vhost.as_deref().unwrap_or("/").to_owned(),
         event_vhost: file.default.event_vhost.clone(),
     }

@@ -17,6 +17,12 @@ impl ListenAddresses {
     }
 }
 
+impl From<SocketAddr> for ListenAddresses {
+    fn from(address: SocketAddr) -> Self {
+        Self(vec![address])
+    }
+}
+
 impl Deref for ListenAddresses {
     type Target = [SocketAddr];
 

@@ -1,7 +1,7 @@
 //! Finds the environment variable that overrides a key, and reports variables that match no key.
 
-use super::ConfigError;
-use super::schema::{Key, VARIABLE_PREFIX};
+use super::schema::{self, Key, VARIABLE_PREFIX};
+use super::{ConfigError, ConfigFile};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -96,19 +96,30 @@ impl Environment {
         Ok(None)
     }
 
+    /// Returns the names of the variables that are set to configure a node of Warren or RabbitMQ.
+    pub fn configuration_variables(&self) -> Vec<&str> {
+        let known: Vec<String> = schema::keys::<ConfigFile>()
+            .iter()
+            .map(Key::variable)
+            .collect();
+        let configures = |name: &&str| {
+            name.starts_with("RABBITMQ_") || *name == "WARREN_CONFIG" || overrides_key(name, &known)
+        };
+        let names = self.0.keys().map(String::as_str);
+        names
+            .filter(configures)
+            .filter(|name| self.get(name).is_some())
+            .collect()
+    }
+
     /// Returns a warning for each `WARREN_` variable that nothing reads. Values are not shown,
     /// because they may be secret.
     pub(super) fn warnings(&self, keys: &[Key]) -> Vec<String> {
         let known: Vec<String> = keys.iter().map(Key::variable).collect();
-        let is_known = |name: &str| {
-            known.iter().any(|known| known == name)
-                || ALIASES.iter().any(|(alias, _)| *alias == name)
-        };
         let unknown = self.0.iter().filter(|(name, value)| {
             name.to_ascii_uppercase().starts_with(VARIABLE_PREFIX)
                 && !value.is_empty()
-                && !is_known(name)
-                && !name.strip_suffix(FILE_SUFFIX).is_some_and(is_known)
+                && !overrides_key(name, &known)
                 && !COMMAND_LINE_VARIABLES.contains(&name.as_str())
                 && !is_service_link(name, &value.to_string_lossy())
         });
@@ -122,6 +133,14 @@ impl Environment {
         });
         warnings.collect()
     }
+}
+
+/// Whether `name` is one of the `known` variables, an alias, or the `_FILE` form of either.
+fn overrides_key(name: &str, known: &[String]) -> bool {
+    let is_known = |name: &str| {
+        known.iter().any(|known| known == name) || ALIASES.iter().any(|(alias, _)| *alias == name)
+    };
+    is_known(name) || name.strip_suffix(FILE_SUFFIX).is_some_and(is_known)
 }
 
 /// Whether Kubernetes injects this variable for a Service whose name starts with `warren`:

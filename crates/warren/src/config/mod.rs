@@ -635,6 +635,15 @@ impl ConfigFile {
         Ok(file)
     }
 
+    /// Builds and validates a configuration from pairs of a key and its value. Reads no file and no
+    /// variable. Errors name `origin`.
+    pub fn from_pairs(pairs: &[(&str, &str)], origin: &str) -> Result<Self, ConfigError> {
+        let (mut file, sources) = Sources::from_pairs::<Self>(pairs, origin)?;
+        file.sources = sources;
+        file.validate()?;
+        Ok(file)
+    }
+
     /// Returns the key, the protocol name in the HTTP API and the addresses of each TCP listener.
     pub fn listeners(&self) -> [(&'static str, &'static str, &ListenAddresses); 8] {
         [

@@ -77,10 +77,7 @@ impl Sources {
             overrides.extend(sources.find_override(key, document.get_mut(), environment)?);
         }
         for Override { key, text, span } in &overrides {
-            if let Some(section) = section_or_insert(document.get_mut(), key) {
-                let value = Spanned::new(span.clone(), parse_value(text, key.kind));
-                section.insert(Spanned::new(span.clone(), key.field.into()), value);
-            }
+            set_value(document.get_mut(), key, text, span.clone());
         }
         let converted = sources.convert_rabbitmq_files(document.get_ref(), environment)?;
         let mut fallback =
@@ -92,6 +89,29 @@ impl Sources {
         match serde_path_to_error::deserialize(toml::Deserializer::from(document)) {
             Ok(configuration) => Ok((configuration, sources)),
             Err(error) => Err(sources.value_error(error, &text)),
+        }
+    }
+
+    /// Builds the configuration `T` from pairs of a key and its value, which is written as in a
+    /// variable. The last value of a key applies. Errors name `origin`.
+    pub(super) fn from_pairs<T: DeserializeOwned>(
+        pairs: &[(&str, &str)],
+        origin: &str,
+    ) -> Result<(T, Self), ConfigError> {
+        let keys = schema::keys::<T>();
+        let mut sources = Self::default();
+        let mut document = Spanned::new(NO_SPAN, DeTable::new());
+        for &(name, text) in pairs {
+            sources.variables.insert(name.to_owned(), origin.to_owned());
+            let Some(key) = keys.iter().find(|key| key.name() == name) else {
+                return Err(sources.key_error(name, "unknown key".to_owned()));
+            };
+            set_value(document.get_mut(), key, text, NO_SPAN);
+            normalize_case(document.get_mut(), key);
+        }
+        match serde_path_to_error::deserialize(toml::Deserializer::from(document)) {
+            Ok(configuration) => Ok((configuration, sources)),
+            Err(error) => Err(sources.value_error(error, "")),
         }
     }
 
@@ -303,6 +323,14 @@ fn read_value(path: &Path) -> std::io::Result<String> {
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(std::io::Error::other("the file is empty")),
         value => Ok(value.to_owned()),
+    }
+}
+
+/// Sets `key` to the value that `text` stands for.
+fn set_value<'i>(document: &mut DeTable<'i>, key: &Key, text: &'i str, span: Range<usize>) {
+    if let Some(section) = section_or_insert(document, key) {
+        let value = Spanned::new(span.clone(), parse_value(text, key.kind));
+        section.insert(Spanned::new(span, key.field.into()), value);
     }
 }
 

@@ -3,6 +3,7 @@
 
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_sdk::trace::SdkTracerProvider;
+use std::io::Write as _;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tracing::{Level, Subscriber};
@@ -97,7 +98,8 @@ pub(crate) fn flush() {
 pub(crate) fn write_last(message: &str) {
     match LOG.get() {
         Some(log) => log.stderr.send(format!("{message}\n").as_bytes()),
-        None => eprintln!("{message}"),
+        // `eprintln!` would panic if the reader has closed the pipe.
+        None => drop(writeln!(std::io::stderr(), "{message}")),
     }
     drain();
 }

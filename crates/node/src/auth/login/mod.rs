@@ -242,7 +242,7 @@ impl AccessControl {
         }))
     }
 
-    /// True in simulations, which have one thread and no real secrets.
+    /// True in simulations and on development nodes, which have no real secrets.
     fn uses_cheap_hashing(&self) -> bool {
         self.cluster.settings().password_hashing != PasswordHashing::Argon2id
     }
