@@ -100,6 +100,9 @@ CORE = [
     "test_failover.py::test_consumers_that_connect_again*",
     # warrenctl on three nodes.
     "admin/test_warrenctl.py::*",
+    # Development nodes.
+    "admin/test_dev_node.py::test_every_url_works_*",
+    "admin/test_dev_node.py::test_example_fixture_*",
 ]
 SUBSETS = ["core", "rest"]
 
