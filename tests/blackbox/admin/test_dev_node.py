@@ -173,7 +173,8 @@ def test_one_of_ten_simultaneous_nodes_gets_the_default_ports(launch: Launch, pr
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP], ids=lambda number: number.name)
 def test_signal_removes_the_data_although_a_client_ignores_the_close(launch: Launch, temporary: Path, number: int) -> None:
-    node = launch().wait_ready()
+    # The tests themselves may run under nohup.
+    node = launch(*FREE_PORTS, within=["env", "--default-signal=HUP"]).wait_ready()
     node.publish()
     (directory,) = temporary.iterdir()
     assert directory.stat().st_mode & 0o777 == 0o700
@@ -184,6 +185,15 @@ def test_signal_removes_the_data_although_a_client_ignores_the_close(launch: Lau
     assert node.log.read_text() == ""
     with pytest.raises(pika.exceptions.AMQPConnectionError):
         idle.channel()
+
+
+def test_node_under_nohup_ignores_a_hangup(launch: Launch) -> None:
+    node = launch(*FREE_PORTS, within=["nohup"]).wait_ready()
+    node.process.send_signal(signal.SIGHUP)
+    status = dict(line.split(":", 1) for line in Path(f"/proc/{node.process.pid}/status").read_text().splitlines())
+    assert int(status["SigIgn"], 16) & 1 << signal.SIGHUP - 1
+    assert node.publish() == 1
+    assert node.stop() == 0
 
 
 def test_next_node_removes_only_the_data_of_killed_nodes(launch: Launch, temporary: Path, tmp_path: Path) -> None:
@@ -315,6 +325,7 @@ def test_restricted_guest_keeps_its_permissions_and_causes_a_warning(launch: Lau
         ("missing.json", None, "No such file"),
         ("empty.yaml", "", "has no lists"),
         ("cut.json", '{"queues": [\n{"na', "line 2"),
+        ("merged.json", '{"queues": [{"name": "a"}],\n"queues": [{"name": "b"}]}', "line 2"),
         ("cut.yaml", "queues:\n- {name: a", "line 2"),
         ("other.yaml", "services: {broker: {}}", "not a definitions file"),
         ("refused.yaml", "exchanges: [{name: orders, type: tpoic}]", "tpoic"),

@@ -35,8 +35,15 @@ fn parse(path: &Path) -> Result<Lists, DevError> {
         source,
     })?;
     let syntax = Syntax::detect(path, &text);
-    match syntax.parse(&syntax.without_empty_documents(text)) {
-        Ok(Value::Object(lists)) => Ok(lists),
+    let text = syntax.without_empty_documents(text);
+    match syntax.parse(&text) {
+        Ok(Value::Object(lists)) => match syntax.check_unique_keys(&text) {
+            Ok(()) => Ok(lists),
+            Err(source) => Err(DevError::RepeatedKey {
+                path: path.to_owned(),
+                source,
+            }),
+        },
         Ok(_) => Err(DevError::NoDefinitions(path.to_owned())),
         Err(source) => Err(DevError::DefinitionsSyntax {
             path: path.to_owned(),

@@ -18,6 +18,11 @@ pub(crate) enum DevError {
     ReadDefinitions { path: PathBuf, source: io::Error },
     #[error("the definitions file {path} {source}")]
     DefinitionsSyntax { path: PathBuf, source: SyntaxError },
+    #[error("the definitions file {path} is ambiguous: {source}")]
+    RepeatedKey {
+        path: PathBuf,
+        source: serde_json::Error,
+    },
     #[error("the definitions file {0} has no lists such as queues and bindings")]
     NoDefinitions(PathBuf),
     #[error("failed to import the definitions file {0}")]
@@ -51,6 +56,7 @@ impl DevError {
             Self::Config(_)
             | Self::ReadDefinitions { .. }
             | Self::DefinitionsSyntax { .. }
+            | Self::RepeatedKey { .. }
             | Self::NoDefinitions(_)
             | Self::RefusedDefinitions(_)
             | Self::OtherPassword(_) => true,

@@ -1,5 +1,6 @@
 //! The signals that stop a development node.
 
+use futures::future::OptionFuture;
 use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -7,8 +8,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// A deployed node reloads its certificates instead. This one must not outlive its terminal.
-    hangup: Signal,
+    /// A deployed node reloads its certificates instead. This one outlives its terminal only under
+    /// `nohup`, and then has no handler.
+    hangup: Option<Signal>,
 }
 
 impl StopSignals {
@@ -16,7 +18,9 @@ impl StopSignals {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
-            hangup: signal(SignalKind::hangup())?,
+            hangup: (!is_hangup_ignored())
+                .then(|| signal(SignalKind::hangup()))
+                .transpose()?,
         })
     }
 
@@ -25,7 +29,15 @@ impl StopSignals {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
-            _ = self.hangup.recv() => "SIGHUP",
+            Some(_) = OptionFuture::from(self.hangup.as_mut().map(Signal::recv)) => "SIGHUP",
         }
     }
+}
+
+/// Returns whether this process has inherited the disposition that `nohup` sets.
+fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (libc::SIGHUP - 1)) != 0)
 }
