@@ -17,7 +17,7 @@ from programs import WARRENCTL, run
 from targets import HOST, eventually
 
 FOLDER = Path(__file__).parent
-#: The newest release, which is the previous one for the current code. xtask also builds its warrenctl.
+#: The newest release.
 NEWEST = "40bca2c"
 NODES = ("node1", "node2", "node3")
 

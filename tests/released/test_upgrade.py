@@ -8,7 +8,6 @@ Every test that needs the server of an earlier release belongs in this file, whi
 from __future__ import annotations
 
 import os
-import re
 import tomllib
 from pathlib import Path
 
@@ -19,8 +18,8 @@ from groups import BY_HEADER, GroupedQueue
 from launcher import TIMEOUT_S, Cluster
 from load import Consumer, Producer, accounts, drained
 from procedures import CURRENT, Package, consume_backlogs, restart_under_traffic, shell_blocks, three_machines, traffic
-from programs import WARREN, run, warrenctl
-from release import FOLDER, NEWEST, is_balanced, nodes_of
+from programs import WARREN, warrenctl
+from release import FOLDER, is_balanced, nodes_of
 from skips import not_applicable
 from stored import fill, look, lost, properties_without_counts
 from targets import REPOSITORY, ApiError, Target, eventually
@@ -48,11 +47,6 @@ def released_server(commit: str) -> Path:
     if not server.is_file():
         pytest.skip(f"there is no server of {commit}: `cargo xtask test upgrades` builds it from the git history")
     return server
-
-
-def version_and_level(server: Path) -> tuple[str, str]:
-    """Returns what a server from 1.0.0 on prints about itself."""
-    return re.fullmatch(r"warren (\S+) \(commit \w+, feature level (\d+)\)\n", run(server, "--version").stdout).groups()
 
 
 def append(cluster: Target, body: bytes) -> None:
@@ -272,27 +266,26 @@ def test_connections_are_selected_and_counted_across_releases(tmp_path: Path) ->
 @pytest.mark.timeout(600)
 def test_upgrade_as_in_the_manual(tmp_path: Path) -> None:
     """Runs the manual's commands for the upgrade and for both ways back, each with the warrenctl that is installed at the time."""
-    server, page = released_server(NEWEST), "operate/upgrade.md"
+    server, page = released_server("8b40c5b"), "operate/upgrade.md"
     old = Package(server, server.with_name(f"{server.name}-warrenctl"))
-    (old_version, old_level), (_, new_level) = version_and_level(server), version_and_level(WARREN)
     back_up, upgrade, verify = shell_blocks(page, "Upgrade a cluster")
-    (downgrade_node,) = shell_blocks(page, "Before the last node is upgraded")
-    downgrade_all, start, restore = shell_blocks(page, "After the last node is upgraded")
+    (downgrade_node,) = shell_blocks(page, "While the level is unchanged")
+    downgrade_all, start, restore = shell_blocks(page, "After the level has risen")
     with three_machines(tmp_path, old) as site:
-        site.packages = {old_version: old, VERSION: CURRENT}
+        site.packages = {"0.1.0": old, VERSION: CURRENT}
         first = site.machines[1]
         with traffic(site):
             first.run(back_up)
         restart_under_traffic(first, upgrade)
         restart_under_traffic(first, downgrade_node)
         for machine in site.machines.values():
-            assert f", level {old_level}," in first.run(verify)
+            assert ", level 9," in first.run(verify)
             restart_under_traffic(machine, upgrade)
         with traffic(site):
-            eventually(lambda: f", level {new_level}," in first.run(verify), TIMEOUT_S, "the cluster has the newest feature level")
+            eventually(lambda: ", level 10," in first.run(verify), TIMEOUT_S, "the feature level rises")
         consume_backlogs(first)
         site.run_on_all(downgrade_all)
         site.run_on_all(start)
         first.run(restore)
-        assert f", level {old_level}," in first.run(verify)
+        assert ", level 9," in first.run(verify)
         consume_backlogs(first)
