@@ -16,7 +16,7 @@ pub struct Stage {
 
 const BUILD: Stage = Stage::serial(&[Step::Build]);
 
-/// The unit tests are in the foreground, because they need the same ports as the black-box tests.
+/// The unit tests are in the foreground, because they could miss their timeouts at idle priority.
 const BASIC_TESTS: Stage = Stage {
     foreground: &[Step::Released, Step::BlackboxCore, Step::Unit],
     background: &[Step::Compile, Step::Simulate],
