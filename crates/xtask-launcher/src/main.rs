@@ -12,8 +12,10 @@ use std::process::{Command, ExitCode};
 use xtask_launcher::{PROGRAM_PACKAGES, cargo, fast_build, is_root};
 
 const CLUSTER_ESTIMATE: &str =
-    "The first build takes about 20 minutes on two slow cores. Later starts take seconds.";
-const TEST_ESTIMATE: &str = "The standard tier takes about 70 minutes on two slow cores, and half of that once it is compiled.";
+    "The first build takes about 25 minutes on two slow cores. Later starts take seconds.";
+const TEST_ESTIMATE: &str = "After the first build, the basic tier takes about 32 minutes on two slow cores, most of it compiling.";
+const STANDARD_ESTIMATE: &str =
+    "After the first build, the standard tier takes about an hour on two slow cores.";
 const PACKAGED_ESTIMATE: &str = "The first packaged build takes about an hour on two cores.";
 const FULL_ESTIMATE: &str = "The full tier takes several hours on two cores.";
 /// The exit code for an internal error, from `sysexits.h`.
@@ -74,7 +76,8 @@ fn estimate(arguments: &[&str], is_server_built: bool) -> Option<&'static str> {
         "cluster" if has(&["--packaged"]) => Some(PACKAGED_ESTIMATE),
         "cluster" if !is_server_built => Some(CLUSTER_ESTIMATE),
         "test" if has(&["full"]) => Some(FULL_ESTIMATE),
-        "test" if has(&["standard"]) || rest.iter().all(|word| word.starts_with('-')) => {
+        "test" if has(&["standard"]) => Some(STANDARD_ESTIMATE),
+        "test" if has(&["basic"]) || rest.iter().all(|word| word.starts_with('-')) => {
             Some(TEST_ESTIMATE)
         }
         _ => None,
@@ -96,6 +99,8 @@ mod tests {
             ("cluster --help", false, None),
             ("test", true, test),
             ("test --no-skips", true, test),
+            ("test basic", true, test),
+            ("test standard", true, Some(STANDARD_ESTIMATE)),
             ("test full", true, Some(FULL_ESTIMATE)),
             ("cluster --packaged", true, Some(PACKAGED_ESTIMATE)),
             ("cluster --data-dir d kill 2", false, None),
