@@ -87,6 +87,8 @@ def test_returning_replica_keeps_its_chunks_and_a_torn_one_is_restored(tmp_path)
         identity = member(cluster, other, name)["node"]
         os.truncate(kept, kept.stat().st_size // 2)
         replay(cluster, other, range(before + missed))
+        # A replay reads its own node's replica, and only its first batch comes from the leader.
+        replay(cluster, node, range(before + missed))
         eventually(lambda: not kept.exists(), 60, "the chunk is replaced")
         assert member(cluster, other, name)["node"] == identity
         assert "quarantining unusable data" not in cluster.nodes[node - 1].log
