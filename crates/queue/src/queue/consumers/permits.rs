@@ -189,7 +189,8 @@ impl Queue {
         true
     }
 
-    /// Whether there is a next message that does not wait for the disk, the log or a reservation.
+    /// Whether there is a next message that lacks only a permit. For any other, permits would be
+    /// offered, granted and returned without end.
     fn can_use_permits(&mut self, context: &mut impl QueueEnv) -> bool {
         if self.awaits_horizon() || self.awaits_reservations() {
             return false;
@@ -199,7 +200,20 @@ impl Queue {
         }
         self.ready
             .first()
-            .is_some_and(|head| !self.awaited().contains(&head))
+            .is_some_and(|head| !self.is_held_up(head, context))
+    }
+
+    /// Whether the first ready message waits for the disk, for a repair, or for the current settings
+    /// that decide whether it has expired.
+    fn is_held_up(&mut self, head: u64, context: &impl QueueEnv) -> bool {
+        let now_ms = context.now_ms();
+        match self.lookup_in_memory(head) {
+            Some(info) => {
+                !context.settings_are_current()
+                    && self.deadline_ms(&info) <= self.ttl_clock_ms(now_ms)
+            }
+            None => self.awaited().contains(&head) || self.awaits_retry(head, now_ms),
+        }
     }
 
     /// Whether messages may wait for the consumer whose turn it is.

@@ -65,9 +65,8 @@ impl Queue {
         }
         // Until its retry, a reservation for an unreadable message would be returned and requested
         // without end.
-        let awaits_retry = self.unreadable_retry_ms(context.now_ms()).is_some();
         let head = self.ready.first().filter(|head| {
-            !(self.records.contains(*head) || awaits_retry && self.is_unreadable(*head))
+            !(self.records.contains(*head) || self.awaits_retry(*head, context.now_ms()))
         });
         let bytes = head
             .and_then(|head| self.reservation_for(&self.lookup_in_index(head, context)?, context));

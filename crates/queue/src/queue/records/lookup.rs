@@ -274,6 +274,11 @@ impl Queue {
             .is_some_and(|reading| reading.unreadable.contains(&position))
     }
 
+    /// Whether a message could not be read, and no lookup will try again yet.
+    pub(in crate::queue) fn awaits_retry(&self, position: u64, now_ms: u64) -> bool {
+        self.is_unreadable(position) && self.unreadable_retry_ms(now_ms).is_some()
+    }
+
     /// Makes the next lookups read the unreadable messages again. Returns whether there are any.
     pub(crate) fn forget_unreadable(&mut self) -> bool {
         let reading = self

@@ -304,3 +304,49 @@ fn sessions_of_earlier_releases_get_no_offer() {
         assert_eq!(receivers(&mut rig), [1]);
     }
 }
+
+/// Grants each offer once, and asserts that the queue makes no further one.
+fn assert_offers_end(rig: &mut Rig) {
+    for event in std::mem::take(&mut rig.other_events) {
+        if let ToSession::Offer { consumer, count } = event {
+            rig.control(consumer, GrantPermits(count));
+        }
+    }
+    let is_offer = |event: &&ToSession| matches!(event, ToSession::Offer { .. });
+    assert_eq!(rig.other_events.iter().filter(is_offer).count(), 0);
+    assert_eq!(rig.delivered(), []);
+}
+
+#[test]
+fn unreadable_message_is_not_offered_until_its_retry() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.publish([plain(1)]);
+    rig.move_to_store();
+    rig.fail_over();
+    rig.env.is_corrupt = true;
+    consume_shared(&mut rig, 1);
+    assert_offers_end(&mut rig);
+    rig.env.is_corrupt = false;
+    rig.advance(1_000);
+    answer_all(&mut rig);
+    assert_eq!(rig.delivered(), [(1, 1)]);
+}
+
+#[test]
+fn expired_message_is_not_offered_while_the_table_is_stale() {
+    for mut rig in Rig::both(&QueueSettings {
+        message_ttl_ms: Some(1_000),
+        ..QueueSettings::default()
+    }) {
+        rig.publish([plain(1)]);
+        rig.now.table_is_current = false;
+        rig.advance(5_000);
+        rig.publish([plain(2)]);
+        consume_shared(&mut rig, 1);
+        assert_offers_end(&mut rig);
+        rig.now.table_is_current = true;
+        rig.advance(100);
+        answer_all(&mut rig);
+        assert_eq!(rig.delivered(), [(1, 2)]);
+    }
+}
