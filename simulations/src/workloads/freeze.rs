@@ -21,6 +21,8 @@ use warren_protocol::{BasicGet, OwnedTable, ShortStr};
 /// Takes a few small messages.
 const PIPE_BYTES: usize = 2048;
 const MESSAGES: usize = 60;
+/// A node closes the frozen consumers behind its delivery alarm after 30 s, and their successors too.
+const DELIVERY_ALARM_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
     let mut round = 0;
@@ -56,8 +58,13 @@ async fn run_round(
     let client = ctx.connect().await.ok_or(ClientError::Disconnected)?;
     let mut client = ctx.pick_protocol(client).await?;
     client.consume(&queue, 0).await?;
+    let excused_until = ctx.oracle.now() + DELIVERY_ALARM_MAX;
     while !missing.is_empty() {
         let Some(Event::Delivered(got)) = client.next_event(Duration::from_secs(10)).await? else {
+            // A consumer that has yet to show that it reads may wait for those of other queues.
+            if has_delivery_alarm(ctx, client.node()) && ctx.oracle.now() < excused_until {
+                continue;
+            }
             // A fault can delay the release of the frozen consumers for longer.
             if ctx.oracle.last_disturbance() + crate::oracle::STEADY_AFTER <= since {
                 let description = format_args!(
@@ -72,6 +79,12 @@ async fn run_round(
         client.ack(got.tag, false).await?;
     }
     client.close().await
+}
+
+fn has_delivery_alarm(ctx: &WorkloadContext, host: usize) -> bool {
+    let running = ctx.oracle.running();
+    let mut nodes = running.iter();
+    nodes.any(|(other, node)| *other == host && node.has_delivery_alarm())
 }
 
 /// Returns the messages that were confirmed.
