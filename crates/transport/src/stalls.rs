@@ -5,7 +5,7 @@
 //! overdue, it opens a connection with [`Purpose::StallNotice`] to each peer, and sends its hello.
 //!
 //! A notice is only a hint that delays elections, so a lost or late one is harmless. The notices are
-//! rate-limited, so a lasting stall delays a failover by about half a second.
+//! rate-limited, because earlier releases postpone their elections for as long as notices arrive.
 //!
 //! If the handler knows that the runtime is only busy, the thread also sends [`Purpose::BusyNotice`] for
 //! as long as that lasts. These notices delay no election, but keep the node from being marked down.

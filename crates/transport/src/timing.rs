@@ -8,8 +8,9 @@
 //!
 //! | Silence, by default | Timer | Effect |
 //! |---|---|---|
-//! | 0.2 s | `shard_lease` | Its shards may elect other leaders |
+//! | 0.2 s | `shard_lease` | Its shards elect other leaders, unless nodes have stalled recently |
 //! | 0.6 s | `request_silence` | Requests to it are abandoned |
+//! | 1.2 s | `shard_lease + election_delay_max` | Its shards elect other leaders in any case |
 //! | 1.5 s | `link_timeout`, `routing_lease` | Its links close, and it stops routing |
 //! | 3 s | `routing_lease + node_down_after` | It is marked *silent*, and all of its work fails over |
 //! | 10 s | [`Timing::GRACE_PERIOD`] | It is marked *down*, which ends its clients and in-memory queues |
@@ -57,6 +58,8 @@ pub struct Timing {
     pub shard_heartbeat: Duration,
     /// How long after a shard leader's last message a follower votes for no other node.
     pub shard_lease: Duration,
+    /// How much longer followers wait before an election, at most, once nodes have stalled.
+    pub election_delay_max: Duration,
     /// The longest round-trip time at which a shard leader keeps its lease.
     pub usable_round_trip: Duration,
     /// How long a new shard leader waits for the consumers of its silent predecessor.
@@ -122,6 +125,7 @@ impl Timing {
             stall_notice: round_trip * 2,
             shard_heartbeat: round_trip * 6 / 5,
             shard_lease: round_trip * 4,
+            election_delay_max: link_timeout - unit * 3 - round_trip * 4,
             usable_round_trip: round_trip * 5 / 2,
             reattach_previous_leader: keep_alive * 2,
             reattach_unlinked: unit * 20,
@@ -170,7 +174,8 @@ impl Timing {
         assert!(Self::REPLICA_SILENCE < Self::APPEND_TIMEOUT.min(Self::VOTE_TIMEOUT));
         assert!(self.usable_round_trip < Self::LEADERSHIP_REQUEST_TTL);
         // A successor is elected while it still has a link on which to see its predecessor's silence.
-        assert!(self.shard_lease * 2 < self.link_timeout);
+        assert!(self.shard_lease * 3 / 2 + self.election_delay_max < self.link_timeout);
+        assert!(self.shard_lease <= self.election_delay_max);
         assert!(self.keep_alive_overdue < self.reattach_previous_leader);
         assert!(self.reattach_previous_leader < self.reattach_unlinked);
         assert!(self.reattach_unlinked.max(self.link_timeout) < self.reattach_linked);

@@ -17,6 +17,7 @@
 //! A disk does not count as working while it is *suspect* after a stall, or if its node has not reported.
 //! If all disks stall together, no leader therefore moves, until a long hang lets suspect disks count too.
 
+pub(crate) mod election_delay;
 pub(crate) mod election_log;
 pub(crate) mod successor;
 
@@ -27,6 +28,7 @@ use parking_lot::RwLock;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::NodeId;
 
+use election_delay::ElectionDelay;
 use election_log::ElectionLog;
 use successor::Fitness;
 
@@ -55,6 +57,7 @@ pub struct NodeHealth {
     peer_fitness: RwLock<BTreeMap<NodeId, Fitness>>,
     indirect_peers: RwLock<BTreeSet<NodeId>>,
     pub(crate) elections: ElectionLog,
+    pub(crate) election_delay: ElectionDelay,
 }
 
 impl NodeHealth {

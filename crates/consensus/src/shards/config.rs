@@ -22,9 +22,10 @@ pub struct ShardsConfig {
     pub node: NodeId,
     /// Interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// How long after a leader's last message a follower refuses to vote for another node. A
-    /// replica starts an election after 1.25 to 2 times this long without a leader.
+    /// How long after a leader's last message a follower refuses to vote for another node.
     pub lease: Duration,
+    /// The longest time from the end of that lease until a follower stands for election.
+    pub election_delay_max: Duration,
     /// The clock on which this node measures its own leases.
     pub lease_clock: LeaseClock,
     /// The longest round-trip time at which a leader keeps its lease.
@@ -66,6 +67,7 @@ impl ShardsConfig {
             node,
             heartbeat: timing.shard_heartbeat,
             lease: timing.shard_lease,
+            election_delay_max: timing.election_delay_max,
             usable_round_trip: timing.usable_round_trip,
             append_timeout: Timing::APPEND_TIMEOUT,
             append_entries_max: Self::APPEND_ENTRIES_MAX,
@@ -89,9 +91,16 @@ impl ShardsConfig {
         Self {
             heartbeat: timing.shard_heartbeat,
             lease: timing.shard_lease,
+            election_delay_max: timing.election_delay_max,
             usable_round_trip: timing.usable_round_trip,
             ..self
         }
+    }
+
+    /// Records that a running node has sent no heartbeat for `silence`, which may delay elections.
+    pub(super) fn record_silence(&self, silence: Duration) {
+        let delay = &self.health.election_delay;
+        delay.record_silence(silence, self.lease, self.election_delay_max);
     }
 
     /// Builds openraft's configuration for `shard`.
@@ -115,8 +124,8 @@ impl ShardsConfig {
             // `ElectionGate` enables elections.
             enable_elect: false,
             heartbeat_interval: millis(self.lease * 2 / 5),
-            // The timeout starts when the leader lease ends, and openraft's lease equals the
-            // maximum timeout.
+            // openraft's lease equals the maximum timeout. The timeout itself only paces the
+            // retries, because `LeaderMonitor` decides when the first attempt is due.
             election_timeout_min: millis(self.lease / 2),
             election_timeout_max: millis(self.lease),
             enable_pre_vote: Some(true),

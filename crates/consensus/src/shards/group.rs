@@ -98,7 +98,6 @@ pub(crate) struct ShardGroup {
     votes_from: Instant,
     pub(super) vote_policy: Mutex<VotePolicy>,
     pub(super) commit_guard: CommitGuard,
-    /// Counts heartbeat intervals without a message from the leader.
     pub(super) leader_monitor: LeaderMonitor,
     pub(super) elections: ElectionGate,
     pub(super) wire: Arc<WireSlot>,
@@ -235,7 +234,7 @@ impl ShardGroup {
         Ok(Arc::new(Self {
             shard,
             epoch,
-            leader_monitor: LeaderMonitor::new(&config, seed),
+            leader_monitor: LeaderMonitor::default(),
             wire,
             config,
             commit_guard: CommitGuard::new(

@@ -277,6 +277,13 @@ impl Shards {
         self.has_leader_lease(shard, self.inner.config.lease * 19 / 20)
     }
 
+    /// Sets the order in which a shard's replicas stand for election when its leader fails.
+    pub fn set_election_order(&self, shard: ShardId, replicas: &[NodeId]) {
+        if let Some(group) = self.group(shard) {
+            group.leader_monitor.set_preference(replicas);
+        }
+    }
+
     /// Whether the shard is open on a thread that has stalled for long. If no peers can take over, its
     /// heartbeats continue nevertheless.
     #[must_use]

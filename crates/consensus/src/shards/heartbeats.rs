@@ -8,8 +8,10 @@
 //! Of two nodes, the one with the lower id is the *pacer*. The other sends its heartbeats when the
 //! pacer's arrive, in one datagram with its reply. If the pacer is late by a sixth of the interval,
 //! it returns to its own ticks. Pacing affects only when a request is sent: a lease still counts from
-//! before its own request, and followers count down on their own ticks, so that they do not all stand
-//! for election at the same moment.
+//! before its own request.
+//!
+//! The same task wakes followers at their [deadlines](super::leader_monitor). A late tick, and a gap
+//! between two heartbeats of one leader, are the stalls from which the election delay follows.
 //!
 //! The request has [`HEAD`] as its head and an archived `Vec<Heartbeat>` as its bulk. The bulk of the
 //! reply has one byte per heartbeat, which is 1 if it was acknowledged.
@@ -68,6 +70,8 @@ pub(super) struct NodeHeartbeats {
     /// The peers that pace this node, and when the last heartbeat was sent to each.
     pacers: Mutex<BTreeMap<NodeId, Instant>>,
     pacers_changed: Notify,
+    /// One shard's part of each peer's last node heartbeat, and when it arrived.
+    last_received: Mutex<BTreeMap<NodeId, (Heartbeat, Instant)>>,
 }
 
 impl NodeHeartbeats {
@@ -83,6 +87,7 @@ impl NodeHeartbeats {
             runtime: Handle::current(),
             pacers: Mutex::default(),
             pacers_changed: Notify::new(),
+            last_received: Mutex::default(),
         }
     }
 
@@ -94,7 +99,9 @@ impl NodeHeartbeats {
         // The time since which every peer has had a heartbeat.
         let mut served_since = Instant::now();
         let mut ticked_at = served_since;
+        let mut election_at = None;
         loop {
+            let late_at = served_since + self.gap_max();
             let is_tick = tokio::select! {
                 biased;
                 _ = interval.tick() => true,
@@ -103,7 +110,7 @@ impl NodeHeartbeats {
                     true
                 }
                 () = self.pacers_changed.notified() => false,
-                () = sleep_until(served_since + self.gap_max()) => false,
+                () = sleep_until(election_at.map_or(late_at, |at| late_at.min(at))) => false,
             };
             let (Some(groups), Some(wire)) = (self.groups.upgrade(), self.wire.get()) else {
                 return;
@@ -112,6 +119,7 @@ impl NodeHeartbeats {
             let is_late = |_: &NodeId, sent_at: &mut Instant| *sent_at + self.gap_max() <= now;
             let late: Vec<_> = self.pacers.lock().extract_if(.., is_late).collect();
             if is_tick {
+                self.record_own_stall(&groups, now.saturating_duration_since(ticked_at));
                 ticked_at = now;
                 if let Some(next) = self.postponed_tick(&groups) {
                     interval.reset_at(next);
@@ -135,6 +143,35 @@ impl NodeHeartbeats {
                     self.send(&wire, peer, batch_for(&groups, &*wire, peer));
                 }
             }
+            if is_tick || election_at.is_some_and(|at| at <= now) {
+                election_at = review_leaders(&groups);
+            }
+        }
+    }
+
+    /// Accounts for a tick that came `gap` after the previous one.
+    fn record_own_stall(&self, groups: &Groups, gap: Duration) {
+        if gap > self.gap_max() {
+            self.config.record_silence(gap);
+            for group in groups.read().values() {
+                group.leader_monitor.discount(gap - self.config.heartbeat);
+            }
+        }
+    }
+
+    /// Measures the time since a peer's previous heartbeat, if it has led a shard throughout. A leader
+    /// that was replaced during a stall does not know that yet, so this also finds needless elections.
+    fn record_peer_stall(&self, from: NodeId, heartbeats: &[Heartbeat]) {
+        let Some(first) = heartbeats.first() else {
+            return;
+        };
+        let now = Instant::now();
+        let Some((last, at)) = self.last_received.lock().insert(from, (*first, now)) else {
+            return;
+        };
+        let continues = |next: &Heartbeat| (next.shard, next.term) == (last.shard, last.term);
+        if heartbeats.iter().any(continues) {
+            self.config.record_silence(now - at);
         }
     }
 
@@ -188,6 +225,7 @@ impl NodeHeartbeats {
                 return reply_to.send(&Reply::Failed(error.to_string()));
             }
         };
+        self.record_peer_stall(from, &heartbeats);
         let acknowledge = |heartbeat: Heartbeat| {
             let group = groups.read().get(&ShardId(heartbeat.shard)).cloned();
             u8::from(group.is_some_and(|group| group.acknowledge(from, heartbeat)))
@@ -217,6 +255,13 @@ impl NodeHeartbeats {
             self.send(&wire, pacer, batch);
         }
     }
+}
+
+/// Starts the elections that are due, and returns the earliest deadline that is near.
+fn review_leaders(groups: &Groups) -> Option<Instant> {
+    let groups = groups.read();
+    let responsive = groups.values().filter(|group| group.is_responsive());
+    responsive.filter_map(|group| group.review_leader()).min()
 }
 
 /// Returns the heartbeats that this node owes to one peer.
@@ -263,8 +308,7 @@ async fn exchange(
 }
 
 impl ShardGroup {
-    /// A leader adds a heartbeat for each replica to `batches`; a follower runs its election timer
-    /// only while the leader is unresponsive.
+    /// Adds a heartbeat for each replica to `batches`, if this node leads.
     fn heartbeat_tick(self: &Arc<Self>, wire: &dyn Wire, batches: &mut Batches) {
         if !self.is_responsive() {
             return;
@@ -272,14 +316,9 @@ impl ShardGroup {
         self.resign_if_too_slow(wire);
         self.resign_if_disk_hangs();
         let needs_raft = self.with_metrics(|metrics| {
-            let leads = metrics.state == ServerState::Leader;
-            leads.then(|| self.add_heartbeats(metrics, wire, batches))
+            metrics.state == ServerState::Leader && self.add_heartbeats(metrics, wire, batches)
         });
-        let suspects_leader =
-            !self.awaits_stalled_leader(wire) && self.leader_monitor.tick() && needs_raft.is_none();
-        self.elections
-            .set_paused(!suspects_leader || self.config.health.is_disk_hung());
-        if needs_raft == Some(true) {
+        if needs_raft {
             self.send_raft_heartbeat();
         }
     }
@@ -287,14 +326,6 @@ impl ShardGroup {
     /// Whether this replica sends and acknowledges node heartbeats.
     fn is_responsive(&self) -> bool {
         !self.ended.load(Ordering::Acquire) && !self.yields_to_peers_after_stall()
-    }
-
-    /// Whether this follower postpones suspecting its leader, which has reported a stall.
-    fn awaits_stalled_leader(&self, wire: &dyn Wire) -> bool {
-        self.leader_monitor.is_about_to_suspect()
-            && self
-                .with_metrics(|metrics| metrics.current_leader)
-                .is_some_and(|leader| wire.is_stalled(leader))
     }
 
     /// Whether this group's thread has stalled for so long that the other replicas should take over, and
@@ -390,7 +421,7 @@ impl ShardGroup {
         {
             return false;
         }
-        self.leader_monitor.record_node_heartbeat();
+        self.leader_monitor.record_contact(leader);
         let applicable = heartbeat.committed.map(LogId::from).min(matched);
         if self.with_metrics(|metrics| metrics.last_applied < applicable) {
             let vote = VoteRecord {

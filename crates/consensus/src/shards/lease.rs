@@ -21,20 +21,6 @@ impl ShardGroup {
         self.feed.leading().is_some() && self.is_acked_within(lease)
     }
 
-    /// Whether this node is the leader, and a voter has reported a stall. The lease may then have
-    /// expired although no election is due.
-    pub(super) fn has_stalled_voter(&self) -> bool {
-        let wire = self.wire.get().filter(|_| self.feed.leading().is_some());
-        wire.is_some_and(|wire| {
-            self.with_metrics(|metrics| {
-                metrics
-                    .membership_config
-                    .voter_ids()
-                    .any(|node| wire.is_stalled(node))
-            })
-        })
-    }
-
     /// Like [`Self::has_leader_lease`], but also true for a leader that may not propose.
     pub(super) fn is_acked_within(&self, lease: Duration) -> bool {
         self.with_metrics(|metrics| {
@@ -165,13 +151,13 @@ impl ShardGroup {
         }
     }
 
-    /// Gives an expired lease one period to return, or longer while a voter reports a stall. After a
-    /// short pause the next heartbeat restores it, whereas a rejected write would force an election.
+    /// Gives an expired lease as long to return as the followers would wait for this leader. After a
+    /// stall the next heartbeat restores it, whereas a rejected write would force an election.
     async fn wait_for_leader_lease(&self) {
         let (lease, began) = (self.config.lease, tokio::time::Instant::now());
         while self.feed.leading().is_some()
             && !self.is_acked_within(lease)
-            && (began.elapsed() < lease || self.has_stalled_voter())
+            && began.elapsed() < lease + self.election_delay()
         {
             tokio::time::sleep(self.config.heartbeat / 4).await;
         }

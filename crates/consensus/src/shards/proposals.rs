@@ -129,7 +129,7 @@ impl ShardGroup {
             error,
             ClientWriteError::ForwardToLeader(to) if to.reason == ForwardReason::LeaseExpired
         );
-        let may_keep_term = self.has_leader_lease(self.config.lease) || self.has_stalled_voter();
+        let may_keep_term = self.has_leader_lease(self.config.lease + self.election_delay());
         if !has_raft_lease_expired || !may_keep_term {
             tracing::debug!(term, %error, "failed to append an entry; fencing the term");
             self.feed.fence(term);

@@ -178,12 +178,12 @@ impl ShardGroup {
             .or(rpc.prev_log_id);
         let reaches_commit = rpc.leader_commit.is_some() && last >= rpc.leader_commit;
         let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
-        let group = Arc::clone(self);
+        let (group, leader) = (Arc::clone(self), rpc.vote.leader_id);
         let append = async move {
             let reply = serve::append(raft, acker, rpc).await;
             drop(reservation);
             if reply.accepts_leader() {
-                group.leader_monitor.record_append();
+                group.leader_monitor.record_contact(leader);
             }
             if reaches_commit && reply == Reply::Appended {
                 group.append_space.record_caught_up();

@@ -15,6 +15,7 @@
 //!
 //! A leadership transfer needs no check, because its target has the leader's whole log.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use openraft::storage::RaftStateMachine;
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use warren_model::mutant;
 
 use crate::raft::position::LowerBounds;
-use crate::raft::{LogId, TypeConfig};
+use crate::raft::{LogId, TypeConfig, in_order};
 
 /// The id of a log's last entry, which `RaftLog` keeps current.
 pub(crate) type LastLogId = Arc<Mutex<Option<LogId>>>;
@@ -33,6 +34,7 @@ pub(crate) struct ElectionGate {
     bounds: Arc<dyn LowerBounds>,
     last: LastLogId,
     enable: Box<dyn Fn(bool) + Send + Sync>,
+    begin_pre_vote: Box<dyn Fn() + Send + Sync>,
     state: Mutex<GateState>,
 }
 
@@ -57,11 +59,18 @@ impl ElectionGate {
         last: LastLogId,
         last_cleared: Option<LogId>,
     ) -> Self {
+        let candidate = raft.clone();
+        let begin_pre_vote = move || {
+            // If openraft's queue is full, its own timer starts the election a little later.
+            let trigger = candidate.trigger();
+            drop(in_order::poll_first(&mut pin!(trigger.elect(true))));
+        };
         Self {
             group,
             bounds,
             last,
             enable: Box::new(move |is_enabled| raft.runtime_config().elect(is_enabled)),
+            begin_pre_vote: Box::new(begin_pre_vote),
             state: Mutex::new(GateState {
                 required: last_cleared,
                 ..GateState::default()
@@ -78,6 +87,17 @@ impl ElectionGate {
     /// caught up.
     pub(crate) fn set_paused(&self, is_paused: bool) {
         self.update(|state| state.is_paused = is_paused);
+    }
+
+    /// Resumes elections, and begins one without waiting for openraft's timer.
+    pub(crate) fn stand_now(&self) {
+        self.update(|state| {
+            state.is_paused = false;
+            // openraft obeys this trigger even while its elections are disabled.
+            if self.may_stand(state) {
+                (self.begin_pre_vote)();
+            }
+        });
     }
 
     /// Records a leader's commit index. Call it before openraft receives the leader's entries.
@@ -103,10 +123,14 @@ impl ElectionGate {
         *self.last.lock() >= required
     }
 
+    fn may_stand(&self, state: &GateState) -> bool {
+        state.is_started && !state.is_paused && self.reaches(state.required)
+    }
+
     fn update(&self, change: impl FnOnce(&mut GateState)) {
         let mut state = self.state.lock();
         change(&mut state);
-        let is_enabled = state.is_started && !state.is_paused && self.reaches(state.required);
+        let is_enabled = self.may_stand(&state);
         if std::mem::replace(&mut state.is_enabled, is_enabled) != is_enabled {
             (self.enable)(is_enabled);
         }

@@ -115,7 +115,7 @@ async fn successor_is_elected_soon_after_leader_dies() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     println!("from the kill to the next entry: at most {slowest:?}");
-    assert!(slowest < Duration::from_millis(500), "{slowest:?}");
+    assert!(slowest < Duration::from_millis(300), "{slowest:?}");
 }
 
 #[tokio::test(start_paused = true)]

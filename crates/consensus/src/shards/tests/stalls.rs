@@ -109,6 +109,59 @@ async fn leader_is_replaced_once_its_reported_stall_expires() {
     assert!(expired.elapsed() < Duration::from_secs(1));
 }
 
+/// Delays the traffic of the leader for 350 ms while it has a write, and returns whether it kept its term.
+async fn keeps_term_through_stall(world: &ShardCluster) -> bool {
+    let (leader, term) = world.leader().await;
+    let stall = Duration::from_millis(350);
+    world.net.set_extra_latency(NodeId(leader), stall);
+    sleep(stall - Duration::from_millis(100)).await;
+    assert!(world.at(leader).propose(SHARD, term, &[bytes("during")]));
+    world.net.set_extra_latency(NodeId(leader), Duration::ZERO);
+    sleep(Duration::from_secs(2)).await;
+    world.leader().await == (leader, term)
+}
+
+#[tokio::test(start_paused = true)]
+async fn elections_end_after_unreported_stalls_and_are_fast_again_after_calm() {
+    let mut world = reporting_cluster(&[1, 2, 3]).await;
+    sleep(Duration::from_secs(1)).await;
+    let mut kept = Vec::new();
+    for _ in 0..8 {
+        kept.push(keeps_term_through_stall(&world).await);
+    }
+    assert!(!kept[0] && kept[2..] == [true; 6], "{kept:?}");
+
+    for (calm_s, failover_ms) in [(0, 600..1300), (360, 100..300)] {
+        sleep(Duration::from_secs(calm_s)).await;
+        let (leader, _) = world.leader().await;
+        world.kill(leader).await;
+        let killed = Instant::now();
+        world.propose("after").await;
+        let took = killed.elapsed();
+        assert!(failover_ms.contains(&took.as_millis()), "{took:?}");
+        world.start(leader, None).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_follower_in_the_election_order_succeeds_a_dead_leader() {
+    for is_reversed in [false, true] {
+        let mut world = reporting_cluster(&[1, 2, 3]).await;
+        let (old, _) = world.leader().await;
+        let mut order = [old, old % 3 + 1, (old + 1) % 3 + 1];
+        if is_reversed {
+            order.swap(1, 2);
+        }
+        for node in order {
+            let replicas = order.map(NodeId);
+            world.at(node).set_election_order(SHARD, &replicas);
+        }
+        sleep(Duration::from_secs(1)).await;
+        world.kill(old).await;
+        assert_eq!(world.leader().await.0, order[1]);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn leader_with_hung_disk_hands_over_and_catches_up_afterwards() {
     let world = reporting_cluster(&[1, 2, 3]).await;
