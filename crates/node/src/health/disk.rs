@@ -195,6 +195,13 @@ impl DiskMonitor {
         self.verdict.lock().is_held_down
     }
 
+    /// Returns the longer of the last two sampled log writes.
+    pub(super) fn recent_sync_time(&self) -> Duration {
+        let log = self.log.lock();
+        let longest = log.samples.iter().take(2).max();
+        longest.copied().unwrap_or_default()
+    }
+
     pub(super) fn report(&self) -> DiskReport {
         // Missing samples count as fast, so that a few slow writes at startup report nothing.
         let mut samples: Vec<Duration> = self.log.lock().samples.iter().copied().collect();

@@ -18,6 +18,7 @@ mod fitness;
 mod hold_down;
 mod links;
 mod lossy_links;
+mod lost_elections;
 mod threads;
 mod timed_storage;
 
@@ -28,6 +29,7 @@ use disk::{DiskMonitor, DiskReport};
 use hold_down::HoldDown;
 use links::LinkMonitor;
 use lossy_links::{LossHistory, LossReports};
+use lost_elections::LostElections;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,6 +68,8 @@ pub struct HealthReport {
     pub recent_elections: Vec<(Option<u16>, u64)>,
     /// The unplanned elections that the node has recorded since it started.
     pub elections: u64,
+    /// The seconds until the node asks for its shards again, if its slow disk has cost it an election.
+    pub leadership_retry_s: Option<u64>,
 }
 
 /// This node's partial failures, and those that its peers report.
@@ -79,6 +83,7 @@ pub struct Health {
     /// The last report of each linked peer.
     peers: Mutex<BTreeMap<NodeId, NodeCondition>>,
     findings: Mutex<LinkFindings>,
+    lost_elections: Mutex<LostElections>,
     broadcaster: StateBroadcaster<NodeCondition>,
     loss_reports: Mutex<LossReports>,
     loss_broadcaster: StateBroadcaster<Vec<NodeId>>,
@@ -144,6 +149,7 @@ impl Health {
             shared,
             peers: Mutex::default(),
             findings: Mutex::default(),
+            lost_elections: Mutex::default(),
             broadcaster: StateBroadcaster::default(),
             loss_reports: Mutex::default(),
             loss_broadcaster: StateBroadcaster::default(),
@@ -159,7 +165,9 @@ impl Health {
         let recent = elections.recent().into_iter();
         let loss = self.cluster.packet_loss.read().clone();
         let with_name = |(node, percent)| Some((self.names([&node]).pop()?, percent));
+        let retry_in = self.lost_elections.lock().retry_in(Instant::now());
         HealthReport {
+            leadership_retry_s: retry_in.map(|time| time.as_secs() + 1),
             disk: self.disk.report(),
             hung_peers: self.names(&hung),
             broken_links: self.names(&broken),
@@ -220,6 +228,15 @@ impl Health {
         !self.disk.is_held_down()
             && !self.shared.has_stalled_thread()
             && !self.findings.lock().is_held_down
+    }
+
+    /// Returns the shards to ask for now, among the `wanted` ones that another node leads in the given
+    /// terms. A node with a slow disk backs off after it has lost their elections.
+    pub(crate) fn select_leadership_requests(&self, wanted: Vec<(ShardId, u64)>) -> Vec<ShardId> {
+        // A candidate syncs twice before its first heartbeat.
+        let is_disk_slow = self.disk.recent_sync_time() >= self.cluster.timing().shard_lease / 4;
+        let mut lost = self.lost_elections.lock();
+        lost.select(wanted, is_disk_slow, Instant::now())
     }
 
     /// Whether `from`, which may be this node, reports that its link to `to` is broken.

@@ -21,7 +21,7 @@
 //!   [refilled](super::refills).
 //! - A node runs one membership change at a time, which paces replica moves.
 
-use crate::cluster::directory::assignment::preferred_leader;
+use crate::cluster::directory::assignment::{preferred_leader, preferred_leader_among};
 use crate::cluster::wire::{LastLogIndex, NodeMessage};
 use crate::placement::PlacementView;
 use crate::placement::hand_over::{self, successor};
@@ -104,6 +104,7 @@ impl Placer {
             let is_planned = placer.planner.propose_changes().await;
             placer.refill_damaged().await;
             placer.open_and_close().await;
+            placer.set_election_orders();
             placer.request_preferred_shards();
             placer.reconcile_led_shards().await;
             let woken = placer.placement.inbox.woken();
@@ -519,6 +520,18 @@ impl Placer {
         }
     }
 
+    /// Lets the next preferred leader of each shard stand first, which saves a transfer after a failover.
+    fn set_election_orders(&self) {
+        for shard in self.placement.shards.shards() {
+            let (table, mut order) = (self.placement.cluster.metadata().table().read(), Vec::new());
+            while let Some(next) = preferred_leader_among(&table, shard, |n| !order.contains(&n)) {
+                order.push(next);
+            }
+            drop(table);
+            self.placement.shards.set_election_order(shard, &order);
+        }
+    }
+
     /// Requests leadership of the shards for which this node is the preferred leader.
     ///
     /// Waits until this node is linked to every node that is up, because otherwise it could not
@@ -545,10 +558,14 @@ impl Placer {
                 .filter(|shard| preferred_leader(&table, *shard) == Some(me))
                 .collect()
         };
-        for shard in wanted {
-            if let Some(leader) = self.placement.cluster.leaders().get(shard)
-                && leader.node != me
-            {
+        let other_leader = |shard| {
+            let leader = self.placement.cluster.leaders().get(shard);
+            leader.filter(|leader| leader.node != me)
+        };
+        let with_term = |shard| Some((shard, other_leader(shard)?.term));
+        let wanted = wanted.into_iter().filter_map(with_term).collect();
+        for shard in self.placement.health.select_leadership_requests(wanted) {
+            if let Some(leader) = other_leader(shard) {
                 self.placement
                     .cluster
                     .send_to_node(leader.node, NodeMessage::LeadershipRequest { shard });

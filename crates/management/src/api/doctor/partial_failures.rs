@@ -5,7 +5,7 @@ use super::finding::{Check, Finding, Findings};
 use super::text::{count, duration};
 use crate::api::cluster::availability::Availability;
 use std::collections::BTreeMap;
-use warren_node::{DiskReport, ElectionLog};
+use warren_node::{ElectionLog, HealthReport};
 
 /// A disk is slow if the median log write takes this long.
 const SLOW_SYNC_MS: u64 = 100;
@@ -14,7 +14,7 @@ const FREQUENT_ELECTIONS_MIN: u64 = 4;
 
 pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
     for (member, report) in cluster.running() {
-        check_disk(&member.name, report.health.disk, findings);
+        check_disk(&member.name, &report.health, findings);
         if findings.is_for_monitor {
             check_links(cluster, &member.name, &report.health.broken_links, findings);
             check_packet_loss(&member.name, &report.health.lossy_links, findings);
@@ -32,7 +32,8 @@ pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
     }
 }
 
-fn check_disk(name: &str, disk: DiskReport, findings: &mut Findings) {
+fn check_disk(name: &str, health: &HealthReport, findings: &mut Findings) {
+    let disk = health.disk;
     let sync_ms = disk.sync_us / 1000;
     if let Some(hung_s) = disk.hung_s {
         let detail = format!(
@@ -40,6 +41,18 @@ fn check_disk(name: &str, disk: DiskReport, findings: &mut Findings) {
             duration(hung_s)
         );
         findings.add(disk_hung(name, &detail));
+    } else if let Some(retry_s) = health.leadership_retry_s
+        && findings.is_for_monitor
+    {
+        let summary = format!(
+            "{name} does not take its shards back, because its disk is too slow to win their \
+             elections. It tries again in {}.",
+            duration(retry_s)
+        );
+        let remedy = "Check the volume's IOPS and throughput limits, and what else uses it. The \
+             other nodes lead these shards until the disk is faster.";
+        let finding = Finding::warning(Check::DiskSlow, summary, remedy);
+        findings.add(finding.on_node(name).with_weight(sync_ms));
     } else if sync_ms >= SLOW_SYNC_MS && findings.is_for_monitor {
         let summary = format!(
             "The disk of {name} is slow: a sync takes about {sync_ms} ms, which delays confirms \
@@ -122,7 +135,7 @@ fn check_elections(cluster: &Availability, findings: &mut Findings) {
 mod tests {
     use super::super::cluster::tests::running;
     use super::*;
-    use warren_node::{HealthReport, NodeInfo};
+    use warren_node::{DiskReport, NodeInfo};
 
     fn summaries(reports: Vec<HealthReport>) -> Vec<String> {
         let node = |health| NodeInfo {
@@ -149,6 +162,20 @@ mod tests {
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].starts_with("The disk of node3 hangs"));
         assert!(found[1].starts_with("The disk of node2 is slow: a sync takes about 250 ms"));
+    }
+
+    #[test]
+    fn node_that_backs_off_says_why() {
+        let backing_off = HealthReport {
+            leadership_retry_s: Some(16),
+            ..HealthReport::default()
+        };
+        let found = summaries(vec![backing_off]);
+        assert!(
+            found[0]
+                .starts_with("node1 does not take its shards back, because its disk is too slow"),
+            "{found:?}"
+        );
     }
 
     #[test]
