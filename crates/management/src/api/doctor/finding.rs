@@ -46,6 +46,7 @@ pub(super) enum Check {
     MessagesQuarantined,
     DiskSpaceLow,
     FileLimitLow,
+    ChannelLeak,
     ClockSkew,
     CertificateExpiring,
     ConsumerStuck,

@@ -1,7 +1,7 @@
-//! Checks of each running node's alarms, disk space, file limit and certificates.
+//! Checks of each running node's alarms, disk space, file limit, channels and certificates.
 
 use super::finding::{Check, Finding, Findings};
-use super::text::{duration, quote, size};
+use super::text::{count, duration, quote, size};
 use crate::api::cluster::availability::Availability;
 use std::time::{Duration, SystemTime};
 use warren_node::{Certificate, CertificateUse, NodeInfo};
@@ -21,6 +21,7 @@ pub(super) fn check(cluster: &Availability, now: SystemTime, findings: &mut Find
         check_disk(&member.name, report, findings);
         if findings.is_for_monitor {
             check_files(&member.name, report, findings);
+            check_channels(&member.name, report, findings);
         }
         for certificate in &report.certificates {
             check_certificate(&member.name, certificate, now, findings);
@@ -45,9 +46,7 @@ fn check_memory(name: &str, report: &NodeInfo, findings: &mut Findings) {
 
 fn check_disk(name: &str, report: &NodeInfo, findings: &mut Findings) {
     let limit = report.disk_free_limit;
-    let usage = report.disk_free.map_or_else(String::new, |free| {
-        format!(": {} is free, and the limit is {}", size(free), size(limit))
-    });
+    let usage = describe_disk(report);
     let remedy = format!(
         "Free disk space on {name}: enlarge the volume, or consume or purge durable queues \
          (`warrenctl queue list --sort=-message_bytes`). Do not delete files in the data \
@@ -64,6 +63,46 @@ fn check_disk(name: &str, report: &NodeInfo, findings: &mut Findings) {
         let summary =
             format!("{name} is low on disk space{usage}. At the limit, publishers are blocked.");
         findings.add(Finding::warning(Check::DiskSpaceLow, summary, remedy).on_node(name));
+    }
+}
+
+/// Returns the figures that explain a disk alarm. The free bytes alone may be above the limit.
+fn describe_disk(report: &NodeInfo) -> String {
+    let Some(free) = report.disk_free else {
+        return String::new();
+    };
+    let (pending, limit) = (report.disk_pending, report.disk_free_limit);
+    let cause = match report.scarce_inodes {
+        Some(inodes) => format!(", but only {}", count(inodes, "inode")),
+        None if report.low_on_disk && free >= limit && pending > 0 => {
+            format!(
+                ", but pending writes and the reserve need {} of that",
+                size(pending)
+            )
+        }
+        None => String::new(),
+    };
+    format!(
+        ": {} is free{cause}, and the limit is {}",
+        size(free),
+        size(limit)
+    )
+}
+
+fn check_channels(name: &str, report: &NodeInfo, findings: &mut Findings) {
+    for connection in &report.crowded_connections {
+        let summary = format!(
+            "Connection {} of user '{}' has {} open channels.",
+            connection.name, connection.user, connection.channels
+        );
+        let remedy = format!(
+            "The client probably opens a channel for each message or request, and never closes it. \
+             Make it reuse its channels. `warrenctl limit set max-channels NUMBER --of-user {}` \
+             bounds them.",
+            quote(&connection.user)
+        );
+        let finding = Finding::warning(Check::ChannelLeak, summary, remedy);
+        findings.add(finding.on_node(name).with_weight(connection.channels));
     }
 }
 
@@ -188,6 +227,21 @@ mod tests {
             only.report.summary,
             "node1 has a disk alarm. Publishers are blocked on all nodes."
         );
+    }
+
+    #[test]
+    fn disk_alarm_above_the_limit_names_its_cause() {
+        for (scarce_inodes, cause) in [
+            (None, "pending writes and the reserve need 2.0 GiB of that"),
+            (Some(7), "only 7 inodes"),
+        ] {
+            let found = examine(true, |report| {
+                (report.low_on_disk, report.disk_free) = (true, Some(3 * GIB));
+                (report.disk_pending, report.scarce_inodes) = (2 * GIB, scarce_inodes);
+            });
+            let expected = format!("3.0 GiB is free, but {cause}, and the limit is 2.0 GiB");
+            assert!(found[0].report.summary.contains(&expected), "{found:?}");
+        }
     }
 
     #[test]

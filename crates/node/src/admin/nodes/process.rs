@@ -105,6 +105,12 @@ pub struct NodeInfo {
     pub disk_free: Option<u64>,
     /// The value of `disk_free` below which the disk alarm is raised.
     pub disk_free_limit: u64,
+    /// The part of `disk_free` that counts as used: messages in flight, planned moves and the reserve.
+    pub disk_pending: u64,
+    /// The free inodes, if they are too few for publishers.
+    pub scarce_inodes: Option<u64>,
+    /// The connections with the most channels, if they have suspiciously many.
+    pub crowded_connections: Vec<CrowdedConnection>,
     /// Traffic on each peer link.
     pub links: Vec<LinkTraffic>,
     /// Paths that the process reads and writes.
@@ -113,6 +119,24 @@ pub struct NodeInfo {
     pub log_level: Option<String>,
     /// The certificates that the node presents.
     pub certificates: Vec<Certificate>,
+}
+
+/// A connection with at least [`Self::CHANNELS_MIN`] open channels.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CrowdedConnection {
+    /// The connection's name.
+    pub name: String,
+    /// Its user.
+    pub user: String,
+    /// Its open channels.
+    pub channels: u64,
+}
+
+impl CrowdedConnection {
+    /// More than the usual channel pools have, and a quarter of the default `channel_max`.
+    pub const CHANNELS_MIN: u64 = 500;
+    const LISTED_MAX: usize = 5;
 }
 
 /// Traffic on one peer link.
@@ -186,6 +210,18 @@ impl Admin {
         traffic.collect()
     }
 
+    fn crowded_connections(&self) -> Vec<CrowdedConnection> {
+        let mut found = self.registry.with_channels(CrowdedConnection::CHANNELS_MIN);
+        found.sort_by_key(|(_, channels)| std::cmp::Reverse(*channels));
+        let listed = found.into_iter().take(CrowdedConnection::LISTED_MAX);
+        let described = listed.map(|(entry, channels)| CrowdedConnection {
+            name: entry.info.name.clone(),
+            user: entry.info.user.clone(),
+            channels,
+        });
+        described.collect()
+    }
+
     /// Returns information about this node's process.
     pub fn process(&self) -> NodeInfo {
         let (received_bytes, sent_bytes) = self.registry.traffic();
@@ -196,7 +232,15 @@ impl Admin {
             Some(_) => ProcessUsage::default(),
             None => ProcessUsage::read(),
         };
+        let disk = self.alarms.disk_status();
+        let scarce_inodes = disk.and_then(|disk| {
+            let free = disk.volume.free.files;
+            (free < (disk.pending() + disk.watermark()).files).then_some(free)
+        });
         NodeInfo {
+            disk_pending: disk.map_or(0, |disk| disk.pending().bytes),
+            scarce_inodes,
+            crowded_connections: self.crowded_connections(),
             uptime_ms: u64::try_from(self.cluster.local.started.elapsed().as_millis())
                 .unwrap_or(u64::MAX),
             clock: self.cluster.clock.status(),
@@ -243,7 +287,7 @@ impl Admin {
             threads: usage.threads,
             threads_total: usage.threads_max,
             run_queue: self.cluster.local.run_queue_depth() as u64,
-            disk_free: self.alarms.free_disk_bytes(),
+            disk_free: disk.map(|disk| disk.volume.free.bytes),
             disk_free_limit: self.alarms.disk_free_limit(),
             links: self.link_traffic(),
             files: self.cluster.local.config.files.clone(),

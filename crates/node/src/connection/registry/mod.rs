@@ -303,6 +303,23 @@ impl Registry {
         self.state.read().entries.len()
     }
 
+    /// Returns the connections that have at least `channels_min` channels, each with their number.
+    pub(crate) fn with_channels(&self, channels_min: u64) -> Vec<(Arc<RegistryEntry>, u64)> {
+        if self.channels.load(Ordering::Relaxed) < channels_min {
+            return Vec::new();
+        }
+        let select = |entry: &Arc<RegistryEntry>| {
+            let channels = entry.channels.load(Ordering::Relaxed);
+            (channels >= channels_min).then(|| (entry.clone(), channels))
+        };
+        self.state
+            .read()
+            .entries
+            .values()
+            .filter_map(select)
+            .collect()
+    }
+
     pub(crate) fn count(&self, filter: &ConnectionFilter) -> ConnectionCounts {
         if *filter == ConnectionFilter::default() {
             return ConnectionCounts {
