@@ -29,6 +29,7 @@
 //!    [`Command::ChangeConsumerGroup`].
 //! 9. Checks that nodes run on each other; see the constants of [`FeatureLevel`].
 //! 10. Safeguards against mistakes and pauses; see the constants of [`FeatureLevel`].
+//! 11. Protection against overload and other tenants; see the constants of [`FeatureLevel`].
 //!
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
@@ -44,7 +45,7 @@ impl FeatureLevel {
     /// The level that every release supports.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// The highest level that this release supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(10);
+    pub const NEWEST: FeatureLevel = FeatureLevel(11);
     /// Enables [`Command::Import`].
     pub const IMPORTS: FeatureLevel = FeatureLevel(2);
     /// Enables the check, before a node comes up, of whether the cluster has run without
@@ -223,6 +224,9 @@ impl FeatureLevel {
     pub const AMQP_1_0_LINKS: FeatureLevel = FeatureLevel(10);
     /// A queue has the consumer's node reserve memory before it sends a large message.
     pub const DELIVERY_RESERVATIONS: FeatureLevel = FeatureLevel(10);
+    /// A busy shard leader tells sessions that it still holds their batches, and nodes report the age
+    /// of such publishes to each other.
+    pub const HELD_BATCHES: FeatureLevel = FeatureLevel(11);
 }
 
 impl Default for FeatureLevel {

@@ -472,6 +472,12 @@ pub enum ToSession {
         consumer: u32,
         count: u32,
     },
+    /// The shard is busy, but commits. Its leader holds the session's batches from `number` on, and
+    /// repeats this every few seconds. Requires feature level 11.
+    Held {
+        shard: ShardId,
+        number: u64,
+    },
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Default, Debug)]

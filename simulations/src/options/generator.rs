@@ -21,7 +21,7 @@ pub(super) const SMALL_ALLOWANCE_BYTES: u64 = 4 << 10;
 /// A time after which replicas move off a node, and which a lasting fault exceeds.
 pub(super) const SHORT_ABSENCE: Duration = Duration::from_secs(5);
 /// The feature levels from which the random operator upgrades.
-const OLDER_LEVELS: [FeatureLevel; 2] = [FeatureLevel(8), FeatureLevel(9)];
+const OLDER_LEVELS: [FeatureLevel; 3] = [FeatureLevel(8), FeatureLevel(9), FeatureLevel(10)];
 /// The faults that a cluster must ride out without any node being restarted.
 const LASTING_FAULTS: [FaultKind; 8] = [
     FaultKind::HungDisk,

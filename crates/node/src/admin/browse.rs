@@ -10,6 +10,7 @@ mod settled;
 
 pub use delayed::{DelayedId, cancel_delayed};
 pub use search::{ReadyId, Selection};
+pub(super) use settled::held_age_min;
 pub use settled::{QueueMark, publish_time_max, unfinished_before};
 
 use crate::admin::Admin;

@@ -255,6 +255,9 @@ pub(crate) async fn execute_request(
             let history = warren_model::QueueId(history);
             serde_json::to_vec(&super::replay::drain(&admin.publish, history, round).await).ok()
         }
+        AdminRequest::HeldPublishes => {
+            serde_json::to_vec(&admin.cluster.held_publishes.oldest_age_ms()).ok()
+        }
         AdminRequest::ReplayRoom => {
             serde_json::to_vec(&super::replay::Room::of_node(&admin.alarms)).ok()
         }

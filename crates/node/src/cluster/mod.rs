@@ -10,6 +10,7 @@ pub(crate) mod broadcast;
 pub(crate) mod clock;
 pub(crate) mod directory;
 mod grace_period;
+pub(crate) mod held_publishes;
 pub(crate) mod inbox;
 pub(crate) mod messaging;
 mod packet_loss;
@@ -27,6 +28,7 @@ use directory::assignment::AssignmentCache;
 use directory::leaders::ShardLeaders;
 use directory::queue_hosts::QueueHosts;
 use futures::future::BoxFuture;
+use held_publishes::HeldPublishes;
 use parking_lot::RwLock;
 use standing::Standing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +76,7 @@ pub(crate) struct Cluster {
     /// The recent messages that several shards receive.
     pub(crate) bodies: Arc<BodyCache>,
     pub(crate) standing: Standing,
+    pub(crate) held_publishes: HeldPublishes,
     timing: Timing,
     leaders: ShardLeaders,
     loopback: Box<dyn Loopback>,
@@ -100,6 +103,7 @@ impl Cluster {
             packet_loss: RwLock::default(),
             bodies,
             standing: Standing::default(),
+            held_publishes: HeldPublishes::default(),
             leaders: ShardLeaders::default(),
             loopback,
         }

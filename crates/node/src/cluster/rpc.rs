@@ -115,6 +115,9 @@ pub(crate) enum AdminRequest {
     /// The disk space and memory that the node has for replaying histories. Sent only from feature
     /// level 9.
     ReplayRoom,
+    /// The age of the node's oldest publish that a busy leader holds, in milliseconds. Sent only from
+    /// feature level 11.
+    HeldPublishes,
     /// The status of the node's shovels and federation links that sort after `after`.
     Links {
         #[serde(default)]

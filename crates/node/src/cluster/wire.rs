@@ -315,6 +315,7 @@ fn deliveries_of(event: &mut ToSession) -> Option<&mut Deliveries> {
         | ToSession::Offer { .. }
         | ToSession::ReturnPermits { .. }
         | ToSession::Reserve { .. }
+        | ToSession::Held { .. }
         | ToSession::Activity { .. }
         | ToSession::Link(_)
         | ToSession::TimedOut { .. }

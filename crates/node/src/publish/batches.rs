@@ -12,6 +12,7 @@ use super::history::HistoryWrite;
 use super::outcomes::ItemOutcome;
 use super::routing::routes::Hop;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
+use crate::cluster::held_publishes::HeldBatch;
 use crate::cluster::wire::{
     DELETED_QUEUE_FLAG, PublishItem, SettlementItem, ShardBatch, ToQueueLeader,
 };
@@ -26,7 +27,11 @@ const OUTCOME_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 /// The time that a node gets to reconnect after a silence of the whole grace period.
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
 
-/// Returns how long to wait for the outcome of a batch that a leader may have received.
+/// A publisher whose batch a leader has held for this long gets a small window, until one is fast again.
+const SLOW_OUTCOME: Duration = Duration::from_secs(2);
+
+/// Returns how long to wait for the outcome of a batch that a leader may have received. The time starts
+/// again whenever that leader reports that it holds the batch, and commits.
 pub(crate) fn outcome_timeout(settings: &Settings) -> Duration {
     OUTCOME_TIMEOUT_MIN.max(settings.grace_period + RECONNECT_TIME)
 }
@@ -160,6 +165,9 @@ struct ShardInFlight {
     annotation_bytes: usize,
     _history_writes: Vec<HistoryWrite>,
     since: Instant,
+    /// When a leader last reported that it holds the batch. Until then, this equals `since`.
+    held_at: Instant,
+    held: Option<HeldBatch>,
     /// Whether the batch was sent to a leader. If so, only the shard's log can determine its
     /// outcome.
     sent: bool,
@@ -261,13 +269,16 @@ impl Publisher {
             settled,
             block: block.into(),
         };
+        let since = Instant::now();
         let in_flight = ShardInFlight {
             batch,
             tagged,
             receipts,
             annotation_bytes: std::mem::take(&mut out.annotation_bytes),
             _history_writes,
-            since: Instant::now(),
+            since,
+            held_at: since,
+            held: None,
             sent: false,
         };
         let number = to.last;
@@ -383,6 +394,20 @@ impl Publisher {
         }
     }
 
+    /// Restarts the deadlines of a shard's batches from `number` on, which its busy leader still holds.
+    pub(crate) fn extend_deadlines(&mut self, shard: ShardId, number: u64) {
+        let Some(to) = self.to_shards.get_mut(&shard) else {
+            return;
+        };
+        let (now, all_held) = (Instant::now(), &self.handles.cluster.held_publishes);
+        for (_, sent) in to.in_flight.range_mut(number..) {
+            sent.held_at = now;
+            if sent.held.is_none() && !sent.batch.items.is_empty() {
+                sent.held = Some(all_held.add(sent.since));
+            }
+        }
+    }
+
     /// Refuses batches that timed out waiting for a leader. Returns an error if a leader may have
     /// received an overdue batch: its outcome is then unknown, and the session must end. The same
     /// applies to overdue settlements that the session confirms to its client.
@@ -400,7 +425,7 @@ impl Publisher {
             let Some(first) = to.in_flight.values().next() else {
                 continue;
             };
-            if first.sent && now >= first.since + timeout {
+            if first.sent && now >= first.held_at + timeout {
                 return Err(OutcomeUnknown::NoResponse(*shard, timeout));
             }
             // The retries of many publishers would otherwise keep the memory alarm raised for all queues.
@@ -449,7 +474,7 @@ impl Publisher {
             .to_shards
             .values()
             .filter_map(|to| to.in_flight.values().next().filter(|b| b.sent))
-            .map(|b| b.since + outcome_timeout(self.handles.cluster.settings()));
+            .map(|b| b.held_at + outcome_timeout(self.handles.cluster.settings()));
         first.chain(oldest).min()
     }
 
@@ -463,6 +488,9 @@ impl Publisher {
         let Some(batch) = to.and_then(|to| to.in_flight.remove(&number)) else {
             return;
         };
+        if !batch.batch.items.is_empty() {
+            self.is_congested = batch.held_at >= batch.since + SLOW_OUTCOME;
+        }
         self.annotation_bytes -= batch.annotation_bytes;
         self.receipts
             .extend(batch.receipts.iter().map(|&r| (r, true)));

@@ -148,6 +148,8 @@ pub(crate) struct Publisher {
     excess: Charge,
     /// Whether memory was scarce at the last flush.
     is_memory_scarce: bool,
+    /// Whether a busy leader has held the last batch of publishes for long.
+    is_congested: bool,
     /// See [`FanoutItem::message`].
     last_message: u64,
     outcomes: Vec<(PublishTag, ItemOutcome)>,
@@ -170,6 +172,7 @@ impl Publisher {
             memory: handles.alarms.memory.charge(Pool::Buffers),
             excess: handles.alarms.memory.charge(Pool::Publishes),
             is_memory_scarce: false,
+            is_congested: false,
             ignores_cc: false,
             handles,
             id,

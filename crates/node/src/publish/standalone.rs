@@ -95,6 +95,9 @@ impl StandalonePublisher {
             }) => {
                 self.publisher.handle_outcome(shard, number, &refused);
             }
+            InboxMessage::Queue(ToSession::Held { shard, number }) => {
+                self.publisher.extend_deadlines(shard, number);
+            }
             InboxMessage::BatchWaiting(number) => self.publisher.let_batch_wait(number),
             InboxMessage::BatchStranded(number) => self.publisher.batch_stranded(number),
             InboxMessage::NodeLost(node) => self.publisher.node_lost(node),

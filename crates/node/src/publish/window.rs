@@ -4,6 +4,9 @@
 //! large fanout, the items take far more memory than the records. Both limits shrink while memory is
 //! scarce. A large message passes any window, so the excess counts towards the memory alarm.
 //!
+//! A publisher to a saturated shard gets the small window too. Its messages then wait in its client,
+//! where they take no memory and are not routed yet.
+//!
 //! Large messages to shards would fill the window with one or two per commit. They get a *wide* window,
 //! whose additional bytes are excess too, for as long as the whole node has little of that.
 
@@ -26,8 +29,11 @@ impl Publisher {
     /// Returns whether the window has room. If not, the caller must stop taking messages from its
     /// source.
     pub(crate) fn has_room(&self) -> bool {
-        (self.in_flight_bytes < self.limit(BYTES_MAX) || self.has_room_in_wide_window())
-            && self.has_room_for_items()
+        let has_bytes = match self.is_congested {
+            true => self.in_flight_bytes < BYTES_MAX / SCARCE_DIVISOR,
+            false => self.in_flight_bytes < self.limit(BYTES_MAX) || self.has_room_in_wide_window(),
+        };
+        has_bytes && self.has_room_for_items()
     }
 
     fn has_room_in_wide_window(&self) -> bool {

@@ -240,6 +240,9 @@ impl SessionTask {
                 number,
                 refused,
             }) => self.publisher.handle_outcome(shard, number, &refused),
+            InboxMessage::Queue(ToSession::Held { shard, number }) => {
+                self.publisher.extend_deadlines(shard, number);
+            }
             InboxMessage::Queue(ToSession::Response { id, response }) => {
                 self.handle_response(id, response)
             }

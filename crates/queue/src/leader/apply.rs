@@ -70,6 +70,7 @@ impl QueueLeader {
             .as_mut()
             .filter(|own| own.number == term && !payload.is_empty());
         let (commit_time, actions) = own?.proposals.pop_applied(step.now.monotonic)?;
+        self.record_commit(step);
         for action in actions {
             self.run_deferred(action, step);
         }

@@ -1,9 +1,13 @@
 //! Handles batches of publishes and settlements from sessions. Unreplicated queues process them
-//! immediately. For a shard they become part of the next log entry.
+//! immediately. For a shard they become part of a log entry, when [`intake`] admits them.
 //!
 //! Invariant: each batch of a session is accepted once, in sequence and without gaps, and none is
 //! accepted after the session's incarnation has ended. Applying the log must accept exactly the
 //! same batches, or a queue would wait for admitted messages that never arrive.
+
+mod intake;
+mod waiting;
+mod window;
 
 use super::deletion::refusals::BatchRefusals;
 use super::{QueueLeader, StepContext};
@@ -13,18 +17,12 @@ use crate::types::refused_items::RefusedItems;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use waiting::WaitingBatches;
 use warren_model::message::preload;
 use warren_model::stream::StreamPayload;
-use warren_model::{
-    ConsumerId, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement, mutant,
-};
+use warren_model::{ConsumerId, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, mutant};
+use window::CommitWindow;
 
-/// Replaces the queue of a settlement that took effect ahead of its batch. No queue has this id.
-/// Removing the item instead would change the indexes in the batch's outcome.
-const ALREADY_SETTLED: QueueId = QueueId(0);
-/// Replaces the position of a settlement that was ignored ahead of its batch. No message has this
-/// position. The settlement could otherwise still remove a message that was reported as released.
-const ALREADY_IGNORED: u64 = 0;
 /// See [`QueueLeader::expect_burst`]. Without it, such a client causes at least twice as many syncs.
 const BURST_DELAY: Duration = Duration::from_millis(5);
 
@@ -39,9 +37,11 @@ pub(super) struct BatchIntake {
     ended: BTreeMap<NodeId, Incarnation>,
     /// Sessions whose end has been proposed but not yet applied. Later batches would be skipped.
     ending: BTreeSet<SessionId>,
-    /// Batches that cannot be admitted yet, and later batches of the same sessions, in order.
-    waiting: Vec<ShardBatch>,
-    /// Set when a waiting batch may have become admissible.
+    waiting: WaitingBatches,
+    window: CommitWindow,
+    /// When sessions may next be told that their batches are held.
+    next_notice: Duration,
+    /// Set when a batch that waits for a queue may have become admissible.
     pub(super) may_resume: bool,
     /// The oldest queue that a batch waits for because the routing table does not have it yet.
     pub(super) awaited_queue: Option<QueueId>,
@@ -175,38 +175,6 @@ impl QueueLeader {
         }
     }
 
-    /// Handles a consumer's settlements that are part of waiting batches, ahead of those batches.
-    pub(super) fn settle_waiting(&mut self, consumer: ConsumerId, step: &mut StepContext<'_>) {
-        let Some(term) = &mut self.term else { return };
-        let mut waiting = std::mem::take(&mut term.intake.waiting);
-        for batch in waiting.iter_mut().filter(|b| b.session == consumer.session) {
-            let is_due = |item: &&mut SettlementItem| {
-                item.consumer == consumer.number && step.now.has_applied_declaration(item.queue)
-            };
-            let due = Vec::from_iter(batch.settled.iter_mut().filter(is_due));
-            let items = Vec::from_iter(due.iter().map(|item| **item));
-            let ignored = self.settle_batch(consumer.session, (&items, &batch.block), step);
-            for (index, item) in due.into_iter().enumerate() {
-                if ignored.binary_search(&index).is_ok() {
-                    (item.position, item.settlement) = (ALREADY_IGNORED, Settlement::Requeue);
-                } else {
-                    item.queue = ALREADY_SETTLED;
-                }
-            }
-            if let Some(term) = &mut self.term {
-                term.proposals.complete_if_large();
-            }
-        }
-        if let Some(term) = &mut self.term {
-            term.intake.waiting = waiting;
-        }
-    }
-
-    /// Adds a batch to the next log entry, unless it is a duplicate or an earlier batch is missing.
-    pub fn handle_shard_batch(&mut self, batch: ShardBatch, step: &mut StepContext<'_>) {
-        self.offer_batch(batch, true, step);
-    }
-
     /// Whether this leader has admitted a session's batch. It may instead be waiting, or have been lost.
     pub(super) fn has_accepted(&self, session: SessionId, number: u64) -> bool {
         let last = self
@@ -224,98 +192,6 @@ impl QueueLeader {
         {
             *due = now + BURST_DELAY;
         }
-    }
-
-    /// Retries the waiting batches. If `ended` names a session, only its batches are retried, and
-    /// they may not wait again.
-    pub(super) fn resume_batches(&mut self, ended: Option<SessionId>, step: &mut StepContext<'_>) {
-        let Some(term) = &mut self.term else { return };
-        let has_arrived = |id: &mut QueueId| step.now.has_applied_declaration(*id);
-        term.intake.may_resume |= term.intake.awaited_queue.take_if(has_arrived).is_some();
-        if ended.is_some() || std::mem::take(&mut term.intake.may_resume) {
-            let is_due = |batch: &mut ShardBatch| ended.is_none_or(|ended| batch.session == ended);
-            for batch in term
-                .intake
-                .waiting
-                .extract_if(.., is_due)
-                .collect::<Vec<_>>()
-            {
-                self.offer_batch(batch, ended.is_none(), step);
-            }
-        }
-    }
-
-    fn offer_batch(&mut self, batch: ShardBatch, may_wait: bool, step: &mut StepContext<'_>) {
-        let Some(term) = &self.term else { return };
-        let (intake, session) = (&term.intake, batch.session);
-        if intake.ended.get(&session.node) >= Some(&session.incarnation)
-            || intake.ending.contains(&session)
-        {
-            return;
-        }
-        let applied = step.state.last_batch(session);
-        if batch.number <= applied {
-            return self.repeat_outcome(&batch, step);
-        }
-        let waiting = intake
-            .waiting
-            .iter()
-            .rfind(|other| other.session == session);
-        let waiting = waiting.map(|before| before.number);
-        let mut last = waiting
-            .or(intake.accepted.get(&session).map(|(last, _)| *last))
-            .unwrap_or(0)
-            .max(applied);
-        if mutant!(GapAccepted) {
-            last = batch.number.saturating_sub(1);
-        }
-        if batch.number != last + 1 {
-            // Either the batch is already in flight, or its predecessor was lost with a link and
-            // the session will resend both.
-            return;
-        }
-        let must_wait = self.must_wait(&batch, step) && may_wait;
-        match &mut self.term {
-            Some(term) if must_wait || waiting.is_some() => term.intake.waiting.push(batch),
-            Some(_) | None => self.accept_batch(&batch, step),
-        }
-    }
-
-    /// Opens the batch's queues and returns whether any of them cannot decide on admission yet. The
-    /// routing table must have applied its declaration, a pending deletion must finish, and its length
-    /// is unknown until all consumers have reported their unacked messages.
-    ///
-    /// A named publisher also waits for a restoring stream, which could not store a refused publishing
-    /// id after a later one. If its session times out, the client resends in order.
-    fn must_wait(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) -> bool {
-        let (delivers, mut waits) = (self.can_deliver(), false);
-        let mut newest = batch.settled.iter().map(|item| item.queue).max();
-        for (id, run) in runs(&batch.items) {
-            let is_undecided = |served: &super::ServedQueue| {
-                served.deletions > 0
-                    || served.queue.blocks_publishes()
-                    || (!delivers && served.queue.settings().rejects_publishes())
-                    || (served.stream.is_some()
-                        && served.queue.is_restoring()
-                        && run.clone().any(|(_, item)| is_deduplicated(batch, item)))
-            };
-            newest = newest.max(Some(id));
-            waits |= match self.queues.get(&id) {
-                Some(served) if served.is_active(self.settings_version) => is_undecided(served),
-                // The table may advance between the last batches of an ended session. The queue must not
-                // then accept the later ones after it has refused the earlier ones.
-                _ if !step.now.has_applied_declaration(id) && !self.serves(id) => true,
-                Some(_) | None => self.open(id, step) && is_undecided(&self.queues[&id]),
-            };
-        }
-        if let Some(term) = &mut self.term
-            && let Some(id) = newest.filter(|id| !step.now.has_applied_declaration(*id))
-        {
-            let awaited = term.intake.awaited_queue.get_or_insert(id);
-            *awaited = id.min(*awaited);
-            return true;
-        }
-        waits
     }
 
     fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
@@ -362,6 +238,8 @@ impl QueueLeader {
                 step.now.level.max(FeatureLevel::QUEUE_SETTINGS),
             );
         }
+        let entry = term.proposals.last_entry();
+        term.intake.window.admit(batch, entry, step.now.monotonic);
         term.proposals.complete_if_large();
         if !admitted.refused.is_empty() {
             let refusals = BatchRefusals::new(&batch.items, admitted.refused, step.now.level);

@@ -333,7 +333,7 @@ impl QueueLeader {
     pub fn end_iteration(&mut self, step: &mut StepContext<'_>) -> Option<Duration> {
         let now = step.now;
         self.expire_recovery(step);
-        self.resume_batches(None, step);
+        self.resume_batches(step);
         for _ in 0..SLICE_MAX {
             let Some(&(_, id)) = self.timers.first().filter(|(at, _)| *at <= now.wall_ms) else {
                 break;

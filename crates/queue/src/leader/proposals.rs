@@ -92,6 +92,11 @@ impl EntryPipeline {
         self.closed_count + u64::from(!self.pending.is_empty())
     }
 
+    /// Returns the number of entries that have been applied.
+    pub(super) fn applied_count(&self) -> u64 {
+        self.closed_count - self.sizes.len() as u64
+    }
+
     /// Adds a queue's change in the encoding that a cluster at `level` can read.
     pub(super) fn add_change(&mut self, queue: QueueId, change: QueueChange, level: FeatureLevel) {
         if let QueueChange::Removed(_, cause) | QueueChange::StateSet(_, _, cause) = change

@@ -24,7 +24,7 @@ impl QueueLeader {
         let id = call.consumer;
         if matches!(call.action, ControlAction::Release | ControlAction::Detach) {
             // The release would otherwise requeue messages that the consumer has already settled.
-            self.settle_waiting(id, step);
+            self.settle_waiting(id.session, Some(id.number), step);
         }
         let was_last = self.with_queue(call.queue, step, |served, context| {
             match call.action {
@@ -67,7 +67,7 @@ impl QueueLeader {
 
     /// Handles the end of a session.
     pub fn session_gone(&mut self, session: SessionId, step: &mut StepContext<'_>) {
-        self.resume_batches(Some(session), step);
+        self.finish_batches(session, step);
         self.remove_session(session, ChangeCause::ChannelLost, step);
         self.propose_session_end(session, step);
     }

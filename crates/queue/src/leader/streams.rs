@@ -179,6 +179,9 @@ impl QueueLeader {
         if let Some((term, change)) = self.term.as_mut().zip(change) {
             term.proposals.urgently().stream(queue, &change);
         }
+        if matches!(query, StreamQuery::Sequence(_)) {
+            self.hurry_named_publishers(queue, step);
+        }
         let query = PendingQuery { queue, to, query };
         self.defer_until_applied(DeferredAction::StreamQuery(query), step);
     }

@@ -147,6 +147,8 @@ impl QueueLeader {
 
     /// Records that all sessions of `node` have reattached their consumers.
     pub fn node_reattached(&mut self, node: NodeId, step: &mut StepContext<'_>) {
+        // The messages that its sessions have settled would otherwise be delivered again.
+        self.settle_waiting_of(node, step);
         self.finish_reattach(node, step);
         self.stop_awaiting_consumers(node, step);
         self.update_term(step, |term| term.recovery.stop_awaiting(node));

@@ -363,7 +363,7 @@ impl LocalClient {
         let cause = if self.node.alarms().is_active() {
             "publishers are blocked: a node is low on memory or disk"
         } else {
-            "the queue leader may be unreachable"
+            "the queue leader may be unreachable or overloaded"
         };
         Error::unavailable(format!(
             "timed out {activity} after {} s: {cause}; the operation may have been applied",

@@ -4,7 +4,9 @@
 
 use super::AppliedTopology;
 use crate::admin::Admin;
-use crate::admin::browse::{RETRY_DELAY, publish_time_max, recoveries_of, request_once};
+use crate::admin::browse::{
+    RETRY_DELAY, held_age_min, publish_time_max, recoveries_of, request_once,
+};
 use crate::auth::audit::Actor;
 use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::cluster::wire::{QueueRequestKind, QueueResponse};
@@ -18,6 +20,9 @@ use warren_model::{Command, QueueId, QueueRef};
 const BATCH_QUEUES: usize = 512;
 /// How long the leaders get to report their queues.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a prune waits for the publishes that busy leaders hold, before it keeps its queues.
+const HELD_WAIT_MAX: Duration = Duration::from_secs(20);
+const HELD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The loss that deleting a queue would cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +48,11 @@ pub enum PruneError {
     /// Its leader did not respond.
     #[error("its leader did not respond, and may still delete it if it is empty")]
     Unavailable,
+    /// A publish that was routed before the change may still reach it.
+    #[error(
+        "earlier publishes may still be in flight, because a shard is overloaded or a node does not respond"
+    )]
+    PublishesInFlight,
     /// The deletion was refused or was not acknowledged.
     #[error("{0}")]
     Failed(String),
@@ -63,8 +73,17 @@ impl Admin {
                 .iter()
                 .filter_map(|id| self.find_queue(*id)),
         );
-        if !queues.is_empty() && self.may_have_publishes_in_flight(applied, &queues).await {
-            sleep(publish_time_max(self)).await;
+        if !queues.is_empty() {
+            if self.may_have_publishes_in_flight(applied, &queues).await {
+                sleep(publish_time_max(self)).await;
+            }
+            if timeout(HELD_WAIT_MAX, self.wait_for_held_publishes())
+                .await
+                .is_err()
+            {
+                let keep = |(name, _)| (name, Err(PruneError::PublishesInFlight));
+                return queues.into_iter().map(keep).collect();
+            }
         }
         let mut results = Vec::with_capacity(queues.len());
         for batch in queues.chunks(BATCH_QUEUES) {
@@ -141,6 +160,15 @@ impl Admin {
             messages,
             consumers,
         })
+    }
+
+    /// Waits for the publishes that have outlived the usual deadline, because their leaders are busy.
+    async fn wait_for_held_publishes(&self) {
+        let (began, age_min) = (Instant::now(), held_age_min(self));
+        let age = || age_min + began.elapsed();
+        while self.cluster.may_hold_publishes_older_than(age()).await {
+            sleep(HELD_POLL_INTERVAL).await;
+        }
     }
 
     /// Returns whether one of the queues has recently lost a binding, in this change or in an earlier

@@ -43,6 +43,7 @@ impl InboxMessage {
             // The client may keep publishing, and may need to before it reads again.
             Self::Queue(
                 ToSession::Published { .. }
+                | ToSession::Held { .. }
                 | ToSession::Offer { .. }
                 | ToSession::Activity { .. }
                 | ToSession::Reserve { .. },

@@ -154,6 +154,13 @@ impl Lifecycle {
         self.stage == Stage::Ending
     }
 
+    /// Restarts the wait of a client's close, because a busy leader still works on its publishes.
+    pub(crate) fn extend_cleanup(&mut self) {
+        if self.is_ending() {
+            self.since = Instant::now();
+        }
+    }
+
     /// Returns when [`Self::check_timeout`] is due, unless the connection is running.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.stage {

@@ -33,6 +33,7 @@ use super::registry::{ConnectionInfo, ConnectionOrigin};
 use crate::alarms::spare::SpareUse;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
+use crate::cluster::wire::ToSession;
 use crate::stats::connection::ConnectionStatus;
 use inbox::SessionInbox;
 use lifecycle::{Lifecycle, LoopEnd, Timeout};
@@ -287,6 +288,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             InboxMessage::Close(reason) => self.protocol.close(&reason),
             InboxMessage::LoginChecked(result) => self.protocol.complete_login(result),
             message => {
+                if let InboxMessage::Queue(ToSession::Held { .. }) = message {
+                    self.lifecycle.extend_cleanup();
+                }
                 let (session, identity) = self.protocol.parts();
                 if let Some(revocation) = identity.revocation(&message, &session.view()) {
                     self.revoke(revocation);

@@ -114,6 +114,10 @@ impl QueueClient {
                 number,
                 refused,
             } => self.publisher.handle_outcome(shard, number, &refused),
+            ToSession::Held { shard, number } => {
+                self.publisher.extend_deadlines(shard, number);
+                self.extend_held_back(shard);
+            }
             ToSession::Response { id, response } => self.handle_response(session, id, response),
             ToSession::RequestPermits { consumer } => session.request_permits(consumer, self),
             ToSession::Offer { consumer, count } => {

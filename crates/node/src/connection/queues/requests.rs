@@ -370,6 +370,16 @@ impl QueueClient {
         }
     }
 
+    /// Restarts the deadlines of the requests that wait for publishes which a busy leader still holds.
+    pub(super) fn extend_held_back(&mut self, shard: ShardId) {
+        let ids = self.held_back.iter().filter(|(_, (of, _))| *of == shard);
+        for (id, _) in ids {
+            if let Some(request) = self.pending.get_mut(id) {
+                request.deadline = Instant::now() + COMMAND_TIMEOUT;
+            }
+        }
+    }
+
     /// Sends held-back purges after the connection has ended. They still take effect, although not
     /// on publishes that are in flight.
     pub(super) fn send_held_back_purges(&mut self) {

@@ -63,6 +63,14 @@ impl QueueLeader {
         {
             return self.handle_load((session, request.id), load, step);
         }
+        // A request must not overtake the batches that it depends on.
+        self.settle_waiting(session, None, step);
+        if matches!(
+            request.kind,
+            QueueRequestKind::Delete { .. } | QueueRequestKind::Purge
+        ) {
+            self.hurry_batches(session, step);
+        }
         let Some(request) = self.intercept_link_request(request, step) else {
             return;
         };

@@ -337,6 +337,7 @@ impl Rig {
             | ToSession::Offer { .. }
             | ToSession::ReturnPermits { .. }
             | ToSession::Reserve { .. }
+            | ToSession::Held { .. }
             | ToSession::Cancelled { .. }
             | ToSession::Activity { .. }
             | ToSession::Link(_)

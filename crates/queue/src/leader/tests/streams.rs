@@ -234,6 +234,21 @@ fn duplicates_take_no_offset_even_after_a_failover() {
 }
 
 #[test]
+fn sequence_includes_the_batches_that_wait_for_a_saturated_shard() {
+    let mut rig = stream(UNLIMITED);
+    rig.is_stalled = true;
+    for id in 1..=10 {
+        assert_eq!(
+            rig.try_append(&[named(b"p", id, &vec![0; 300 << 10])]),
+            None
+        );
+    }
+    rig.is_stalled = false;
+    let sequence = StreamRequest::Query(StreamQuery::Sequence(b"p".to_vec()));
+    assert_eq!(rig.number(sequence), Some(10));
+}
+
+#[test]
 fn least_recently_used_publishers_are_forgotten() {
     let mut rig = stream(UNLIMITED);
     let names: Vec<_> = (0..NAMES_MAX).map(usize::to_le_bytes).collect();

@@ -4,5 +4,6 @@ mod damage;
 mod growth;
 mod idle_queues;
 mod memory;
+mod overload;
 mod reading;
 mod slow_disk;

@@ -1,0 +1,168 @@
+//! Tests of admission to a shard that commits more slowly than its sessions publish.
+
+use crate::leader::tests::harness::{QUEUE, Rig, SESSION};
+use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse, ShardBatch, ToSession};
+use crate::testing::plain;
+use bytes::Bytes;
+use warren_model::{FeatureLevel, QueueSettings, SessionId, Settlement, ShardId};
+
+const LARGE: usize = 300 << 10;
+
+/// Returns a batch with one message of this number, padded to `bytes`.
+fn batch(session: u64, number: u64, message: u64, bytes: usize) -> ShardBatch {
+    let mut block = plain(message).record();
+    let len = block.len() as u32;
+    block.resize(bytes.max(block.len()), 0);
+    ShardBatch {
+        shard: ShardId(0),
+        session: SessionId {
+            number: SESSION.number + session,
+            ..SESSION
+        },
+        number,
+        items: vec![PublishItem {
+            queue: QUEUE,
+            offset: 0,
+            len,
+        }],
+        settled: Vec::new(),
+        block: Bytes::from(block),
+    }
+}
+
+fn send(rig: &mut Rig, batch: ShardBatch) {
+    rig.act(|leader, step| leader.handle_shard_batch(batch, step));
+}
+
+/// Makes the disk stall while the sessions 1 to 3 send 10 large messages each, numbered from 100,
+/// 200 and 300.
+fn saturate(rig: &mut Rig) {
+    rig.is_stalled = true;
+    for session in 1..=3 {
+        for n in 0..10 {
+            send(rig, batch(session, n + 1, 100 * session + n, LARGE));
+        }
+    }
+}
+
+fn saturated() -> Rig {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    saturate(&mut rig);
+    rig
+}
+
+/// Sends a large message from the rig's own session.
+fn publish_large(rig: &mut Rig, message: u64) {
+    let ShardBatch { items, block, .. } = batch(0, 0, message, LARGE);
+    assert_eq!(rig.batch(items, block, Vec::new()), None);
+}
+
+fn commit_slowly(rig: &mut Rig, entries: usize) {
+    for _ in 0..entries {
+        rig.advance(1_000);
+        rig.commit();
+    }
+}
+
+fn drain(rig: &mut Rig) -> Vec<u64> {
+    rig.is_stalled = false;
+    rig.commit_all();
+    rig.ready()
+}
+
+#[test]
+fn log_holds_what_the_shard_commits_in_a_moment() {
+    let mut rig = saturated();
+    assert_eq!(rig.leader.unapplied_bytes() / LARGE as u64, 4);
+    commit_slowly(&mut rig, 6);
+    assert_eq!(rig.leader.unapplied_bytes() / LARGE as u64, 1);
+    for batches in [2, 4, 8] {
+        rig.commit();
+        assert_eq!(rig.leader.unapplied_bytes() / LARGE as u64, batches);
+    }
+    assert_eq!(drain(&mut rig).len(), 30);
+}
+
+#[test]
+fn sessions_take_turns_and_a_small_batch_passes_them() {
+    let mut rig = saturated();
+    rig.publish([plain(1)]);
+    let expected = [100, 101, 102, 103, 1, 104, 200, 300, 105, 201, 301];
+    assert_eq!(drain(&mut rig)[..11], expected);
+}
+
+#[test]
+fn small_batches_cannot_fill_the_log() {
+    let mut rig = saturated();
+    let before = rig.leader.unapplied_bytes();
+    for session in 10..1000 {
+        send(&mut rig, batch(session, 1, 1, 1000));
+    }
+    assert!(rig.leader.unapplied_bytes() - before < 100_000);
+    assert_eq!(rig.ready().len(), 0);
+    rig.is_stalled = false;
+    rig.commit_all();
+    assert_eq!(rig.stats().0.ready, 30 + 990);
+}
+
+#[test]
+fn waiting_sessions_hear_from_a_leader_only_while_it_commits() {
+    for (level, expected) in [(11, vec![1, 1, 2]), (10, vec![])] {
+        let mut rig = Rig::replicated(QueueSettings::default());
+        rig.now.level = FeatureLevel(level);
+        saturate(&mut rig);
+        rig.advance(20_000);
+        assert!(rig.other_events.is_empty());
+        rig.commit();
+        rig.commit();
+        let held = rig.other_events.iter().filter_map(|event| {
+            let ToSession::Held { number, .. } = event else {
+                return None;
+            };
+            Some(*number)
+        });
+        let mut held = Vec::from_iter(held);
+        held.sort_unstable();
+        assert_eq!(held, expected);
+    }
+}
+
+#[test]
+fn no_batch_waits_while_sessions_cannot_be_told_of_it() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.now.level = FeatureLevel(10);
+    saturate(&mut rig);
+    let in_order_of_arrival = (100..110).chain(200..210).chain(300..310);
+    assert_eq!(drain(&mut rig), Vec::from_iter(in_order_of_arrival));
+}
+
+#[test]
+fn settlement_behind_a_waiting_publish_precedes_the_redelivery() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.publish([plain(1)]);
+    let got = rig.get().unwrap();
+    saturate(&mut rig);
+    publish_large(&mut rig, 2);
+    rig.settle(&got, Settlement::Accept);
+    rig.step(|leader, step| leader.link_lost(SESSION.node, step));
+    rig.step(|leader, step| leader.node_reattached(SESSION.node, step));
+    rig.consume(7, 0, 0);
+    assert_eq!(rig.delivered(), []);
+}
+
+#[test]
+fn deletion_sees_the_waiting_publish_of_its_session() {
+    let mut rig = saturated();
+    publish_large(&mut rig, 2);
+    rig.request(QueueRequestKind::Delete {
+        if_unused: false,
+        if_empty: true,
+        user: String::new(),
+        peer: String::new(),
+    });
+    assert_eq!(drain(&mut rig)[..5], [100, 101, 102, 103, 2]);
+    assert!(!matches!(
+        rig.responses[..],
+        [QueueResponse::MessageCount(_)]
+    ));
+}
