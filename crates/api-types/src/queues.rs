@@ -49,13 +49,14 @@ pub struct BlockedGroup {
 /// Whether a queue's messages before a mark are finished.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SettledStatus {
-    /// The mark of the request, or else the current end of the queue.
+    /// The mark for the next request. Without one in this request, it is the current end of the queue.
     pub mark: String,
     /// Whether none of those messages is ready, unacknowledged or delayed.
     pub settled: bool,
     /// An upper bound for the number that are.
     pub unfinished_max: u64,
-    /// How long a routed publish can take to reach its queue and still be confirmed.
+    /// How long a routed publish can take to reach its queue, unless its shard is overloaded. Wait
+    /// this long before the first request, whose mark then covers the slower publishes too.
     pub publish_time_max_ms: u64,
 }
 

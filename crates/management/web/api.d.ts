@@ -246,7 +246,12 @@ export type Policy = Named & {
   priority: number;
   definition: Fields;
 };
-export type Limits = { vhost?: string; user?: string; value: Record<string, number> };
+export type Limits = {
+  vhost?: string;
+  user?: string;
+  value: Record<string, number>;
+  usage?: { bytes: number; blocked: boolean };
+};
 
 /** A destination that only a trace shows has no rate or length. */
 export type Destination = Omit<TopologyDestination, "rate" | "messages"> &

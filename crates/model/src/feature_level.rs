@@ -34,7 +34,7 @@
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
 
-use crate::command::Command;
+use crate::command::{Command, VhostLimit};
 use crate::{Definition, QueueId, SessionId};
 
 /// A version of the cluster-wide formats and protocols.
@@ -227,6 +227,8 @@ impl FeatureLevel {
     /// A busy shard leader tells sessions that it still holds their batches, and nodes report the age
     /// of such publishes to each other.
     pub const HELD_BATCHES: FeatureLevel = FeatureLevel(11);
+    /// Enables [`VhostLimit::MaxBytes`], and requests for the bytes that count towards it.
+    pub const VHOST_BYTE_LIMITS: FeatureLevel = FeatureLevel(11);
 }
 
 impl Default for FeatureLevel {
@@ -241,11 +243,37 @@ impl std::fmt::Display for FeatureLevel {
     }
 }
 
+impl VhostLimit {
+    /// Returns the lowest feature level at which all nodes know this limit.
+    #[must_use]
+    pub fn level(self) -> FeatureLevel {
+        match self {
+            Self::MaxConnections | Self::MaxQueues => FeatureLevel::FIRST,
+            Self::MaxBytes => FeatureLevel::VHOST_BYTE_LIMITS,
+        }
+    }
+}
+
+impl Definition {
+    fn level(&self) -> FeatureLevel {
+        if let Self::VhostLimit { limit, .. } = self {
+            limit.level()
+        } else if let Self::Arguments(_) = self {
+            FeatureLevel::ARGUMENT_UPDATES
+        } else if let Self::Author(_) = self {
+            FeatureLevel::LINK_AUTHORS
+        } else {
+            FeatureLevel::IMPORTS
+        }
+    }
+}
+
 impl Command {
     /// Returns the lowest feature level at which all nodes can decode this command.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self {
+            Command::SetVhostLimit { limit, .. } => limit.level(),
             Command::BootstrapCluster { .. }
             | Command::NodeUp(_)
             | Command::NodeDown { .. }
@@ -275,23 +303,11 @@ impl Command {
             | Command::SetVhostDetails { .. }
             | Command::PutParameter { .. }
             | Command::DeleteParameter(_)
-            | Command::SetVhostLimit { .. }
             | Command::SetUserLimit { .. } => FeatureLevel::FIRST,
             Command::Ring(command) => command.level(),
             Command::Import { definitions } => {
-                if definitions
-                    .iter()
-                    .any(|d| matches!(d, Definition::Arguments(_)))
-                {
-                    FeatureLevel::ARGUMENT_UPDATES
-                } else if definitions
-                    .iter()
-                    .any(|d| matches!(d, Definition::Author(_)))
-                {
-                    FeatureLevel::LINK_AUTHORS
-                } else {
-                    FeatureLevel::IMPORTS
-                }
+                let levels = definitions.iter().map(Definition::level);
+                levels.fold(FeatureLevel::IMPORTS, FeatureLevel::max)
             }
             Command::UpdateArguments(_) => FeatureLevel::ARGUMENT_UPDATES,
             Command::RaiseLevel { .. } => FeatureLevel(2),

@@ -163,6 +163,12 @@ impl PriorityScale {
 }
 
 impl QueueSettings {
+    /// Whether the queue is a stream with a size limit.
+    #[must_use]
+    pub fn is_bounded_stream(&self) -> bool {
+        self.stream.is_some_and(|stream| stream.bytes_max.is_some())
+    }
+
     /// Whether a message may stay in memory if it arrives after `length` ready messages with
     /// `bytes` body bytes.
     #[inline]

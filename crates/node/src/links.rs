@@ -159,6 +159,7 @@ impl Host for LinkHost {
         tasks::spawn(async move {
             let principal = connections.access.link_principal(&authority, end).await;
             let link = LinkSession {
+                moves_from: authority.moves_from,
                 principal,
                 routing: Some(routing),
             };

@@ -182,6 +182,7 @@ impl Node {
         let session = Some(LinkSession {
             principal: operator,
             routing: None,
+            moves_from: None,
         });
         crate::connection::amqp091::serve(self.connections.clone(), stream, origin, session).await;
     }

@@ -309,6 +309,8 @@ impl QueueMaxima {
 pub struct IdleSummary {
     /// The sums of each virtual host.
     pub vhosts: BTreeMap<Arc<str>, QueueSums>,
+    /// The part of each virtual host's bytes that is in streams with a size limit.
+    pub bounded_stream_bytes: BTreeMap<Arc<str>, u64>,
     /// The greatest values in any virtual host.
     pub maxima: QueueMaxima,
     /// The queues with the most ready and unacked messages, longest first.

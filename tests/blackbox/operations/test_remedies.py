@@ -17,7 +17,7 @@ from targets import HOST, REPOSITORY, eventually
 
 CRATES = REPOSITORY / "crates"
 USAGE = 64
-PLACEHOLDERS = {"FRACTION": "0.6", "BYTES": "1000", "HOST:PORT": f"{HOST}:7671"}
+PLACEHOLDERS = {"FRACTION": "0.6", "BYTES": "1000", "NUMBER": "100", "HOST:PORT": f"{HOST}:7671"}
 
 
 @pytest.fixture(scope="module")

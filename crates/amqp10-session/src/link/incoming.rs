@@ -228,7 +228,8 @@ impl IncomingLink {
                 bytes: scope.connection.buffered.partial.charge(MESSAGE_OVERHEAD),
             });
         } else if !transfer.aborted {
-            let text = "this node is low on memory or disk space; send the message again later";
+            let text = "this node is low on memory or disk space, or the virtual host has reached \
+                its max-bytes limit; send the message again later";
             let outcome = Outcome::Rejected(Failure::new(condition::RESOURCE_LIMIT_EXCEEDED, text));
             scope
                 .session

@@ -29,6 +29,9 @@ pub struct Authority {
     pub has_unknown_author: bool,
     /// Whether every message comes from this cluster, which has already validated its `user_id`.
     pub has_local_source: bool,
+    /// The source of a shovel from one queue to another in the same virtual host. Such a shovel adds no
+    /// bytes to that virtual host, unless its source is a stream.
+    pub moves_from: Option<String>,
     /// Whether a user who is not an administrator wrote any part of the definition, even one that
     /// needs no rights. Such links get only a share of the node's resources.
     pub is_limited: bool,
@@ -59,6 +62,10 @@ impl Authority {
             authors: Vec::new(),
             has_unknown_author: false,
             is_limited: false,
+            moves_from: definition.and_then(|link| match link {
+                Definition::Shovel(shovel) => shovel.source_within_vhost(),
+                Definition::Federated(_) => None,
+            }),
             has_local_source: definition
                 .is_some_and(|link| source_uris(link).iter().all(|uri| uri.address.is_none())),
         };

@@ -187,6 +187,19 @@ impl Shovel {
         }
     }
 
+    /// Returns the source, if both ends are queues of one local virtual host.
+    pub(crate) fn source_within_vhost(&self) -> Option<String> {
+        let (Source::Queue { name, .. }, Destination::Queue { .. }) =
+            (&self.source, &self.destination)
+        else {
+            return None;
+        };
+        let vhost = self.source_uris.pick(0).vhost_or("/");
+        let mut uris = self.source_uris.iter().chain(self.destination_uris.iter());
+        uris.all(|uri| uri.address.is_none() && uri.vhost_or("/") == vhost)
+            .then(|| name.clone())
+    }
+
     /// Returns whether the shovel deletes itself after a number of messages.
     pub fn has_limit(&self) -> bool {
         self.limit != Limit::Unlimited

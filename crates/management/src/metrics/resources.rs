@@ -4,7 +4,7 @@ use crate::exposition::Exposition;
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 use warren_memory::Pool;
-use warren_node::{Node, NodeInfo, SocketKind};
+use warren_node::{Node, NodeInfo, SocketKind, VhostUsage};
 
 pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     out.gauge(
@@ -70,6 +70,7 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     let name = "warren_publishers_blocked";
     let help = "1 if publishers are blocked by a resource alarm on any node";
     out.gauge(name, help, u8::from(process.alarm));
+    write_vhost_limits(out, node);
     let name = "warren_queued_bytes";
     out.gauge(
         name,
@@ -121,4 +122,23 @@ fn start_time(process: &NodeInfo) -> f64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         now.map_or(0.0, |now| now.as_secs_f64()) - process.uptime_ms as f64 / 1e3
     })
+}
+
+/// Writes the state of each virtual host that has a byte limit.
+fn write_vhost_limits(out: &mut Exposition, node: &Node) {
+    let all = node.alarms().all_vhost_usage();
+    let mut write = |name: &str, help: &str, value: fn(&VhostUsage) -> u64| {
+        out.family(name, "gauge", help);
+        for (vhost, usage) in &all {
+            out.sample(name, &[("vhost", vhost)], value(usage));
+        }
+    };
+    let help = "Bytes of the virtual host's messages that count towards its max-bytes";
+    write("warren_vhost_bytes", help, |usage| usage.bytes);
+    let help = "The virtual host's max-bytes";
+    write("warren_vhost_bytes_limit", help, |usage| usage.limit);
+    let help = "1 if max-bytes blocks the virtual host's publishers";
+    write("warren_vhost_blocked", help, |usage| {
+        usage.is_blocked.into()
+    });
 }

@@ -2,7 +2,7 @@
 
 /** @import { Limits, Page } from "../api.js" */
 import { path, put } from "../lib/api.js";
-import { number } from "../lib/format.js";
+import { bytes, number } from "../lib/format.js";
 import { has, scope } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
@@ -15,7 +15,7 @@ const KINDS = [
   {
     route: "vhost-limits",
     owner: "Virtual host",
-    names: ["max-connections", "max-queues"],
+    names: ["max-connections", "max-queues", "max-bytes"],
     field: () => vhostField(),
   },
   {
@@ -55,7 +55,7 @@ export class LimitsView extends View {
     return [
       heading(
         "Limits",
-        "A limit refuses new connections, channels or queues. Existing ones are not closed or deleted.",
+        "A limit refuses new connections, channels or queues, or blocks publishers. Nothing is closed or deleted.",
       ),
       cards,
     ];
@@ -64,13 +64,13 @@ export class LimitsView extends View {
 
 /** @param {Kind} kind @param {Limits[]} all */
 function limits({ route, owner }, all) {
-  const rows = all.flatMap(({ vhost, user, value }) =>
-    Object.entries(value).map(([name, limit]) => ({ of: vhost ?? user ?? "", name, limit })),
+  const rows = all.flatMap(({ vhost, user, value, usage }) =>
+    Object.entries(value).map(([name, limit]) => ({ of: vhost ?? user ?? "", name, limit, usage })),
   );
   return table(rows, "No limits.", [
     { title: owner, cell: ({ of }) => of },
     { title: "Limit", cell: ({ name }) => name },
-    { title: "Value", cell: ({ limit }) => (limit < 0 ? "unlimited" : number(limit)), end: true },
+    { title: "Value", cell: ({ name, limit, usage }) => describe(name, limit, usage), end: true },
     has("administrator") && {
       title: "",
       cell: ({ of, name }) =>
@@ -83,6 +83,14 @@ function limits({ route, owner }, all) {
       end: true,
     },
   ]);
+}
+
+/** @param {string} name @param {number} limit @param {Limits["usage"]} usage */
+function describe(name, limit, usage) {
+  if (limit < 0) return "unlimited";
+  if (name !== "max-bytes") return number(limit);
+  if (!usage) return bytes(limit);
+  return `${bytes(limit)} (${bytes(usage.bytes)} used${usage.blocked ? ", publishers blocked" : ""})`;
 }
 
 /** @param {Kind} kind */

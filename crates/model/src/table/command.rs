@@ -273,6 +273,8 @@ pub enum VhostLimit {
     MaxConnections,
     /// Queues.
     MaxQueues,
+    /// Bytes of messages. Requires feature level 11.
+    MaxBytes,
 }
 
 /// A kind of limit on a user.

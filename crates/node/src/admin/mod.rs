@@ -17,6 +17,7 @@ pub(crate) mod replay;
 pub mod restore;
 pub(crate) mod table_diff;
 pub(crate) mod undo;
+pub(crate) mod vhost_bytes;
 mod vhost_deletion;
 pub(crate) mod vhosts;
 
@@ -50,6 +51,7 @@ pub struct Admin {
     pub(crate) placement: Arc<PlacementView>,
     pub(crate) backups: backup::Backups,
     pub(crate) history: History,
+    pub(crate) vhost_bytes: vhost_bytes::VhostBytes,
     pub(crate) integrity: IntegrityFindings,
     pub(crate) links: Arc<warren_links::Supervisor>,
     pub(crate) certificates: RwLock<Vec<Certificate>>,

@@ -258,6 +258,9 @@ pub(crate) async fn execute_request(
         AdminRequest::HeldPublishes => {
             serde_json::to_vec(&admin.cluster.held_publishes.oldest_age_ms()).ok()
         }
+        AdminRequest::VhostBytes => {
+            serde_json::to_vec(&admin.vhost_bytes.recent().unwrap_or_default()).ok()
+        }
         AdminRequest::ReplayRoom => {
             serde_json::to_vec(&super::replay::Room::of_node(&admin.alarms)).ok()
         }

@@ -8,6 +8,8 @@
 //! The [`Ledger`] decides the memory alarm. Before it is raised, the node drops [`evictable`] values, and
 //! connections release [`spare`] memory. Partly received publishes [take turns](buffers).
 //!
+//! A virtual host can have a [byte limit](vhosts), which blocks only its own publishers.
+//!
 //! Cost: checking for an alarm is one atomic load.
 
 pub(crate) mod body_cache;
@@ -17,6 +19,7 @@ pub(crate) mod evictable;
 mod exhaustion;
 pub(crate) mod spare;
 mod stream_space;
+pub(crate) mod vhosts;
 pub(crate) mod watermarks;
 
 use crate::cluster::Cluster;
@@ -115,6 +118,7 @@ pub struct Alarms {
     is_withdrawn: AtomicBool,
     stream_space: stream_space::StreamSpace,
     exhaustion: exhaustion::Exhaustion,
+    vhosts: vhosts::VhostAlarms,
     idle_values: Mutex<evictable::IdleValues>,
     turn: Mutex<Option<buffers::Turn>>,
     /// When a begun publish last finished during a buffer alarm.
@@ -143,6 +147,7 @@ impl Alarms {
             is_withdrawn: AtomicBool::new(false),
             stream_space: Default::default(),
             exhaustion: exhaustion::Exhaustion::default(),
+            vhosts: vhosts::VhostAlarms::default(),
             idle_values: Mutex::default(),
             turn: Mutex::default(),
             publish_finished_at: Mutex::default(),
@@ -168,6 +173,15 @@ impl Alarms {
     /// Returns the blocking reason that is sent to clients, if an alarm is active.
     pub fn alarm_reason(&self) -> Option<&'static str> {
         self.low_on_any_node().reason()
+    }
+
+    /// Like [`Self::alarm_reason`], and also covers the byte limit of the client's virtual host.
+    pub(crate) fn blocked_reason(&self, vhost: &str) -> Option<&'static str> {
+        let of_vhost = || {
+            self.is_vhost_blocked(vhost)
+                .then_some(vhosts::BLOCKED_REASON)
+        };
+        self.alarm_reason().or_else(of_vhost)
     }
 
     /// Returns the resources that this node is low on.

@@ -118,6 +118,9 @@ pub(crate) enum AdminRequest {
     /// The age of the node's oldest publish that a busy leader holds, in milliseconds. Sent only from
     /// feature level 11.
     HeldPublishes,
+    /// The node's last count of the bytes in virtual hosts with a byte limit. Sent only from feature
+    /// level 11.
+    VhostBytes,
     /// The status of the node's shovels and federation links that sort after `after`.
     Links {
         #[serde(default)]

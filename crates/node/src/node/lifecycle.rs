@@ -41,7 +41,7 @@ impl Node {
         self.admin.links.shutdown().await;
         self.cluster.local.begin_shutdown();
         self.placement.inbox.wake();
-        self.access.usage.notify_changed();
+        self.follow_limits();
         transfer_all_shards(&self.placement).await;
         self.messenger.broadcast_to_sessions(|| {
             InboxMessage::Close("broker forced connection closure with reason 'shutdown'".into())

@@ -7,6 +7,7 @@ use super::withdrawal::follow_withdrawal;
 use super::{Node, NodeError};
 use crate::admin::Admin;
 use crate::admin::history::History;
+use crate::admin::vhost_bytes::{VhostBytes, watch_vhost_bytes};
 use crate::alarms::Alarms;
 use crate::alarms::body_cache::maintain_body_cache;
 use crate::alarms::disk::watch_disk;
@@ -260,6 +261,7 @@ impl Node {
         runtime.spawn_boxed(maintain_body_cache(node.alarms.clone(), bodies));
         runtime.spawn_boxed(crate::admin::replay::run(node.publish.clone()));
         runtime.spawn_boxed(broadcast_usage(node.access.clone()));
+        runtime.spawn_boxed(watch_vhost_bytes(Arc::downgrade(&node.admin)));
         node.start_recovery_tasks(&runtime);
         runtime.spawn_boxed(node.admin.links.clone().run());
         tracing::info!(name = config.name, id = id.to_string(), incarnation = incarnation.0, links = %config.bind, "node started");
@@ -356,6 +358,7 @@ impl Node {
             placement: placement.clone(),
             backups: Default::default(),
             history: History::default(),
+            vhost_bytes: VhostBytes::default(),
             integrity: Default::default(),
             links: Arc::new(warren_links::Supervisor::new(Arc::new(LinkHost::new(
                 connections.clone(),

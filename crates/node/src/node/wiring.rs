@@ -64,6 +64,7 @@ impl MetadataHooks for NodeCallbacks {
                     node.counters.vhost_outcomes.remove(name);
                     let filter = ConnectionFilter::of_vhost(name);
                     node.revoke(&filter, || InboxMessage::VhostDeleted(name.clone()));
+                    node.follow_limits();
                 }
                 TableEvent::HistoryDeleted { id } => {
                     node.publish.histories.forget_idle();
@@ -71,7 +72,7 @@ impl MetadataHooks for NodeCallbacks {
                 }
                 TableEvent::ReplayNeeded => node.publish.histories.replay_needed.notify_one(),
                 TableEvent::MembersChanged { .. } => members_changed = true,
-                TableEvent::LimitsChanged => node.access.usage.notify_changed(),
+                TableEvent::LimitsChanged => node.follow_limits(),
                 TableEvent::ShardMoved { .. } | TableEvent::ShardsPlaced => {
                     node.follow_recoveries();
                     node.placement.inbox.wake()
@@ -157,7 +158,7 @@ impl MetadataHooks for NodeCallbacks {
             }
             node.follow_event_bindings();
             node.follow_recoveries();
-            node.access.usage.notify_changed();
+            node.follow_limits();
             node.streams().table_replaced();
             node.publish.histories.replay_needed.notify_one();
             node.admin.links.wake();
@@ -437,6 +438,12 @@ impl Loopback for NodeCallbacks {
 }
 
 impl Node {
+    /// Wakes the tasks that enforce the limits of virtual hosts and users.
+    pub(super) fn follow_limits(&self) {
+        self.access.usage.notify_changed();
+        self.admin.vhost_bytes.notify_limits_changed();
+    }
+
     /// Returns whether anything is bound to the event exchange, and tells the sessions if that has
     /// changed.
     pub(super) fn follow_event_bindings(&self) -> bool {

@@ -147,9 +147,10 @@ impl Publisher {
 
     fn publish_copy(&mut self, vhost: &str, key: &[u8], headers: &OwnedTable, body: &[u8]) {
         let cluster = &self.handles.cluster;
-        // During an alarm, consuming must free memory and disk space.
+        // While publishers are blocked, consuming must free memory and disk space.
         if self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX
             || self.handles.alarms.is_active()
+            || self.handles.alarms.is_vhost_blocked(vhost)
             || !cluster.metadata().may_route()
         {
             return cluster.events.count_dropped();

@@ -31,6 +31,9 @@ pub enum PublishError {
     /// A resource alarm is blocking publishers.
     #[error("publishers are blocked: a node is low on memory or disk")]
     Blocked,
+    /// The virtual host's byte limit is blocking its publishers.
+    #[error("publishers are blocked: the virtual host has reached its max-bytes limit")]
+    VhostBlocked,
     /// The node has no lease and cannot route.
     #[error("this node has lost contact with the majority of the cluster and cannot route")]
     NoLease,
@@ -58,6 +61,9 @@ pub(crate) async fn publish(
     let until = Instant::now() + timeout;
     if handles.alarms.is_active() {
         return Err(PublishError::Blocked);
+    }
+    if handles.alarms.is_vhost_blocked(vhost) {
+        return Err(PublishError::VhostBlocked);
     }
     while !handles.cluster.metadata().may_route() {
         if Instant::now() >= until {
@@ -95,7 +101,7 @@ pub(crate) async fn publish(
         Ok(Ok(false)) => Err(PublishError::Nacked),
         Ok(Err(reason)) => Err(PublishError::Unknown(reason.to_string())),
         Err(_) => Err(PublishError::Unknown(format!(
-            "no response within {} s: the queue leader may be unreachable",
+            "no response within {} s: the queue leader may be unreachable or overloaded",
             timeout.as_secs()
         ))),
     }

@@ -156,6 +156,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             read_limits(v, |code| match code {
                 1 => Some(VhostLimit::MaxConnections),
                 2 => Some(VhostLimit::MaxQueues),
+                3 => Some(VhostLimit::MaxBytes),
                 _ => None,
             })?,
         ),

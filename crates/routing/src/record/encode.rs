@@ -267,6 +267,7 @@ pub(crate) fn vhost_limits_value(limits: &Limits<VhostLimit>) -> Vec<u8> {
     limits_value(limits, |limit| match limit {
         VhostLimit::MaxConnections => 1,
         VhostLimit::MaxQueues => 2,
+        VhostLimit::MaxBytes => 3,
     })
 }
 

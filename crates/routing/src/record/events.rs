@@ -240,6 +240,7 @@ pub(crate) fn vhost_limit_name(limit: VhostLimit) -> &'static str {
     match limit {
         VhostLimit::MaxConnections => "max-connections",
         VhostLimit::MaxQueues => "max-queues",
+        VhostLimit::MaxBytes => "max-bytes",
     }
 }
 

@@ -1,7 +1,7 @@
-//! Limits on the connections, queues and channels of virtual hosts and users.
+//! Limits on the connections, queues, bytes and channels of virtual hosts and users.
 //!
 //! The queue limit is enforced when a declaration is applied, so all nodes reach the same result.
-//! Connection and channel limits are only stored here; the nodes that serve the clients enforce
+//! The other limits are only stored here; the nodes that serve the clients enforce
 //! them. Setting a limit never removes existing objects.
 
 use crate::command::apply::{ApplyOutput, TableEvent};

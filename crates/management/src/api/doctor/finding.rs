@@ -28,6 +28,7 @@ pub(super) enum Check {
     ShardsUnavailable,
     DiskAlarm,
     MemoryAlarm,
+    VhostBlocked,
     NodeDown,
     NodeNotServing,
     LinkMissing,
@@ -155,6 +156,15 @@ impl Findings {
             listed.pop();
             *omitted += 1;
         }
+    }
+
+    /// Returns the listed findings of the given checks, so that details can be added.
+    pub(super) fn of_checks_mut(&mut self, checks: &[Check]) -> Vec<&mut Finding> {
+        let selected = self
+            .by_check
+            .iter_mut()
+            .filter(|(check, _)| checks.contains(check));
+        selected.flat_map(|(_, (listed, _))| listed).collect()
     }
 
     /// Returns `detail` if the user has the monitoring tag, and otherwise an empty string.

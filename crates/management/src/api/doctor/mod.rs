@@ -14,6 +14,7 @@
 //! bindings. Only connections with unacknowledged deliveries are woken.
 
 mod arguments;
+mod backlogs;
 mod clocks;
 mod cluster;
 pub(crate) mod credentials;
@@ -109,6 +110,7 @@ pub(crate) async fn get(
     integrity::check(&cluster, &mut findings);
     repairs::check(&cluster, &mut findings);
     resources::check(&cluster, SystemTime::now(), &mut findings);
+    backlogs::check(&node, &vhosts, &mut findings).await;
     clocks::check(&cluster, &mut findings);
     links::check(&failed_links, &vhosts, &mut findings);
     if access.is_monitor() {

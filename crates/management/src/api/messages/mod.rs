@@ -89,6 +89,7 @@ fn publish_error(error: PublishError) -> Error {
     match error {
         PublishError::Refused(refusal) => refusal.into(),
         PublishError::Blocked
+        | PublishError::VhostBlocked
         | PublishError::NoLease
         | PublishError::Nacked
         | PublishError::Unknown(_) => Error::unavailable(error.to_string()),

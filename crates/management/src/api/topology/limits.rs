@@ -13,8 +13,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
-use warren_model::Command;
 use warren_model::command::{UserLimit, VhostLimit};
+use warren_model::{Command, FeatureLevel};
+use warren_node::Node;
 use warren_routing::{Limits, Table};
 
 /// The parameter component that holds virtual host limits in RabbitMQ's exports.
@@ -22,9 +23,10 @@ pub(crate) const COMPONENT: &str = "vhost-limits";
 /// The name of the parameter that holds a virtual host's limits.
 const PARAMETER: &str = "limits";
 
-const VHOST_LIMITS: [(&str, VhostLimit); 2] = [
+const VHOST_LIMITS: [(&str, VhostLimit); 3] = [
     ("max-connections", VhostLimit::MaxConnections),
     ("max-queues", VhostLimit::MaxQueues),
+    ("max-bytes", VhostLimit::MaxBytes),
 ];
 const USER_LIMITS: [(&str, UserLimit); 2] = [
     ("max-connections", UserLimit::MaxConnections),
@@ -63,7 +65,7 @@ fn parse_limit_name<L: Copy>(names: &[(&str, L)], name: &str) -> Result<L, Error
         let all: Vec<&str> = names.iter().map(|(name, _)| *name).collect();
         Error::bad_request(format!(
             "'{name}' is not recognised as a limit; valid limits are {}",
-            all.join(" and ")
+            all.join(", ")
         ))
     })
 }
@@ -106,13 +108,18 @@ pub(crate) fn parse_vhost_limits(vhost: &str, value: &Value) -> Result<Vec<Comma
     parse_limits_object(value)?.iter().map(set).collect()
 }
 
-/// Returns commands that set the limits listed in a `vhost-limits` parameter and clear all others.
-pub(crate) fn parse_limits_parameter(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
+/// Returns commands that set the limits listed in a `vhost-limits` parameter and clear all others
+/// that a cluster at `level` can have.
+pub(crate) fn parse_limits_parameter(
+    vhost: &str,
+    value: &Value,
+    level: FeatureLevel,
+) -> Result<Vec<Command>, Error> {
     let mut all = parse_vhost_limits(vhost, value)?;
     let named = parse_limits_object(value)?;
     let others = VHOST_LIMITS
         .iter()
-        .filter(|(name, _)| !named.contains_key(*name));
+        .filter(|(name, limit)| !named.contains_key(*name) && limit.level() <= level);
     all.extend(others.map(|(_, limit)| Command::SetVhostLimit {
         vhost: vhost.to_owned(),
         limit: *limit,
@@ -133,6 +140,16 @@ pub(crate) fn parse_user_limits(user: &str, value: &Value) -> Result<Vec<Command
     parse_limits_object(value)?.iter().map(set).collect()
 }
 
+fn vhost_row(node: &Node, vhost: &str, limits: &Limits<VhostLimit>) -> Value {
+    let mut row = json!({"vhost": vhost, "value": limits_json(&VHOST_LIMITS, limits)});
+    if limits.contains_key(&VhostLimit::MaxBytes)
+        && let Some(usage) = node.alarms().vhost_usage(vhost)
+    {
+        row["usage"] = json!({"bytes": usage.bytes, "blocked": usage.is_blocked});
+    }
+    row
+}
+
 pub(crate) async fn list_vhost_limits(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -142,9 +159,9 @@ pub(crate) async fn list_vhost_limits(
         let visible = access.visible_vhosts(table);
         let all = table.all_vhost_limits();
         let all = all.filter(|(vhost, _)| visible.iter().any(|name| name == vhost));
-        let row =
-            |(vhost, limits)| json!({"vhost": vhost, "value": limits_json(&VHOST_LIMITS, limits)});
-        Ok(all.map(row).collect())
+        Ok(all
+            .map(|(vhost, limits)| vhost_row(&node, vhost, limits))
+            .collect())
     })
 }
 
@@ -155,7 +172,7 @@ pub(crate) async fn get_vhost_limits(
 ) -> Result<Json<Value>, Error> {
     listing.read_table(&node, |table| {
         let limits = table.vhost_limits(&vhost);
-        let row = |limits| json!({"vhost": vhost, "value": limits_json(&VHOST_LIMITS, limits)});
+        let row = |limits| vhost_row(&node, &vhost, limits);
         Ok(limits.into_iter().map(row).collect())
     })
 }
@@ -219,12 +236,18 @@ pub(crate) async fn delete_vhost(
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     vhosts::check_exists(&node.metadata().table().read(), &vhost)?;
-    let clear = Command::SetVhostLimit {
-        vhost,
-        limit: parse_limit_name(&VHOST_LIMITS, &name)?,
-        value: None,
-    };
-    propose_change(&node, clear).await?;
+    let (limit, value) = (parse_limit_name(&VHOST_LIMITS, &name)?, None);
+    if limit.level() <= node.metadata().table().level() {
+        propose_change(
+            &node,
+            Command::SetVhostLimit {
+                vhost,
+                limit,
+                value,
+            },
+        )
+        .await?;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -260,8 +283,12 @@ mod tests {
             std::slice::from_ref(&max_queues)
         );
         assert_eq!(
-            parse_limits_parameter("v", &input).unwrap(),
+            parse_limits_parameter("v", &input, FeatureLevel(10)).unwrap(),
             [max_queues, set(VhostLimit::MaxConnections, None)]
+        );
+        assert_eq!(
+            parse_limits_parameter("v", &input, FeatureLevel(11)).unwrap()[2..],
+            [set(VhostLimit::MaxBytes, None)]
         );
         assert!(parse_vhost_limits("v", &json!([])).unwrap().is_empty());
         for bad in [

@@ -22,9 +22,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
-use warren_model::Command;
 use warren_model::command::ParameterKey;
 use warren_model::link::{MIGRATION_OPTIONS, is_of_migration};
+use warren_model::{Command, FeatureLevel};
 use warren_node::Node;
 use warren_protocol::MAX_NESTING;
 use warren_routing::{MIGRATING_QUEUE, Table};
@@ -58,6 +58,7 @@ pub(crate) fn parse_parameter(
     parameter: ParameterKey,
     origin: PolicySource,
     body: &JsonBody,
+    level: FeatureLevel,
 ) -> Result<Vec<Command>, Error> {
     let value = body.required("value")?;
     let ParameterKey {
@@ -74,7 +75,7 @@ pub(crate) fn parse_parameter(
         vhosts::COMPONENT => Err(Error::bad_request(
             "virtual host metadata is set under /api/vhosts, not as a parameter",
         )),
-        limits::COMPONENT => limits::parse_limits_parameter(vhost, value),
+        limits::COMPONENT => limits::parse_limits_parameter(vhost, value, level),
         policies::OPERATOR_COMPONENT => {
             let Value::Object(fields) = value else {
                 return Err(Error::bad_request(
@@ -110,10 +111,10 @@ pub(crate) fn check_value_depth(body: &JsonBody) -> Result<(), Error> {
 }
 
 /// Returns the commands that delete a parameter.
-fn delete_commands(parameter: ParameterKey) -> Result<Vec<Command>, Error> {
+fn delete_commands(parameter: ParameterKey, level: FeatureLevel) -> Result<Vec<Command>, Error> {
     match parameter.component.as_str() {
         limits::COMPONENT => {
-            limits::parse_limits_parameter(&parameter.vhost, &Value::Object(Map::new()))
+            limits::parse_limits_parameter(&parameter.vhost, &Value::Object(Map::new()), level)
         }
         policies::OPERATOR_COMPONENT => Ok(vec![Command::DeletePolicy {
             vhost: parameter.vhost,
@@ -212,7 +213,8 @@ pub(crate) async fn put(
     let parameter = parameter_key(names);
     let existed = authorize_and_check_exists(&node, &access, &parameter)?;
     check_value_depth(&body)?;
-    let commands = parse_parameter(parameter.clone(), PolicySource::Request, &body)?;
+    let level = node.metadata().table().level();
+    let commands = parse_parameter(parameter.clone(), PolicySource::Request, &body, level)?;
     let value = body.0.get("value").unwrap_or(&Value::Null);
     let of_link = put_commands(&node, &access, &parameter, value).await?;
     for command in of_link.unwrap_or(commands) {
@@ -230,7 +232,7 @@ pub(crate) async fn delete(
     if !authorize_and_check_exists(&node, &access, &parameter)? {
         return Err(parameter_not_found(&parameter));
     }
-    for command in delete_commands(parameter)? {
+    for command in delete_commands(parameter, node.metadata().table().level())? {
         propose_change(&node, command).await?;
     }
     Ok(StatusCode::NO_CONTENT)

@@ -5,7 +5,7 @@ use crate::api::clients::schemas::consumer;
 use crate::api::cluster::nodes::EXCHANGE_TYPES;
 use crate::api::schemas::{counters, message_stats, queue_totals, tags};
 use crate::route::schema::{
-    Schema, any, array, boolean, choice, either, flag, int64, integer, map, number, object,
+    Schema, any, array, boolean, choice, count, either, flag, int64, integer, map, number, object,
     pattern, table, text,
 };
 
@@ -127,6 +127,11 @@ pub(crate) fn vhost_limits() -> Schema {
     object()
         .field("vhost", text())
         .field("value", map(integer()))
+        .explained(
+            "usage",
+            object().field("bytes", count()).field("blocked", boolean()),
+            "With max-bytes: the bytes that count towards it, and whether it blocks publishers.",
+        )
         .named("VhostLimits")
 }
 

@@ -25,6 +25,14 @@ impl Admin {
         if self.alarms.is_active() {
             return Err(PublishError::Blocked);
         }
+        let is_over_limit = {
+            let table = self.cluster.metadata().table().read();
+            let queue = table.queue_by_id(to.id);
+            queue.is_some_and(|queue| self.alarms.is_vhost_blocked(queue.vhost))
+        };
+        if is_over_limit {
+            return Err(PublishError::VhostBlocked);
+        }
         crate::admin::browse::check_keeps_moved_messages(&self.publish, to).map_err(|error| {
             PublishError::Refused(Refusal::precondition_failed(error.to_string()))
         })?;

@@ -39,6 +39,8 @@ pub(crate) struct LinkSession {
     pub(crate) principal: Principal,
     /// `None` for the local operator, whose client is not a link.
     pub(crate) routing: Option<LocalRouting>,
+    /// The source of a shovel from one queue to another in the same virtual host.
+    pub(crate) moves_from: Option<String>,
 }
 
 /// Serves one accepted connection, or the session of a link, until it ends. Returns the connection
@@ -78,6 +80,7 @@ impl Amqp091 {
                 queues.unread.assign_to_link();
                 queues.publisher.ignores_cc = routing == LocalRouting::KeyOnly;
                 queues.link_routing = Some(routing);
+                queues.moves_from = link.moves_from;
             }
         }
         Self {
@@ -105,8 +108,7 @@ impl Amqp091 {
         socket.consume(done);
         // If complete frames remain, the session is waiting for the timer or for an inbox message.
         if queues.record_backlog(|| before > done || session.has_backlog())
-            && queues.is_blocked_by_alarm()
-            && let Some(reason) = queues.identity.handles.alarms.alarm_reason()
+            && let Some(reason) = queues.blocked_reason()
         {
             session.set_blocked(Some(reason));
         }

@@ -140,6 +140,10 @@ pub(super) struct QueueClient {
     pub(super) publisher: Publisher,
     /// Set if the client is a shovel or federation link of this node.
     pub(super) link_routing: Option<warren_links::LocalRouting>,
+    /// The source, if the client is a shovel from one queue to another in its virtual host.
+    pub(super) moves_from: Option<String>,
+    /// Whether the client has begun any publish while its virtual host was below its byte limit.
+    has_published_within_limit: bool,
     transactions: Transactions,
     /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
@@ -196,6 +200,8 @@ impl QueueClient {
             drained_node: Arc::default(),
             replay_wait_since: None,
             link_routing: None,
+            moves_from: None,
+            has_published_within_limit: false,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),
             waiting_gets: BTreeMap::new(),

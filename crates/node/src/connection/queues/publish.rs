@@ -3,13 +3,13 @@
 
 use super::QueueClient;
 use super::transactions::COMMITS;
-use crate::connection::driver::BLOCKED_RETRY_DELAY;
+use crate::connection::driver::{BLOCKED_RETRY_DELAY, OVER_LIMIT_RETRY_DELAY};
 use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_host::{NoLease, Publish, PublishStatus, Publishing, QueueSession, Stage};
 use warren_links::LocalRouting;
-use warren_routing::RouteError;
+use warren_routing::{RouteError, STREAM};
 
 /// How long a publish waits for an exchange to finish replaying its history.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -31,8 +31,11 @@ enum PublishTiming {
 
 impl Publishing for QueueClient {
     fn can_buffer_content(&mut self, has_begun: bool) -> bool {
+        if !self.passes_byte_limit(has_begun) {
+            return false;
+        }
         let alarms = &self.handles.alarms;
-        if !self.is_blocked_by_alarm() {
+        if !self.is_blocked_by_node_alarm() {
             return true;
         }
         if !alarms.is_buffer_alarm() || !has_begun {
@@ -72,10 +75,13 @@ impl QueueClient {
             Ok(false) => return PublishStatus::Busy,
             Err(NoLease) => return PublishStatus::Unavailable(NO_LEASE.into()),
         }
+        if !self.passes_byte_limit(publish.was_buffered) {
+            return PublishStatus::Busy;
+        }
         let alarms = &self.handles.alarms;
         if alarms.is_active() {
             let may_finish = alarms.is_buffer_alarm() && publish.was_buffered;
-            if !may_finish && (self.is_blocked_by_alarm() || self.multiplies_memory(publish)) {
+            if !may_finish && (self.is_blocked_by_node_alarm() || self.multiplies_memory(publish)) {
                 self.awaits_turn |= self.drained_node.get().is_some();
                 return PublishStatus::Busy;
             }
@@ -120,7 +126,7 @@ impl QueueClient {
             }),
         };
         // A link that relieves the alarm may publish forever, and must not keep dead clients open.
-        if publish.was_buffered && receivers.is_ok() && self.is_blocked_by_alarm() {
+        if publish.was_buffered && receivers.is_ok() && self.is_blocked_by_node_alarm() {
             *self.handles.alarms.publish_finished_at.lock() = Some(Instant::now());
         }
         let histories = self.publisher.take_history_count();
@@ -152,10 +158,46 @@ impl QueueClient {
         PublishStatus::Busy
     }
 
-    /// Returns whether an alarm keeps this session from beginning publishes.
+    /// Returns whether an alarm, or its virtual host's byte limit, keeps this session from beginning
+    /// publishes.
     #[inline]
     pub(crate) fn is_blocked_by_alarm(&self) -> bool {
+        self.is_blocked_by_node_alarm() || self.is_over_byte_limit()
+    }
+
+    /// Returns the reason to give the client, if it [is blocked](Self::is_blocked_by_alarm).
+    pub(crate) fn blocked_reason(&self) -> Option<&'static str> {
+        let reason = || self.handles.alarms.blocked_reason(self.identity.vhost());
+        self.is_blocked_by_alarm().then(reason).flatten()
+    }
+
+    #[inline]
+    fn is_blocked_by_node_alarm(&self) -> bool {
         self.handles.alarms.is_active() && !self.relieves_alarm()
+    }
+
+    #[inline]
+    fn is_over_byte_limit(&self) -> bool {
+        self.handles.alarms.is_vhost_blocked(self.identity.vhost()) && !self.moves_within_vhost()
+    }
+
+    /// Returns whether the byte limit lets a publish proceed. One that has begun may finish, because it
+    /// would otherwise take the memory of all tenants for as long as its own is blocked.
+    #[inline]
+    fn passes_byte_limit(&mut self, has_begun: bool) -> bool {
+        let is_within_limit = !self.is_over_byte_limit();
+        self.has_published_within_limit |= is_within_limit;
+        is_within_limit || (has_begun && self.has_published_within_limit)
+    }
+
+    /// Returns whether each publish of this session takes a message out of its virtual host.
+    #[cold]
+    fn moves_within_vhost(&self) -> bool {
+        self.moves_from.as_ref().is_some_and(|source| {
+            let table = self.handles.cluster.metadata().table().read();
+            let source = table.queue(self.identity.vhost(), source);
+            source.is_some_and(|queue| queue.kind != STREAM)
+        })
     }
 
     /// Returns whether this session's publishes take messages out of the memory of a node with an alarm.
@@ -190,6 +232,14 @@ impl QueueClient {
 
     /// Returns when a publish that had to wait must be retried.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
+        if let Some(since) = self.blocked_since
+            && !self.awaits_turn
+            && self.is_over_byte_limit()
+        {
+            // Other wake-ups must not postpone the retry, because its timer also sends the heartbeats.
+            let retries = since.elapsed().div_duration_f64(OVER_LIMIT_RETRY_DELAY) as u32;
+            return Some(since + OVER_LIMIT_RETRY_DELAY * (retries + 1));
+        }
         if self.is_blocked() || self.awaits_replay {
             return Some(Instant::now() + BLOCKED_RETRY_DELAY);
         }

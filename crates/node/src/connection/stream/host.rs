@@ -68,6 +68,10 @@ pub(super) struct StreamHost {
 }
 
 impl StreamHost {
+    pub(super) fn is_over_byte_limit(&self) -> bool {
+        self.handles.alarms.is_vhost_blocked(self.identity.vhost())
+    }
+
     pub(super) fn new(identity: ClientIdentity) -> Self {
         Self {
             handles: identity.handles.clone(),
@@ -392,6 +396,7 @@ impl Host for StreamHost {
 
     fn may_publish(&self, is_deduplicated: bool) -> bool {
         !self.handles.alarms.is_active()
+            && !self.is_over_byte_limit()
             && (!is_deduplicated || self.handles.streams.has_disk_space())
     }
 

@@ -24,6 +24,8 @@ pub(in crate::leader) struct IdleStats {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::leader) struct IdleTotals {
     vhosts: BTreeMap<Arc<str>, QueueSums>,
+    /// Has no zero values.
+    bounded_stream_bytes: BTreeMap<Arc<str>, u64>,
     /// The queues that have ready or unacked messages, by their number.
     by_length: BTreeSet<(u64, QueueId)>,
     paused: BTreeSet<QueueId>,
@@ -51,6 +53,10 @@ impl IdleTotals {
         let entry = self.vhosts.entry(definition.vhost.clone());
         definition.vhost = entry.key().clone();
         *entry.or_default() += stats.sums;
+        if definition.settings.is_bounded_stream() && stats.sums.bytes > 0 {
+            let bytes = self.bounded_stream_bytes.entry(definition.vhost.clone());
+            *bytes.or_default() += stats.sums.bytes;
+        }
         self.update_sets(id, stats, true);
     }
 
@@ -67,6 +73,15 @@ impl IdleTotals {
             *sums.get_mut() -= stats.sums;
             if sums.get().queues == 0 {
                 sums.remove();
+            }
+        }
+        if definition.settings.is_bounded_stream()
+            && let Entry::Occupied(mut bytes) =
+                self.bounded_stream_bytes.entry(definition.vhost.clone())
+        {
+            *bytes.get_mut() -= stats.sums.bytes;
+            if *bytes.get() == 0 {
+                bytes.remove();
             }
         }
         self.update_sets(id, stats, false);
@@ -137,6 +152,7 @@ impl QueueLeader {
         let oldest_ms = totals.oldest_ms.0.keys().next();
         IdleSummary {
             vhosts: totals.vhosts.clone(),
+            bounded_stream_bytes: totals.bounded_stream_bytes.clone(),
             maxima: QueueMaxima {
                 oldest_age_ms: oldest_ms.map_or(0, |since_ms| now_ms.saturating_sub(*since_ms)),
                 consumer_lag: totals.stream_lags[0].max(),

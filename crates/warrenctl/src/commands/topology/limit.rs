@@ -1,4 +1,4 @@
-//! `warrenctl limit`: manages the connection, queue and channel limits of virtual hosts and users.
+//! `warrenctl limit`: manages the connection, queue, byte and channel limits of virtual hosts and users.
 
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::client::{Method, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
+use crate::units::{self, UnitError};
 
 /// Subcommands of `warrenctl limit`.
 #[derive(Debug, Subcommand)]
@@ -36,6 +37,9 @@ pub enum Limit {
     /// Maximum queues in a virtual host.
     #[value(name = "max-queues")]
     Queues,
+    /// Maximum size of a virtual host's messages, at which its publishers are blocked.
+    #[value(name = "max-bytes")]
+    Bytes,
     /// Maximum channels of a user.
     #[value(name = "max-channels")]
     Channels,
@@ -74,11 +78,33 @@ pub struct Set {
     /// Limit to set.
     #[arg(value_enum)]
     limit: Limit,
-    /// Maximum count; a negative number means unlimited.
-    #[arg(allow_hyphen_values = true)]
-    value: i64,
+    /// Maximum count, or a size such as 10GiB for max-bytes; a negative number means unlimited.
+    #[arg(allow_hyphen_values = true, value_parser = LimitValue::parse)]
+    value: LimitValue,
     #[command(flatten)]
     of: LimitTarget,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum LimitValue {
+    Number(i64),
+    Size(i64),
+}
+
+impl LimitValue {
+    fn parse(text: &str) -> Result<Self, UnitError> {
+        let number = text.parse().map(Self::Number);
+        number.or_else(|_| units::size(text).map(Self::Size))
+    }
+
+    fn for_limit(self, limit: Limit) -> Result<i64, Failure> {
+        match (self, limit) {
+            (Self::Number(value), _) | (Self::Size(value), Limit::Bytes) => Ok(value),
+            (Self::Size(_), Limit::Connections | Limit::Queues | Limit::Channels) => Err(
+                Failure::Usage(format!("{} must be a whole number", limit.name())),
+            ),
+        }
+    }
 }
 
 /// Arguments of `limit clear`.
@@ -115,10 +141,16 @@ impl LimitScope {
         }
     }
 
-    fn columns(self) -> [&'static str; 3] {
+    fn columns(self) -> &'static [&'static str] {
         match self {
-            Self::Vhost => ["vhost", "value.max-connections", "value.max-queues"],
-            Self::User => ["user", "value.max-connections", "value.max-channels"],
+            Self::Vhost => &[
+                "vhost",
+                "value.max-connections",
+                "value.max-queues",
+                "value.max-bytes",
+                "usage.bytes",
+            ],
+            Self::User => &["user", "value.max-connections", "value.max-channels"],
         }
     }
 }
@@ -156,7 +188,13 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Set(Set { limit, value, of }) => {
             let (kind, name) = of.kind_and_name();
-            put(context, kind, name, &limit.name(), &json!(value))
+            put(
+                context,
+                kind,
+                name,
+                &limit.name(),
+                &json!(value.for_limit(*limit)?),
+            )
         }
         Verb::Clear(Clear { limit, of }) => {
             let (kind, name) = of.kind_and_name();
@@ -173,7 +211,7 @@ pub fn list(context: &Context, kind: LimitScope, target: Option<&str>) -> Result
         Some(name) => format!("{}/{}", kind.path(), segment(name)),
         None => kind.path().to_owned(),
     };
-    context.list(&path, &kind.columns(), &[])
+    context.list(&path, kind.columns(), &[])
 }
 
 fn path(kind: LimitScope, name: &str, limit: &str) -> String {
@@ -241,7 +279,7 @@ fn clear_vhost_limits_except(
     vhost: &str,
     kept: &Map<String, Value>,
 ) -> Result<(), Failure> {
-    let mut limits = [Limit::Connections, Limit::Queues]
+    let mut limits = [Limit::Connections, Limit::Queues, Limit::Bytes]
         .map(Limit::name)
         .to_vec();
     limits.retain(|limit| !kept.contains_key(limit));
@@ -260,9 +298,9 @@ fn clear_each(
     for limit in limits {
         if before[0]["value"].get(limit).is_some() {
             clear(context, kind, name, limit)?;
-        } else {
+        } else if *limit != Limit::Bytes.name() {
             // Send the request anyway: the limit may have been set since the read, and a user
-            // without permission must get an error.
+            // without permission must get an error. A node of release 1.0 would refuse max-bytes.
             let path = path(kind, name, limit);
             context.client.send(Method::Delete, &path, None)?;
         }

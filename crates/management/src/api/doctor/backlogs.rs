@@ -1,0 +1,105 @@
+//! Reports the virtual hosts that their byte limit blocks, and names the largest queues behind such a
+//! block or a resource alarm.
+//!
+//! Cost: the statistics of all queues, but only while publishers are blocked.
+
+use super::finding::{Check, Finding, Findings};
+use super::text::{quote, size};
+use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use warren_model::QueueId;
+use warren_model::command::QueueLocation;
+use warren_node::Node;
+use warren_queue::stats::QueueSelection;
+use warren_routing::{QueueView, Table};
+
+const NAMED_MAX: usize = 3;
+
+pub(super) async fn check(node: &Node, vhosts: &BTreeSet<String>, findings: &mut Findings) {
+    for (vhost, usage) in node.alarms().all_vhost_usage() {
+        if usage.is_blocked && vhosts.contains(&vhost) {
+            let summary = format!(
+                "The publishers of vhost '{vhost}' are blocked: its messages take {}, and its \
+                 max-bytes is {}.",
+                size(usage.bytes),
+                size(usage.limit)
+            );
+            let remedy = format!(
+                "Consume or purge its largest queues until 90 % of the limit is used, or raise the \
+                 limit with `warrenctl limit set max-bytes BYTES --vhost {}`.",
+                quote(&vhost)
+            );
+            let mut finding = Finding::error(Check::VhostBlocked, summary, remedy);
+            finding.report.vhost = Some(vhost);
+            findings.add(finding.with_weight(usage.bytes));
+        }
+    }
+    let checks = [Check::DiskAlarm, Check::MemoryAlarm, Check::VhostBlocked];
+    let blocks = findings.of_checks_mut(&checks);
+    if blocks.is_empty() {
+        return;
+    }
+    let admin = node.admin();
+    let counts = admin
+        .selected_queue_counts(QueueSelection::All, PEER_TIMEOUT)
+        .await;
+    let sizes = counts
+        .queues
+        .iter()
+        .map(|(id, (counts, _))| (*id, counts.bytes));
+    let mut sizes = Vec::from_iter(sizes.filter(|(_, bytes)| *bytes > 0));
+    sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    for finding in blocks {
+        let largest = largest_behind(node, finding, &sizes, vhosts).await;
+        if !largest.is_empty() {
+            let list = format!(" Largest queues: {}.", largest.join(", "));
+            finding.report.summary.push_str(&list);
+        }
+    }
+}
+
+/// Describes the first queues in `sizes` that contribute to a finding, and that the user may see.
+async fn largest_behind(
+    node: &Node,
+    finding: &Finding,
+    sizes: &[(QueueId, u64)],
+    vhosts: &BTreeSet<String>,
+) -> Vec<String> {
+    let mut largest = Vec::new();
+    for chunk in sizes.chunks(CHUNK_SIZE) {
+        tokio::task::yield_now().await;
+        let table = node.metadata().table().read();
+        for (id, bytes) in chunk {
+            if let Some(queue) = table.queue_by_id(*id)
+                && vhosts.contains(queue.vhost)
+                && contributes(&table, &queue, finding)
+            {
+                let (name, vhost, size) = (queue.name, queue.vhost, size(*bytes));
+                largest.push(format!("'{name}' in vhost '{vhost}' ({size})"));
+                if largest.len() == NAMED_MAX {
+                    return largest;
+                }
+            }
+        }
+    }
+    largest
+}
+
+fn contributes(table: &Table, queue: &QueueView<'_>, finding: &Finding) -> bool {
+    if let Some(vhost) = &finding.report.vhost {
+        return queue.vhost == vhost && !table.queue_settings(queue).is_bounded_stream();
+    }
+    let name_of = |id| table.node(id).map(|record| &record.name);
+    let has_alarm = |id| name_of(id) == finding.report.node.as_ref();
+    match queue.place {
+        QueueLocation::Node(host, _) => finding.check == Check::MemoryAlarm && has_alarm(host),
+        QueueLocation::Shard(shard) => {
+            let mut replicas = table
+                .placement(shard)
+                .into_iter()
+                .flat_map(|placed| &placed.replicas);
+            finding.check == Check::DiskAlarm && replicas.any(|id| has_alarm(*id))
+        }
+    }
+}

@@ -1,0 +1,205 @@
+"""The byte limit of a virtual host, which blocks only that virtual host's publishers."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+
+import pytest
+
+from amqp import Connection, Deadline
+from amqp10_client import Client
+from incidents import await_finding, findings
+from launcher import TIMEOUT_S, Cluster
+from programs import warrenctl
+from targets import ApiError, eventually
+
+KIB = 1 << 10
+BODY = bytes(100 * KIB)
+#: Ten messages with their headers reach the limit, and eight are below 90 % of it.
+LIMIT = 1000 * KIB
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("vhost-bytes"), shards=3) as cluster:
+        cluster.settle()
+        yield cluster
+
+
+@pytest.fixture
+def cluster(nodes):
+    """A cluster whose virtual host `team` is empty and has a limit."""
+    api = nodes.api(1)
+    api.put("vhosts", "team")
+    api.put("permissions", "team", "guest", body=dict.fromkeys(("configure", "write", "read"), ".*"))
+    warrenctl(nodes.nodes[0], "limit", "set", "max-bytes", "1000KiB", "--vhost", "team")
+    await_state(nodes, is_blocked=False)
+    yield nodes
+    api.delete("vhosts", "team")
+    eventually(lambda: all("team" not in metric(node, "warren_vhost_bytes_limit") for node in nodes.nodes), TIMEOUT_S, "the limit is gone")
+
+
+def metric(node, name):
+    return "".join(line for line in node.metrics().splitlines() if line.startswith(name + "{"))
+
+
+def usage(cluster, node):
+    return cluster.api(node).get("vhost-limits", "team")[0].get("usage", {})
+
+
+def await_state(cluster, is_blocked, messages=None):
+    def has_state(node):
+        found = usage(cluster, node)
+        return found.get("blocked") == is_blocked and messages in (None, found["bytes"] // len(BODY))
+
+    eventually(lambda: all(map(has_state, cluster.all())), TIMEOUT_S, f"blocked is {is_blocked} on all nodes")
+
+
+def connect(cluster, node, vhost="team"):
+    return Connection(cluster.amqp(node), vhost=vhost, timeout=TIMEOUT_S)
+
+
+def fill(cluster, node, queue, messages, **options):
+    with connect(cluster, node) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.queue_declare(queue, **options)
+        for _ in range(messages):
+            assert channel.routed("", queue, BODY)
+
+
+def length(cluster, queue):
+    with connect(cluster, 1) as connection:
+        return connection.channel().exists(queue).message_count
+
+
+def test_limit_blocks_only_its_publishers_until_ninety_percent(cluster):
+    fill(cluster, 1, "durable", 6)
+    fill(cluster, 2, "in-memory", 4, durable=False)
+    await_state(cluster, is_blocked=True)
+    with connect(cluster, 3) as publisher, connect(cluster, 3) as consumer, connect(cluster, 3, "/") as other:
+        channel = publisher.channel()
+        channel.confirm_select()
+        tag = channel.publish("", "durable", b"waits")
+        assert "max-bytes" in publisher.wait(0, "connection.blocked").reason
+        elsewhere = other.channel()
+        elsewhere.confirm_select()
+        assert elsewhere.routed("", elsewhere.queue_declare(exclusive=True).queue, BODY)
+        message = {"routing_key": "durable", "payload": "", "payload_encoding": "string", "properties": {}}
+        with pytest.raises(ApiError, match="503.*max-bytes"):
+            cluster.api(1).post("exchanges", "team", "amq.default", "publish", body=message)
+
+        taking = consumer.channel()
+        assert taking.get("durable")
+        await_state(cluster, is_blocked=True, messages=9)
+        assert length(cluster, "durable") == 5
+        assert taking.get("in-memory")
+        publisher.wait(0, "connection.unblocked")
+        assert channel.confirms([tag]) == {tag: "ack"}
+
+
+def test_large_and_amqp_1_0_publishes_wait_too(cluster):
+    fill(cluster, 1, "q", 10)
+    await_state(cluster, is_blocked=True)
+    with Client(cluster.amqp(2), vhost="team") as client, connect(cluster, 1) as publisher:
+        sender = client.session().sender("/queues/q")
+        assert not sender.echo().incoming_window
+        publisher.channel().publish("", "q", bytes(200 * KIB))
+        publisher.wait(0, "connection.blocked")
+        assert length(cluster, "q") == 10
+        warrenctl(cluster.nodes[0], "limit", "clear", "max-bytes", "--vhost", "team", "--yes")
+        publisher.wait(0, "connection.unblocked")
+        eventually(lambda: sender.echo().incoming_window and length(cluster, "q") == 11, TIMEOUT_S, "both may publish")
+
+
+def test_blocked_publisher_that_keeps_sending_gets_heartbeats(cluster):
+    fill(cluster, 1, "q", 10)
+    await_state(cluster, is_blocked=True)
+    with Connection(cluster.amqp(1), vhost="team", timeout=TIMEOUT_S, heartbeat=4) as publisher:
+        channel = publisher.channel()
+        channel.publish("", "q", b"first")
+        publisher.wait(0, "connection.blocked")
+        before = len(publisher.heartbeats)
+
+        def publish_and_listen():
+            channel.publish("", "q", b"m")
+            with contextlib.suppress(Deadline):
+                publisher.wait(0, "connection.unblocked", timeout=0.05)
+            return len(publisher.heartbeats) >= before + 2
+
+        eventually(publish_and_listen, TIMEOUT_S, "two heartbeats have arrived")
+        assert length(cluster, "q") == 10
+        cluster.api(1).delete("queues", "team", "q", "contents")
+        publisher.wait(0, "connection.unblocked")
+
+
+def test_firehose_adds_nothing_to_a_blocked_virtual_host(cluster):
+    fill(cluster, 1, "q", 10)
+    await_state(cluster, is_blocked=True)
+    cluster.api(1).put("vhosts", "team", body={"tracing": True})
+    with connect(cluster, 1) as consumer:
+        channel = consumer.channel()
+        channel.queue_declare("copies")
+        channel.queue_bind("copies", "amq.rabbitmq.trace", "#")
+        assert channel.get("q")
+        await_state(cluster, is_blocked=True, messages=9)
+    assert length(cluster, "copies") == 0
+
+
+def test_only_streams_without_a_size_limit_count(cluster):
+    fill(cluster, 1, "bounded", 12, arguments={"x-queue-type": "stream", "x-max-length-bytes": 1 << 30})
+    fill(cluster, 1, "unbounded", 3, arguments={"x-queue-type": "stream"})
+    await_state(cluster, is_blocked=False, messages=3)
+
+
+def test_shovel_within_the_virtual_host_continues_and_one_into_it_waits(cluster):
+    with connect(cluster, 1, "/") as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.queue_declare("outside")
+        assert channel.routed("", "outside", b"m")
+    fill(cluster, 1, "source", 10)
+    await_state(cluster, is_blocked=True)
+    for name, vhost, queue in [("into", "%2F", "outside"), ("within", "team", "source")]:
+        value = {"src-uri": f"amqp:///{vhost}", "src-queue": queue, "dest-uri": "amqp:///team", "dest-queue": name}
+        cluster.api(1).put("queues", "team", name, body={"durable": True})
+        cluster.api(1).put("parameters", "shovel", "team", name, body={"value": value})
+    eventually(lambda: length(cluster, "within") == 10, TIMEOUT_S, "the shovel has moved all messages")
+    assert length(cluster, "into") == 0
+    cluster.api(1).delete("queues", "team", "within", "contents")
+    eventually(lambda: length(cluster, "into") == 1, TIMEOUT_S, "the other shovel continues")
+
+
+def test_block_is_reported_with_the_largest_queues(cluster):
+    fill(cluster, 1, "small", 1)
+    fill(cluster, 2, "large", 9)
+    await_state(cluster, is_blocked=True, messages=10)
+    summary = await_finding(cluster, "vhost-blocked")["summary"]
+    assert summary.index("Largest queues: 'large' in vhost 'team'") < summary.index("'small'")
+    assert metric(cluster.nodes[2], "warren_vhost_blocked") == 'warren_vhost_blocked{vhost="team"} 1'
+    (row,) = json.loads(warrenctl(cluster.nodes[0], "limit", "list", "--output", "json").stdout)
+    assert row["value"] == {"max-bytes": LIMIT} and row["usage"]["bytes"] > LIMIT
+    warrenctl(cluster.nodes[0], "limit", "set", "max-queues", "1MiB", "--vhost", "team", status=64)
+
+
+def test_doctor_reports_a_connection_that_leaks_channels(cluster):
+    with connect(cluster, 2) as connection:
+        for _ in range(499):
+            connection.channel()
+        assert findings(cluster, "channel-leak") == []
+        connection.channel()
+        assert "has 500 open channels" in await_finding(cluster, "channel-leak")["summary"]
+
+
+def test_block_outlasts_a_restart(cluster):
+    fill(cluster, 1, "q", 10)
+    await_state(cluster, is_blocked=True)
+    leader = cluster.number_of(cluster.api(1).get("queues", "team", "q")["leader"])
+    other = cluster.nodes[leader % 3]
+    unblocked = other.log.count("unblocking the publishers of a virtual host")
+    cluster.kill(leader)
+    cluster.start(leader)
+    cluster.settle()
+    await_state(cluster, is_blocked=True, messages=10)
+    assert other.log.count("unblocking the publishers of a virtual host") == unblocked
