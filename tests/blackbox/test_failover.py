@@ -13,7 +13,7 @@ import pytest
 from amqp import Closed, Deadline
 from helpers import missing, spread_only
 from load import Consumer, Producer, accounts, drained
-from replicated import bodies, fill, leader, led_by, queue_led_by, ready
+from replicated import bodies, fill, leader, led_by, queue_led_by, ready, settled_leader
 from targets import ApiError, eventually
 
 pytestmark = [pytest.mark.slow, spread_only]
@@ -305,9 +305,12 @@ def test_redelivered_flags_after_the_leader_went(nodes, target, how):
     ch.consume(queue)
     assert [event.body for event in ch.deliveries(5)] == bodies(1, 5)
     go(nodes, target, how, 1)
-    fill(nodes.channel(2, confirm=True), queue, 21, 25)
     taken = nodes.channel(3)
-    eventually(lambda: taken.exists(queue).message_count == 25, 15, "all messages are ready again")
+    eventually(lambda: taken.exists(queue).message_count == 20, 15, "all messages are ready again")
+    # Either survivor can win the election. The failover ends when the preferred one leads.
+    eventually(lambda: not all(member["up"] for member in target.api(3).get("ring")["members"]), 15, "node 1 is marked down")
+    settled_leader(nodes, queue, 3)
+    fill(nodes.channel(2, confirm=True), queue, 21, 25)
     events = taken.drain(queue)
     assert [event.body for event in events] == bodies(1, 25), "in order"
     flags = [event.redelivered for event in events]
