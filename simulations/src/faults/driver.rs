@@ -241,6 +241,7 @@ impl FaultDriver {
             FaultKind::Jump => cluster.send_command(node, NodeCommand::Jump(fault.jump_size())),
             FaultKind::Lag => {
                 cluster.slow_down(Some(sim.lookup(node_name(node))));
+                oracle.state().messages.set_slow_path(true);
                 lag::propose_large_entry(&fault, cluster);
             }
             FaultKind::Suspend => {
@@ -285,6 +286,7 @@ impl FaultDriver {
             FaultKind::WrongClock => crate::cluster::wall_clock::set_error(node, 0),
             FaultKind::Lag => {
                 cluster.slow_down(None);
+                oracle.state().messages.set_slow_path(false);
                 if let Some(lagging) = self.lagging.take() {
                     oracle.report_if_failed(LaggingNode::NAME, lagging.check(&oracle.running()));
                 }

@@ -75,6 +75,8 @@ pub struct Messages {
     delivered_new: BTreeSet<(String, MessageId)>,
     /// Messages that were requeued and not yet redelivered, with the time of the requeue, by queue.
     requeued: BTreeMap<String, BTreeMap<MessageId, Duration>>,
+    /// Whether the paths to a node are slow.
+    has_slow_path: bool,
     /// The latest message delivered, by consumer, publisher and link.
     latest: BTreeMap<(u32, u32, Option<LinkId>), MessageId>,
     /// The link of each AMQP 1.0 message.
@@ -213,8 +215,16 @@ impl Messages {
         }
     }
 
+    pub(crate) fn set_slow_path(&mut self, has_slow_path: bool) {
+        self.has_slow_path = has_slow_path;
+    }
+
     /// Records a requeue by a consumer.
     pub fn requeued(&mut self, queue: &str, id: MessageId, at: Duration) {
+        // On a slow path, the requeue and the deliveries that precede it may take any time.
+        if self.has_slow_path {
+            return;
+        }
         self.requeued
             .entry(queue.to_owned())
             .or_default()
@@ -626,8 +636,9 @@ mod tests {
 
     #[test]
     fn requeued_message_keeps_position() {
-        let requeue_at = |at| {
+        let requeue_at = |at, has_slow_path| {
             let mut m = messages();
+            m.set_slow_path(has_slow_path);
             m.requeued("q", id(1), Duration::from_secs(at));
             let body = id(2).body();
             let delivery = Delivery {
@@ -641,7 +652,8 @@ mod tests {
             };
             m.delivered(&delivery, LONG_AGO, Duration::from_secs(20))
         };
-        assert!(requeue_at(10).unwrap_err().contains("requeued"));
-        requeue_at(19).unwrap();
+        assert!(requeue_at(10, false).unwrap_err().contains("requeued"));
+        requeue_at(19, false).unwrap();
+        requeue_at(10, true).unwrap();
     }
 }
