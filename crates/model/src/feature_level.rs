@@ -224,7 +224,7 @@ impl FeatureLevel {
     pub const AMQP_1_0_LINKS: FeatureLevel = FeatureLevel(10);
     /// A queue has the consumer's node reserve memory before it sends a large message.
     pub const DELIVERY_RESERVATIONS: FeatureLevel = FeatureLevel(10);
-    /// A busy shard leader tells sessions that it still holds their batches, and nodes report the age
+    /// A busy shard leader notifies sessions that it still holds their batches, and nodes report the age
     /// of such publishes to each other.
     pub const HELD_BATCHES: FeatureLevel = FeatureLevel(11);
     /// Enables [`VhostLimit::MaxBytes`], and requests for the bytes that count towards it.

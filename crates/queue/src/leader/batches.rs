@@ -39,7 +39,7 @@ pub(super) struct BatchIntake {
     ending: BTreeSet<SessionId>,
     waiting: WaitingBatches,
     window: CommitWindow,
-    /// When sessions may next be told that their batches are held.
+    /// The earliest time of the next notice to the sessions whose batches are held.
     next_notice: Duration,
     /// Set when a batch that waits for a queue may have become admissible.
     pub(super) may_resume: bool,

@@ -1,7 +1,7 @@
 //! Decides when a shard leader admits each batch: in sequence, once its queues can decide on it, and
 //! when the [window](super::window) has room for it.
 //!
-//! A busy leader tells the sessions whose batches it holds each time it has committed, at most every
+//! A busy leader notifies the sessions whose batches it holds each time it has committed, at most every
 //! [`NOTICE_INTERVAL`]. Their deadlines then count from that notice.
 
 use super::waiting::WaitReason;
@@ -249,7 +249,7 @@ impl QueueLeader {
         self.term.as_mut()?.intake.waiting.batches_mut(session)
     }
 
-    /// Frees the window of the entry that was just applied, and reassures the sessions that still wait.
+    /// Frees the window of the entry that was just applied, and notifies the sessions that still wait.
     pub(in crate::leader) fn record_commit(&mut self, step: &mut StepContext<'_>) {
         let Some(term) = &mut self.term else { return };
         let (intake, now) = (&mut term.intake, step.now.monotonic);

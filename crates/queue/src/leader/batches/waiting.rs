@@ -1,6 +1,6 @@
 //! [`WaitingBatches`]: the batches that a shard leader has received and not yet admitted.
 //!
-//! A session's batches wait in order, and its first one decides what they wait for. Sessions that wait
+//! A session's batches wait in order, and its first one sets their [`WaitReason`]. Sessions that wait
 //! for room in the [window](super::window) take turns.
 //!
 //! Cost: logarithmic in the number of waiting sessions. Each session's own window bounds its batches.

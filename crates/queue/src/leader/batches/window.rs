@@ -1,6 +1,6 @@
-//! [`CommitWindow`], which bounds what a shard leader admits to its log by what the shard commits.
+//! [`CommitWindow`], which limits a shard's uncommitted bytes according to its commit rate.
 //!
-//! The log is one queue for all sessions, so whatever it holds delays every client. The window is the
+//! The log is one queue for all sessions, so each uncommitted byte delays every client. The window is the
 //! amount that the shard has recently committed within [`COMMIT_TIME_TARGET`]. Further batches wait
 //! for their [turns](super::waiting), except that small ones share an allowance beside the window.
 //!
@@ -47,7 +47,7 @@ struct AdmittedBatch {
     window_used: Option<u64>,
 }
 
-/// Returns what a batch takes of the window. Settlements are free, so that a session which only
+/// Returns a batch's size in the window. Settlements are free, so that a session which only
 /// consumes never waits.
 pub(super) fn cost(batch: &ShardBatch) -> u64 {
     match batch.items.len() {

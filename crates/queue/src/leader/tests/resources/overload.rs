@@ -71,7 +71,7 @@ fn drain(rig: &mut Rig) -> Vec<u64> {
 }
 
 #[test]
-fn log_holds_what_the_shard_commits_in_a_moment() {
+fn uncommitted_bytes_follow_the_commit_rate() {
     let mut rig = saturated();
     assert_eq!(rig.leader.unapplied_bytes() / LARGE as u64, 4);
     commit_slowly(&mut rig, 6);
@@ -106,7 +106,7 @@ fn small_batches_cannot_fill_the_log() {
 }
 
 #[test]
-fn waiting_sessions_hear_from_a_leader_only_while_it_commits() {
+fn leader_notifies_waiting_sessions_only_while_it_commits() {
     for (level, expected) in [(11, vec![1, 1, 2]), (10, vec![])] {
         let mut rig = Rig::replicated(QueueSettings::default());
         rig.now.level = FeatureLevel(level);
@@ -128,7 +128,7 @@ fn waiting_sessions_hear_from_a_leader_only_while_it_commits() {
 }
 
 #[test]
-fn no_batch_waits_while_sessions_cannot_be_told_of_it() {
+fn commit_window_does_not_apply_below_level_11() {
     let mut rig = Rig::replicated(QueueSettings::default());
     rig.now.level = FeatureLevel(10);
     saturate(&mut rig);
