@@ -7,6 +7,7 @@ use crate::client::target::Target;
 use crate::workloads::amqp10::Amqp10Options;
 use crate::workloads::amqp10_idle::Amqp10IdleOptions;
 use crate::workloads::http::HttpOptions;
+use crate::workloads::overload::OverloadOptions;
 use crate::workloads::queue_features::QueueFeature;
 use crate::workloads::sequential::SequentialOptions;
 use crate::workloads::stream::StreamPhase;
@@ -38,6 +39,8 @@ Exit codes: 0 success, 1 confirmed messages were lost, 2 the run did not complet
 pub enum Command {
     /// Publish and consume for a fixed time; count, time and verify every message.
     Load(LoadOptions),
+    /// Measure throughput and a light client's latency at 1, 2 and 10 times the saturating load.
+    Overload(OverloadOptions),
     /// Measure a client that handles one message at a time.
     Sequential(SequentialOptions),
     /// Measure requests to the HTTP API beside many idle consumers.

@@ -5,9 +5,9 @@
 //! each have a connection and a thread. When the remaining deliveries have arrived, [`verify`]
 //! checks them against the publishes, and [`report`] prints a summary line and a line of JSON.
 //!
-//! The other workloads measure sequential clients, declarations, queue features, message groups, RPC,
-//! streams, AMQP 1.0, the HTTP API and idle CPU use, or run named command lines of this program
-//! against two brokers alternately.
+//! The other workloads measure overload, sequential clients, declarations, queue features, message
+//! groups, RPC, streams, AMQP 1.0, the HTTP API and idle CPU use, or run named command lines of
+//! this program against two brokers alternately.
 //!
 //! It uses only the workspace's clients and codecs, so it works with any broker.
 //!
@@ -47,7 +47,7 @@ use clap::Parser as _;
 
 use cli::{Cli, Command};
 use workloads::{
-    amqp10, amqp10_idle, compare, declare, groups, http, idle, load, queue_features, rpc,
+    amqp10, amqp10_idle, compare, declare, groups, http, idle, load, overload, queue_features, rpc,
     sequential, stream,
 };
 
@@ -61,6 +61,10 @@ fn main() -> ExitCode {
         Command::Load(options) => load::run(&options).map(|report| {
             report.print();
             report.exit_code()
+        }),
+        Command::Overload(options) => overload::run(&options).map(|values| {
+            overload::print(&values);
+            0
         }),
         Command::Declare(options) => declare::run(&options).map(|report| {
             report.print();
@@ -91,8 +95,17 @@ fn main() -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             eprintln!("warren-bench: {error:#}");
-            ExitCode::from(EXIT_FAILED)
+            ExitCode::from(exit_code_of(&error))
         }
+    }
+}
+
+/// Returns the exit code for a run that ended with `error`.
+fn exit_code_of(error: &anyhow::Error) -> u8 {
+    if error.is::<overload::MessagesLost>() {
+        EXIT_LOST
+    } else {
+        EXIT_FAILED
     }
 }
 

@@ -57,7 +57,7 @@ pub struct Producer {
 /// A producer's results.
 #[derive(Debug)]
 pub struct ProducerResult {
-    /// Messages written.
+    /// Messages written, including those of a failed write.
     pub sent: u64,
     /// The acks and nacks, if confirms were enabled.
     pub confirms: Option<Confirms>,
@@ -113,7 +113,10 @@ impl Producer {
             let allowance = self.allowance(meter)?;
             if allowance > 0 {
                 let allowance = usize::try_from(allowance).unwrap_or(usize::MAX);
-                self.write(allowance.min(self.ring.block_size(self.sent)), meter)?;
+                let count = allowance.min(self.ring.block_size(self.sent));
+                // The broker may have confirmed part of a failed write, so the drain must check it.
+                self.write(count, meter)
+                    .inspect_err(|_| self.sent += count as u64)?;
             }
         }
         Ok(())
@@ -245,8 +248,8 @@ impl Producer {
         }
         self.confirms
             .record_latencies(meter.now_us(), meter.is_recording());
-        meter.settled[usize::from(self.settings.stamp.stream)]
-            .store(self.confirms.settled(), Ordering::Relaxed);
+        meter.confirmed[usize::from(self.settings.stamp.stream)]
+            .store(self.confirms.acked(), Ordering::Relaxed);
         Ok(())
     }
 }

@@ -15,8 +15,8 @@ pub struct Meter {
     recording: AtomicBool,
     /// Messages written, per producer.
     pub published: Vec<AtomicU64>,
-    /// Messages acked or nacked, per producer.
-    pub settled: Vec<AtomicU64>,
+    /// Messages acked, per producer.
+    pub confirmed: Vec<AtomicU64>,
     /// Deliveries received, per consumer.
     pub received: Vec<AtomicU64>,
     /// Lower bound on the distinct deliveries, per consumer.
@@ -30,8 +30,8 @@ pub struct MeterSample {
     pub at: Instant,
     /// Messages written.
     pub published: u64,
-    /// Messages acked or nacked.
-    pub settled: u64,
+    /// Messages acked.
+    pub confirmed: u64,
     /// Deliveries received.
     pub received: u64,
 }
@@ -48,7 +48,7 @@ impl Meter {
             stop_consumers: AtomicBool::new(false),
             recording: AtomicBool::new(false),
             published: zeros(producers),
-            settled: zeros(producers),
+            confirmed: zeros(producers),
             received: zeros(consumers),
             distinct: zeros(consumers),
         }
@@ -104,7 +104,7 @@ impl Meter {
         MeterSample {
             at: Instant::now(),
             published: sum(&self.published),
-            settled: sum(&self.settled),
+            confirmed: sum(&self.confirmed),
             received: sum(&self.received),
         }
     }

@@ -39,7 +39,7 @@ pub struct LoadReport {
 }
 
 /// Totals of a whole run, including the warm-up and the drain.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RunTotals {
     /// Messages written.
     pub sent: u64,
@@ -47,6 +47,8 @@ pub struct RunTotals {
     pub confirmed: u64,
     /// Messages nacked.
     pub refused: u64,
+    /// Producers that were disconnected or timed out. Each has one entry in `errors`.
+    pub failed_producers: usize,
     /// The checker's verdict, or `None` without consumers.
     pub verdict: Option<DeliveryVerdict>,
     /// Whether missing messages are known to be lost.
@@ -93,9 +95,9 @@ impl LoadReport {
         self.rate(self.to.published - self.from.published)
     }
 
-    /// Returns the rate of acks and nacks during the measured interval.
+    /// Returns the rate of acks during the measured interval.
     pub fn confirmed_per_second(&self) -> f64 {
-        self.rate(self.to.settled - self.from.settled)
+        self.rate(self.to.confirmed - self.from.confirmed)
     }
 
     /// Returns the delivery rate during the measured interval.

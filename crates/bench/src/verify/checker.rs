@@ -148,8 +148,8 @@ impl DeliveryChecker {
                 .map(|arrived| arrived.seen.count())
                 .sum::<u64>();
         }
-        // Equal totals prove nothing: messages from a partly failed write can arrive without being
-        // counted as sent. Check every sequence number.
+        // The totals do not show whether a missing message was confirmed, so check every sequence
+        // number.
         for (stream, sent) in streams.iter().enumerate() {
             for seq in 0..sent.count {
                 let missing = self.missing(stream, seq);

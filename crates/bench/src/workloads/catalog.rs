@@ -5,7 +5,7 @@ use super::Figure::{
     RoundTrips,
 };
 use super::Nodes::{All, First, Several};
-use super::{Figure, Nodes, Workload};
+use super::{Figure, Nodes, Workload, overload};
 
 /// Completes a load on quorum queues, with confirms and acknowledgements.
 macro_rules! replicated {
@@ -22,7 +22,7 @@ macro_rules! replicated {
 const LATENCY: &[Figure] = &[LatencyMedian, LatencyP99, Cpu];
 
 /// The workloads of the manual's comparison with RabbitMQ. The idle broker is measured first,
-/// before other workloads leave it anything to clean up.
+/// before other workloads leave it anything to clean up, and overload is measured last.
 #[rustfmt::skip]
 pub const MANUAL: &[Workload] = &[
     workload("idle", "No clients", All, &[Cpu], "idle"),
@@ -66,6 +66,7 @@ pub const MANUAL: &[Workload] = &[
     workload("quorum-1m", "Quorum queue, default placement, 1 MiB", First, &[Confirms], "load --queue-type quorum --confirm 4 --prefetch 4 --multi-ack --size 1048576"),
     workload("http-queue", "One queue over HTTP, beside 1,000 consumers", All, &[Requests], "http queue"),
     workload("http-overview", "The overview over HTTP, beside 1,000 consumers", All, &[Requests], "http overview"),
+    workload("overload", "Overload of quorum queues, 1 KiB", All, overload::FIGURES, "overload"),
 ];
 
 /// The other workloads.
@@ -152,6 +153,7 @@ mod tests {
                 Command::Load(load) => {
                     assert!(load.confirm > 0 || !workload.figures.contains(&Confirms));
                 }
+                Command::Overload(_) => assert_eq!(workload.figures, overload::FIGURES),
                 Command::Compare(_) => panic!("{workload:?}"),
                 Command::Idle(_) => assert_eq!(workload.figures, [Cpu]),
                 Command::Amqp10Idle(_) => assert_eq!(workload.figures, [Memory]),

@@ -10,7 +10,7 @@ use crate::report::print_line;
 use crate::workloads::{
     Broker, Figure, Nodes, Workload, WorkloadResult, WorkloadSettings, catalog,
 };
-use crate::{EXIT_FAILED, EXIT_LOST};
+use crate::{EXIT_FAILED, EXIT_LOST, exit_code_of};
 
 /// One figure of a workload.
 #[derive(Debug)]
@@ -54,11 +54,15 @@ pub fn run(options: &CompareOptions) -> Result<u8> {
     }
     print_line(&line(["workload", "figure", &base, &other, "ratio"]));
     for row in &rows {
-        let [base, other] = row.medians().map(format_number);
-        let ratio = format_number(row.ratio());
+        let [base, other] = row.results().map(format_number);
+        let ratio = if row.figure.is_count() {
+            "n/a".to_owned()
+        } else {
+            format_number(row.ratio())
+        };
         print_line(&line([
             row.workload.name,
-            row.figure.label(),
+            &row.figure.label(),
             &base,
             &other,
             &ratio,
@@ -71,11 +75,11 @@ pub fn run(options: &CompareOptions) -> Result<u8> {
     Ok(code)
 }
 
-/// Returns the rounded medians of each workload's first figure, by name.
+/// Returns the rounded medians of each workload's first figure that is not a count, by name.
 fn first_figures(rows: &[Row]) -> serde_json::Map<String, Value> {
     let mut by_name = serde_json::Map::new();
-    for row in rows {
-        let [base, other] = row.medians().map(|median| median.map(f64::round));
+    for row in rows.iter().filter(|row| !row.figure.is_count()) {
+        let [base, other] = row.results().map(|median| median.map(f64::round));
         by_name
             .entry(row.workload.name)
             .or_insert_with(|| json!({ "base": base, "other": other, "ratio": row.ratio() }));
@@ -174,7 +178,7 @@ fn record(
     side: usize,
     rows: &mut [Row],
 ) -> Result<String, (u8, String)> {
-    let result = result.map_err(|error| (EXIT_FAILED, format!("{error:#}")))?;
+    let result = result.map_err(|error| (exit_code_of(&error), format!("{error:#}")))?;
     if result.lost_confirmed > 0 {
         return Err((
             EXIT_LOST,
@@ -202,23 +206,31 @@ fn record(
 }
 
 impl Row {
-    fn medians(&self) -> [Option<f64>; 2] {
-        self.values.clone().map(|mut values| median(&mut values))
+    /// Returns each broker's median, or its sum if the figure is a total.
+    fn results(&self) -> [Option<f64>; 2] {
+        self.values.clone().map(|mut values| {
+            if self.figure.is_total() {
+                values.into_iter().reduce(|sum, value| sum + value)
+            } else {
+                median(&mut values)
+            }
+        })
     }
 
     /// Returns the other broker's median as a multiple of the base's.
     fn ratio(&self) -> Option<f64> {
-        let [base, other] = self.medians();
+        let [base, other] = self.results();
         Some(other? / base.filter(|base| *base > 0.0)?)
     }
 
     fn json(&self) -> Value {
-        let [base, other] = self.medians();
+        let [base, other] = self.results();
         json!({
             "workload": self.workload.name,
             "title": self.workload.title,
             "figure": self.figure.label(),
             "less_is_better": self.figure.is_cost(),
+            "is_count": self.figure.is_count(),
             "base": base,
             "other": other,
             "ratio": self.ratio(),
@@ -237,7 +249,7 @@ fn brokers_label(brokers: &[Target]) -> String {
 }
 
 fn line([name, figure, base, other, ratio]: [&str; 5]) -> String {
-    format!("{name:<28}{figure:<20}{base:>18}{other:>18}{ratio:>10}")
+    format!("{name:<28}{figure:<42}{base:>18}{other:>18}{ratio:>10}")
 }
 
 fn format_number(value: Option<f64>) -> String {
@@ -327,6 +339,16 @@ mod tests {
         );
         let expected = json!({ "base": 10.0, "other": 30.0, "ratio": 3.0 });
         assert_eq!(first_figures(&rows)["replicated-1k"], expected);
+    }
+
+    #[test]
+    fn nacks_of_one_round_are_not_hidden_by_the_median() {
+        let row = Row {
+            workload: catalog::find("overload").unwrap(),
+            figure: Figure::Nacks,
+            values: [vec![0.0, 7.0, 0.0], Vec::new()],
+        };
+        assert_eq!(row.results(), [Some(7.0), None]);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! `warren-bench load`: runs one load test from start to finish.
 //!
-//! The main thread declares the topology, starts one thread per producer and consumer, and samples
-//! their counters around the measured interval. It then waits for the remaining deliveries,
-//! verifies them and deletes the topology, even after an error.
+//! A test declares the topology, starts one thread per producer and consumer, and samples their
+//! counters around the measured interval. It then waits for the remaining deliveries, verifies them
+//! and deletes the topology, even after an error.
 
+use std::iter::zip;
 use std::process;
+use std::slice;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -25,10 +27,11 @@ use crate::verify::checker::{DeliveryChecker, SentStream};
 use crate::verify::plan::Plan;
 use crate::verify::stamp::Stamp;
 
-/// Interval at which the main thread checks whether the producers have finished.
+/// Interval at which a test checks whether the producers have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Time without a delivery after which no more are expected.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time without a delivery after which no more are expected. A sixth of `--drain` applies if it is
+/// longer, so that the stall of an overloaded broker is not reported as a loss.
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default backlog limits, in deliveries and in body bytes.
 const BACKLOG: u64 = 200_000;
 const BACKLOG_BYTES: u64 = 64 << 20;
@@ -41,23 +44,40 @@ const UNCONSUMED_BYTES: u64 = 1 << 30;
 /// # Errors
 /// Fails if the test cannot start. Later errors are recorded in the report.
 pub fn run(options: &LoadOptions) -> Result<LoadReport> {
-    let targets = &options.urls.url;
-    let first = targets.first().context("no --url")?;
+    let mut reports = run_together(slice::from_ref(options))?;
+    reports.pop().context("expected a report")
+}
+
+/// Runs load tests at the same time, each with its own topology and connections. Publishing starts
+/// when all clients have connected. Returns a report for each test.
+///
+/// # Errors
+/// Fails if a test cannot start. Later errors are recorded in the reports.
+pub fn run_together(tests: &[LoadOptions]) -> Result<Vec<LoadReport>> {
+    let plans = tests.iter().map(new_plan).collect::<Result<Vec<_>>>()?;
+    let outcome = connect_and_drive(tests, &plans);
+    let deletions: Vec<_> = zip(tests, &plans)
+        .map(|(options, plan)| topology::delete(&options.urls.url, &plan.queues, &plan.exchange))
+        .collect();
+    let mut reports = outcome?;
+    for (report, deleted) in zip(&mut reports, deletions) {
+        if let Err(error) = deleted {
+            report
+                .outcome
+                .errors
+                .push(format!("failed to delete the queues: {error:#}"));
+        }
+    }
+    Ok(reports)
+}
+
+fn new_plan(options: &LoadOptions) -> Result<Arc<Plan>> {
+    let first = options.urls.url.first().context("no --url")?;
     if let Some(exchange) = &options.exchange {
         topology::ensure_exchange_absent(first, exchange)?;
     }
     let (unique, run) = unique_run_id();
-    let plan = Arc::new(Plan::new(options, &unique, run));
-    let outcome = declare_and_drive(options, &plan);
-    let deleted = topology::delete(targets, &plan.queues, &plan.exchange);
-    let mut report = outcome?;
-    if let Err(error) = deleted {
-        report
-            .outcome
-            .errors
-            .push(format!("failed to delete the queues: {error:#}"));
-    }
-    Ok(report)
+    Ok(Arc::new(Plan::new(options, &unique, run)))
 }
 
 /// Returns a name suffix and a run id that are unlikely to collide with another run's. Both are
@@ -73,7 +93,27 @@ pub fn unique_run_id() -> (String, u16) {
     )
 }
 
-fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<LoadReport> {
+fn connect_and_drive(tests: &[LoadOptions], plans: &[Arc<Plan>]) -> Result<Vec<LoadReport>> {
+    let clients = zip(tests, plans)
+        .map(|(options, plan)| declare_and_connect(options, plan))
+        .collect::<Result<Vec<_>>>()?;
+    thread::scope(|scope| {
+        let running: Vec<_> = zip(zip(tests, plans), clients)
+            .map(|((options, plan), (producers, consumers))| {
+                scope.spawn(move || drive(options, plan, producers, consumers))
+            })
+            .collect();
+        running
+            .into_iter()
+            .map(|test| test.join().map_err(|_| anyhow!("a load test panicked"))?)
+            .collect()
+    })
+}
+
+fn declare_and_connect(
+    options: &LoadOptions,
+    plan: &Arc<Plan>,
+) -> Result<(Vec<Producer>, Vec<Consumer>)> {
     // Connections are assigned to the brokers round-robin: first the one that declares, then the
     // consumers, then the producers.
     let mut targets = options.urls.url.iter().cycle().zip(0..);
@@ -115,7 +155,7 @@ fn declare_and_drive(options: &LoadOptions, plan: &Arc<Plan>) -> Result<LoadRepo
             )
         })
         .collect::<Result<Vec<_>>>()?;
-    drive(options, plan, producers, consumers)
+    Ok((producers, consumers))
 }
 
 /// Computes one producer's settings, including its share of the rate and the message count.
@@ -198,7 +238,8 @@ fn drive(
         .collect::<Result<Vec<_>>>()?;
     let expected =
         produced.iter().map(|produced| produced.sent).sum::<u64>() * plan.deliveries_per_message();
-    let drained = drain_consumers(&meter, expected, !consuming.is_empty());
+    let idle_timeout = MIN_IDLE_TIMEOUT.max(drain / 6);
+    let drained = drain_consumers(&meter, expected, idle_timeout, !consuming.is_empty());
     if drained_early {
         // The producers finished early, so the measured interval ends at the last delivery.
         to = MeterSample {
@@ -258,7 +299,12 @@ struct DrainResult {
     last: Instant,
 }
 
-fn drain_consumers(meter: &Meter, expected: u64, has_consumers: bool) -> DrainResult {
+fn drain_consumers(
+    meter: &Meter,
+    expected: u64,
+    idle_timeout: Duration,
+    has_consumers: bool,
+) -> DrainResult {
     let mut last = Instant::now();
     let mut received = sum(&meter.received);
     if !has_consumers {
@@ -277,7 +323,7 @@ fn drain_consumers(meter: &Meter, expected: u64, has_consumers: bool) -> DrainRe
         let now = sum(&meter.received);
         if now != received {
             (received, last) = (now, Instant::now());
-        } else if last.elapsed() >= IDLE_TIMEOUT {
+        } else if last.elapsed() >= idle_timeout {
             return DrainResult {
                 complete: true,
                 last,
@@ -343,6 +389,7 @@ fn build_outcome(
         sent,
         confirmed,
         refused,
+        failed_producers: produced.iter().filter(|one| one.error.is_some()).count(),
         verdict,
         conclusive: drained && !consumers_failed,
         latency,

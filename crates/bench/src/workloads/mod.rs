@@ -10,6 +10,7 @@ pub mod groups;
 pub mod http;
 pub mod idle;
 pub mod load;
+pub mod overload;
 pub mod queue_features;
 pub mod rpc;
 pub mod sequential;
@@ -75,12 +76,22 @@ pub enum Figure {
     Cpu,
     /// The memory that the broker's processes need for each connection.
     Memory,
+    /// The number of publishers that saturates the broker.
+    SaturatingPublishers,
+    /// Confirms per second, as a percentage of the highest rate at any load.
+    PercentOfPeak,
+    /// The number of nacked messages.
+    Nacks,
+    /// The number of publishing connections that were closed or timed out.
+    FailedConnections,
+    /// A figure at this multiple of the saturating load. Latencies are those of the light client.
+    AtLoad(u16, &'static Self),
 }
 
 impl Figure {
     /// Returns the figure's name and unit.
-    pub const fn label(self) -> &'static str {
-        match self {
+    pub fn label(self) -> String {
+        let label = match self {
             Self::Deliveries => "deliveries/s",
             Self::Confirms => "confirms/s",
             Self::Declarations => "declarations/s",
@@ -91,15 +102,41 @@ impl Figure {
             Self::LatencyP99 => "p99 latency, ms",
             Self::Cpu => "CPU, cores",
             Self::Memory => "KiB/connection",
-        }
+            Self::SaturatingPublishers => "publishers at 1×",
+            Self::PercentOfPeak => "% of peak",
+            Self::Nacks => "total nacks",
+            Self::FailedConnections => "total failed connections",
+            Self::AtLoad(multiple, figure) => {
+                let client = if figure.is_cost() {
+                    "light client's "
+                } else {
+                    ""
+                };
+                return format!("{client}{} at {multiple}×", figure.label());
+            }
+        };
+        label.to_owned()
     }
 
     /// Returns whether less is better.
     pub const fn is_cost(self) -> bool {
+        if let Self::AtLoad(_, figure) = self {
+            return figure.is_cost();
+        }
         matches!(
             self,
             Self::LatencyMedian | Self::LatencyP99 | Self::Cpu | Self::Memory
         )
+    }
+
+    /// Returns whether the figure is a count, for which the brokers' ratio has no meaning.
+    pub const fn is_count(self) -> bool {
+        self.is_total() || matches!(self, Self::SaturatingPublishers)
+    }
+
+    /// Returns whether the rounds are summed, because a median would hide a rare event.
+    pub const fn is_total(self) -> bool {
+        matches!(self, Self::Nacks | Self::FailedConnections)
     }
 
     fn of_load(self, report: &LoadReport) -> Option<f64> {
@@ -107,7 +144,7 @@ impl Figure {
             |quantile| Some(f64::from(report.outcome.latency.percentile_us(quantile)?) / 1000.0);
         match self {
             Self::Deliveries => Some(report.received_per_second()),
-            // The rate includes nacks, which must not pass for throughput.
+            // A run with nacks is not comparable to one without.
             Self::Confirms => (report.outcome.refused == 0).then(|| report.confirmed_per_second()),
             Self::LatencyMedian => latency_ms(0.5),
             Self::LatencyP99 => latency_ms(0.99),
@@ -116,7 +153,12 @@ impl Figure {
             | Self::Messages
             | Self::RoundTrips
             | Self::Requests
-            | Self::Memory => None,
+            | Self::Memory
+            | Self::SaturatingPublishers
+            | Self::PercentOfPeak
+            | Self::Nacks
+            | Self::FailedConnections
+            | Self::AtLoad(..) => None,
         }
     }
 }
@@ -170,6 +212,16 @@ impl Workload {
                 (options.seconds, options.warmup) = (settings.seconds, settings.warmup);
                 options.durable_queues = settings.durable_queues;
                 return Ok(self.result_of_load(load::run(&options)?));
+            }
+            Command::Overload(mut options) => {
+                (options.urls.url, options.seconds) = (urls, settings.seconds);
+                options.warmup = settings.warmup;
+                // End the progress line, because each step logs its own lines.
+                eprintln!();
+                return Ok(WorkloadResult {
+                    values: overload::run(&options)?,
+                    ..WorkloadResult::default()
+                });
             }
             Command::Idle(mut options) => {
                 (options.pids, options.warmup) = (broker.pids.to_vec(), settings.warmup);

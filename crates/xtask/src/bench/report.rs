@@ -19,6 +19,8 @@ pub struct Row {
     /// The figure's name and unit.
     pub figure: String,
     pub less_is_better: bool,
+    /// Whether the values are counts, which are printed exactly and have no advantage.
+    pub is_count: bool,
     pub warren: Option<f64>,
     pub rabbitmq: Option<f64>,
 }
@@ -32,6 +34,7 @@ impl Report {
                 title: row["title"].as_str()?.to_owned(),
                 figure: row["figure"].as_str()?.to_owned(),
                 less_is_better: row["less_is_better"].as_bool()?,
+                is_count: row["is_count"] == true,
                 warren: row["other"].as_f64(),
                 rabbitmq: row["base"].as_f64(),
             })
@@ -60,7 +63,7 @@ impl Report {
                 row.title, row.figure
             );
         }
-        text + "\nThe figures are medians. An advantage above 1 means that Warren is ahead: it is Warren's rate\n\
+        text + "\nThe figures are medians, except for totals. An advantage above 1 means that Warren is ahead: it is Warren's rate\n\
                 divided by RabbitMQ's, or RabbitMQ's latency or CPU use divided by Warren's.\n"
             + &self.conditions
             + "\n"
@@ -68,9 +71,9 @@ impl Report {
 }
 
 impl Row {
-    /// Returns how many times better Warren's value is, if both values are positive.
+    /// Returns how many times better Warren's value is, if both values are positive and not counts.
     pub fn advantage(&self) -> Option<f64> {
-        let positive = |value: Option<f64>| value.filter(|value| *value > 0.0);
+        let positive = |value: Option<f64>| value.filter(|value| *value > 0.0 && !self.is_count);
         let ratio = positive(self.warren)? / positive(self.rabbitmq)?;
         Some(if self.less_is_better {
             ratio.recip()
@@ -88,8 +91,11 @@ impl Row {
 
     /// Formats Warren's value and RabbitMQ's.
     pub fn values(&self) -> [String; 2] {
-        [self.warren, self.rabbitmq]
-            .map(|value| value.map_or("failed".to_owned(), |value| significant(value, 3)))
+        [self.warren, self.rabbitmq].map(|value| match value {
+            None => "failed".to_owned(),
+            Some(count) if self.is_count => count.to_string(),
+            Some(value) => significant(value, 3),
+        })
     }
 }
 
@@ -134,6 +140,15 @@ pub(super) mod tests {
             "| Broken | calls/s | failed | 10.0 | n/a |",
         ];
         assert_eq!(rows, expected);
+    }
+
+    #[test]
+    fn counts_are_exact_and_have_no_advantage() {
+        let json = r#"{"base": "RabbitMQ 4", "rows": [{"title": "A", "figure": "total nacks",
+            "less_is_better": false, "is_count": true, "base": 4.0, "other": 1234.0}]}"#;
+        let report = Report::parse(json, String::new()).expect("the sample should parse");
+        let table = report.markdown();
+        assert!(table.contains("| 1234 | 4 | n/a |"), "{table}");
     }
 
     #[test]

@@ -8,8 +8,8 @@ use crate::bench::rabbitmq::Installation;
 use crate::repository::Repository;
 use crate::run;
 
-/// These workloads measure CPU use, latency and a rate, and use all protocols and the plugins.
-const WORKLOADS: [&str; 7] = [
+/// These workloads measure each kind of figure but memory, and use all protocols and the plugins.
+const WORKLOADS: [&str; 8] = [
     "amqp10-replicated-1k",
     "classic-rpc",
     "http-queue",
@@ -17,6 +17,7 @@ const WORKLOADS: [&str; 7] = [
     "ordered-1k-keys",
     "replicated-1k-remote",
     "stream-replay-100",
+    "overload",
 ];
 
 /// Checks that both clusters start, that the workloads succeed, and that the results are written.
