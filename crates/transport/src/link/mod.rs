@@ -31,7 +31,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -115,6 +115,8 @@ pub(crate) struct Link {
     queues: [SendQueue; CLASSES],
     /// Shared by a main link and its thread links.
     counters: Arc<Counters>,
+    /// The bytes that were read from each stream of this connection alone.
+    received_bytes: [AtomicU64; CLASSES],
     requests: Mutex<PendingRequests>,
     /// Set as soon as the link starts closing, before it is removed from the link map.
     closing: AtomicBool,
@@ -155,6 +157,7 @@ impl Link {
             limits,
             queues: Default::default(),
             counters: Arc::default(),
+            received_bytes: Default::default(),
             requests: Mutex::default(),
             closing: AtomicBool::new(false),
             local_close_reason: OnceLock::new(),
@@ -458,6 +461,7 @@ impl Link {
                 }
             }
             self.counters.received[class.index()].add(frames, bytes);
+            self.received_bytes[class.index()].fetch_add(bytes as u64, Ordering::Relaxed);
             // A stream that is always readable must not starve the other tasks of its thread.
             tokio::task::consume_budget().await;
         }
@@ -480,7 +484,10 @@ impl Link {
             FrameKind::Request
                 if class == TrafficClass::Control && self.arrival == Arrival::ThreadLink =>
             {
-                match self.stripe_receivers.reply_to(&frame) {
+                let received_bytes = |queried: TrafficClass| {
+                    self.received_bytes[queried.index()].load(Ordering::Relaxed)
+                };
+                match self.stripe_receivers.reply_to(&frame, received_bytes) {
                     Some(reply) => self.reply(class, id, reply),
                     None => self.send_no_reply(class, id),
                 }

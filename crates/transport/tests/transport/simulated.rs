@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 use turmoil::net::UdpSocket;
 use warren_memory::{Ledger, Pool};
 use warren_transport::{
-    Affinity, Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, ShardThreads,
-    SimNetwork, Tls, TrafficClass, Transport,
+    Affinity, Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, SendFrameError,
+    ShardThreads, SimNetwork, Tls, TrafficClass, Transport,
 };
 
 const PORT: u16 = 25_672;
@@ -273,20 +273,24 @@ struct StripingPair {
     sim: turmoil::Sim<'static>,
     sender: Arc<OnceLock<Transport>>,
     ledgers: [Arc<Ledger>; 2],
+    /// Only node a receives messages.
+    log: Arc<RecordingHandler>,
 }
 
 impl StripingPair {
     /// Returns once node b has sent small messages on both thread links, one per 5 ms.
-    fn start() -> Self {
+    fn start(adjust: fn(&mut Config)) -> Self {
         let (ca, mut sim) = (Ca::new(), simulation(3));
+        let log = Arc::new(RecordingHandler::default());
         let sender = Arc::new(OnceLock::new());
         let ledgers: [Arc<Ledger>; 2] = Default::default();
         for ((name, id), ledger) in [("a", 1), ("b", 2)].into_iter().zip(ledgers.clone()) {
-            let (tls, sender) = (ca.tls(name), sender.clone());
+            let (tls, sender, log) = (ca.tls(name), sender.clone(), log.clone());
             sim.host(name, move || {
                 let mut config = config(tls.clone(), name, id, 1);
                 config.memory = ledger.clone();
-                let (sender, log) = (sender.clone(), Arc::new(RecordingHandler::default()));
+                adjust(&mut config);
+                let (sender, log) = (sender.clone(), log.clone());
                 async move {
                     config.threads = ShardThreads::new(vec![tokio::runtime::Handle::current(); 2]);
                     (config.first_thread_port, config.limits.stripe_bytes) = (PORT + 1, 1);
@@ -312,6 +316,7 @@ impl StripingPair {
             sim,
             sender,
             ledgers,
+            log,
         };
         pair.run(500);
         assert_eq!(pair.link().thread_links, 2);
@@ -331,7 +336,7 @@ impl StripingPair {
 
 #[test]
 fn growing_network_delay_resends_no_striped_message() {
-    let mut pair = StripingPair::start();
+    let mut pair = StripingPair::start(|_| {});
     for delay in [30, 60, 120] {
         pair.sim
             .set_link_latency("a", "b", Duration::from_millis(delay));
@@ -343,8 +348,44 @@ fn growing_network_delay_resends_no_striped_message() {
 }
 
 #[test]
+fn slow_message_on_main_link_resends_no_striped_message() {
+    assert_slow_message_causes_no_resend(|sender, frame| {
+        sender.send(NodeId(1), TrafficClass::Publish, frame)
+    });
+}
+
+#[test]
+fn slow_message_on_thread_link_resends_no_striped_message() {
+    assert_slow_message_causes_no_resend(|sender, frame| {
+        sender.send_striped(NodeId(1), TrafficClass::Publish, frame, Affinity::Any)
+    });
+}
+
+/// Sends a message that takes longer than the link timeout, and for which the later ones must wait.
+fn assert_slow_message_causes_no_resend(send: fn(&Transport, Frame) -> Result<(), SendFrameError>) {
+    // Flow control limits the rate without losing packets, so that no query times out.
+    let mut pair = StripingPair::start(|config| config.limits.stream_window_bytes = 64 << 10);
+    pair.sim
+        .set_link_latency("a", "b", Duration::from_millis(25));
+    let log = pair.log.clone();
+    let has_arrived = || log.messages().iter().any(|(.., f)| !f.bulk.is_empty());
+    send(
+        pair.sender.get().unwrap(),
+        Frame::new("x", vec![0; 3 << 20]),
+    )
+    .unwrap();
+    pair.run(2_000);
+    assert!(!has_arrived());
+    pair.run(4_000);
+    assert!(has_arrived());
+    let link = pair.link();
+    assert_eq!(link.resent_frames, 0);
+    assert!(link.striped_frames > 900, "{link:?}");
+}
+
+#[test]
 fn sizes_of_stripe_buffers_are_reported_until_they_are_empty() {
-    let mut pair = StripingPair::start();
+    let mut pair = StripingPair::start(|_| {});
     // The second message takes the other thread link, and has to wait for the longer first one.
     for bytes in [5 << 20, 3 << 20] {
         let (sender, frame) = (pair.sender.get().unwrap(), Frame::new("x", vec![0; bytes]));

@@ -8,6 +8,8 @@
 //! is retained until the peer has handled it, and is resent on the main link if that thread link
 //! fails or either of its threads stalls. The receiver drops duplicates and restores the order.
 //!
+//! A slow path is no failure, however long its messages wait. Resending them would add to its load.
+//!
 //! A blocked port or a stalled thread therefore only delays messages. The thread that fills a gap handles
 //! the messages behind it, so while it is suspended, the peer's later messages and `link_down` wait.
 //!
@@ -41,7 +43,7 @@ use crate::link::close::CloseCode;
 use crate::transport::TransportState;
 use crate::{Frame, ShardThreads, TrafficClass};
 use futures::future::join_all;
-use query::LinkToken;
+use query::{LinkToken, Progress};
 use receiver::StripeReceiver;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -88,10 +90,18 @@ impl Receivers {
     }
 
     /// Returns the reply to a query, or `None` if it is malformed or is for another main link.
-    pub(crate) fn reply_to(&self, query: &Frame) -> Option<Frame> {
+    /// `received_bytes` reads a counter of the thread link on which the query has arrived.
+    pub(crate) fn reply_to(
+        &self,
+        query: &Frame,
+        received_bytes: impl FnOnce(TrafficClass) -> u64,
+    ) -> Option<Frame> {
         let (token, class) = query::decode(query)?;
         let receiver = self.of(class).filter(|_| self.token == Some(token))?;
-        Some(query::encode_reply(receiver.next_number()))
+        Some(query::encode_reply(Progress {
+            next_number: receiver.next_number(),
+            received_bytes: received_bytes(class),
+        }))
     }
 
     /// Discards the waiting messages, and returns once the handler has left the last one.

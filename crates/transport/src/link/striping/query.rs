@@ -2,8 +2,8 @@
 //! handled.
 //!
 //! A query is a request on the thread link's control stream. Its head is the [`LinkToken`] and the
-//! class byte. The reply's head is the number of the next message to handle, as a little-endian
-//! `u64`.
+//! class byte. The reply's head has the fields of [`Progress`], each as a little-endian `u64`.
+//! Releases up to 1.0.0 send and read only the first.
 
 use crate::link::Link;
 use crate::{Frame, RequestError, TrafficClass};
@@ -28,6 +28,15 @@ impl LinkToken {
     }
 }
 
+/// The reply to a query.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) struct Progress {
+    /// The peer has handled all messages before this one.
+    pub next_number: u64,
+    /// The bytes of the class that have arrived on this thread link, or 0 if they are not reported.
+    pub received_bytes: u64,
+}
+
 /// A query that awaits its reply. Dropping it cancels the request.
 pub(super) struct Query {
     link: Arc<Link>,
@@ -42,9 +51,9 @@ pub(super) struct Query {
 /// The state of a [`Query`].
 pub(super) enum QueryState {
     Pending,
-    /// The peer has handled all messages before `next_number`. Its reply took at least `delay`.
+    /// The peer has replied, which took at least `delay`.
     Answered {
-        next_number: u64,
+        progress: Progress,
         delay: Duration,
     },
     /// The query was refused, has lost its link or has timed out.
@@ -70,7 +79,7 @@ impl Query {
     pub(super) fn check(&mut self, now: Instant, timeout: Duration) -> QueryState {
         let age = now.saturating_duration_since(self.sent_at);
         let delay = std::mem::replace(&mut self.pending_for, age);
-        let answered = |next_number| QueryState::Answered { next_number, delay };
+        let answered = |progress| QueryState::Answered { progress, delay };
         match self.reply.try_recv() {
             Ok(Ok(reply)) => decode_reply(&reply).map_or(QueryState::Failed, answered),
             Err(TryRecvError::Empty) if age < timeout => QueryState::Pending,
@@ -94,18 +103,41 @@ pub(super) fn decode(query: &Frame) -> Option<(LinkToken, TrafficClass)> {
     Some((LinkToken(*token), TrafficClass::from_byte(*rest.first()?)?))
 }
 
-pub(super) fn encode_reply(next_number: u64) -> Frame {
-    Frame::from_head(next_number.to_le_bytes().to_vec())
+pub(super) fn encode_reply(progress: Progress) -> Frame {
+    let fields = [progress.next_number, progress.received_bytes];
+    Frame::from_head(fields.map(u64::to_le_bytes).concat())
 }
 
-fn decode_reply(reply: &Frame) -> Option<u64> {
-    reply.head.first_chunk().copied().map(u64::from_le_bytes)
+fn decode_reply(reply: &Frame) -> Option<Progress> {
+    let (next_number, rest) = reply.head.split_first_chunk()?;
+    Some(Progress {
+        next_number: u64::from_le_bytes(*next_number),
+        received_bytes: rest.first_chunk().copied().map_or(0, u64::from_le_bytes),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::link::striping::Receivers;
+
+    fn progress(next_number: u64, received_bytes: u64) -> Progress {
+        Progress {
+            next_number,
+            received_bytes,
+        }
+    }
+
+    #[test]
+    fn reply_is_compatible_with_releases_that_know_only_its_first_field() {
+        let released = Frame::from_head(vec![5, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(decode_reply(&released), Some(progress(5, 0)));
+        assert!(
+            encode_reply(progress(5, 7))
+                .head
+                .starts_with(&released.head)
+        );
+    }
 
     #[test]
     fn only_query_for_own_main_link_and_striped_class_is_answered() {
@@ -114,9 +146,9 @@ mod tests {
             token: Some(own),
             ..Receivers::default()
         };
-        let answer = |query: &Frame| decode_reply(&receivers.reply_to(query)?);
+        let answer = |query: &Frame| decode_reply(&receivers.reply_to(query, |_| 7)?);
         let valid = encode(own, TrafficClass::Publish);
-        assert_eq!(answer(&valid), Some(1));
+        assert_eq!(answer(&valid), Some(progress(1, 7)));
         assert_eq!(answer(&encode(other, TrafficClass::Publish)), None);
         assert_eq!(answer(&encode(own, TrafficClass::Raft)), None);
         for end in 0..valid.head.len() {

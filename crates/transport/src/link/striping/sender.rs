@@ -151,9 +151,9 @@ impl StripeSender {
         }
     }
 
-    /// Releases the messages before `next_number`. Returns, for each carrier, when its oldest
-    /// remaining message was sent.
-    pub(super) fn release(&self, next_number: u64) -> Vec<Option<Instant>> {
+    /// Releases the messages before `next_number`. Returns, for each carrier, the number of its
+    /// oldest remaining message and when that was sent.
+    pub(super) fn release(&self, next_number: u64) -> Vec<Option<(u64, Instant)>> {
         // Declared first, so that the messages are freed after the lock is released.
         let mut released = Vec::new();
         let mut state = self.state.lock();
@@ -165,7 +165,7 @@ impl StripeSender {
             }
         }
         state.retained_bytes -= released.iter().map(Retained::weight).sum::<usize>();
-        let oldest = |carrier: &Carrier| Some(carrier.retained.front()?.sent_at);
+        let oldest = |carrier: &Carrier| carrier.retained.front().map(|m| (m.number, m.sent_at));
         state.carriers.iter().map(oldest).collect()
     }
 

@@ -2,8 +2,11 @@
 //!
 //! It runs on the main runtime, so it also notices a stall of a local shard thread. It sleeps while
 //! traffic is light.
+//!
+//! A thread link fails if a query times out, or if the peer waits for one of its messages and
+//! receives no part of it for the link timeout.
 
-use super::query::{LinkToken, Query, QueryState};
+use super::query::{LinkToken, Progress, Query, QueryState};
 use super::rounded;
 use super::sender::StripeSender;
 use super::timeout::QueryTimeout;
@@ -59,6 +62,9 @@ struct CarrierHealth {
     /// The thread link, from its first query until it fails.
     link: Option<Arc<Link>>,
     query: Option<Query>,
+    /// The last reply, and the time at which a reply last differed from its predecessor.
+    progress: Progress,
+    progressed_at: Instant,
     held_down_until: Instant,
 }
 
@@ -68,8 +74,25 @@ impl CarrierHealth {
             index,
             link: None,
             query: None,
+            progress: Progress::default(),
+            progressed_at: held_down_until,
             held_down_until,
         }
+    }
+
+    fn record_progress(&mut self, progress: Progress, now: Instant) {
+        if std::mem::replace(&mut self.progress, progress) != progress {
+            self.progressed_at = now;
+        }
+    }
+
+    /// Returns for how long the peer has waited for this carrier's oldest message without receiving
+    /// any of it. The message's age would also count a backlog, and the wait for other links.
+    fn stalled_for(&self, (number, sent_at): (u64, Instant), now: Instant) -> Duration {
+        if number != self.progress.next_number {
+            return Duration::ZERO;
+        }
+        now.saturating_duration_since(sent_at.max(self.progressed_at))
     }
 }
 
@@ -82,7 +105,7 @@ impl Supervisor<'_> {
         for (carrier, oldest) in carriers.iter_mut().zip(oldest_messages) {
             match oldest {
                 // Queries have priority, so they may succeed while the messages make no progress.
-                Some(sent_at) if now >= sent_at + self.inner.idle_timeout => {
+                Some(oldest) if carrier.stalled_for(oldest, now) >= self.inner.idle_timeout => {
                     self.fail(carrier, now)
                 }
                 Some(_) => self.send_query(carrier, now),
@@ -96,11 +119,12 @@ impl Supervisor<'_> {
     fn take_reply(&mut self, carrier: &mut CarrierHealth, now: Instant) -> Option<u64> {
         match carrier.query.as_mut()?.check(now, self.timeout.get(now)) {
             QueryState::Pending => None,
-            QueryState::Answered { next_number, delay } => {
+            QueryState::Answered { progress, delay } => {
                 self.timeout.record_reply(delay, now);
                 carrier.query = None;
+                carrier.record_progress(progress, now);
                 self.sender.enable(carrier.index, carrier.link.clone()?);
-                Some(next_number)
+                Some(progress.next_number)
             }
             QueryState::Failed => {
                 self.fail(carrier, now);
@@ -146,5 +170,36 @@ impl Supervisor<'_> {
         );
         self.sender.disable(carrier.index, self.main);
         *carrier = CarrierHealth::unused(carrier.index, now + HOLD_DOWN);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn carrier_is_stalled_only_while_its_message_is_awaited_and_nothing_arrives() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut carrier = CarrierHealth::unused(0, start);
+        // The peer's reply at a time, and the stall of message 5, which was sent at the start.
+        for (now, (next_number, received_bytes), stalled) in [
+            (1, (4, 100), 0),
+            (3, (4, 100), 0),
+            (4, (5, 100), 0),
+            (6, (5, 100), 2),
+            (7, (5, 200), 0),
+            (8, (5, 200), 1),
+        ] {
+            let progress = Progress {
+                next_number,
+                received_bytes,
+            };
+            carrier.record_progress(progress, at(now));
+            let stalled_for = carrier.stalled_for((5, start), at(now));
+            assert_eq!(stalled_for, Duration::from_secs(stalled), "at {now} s");
+        }
+        // The idle time before a message was sent does not count.
+        assert_eq!(carrier.stalled_for((5, at(20)), at(20)), Duration::ZERO);
     }
 }
