@@ -103,6 +103,7 @@ class Connection:
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.sock.setblocking(False)
         self.eof = False
+        self.has_no_ack_gets = False
         self.received = bytearray()
         self.octets_received = 0
         self.frames: list[tuple[int, int, int, str]] = []  # (type, channel, size with frame overhead, method name)
@@ -541,7 +542,10 @@ class Channel:
     def get(self, queue, *, no_ack=True) -> Event | None:
         """basic.get: the message, or None."""
         event = self.call("basic.get", queue=queue, no_ack=no_ack)
-        return event if event.name == "basic.get-ok" else None
+        if event.name != "basic.get-ok":
+            return None
+        self.connection.has_no_ack_gets |= no_ack
+        return event
 
     def drain(self, queue) -> list[Event]:
         """All ready messages of a queue, taken out with basic.get."""

@@ -193,6 +193,9 @@ class Nodes:
         for connection in list(self.open):
             with contextlib.suppress(OSError):
                 if connection.sock.getpeername()[1] in ports:
+                    # Only a close waits until no-ack gets are committed. After a kill their messages could return.
+                    if connection.has_no_ack_gets:
+                        connection.close()
                     connection.drop()
                     self.open.remove(connection)
         for node in nodes:
