@@ -203,3 +203,21 @@ def test_block_outlasts_a_restart(cluster):
     cluster.settle()
     await_state(cluster, is_blocked=True, messages=10)
     assert other.log.count("unblocking the publishers of a virtual host") == unblocked
+
+
+def test_replay_of_a_long_history_waits_for_the_limit(cluster):
+    with connect(cluster, 1) as connection, connect(cluster, 1) as binder:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.exchange_declare("history", "x-recent-history")
+        for _ in range(20):
+            channel.publish_confirmed("history", "", BODY)
+        channel.queue_declare("copy")
+        fill(cluster, 1, "q", 10)
+        await_state(cluster, is_blocked=True)
+        binder.channel().send("queue.bind", queue="copy", exchange="history")
+        eventually(lambda: any("bindings wait for room" in node.log for node in cluster.nodes), TIMEOUT_S, "the replay is deferred")
+        assert length(cluster, "copy") == 0
+        channel.queue_purge("q")
+        eventually(lambda: length(cluster, "copy") == 20, TIMEOUT_S, "the replay continues")
+        binder.drop()

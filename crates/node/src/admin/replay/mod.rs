@@ -63,6 +63,7 @@ struct Rounds {
 /// The bindings of a round that did not become live.
 #[derive(Default)]
 struct RoundOutcome {
+    vhost: String,
     /// The record keys of those that failed, possibly after a part of the history.
     failed: Vec<Vec<u8>>,
     /// The record keys and costs of those for which there was no room.
@@ -133,8 +134,11 @@ async fn run_rounds(handles: Arc<PublishHandles>, rounds: Arc<Rounds>, history: 
         {
             sleep(RETRY_DELAY).await;
         }
-        let costs = outcome.into_iter().flat_map(|outcome| outcome.deferred);
-        let Some(cost) = costs
+        let RoundOutcome {
+            vhost, deferred, ..
+        } = outcome.unwrap_or_default();
+        let Some(cost) = deferred
+            .into_iter()
             .map(|(_, cost)| cost)
             .min_by_key(|cost| cost.disk + cost.memory)
         else {
@@ -144,7 +148,9 @@ async fn run_rounds(handles: Arc<PublishHandles>, rounds: Arc<Rounds>, history: 
         while started.elapsed() < ROOM_WAIT_MAX
             && rounds.signals.load(Ordering::Relaxed) == signals
             && may_postpone(&handles, history)
-            && !Admissions::new(&rounds.ledger).admit(&handles, cost).await
+            && !Admissions::new(&rounds.ledger)
+                .admit(&handles, &vhost, cost)
+                .await
         {
             sleep(ROOM_POLL_INTERVAL).await;
         }
@@ -166,7 +172,7 @@ async fn run_round(
         let bindings = round.bindings.iter();
         RoundOutcome {
             failed: bindings.map(|binding| binding.record_key.clone()).collect(),
-            deferred: Vec::new(),
+            ..RoundOutcome::default()
         }
     });
     log_outcome(&round, &outcome);
@@ -222,6 +228,7 @@ async fn replay(
         Retention::LastValues(_) => (None, None),
     };
     let (mut sender, mut outcome) = (ReplaySender::new(handles, round), RoundOutcome::default());
+    outcome.vhost.clone_from(&round.vhost);
     let mut admissions = Admissions::new(&rounds.ledger);
     for (index, binding) in round.bindings.iter().enumerate() {
         let replayed = async {
@@ -235,7 +242,7 @@ async fn replay(
                 }
             };
             let cost = sender.cost(binding, history).await?;
-            if admissions.admit(handles, cost).await {
+            if admissions.admit(handles, &round.vhost, cost).await {
                 return sender.send_history(index, history, cost).await;
             }
             outcome.deferred.push((binding.record_key.clone(), cost));

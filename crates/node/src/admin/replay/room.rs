@@ -152,8 +152,16 @@ impl<'a> Admissions<'a> {
         }
     }
 
-    /// Takes room for a replay. Returns false if some node lacks it.
-    pub(super) async fn admit(&mut self, handles: &PublishHandles, cost: Amount) -> bool {
+    /// Takes room for a replay. Returns false if some node or the virtual host lacks it.
+    pub(super) async fn admit(
+        &mut self,
+        handles: &PublishHandles,
+        vhost: &str,
+        cost: Amount,
+    ) -> bool {
+        if !SMALL.covers(cost) && handles.alarms.is_vhost_blocked(vhost) {
+            return false;
+        }
         if self.measured.is_none() && cost != Amount::default() {
             let completed = *self.ledger.completed.lock();
             self.measured = Some((Room::of_cluster(handles).await, completed));
