@@ -25,7 +25,7 @@ def machine_memory():
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with own_cluster(tmp_path_factory.mktemp("alarms"), limits={"memory_watermark": round(LIMIT / machine_memory(), 6)}) as cluster:
+    with own_cluster(tmp_path_factory.mktemp("alarms"), limits={"memory_watermark": round(LIMIT / machine_memory(), 6), "paging_bytes_max": 0}) as cluster:
         yield cluster
 
 
@@ -258,7 +258,7 @@ def test_publish_behind_a_no_wait_declare_is_blocked_and_resumes_before_close(tm
 
 def test_bodies_that_are_never_finished_raise_the_alarm(tmp_path):
     """Forty channels send most of a message each: the node takes no more of that than its limit, blocks the sender, gives it up after a while, and serves again."""
-    with own_cluster(tmp_path / "own", size=1, limits={"memory_watermark": round(LIMIT / machine_memory(), 6)}) as cluster:
+    with own_cluster(tmp_path / "own", size=1, limits={"memory_watermark": round(LIMIT / machine_memory(), 6), "paging_bytes_max": 0}) as cluster:
         connection = Connection(cluster.amqp(1), timeout=20)
         whole, frame = 4 << 20, 131064
         with contextlib.suppress(OSError):

@@ -170,6 +170,8 @@ pub struct Settings {
     pub retained_bytes_max: u64,
     /// Minimum free bytes on the data volume. Below this, publishers are blocked.
     pub disk_free_limit_bytes: u64,
+    /// When in-memory queues move their messages to disk.
+    pub paging: PagingLimits,
     /// Users that may log in from loopback addresses only.
     pub loopback_users: Vec<String>,
     /// The backends that check logins.
@@ -239,6 +241,31 @@ pub struct Settings {
     pub lease_clock: LeaseClock,
 }
 
+/// The limits on the paging of in-memory queues. Simulations lower all but the first.
+#[derive(Clone, Copy, Debug)]
+pub struct PagingLimits {
+    /// The size of all page files. 0 turns paging off.
+    pub bytes_max: u64,
+    /// An upper bound on the memory of messages at which paging starts, which otherwise follows the
+    /// watermark.
+    pub memory_bytes_max: u64,
+    /// A queue with fewer bytes in memory is never paged.
+    pub backlog_bytes_min: u64,
+    /// The size of a full page file.
+    pub file_bytes: u64,
+}
+
+impl Default for PagingLimits {
+    fn default() -> Self {
+        Self {
+            bytes_max: u64::MAX,
+            memory_bytes_max: u64::MAX,
+            backlog_bytes_min: 256 << 10,
+            file_bytes: 4 << 20,
+        }
+    }
+}
+
 /// When an interceptor writes a field of an incoming message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -299,6 +326,7 @@ impl Default for Settings {
             unread_bytes_max: u64::MAX,
             retained_bytes_max: 64 << 20,
             disk_free_limit_bytes: 50_000_000,
+            paging: PagingLimits::default(),
             loopback_users: vec!["guest".into()],
             auth: AuthSettings::default(),
             password_hashing: PasswordHashing::SaltedSha256,

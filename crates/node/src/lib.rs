@@ -101,7 +101,8 @@ pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkUpdate};
 pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
 pub use config::{
-    Config, FirstUser, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, Stamping,
+    Config, FirstUser, LogControl, PagingLimits, ProcessFiles, RingConfig, Runtimes, Settings,
+    Stamping,
 };
 pub use connection::registry::{
     ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOrigin, ConnectionOutline,

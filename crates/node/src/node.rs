@@ -48,6 +48,7 @@ use crate::stats::Counters;
 use crate::streams::super_streams::{self, SuperStream, SuperStreamError};
 use crate::worker::WorkerInboxes;
 use parking_lot::Mutex;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -425,6 +426,16 @@ impl Node {
     /// Returns the node's counters since startup.
     pub fn counters(&self) -> &Counters {
         &self.counters
+    }
+
+    /// Returns the size of the page files of this node's in-memory queues.
+    pub fn paged_bytes(&self) -> u64 {
+        self.counters.paged_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes that this node has written to page files since startup.
+    pub fn paged_bytes_total(&self) -> u64 {
+        self.counters.paged_bytes_total.load(Ordering::Relaxed)
     }
 
     /// Returns the cache of the bodies that the shards of a fanout share.

@@ -1,4 +1,5 @@
 //! The `ChunkStore` implementation: one file per chunk, at `chunks/SHARD/GENERATION-NUMBER.chunk`.
+//! Page files are in the directory `pages` instead.
 //!
 //! A file is a sequence of 4 KiB blocks, of which the last may be shorter. Each block ends with a
 //! CRC-32C of the chunk's id, the block's number and its contents. A read therefore verifies only
@@ -18,6 +19,7 @@ use crate::error::io_error;
 use crate::evidence;
 
 const CHUNKS_DIR: &str = "chunks";
+const PAGES_DIR: &str = "pages";
 const BLOCK_BYTES: usize = CONTENTS_BYTES + CHECKSUM_BYTES;
 const CHECKSUM_BYTES: usize = 4;
 const CONTENTS_BYTES: usize = CHUNK_BLOCK_BYTES;
@@ -32,7 +34,7 @@ impl ChunkStore for SharedEngine {
             // Nothing refers to the chunk yet, so a lack of space loses nothing.
             if matches!(error, StorageError::Full { .. }) {
                 self.budget.report_full();
-            } else {
+            } else if !id.is_page_file() {
                 self.log.stop(&error);
             }
             // Free the space now. If this fails too, the next start removes the partial file.
@@ -108,13 +110,27 @@ impl ChunkStore for SharedEngine {
     }
 }
 
+/// Removes all page files. Only the process that has the engine open may call it.
+pub(crate) fn remove_page_files(root: &Path) {
+    if let Err(error) = fs::remove_dir_all(root.join(PAGES_DIR))
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "failed to remove the page files of in-memory queues");
+    }
+}
+
 fn write(root: &Path, id: ChunkId, contents: &[u8]) -> io::Result<()> {
-    let dir = shard_dir(root, id.shard);
+    let (dir, path) = (dir_of(root, id), file_path(root, id));
     fs::create_dir_all(&dir)?;
-    let file = File::create(file_path(root, id))?;
+    let file = File::create(&path)?;
     let pieces = contents.chunks(BLOCKS_PER_WRITE * CONTENTS_BYTES);
     for (first, piece) in (0..).step_by(BLOCKS_PER_WRITE).zip(pieces) {
         write_blocks(&file, id, first, piece)?;
+    }
+    if id.is_page_file() {
+        // This starts the write-back. A burst of it would later delay the syncs of the Raft log.
+        evict_from_page_cache(&path);
+        return Ok(());
     }
     file.sync_data()?;
     // The parents may have been created by a process that ended before it synced them. Syncing an
@@ -211,7 +227,7 @@ fn read_exact_at(file: &File, start: u64, len: usize) -> io::Result<Vec<u8>> {
 fn evict_from_page_cache(path: &Path) {
     #[cfg(target_os = "linux")]
     if let Ok(file) = File::open(path) {
-        // This is only advice, and the read has failed either way.
+        // This is only advice.
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     }
     #[cfg(not(target_os = "linux"))]
@@ -227,8 +243,15 @@ fn shard_dir(root: &Path, shard: u16) -> PathBuf {
     root.join(CHUNKS_DIR).join(shard.to_string())
 }
 
+fn dir_of(root: &Path, id: ChunkId) -> PathBuf {
+    match id.is_page_file() {
+        true => root.join(PAGES_DIR),
+        false => shard_dir(root, id.shard),
+    }
+}
+
 fn file_path(root: &Path, id: ChunkId) -> PathBuf {
-    shard_dir(root, id.shard).join(format!("{}-{}.chunk", id.generation, id.number))
+    dir_of(root, id).join(format!("{}-{}.chunk", id.generation, id.number))
 }
 
 fn parse_name(shard: u16, name: &str) -> Option<ChunkId> {

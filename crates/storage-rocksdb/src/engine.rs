@@ -14,6 +14,7 @@ use warren_storage::{
 use warren_storage_log::LogFiles;
 
 use crate::RocksSettings;
+use crate::chunks;
 use crate::compaction::CompactionGate;
 use crate::database::Database;
 use crate::error::io_error;
@@ -71,6 +72,7 @@ impl RocksStorage {
             }
             opened => opened?,
         };
+        chunks::remove_page_files(path);
         reserve.restore(&budget);
         let garbage = Garbage::at_start(&database)?;
         let gate = CompactionGate::new(budget.clone(), settings, !database.started_paused);
@@ -174,6 +176,7 @@ impl Storage for RocksStorage {
         let Some(database) = self.shared.database.write().take() else {
             return Ok(());
         };
+        chunks::remove_page_files(&self.shared.path);
         let synced = log.and_then(|()| database.sync("sync the state before closing"));
         database.raw().cancel_all_background_work(false);
         if let Some(reclaimer) = self.reclaimer.lock().take() {

@@ -24,6 +24,28 @@ pub struct ChunkId {
     pub number: u64,
 }
 
+impl ChunkId {
+    /// Stands in for the shard of a page file. No cluster has this many shards.
+    const PAGES: u16 = u16::MAX;
+
+    /// Identifies a *page file*: a chunk with messages of an in-memory queue. It is never synced, a
+    /// failure to write it does not stop the engine, and opening the engine removes it.
+    #[must_use]
+    pub fn page_file(worker: u8, number: u64) -> Self {
+        Self {
+            shard: Self::PAGES,
+            generation: worker.into(),
+            number,
+        }
+    }
+
+    /// Returns whether this is a [page file](Self::page_file).
+    #[must_use]
+    pub fn is_page_file(self) -> bool {
+        self.shard == Self::PAGES
+    }
+}
+
 /// The chunks of one node. All calls block on the disk.
 pub trait ChunkStore: Send + Sync + 'static {
     /// Writes a chunk, replacing any with this id, and returns once it is durable.
@@ -67,6 +89,9 @@ impl fmt::Display for ChunkId {
             generation,
             number,
         } = self;
+        if self.is_page_file() {
+            return write!(f, "page file {generation}-{number}");
+        }
         write!(f, "chunk {generation}-{number} of shard {shard}")
     }
 }

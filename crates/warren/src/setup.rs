@@ -164,6 +164,10 @@ pub(crate) fn node_config(
             unread_bytes_max: Settings::default().unread_bytes_max,
             retained_bytes_max: Settings::default().retained_bytes_max,
             disk_free_limit_bytes: limits.disk_free_bytes_min.of(disk.unwrap_or_default()),
+            paging: warren_node::PagingLimits {
+                bytes_max: limits.paging_bytes_max.of(disk.unwrap_or(u64::MAX)),
+                ..warren_node::PagingLimits::default()
+            },
             loopback_users: limits.loopback_users.clone(),
             auth,
             password_hashing: PasswordHashing::Argon2id,

@@ -154,7 +154,7 @@ def test_backlog_of_an_exchange_shovel_does_not_block_it(tmp_path, protocol, rig
 @pytest.mark.suite("scenarios")
 @pytest.mark.parametrize(("query", "keys"), [("", {}), ("?shared_connection=all", {}), ("", amqp10_end("dest", "/queues/q"))], ids=["amqp091", "shared", "amqp10"])
 def test_link_relieves_an_alarm_with_any_login_and_no_client_can_imitate_it(tmp_path, query, keys):
-    with Cluster(tmp_path, 3, {}, shards=1) as cluster:
+    with Cluster(tmp_path, 3, {"limits.paging_bytes_max": 0}, shards=1) as cluster:
         cluster.settle()
         site = Site(cluster.api(1), cluster.nodes[0].amqp)
         site.api.put("users", "app", body={"password": "p", "tags": ""})

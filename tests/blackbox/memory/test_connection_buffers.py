@@ -6,7 +6,7 @@ from launcher import TIMEOUT_S, Node
 from links import Site, shovel, until
 from targets import HOST, eventually
 
-WATERMARK = {"limits.memory_watermark": "16MiB"}
+WATERMARK = {"limits.memory_watermark": "16MiB", "limits.paging_bytes_max": 0}
 
 
 def has_alarm(site):
@@ -43,7 +43,7 @@ def test_client_that_claims_to_be_a_link_is_blocked(tmp_path):
 
 
 def test_link_ends_the_alarm_of_its_source_unless_it_multiplies_messages(tmp_path):
-    with Node(tmp_path, {}) as node:
+    with Node(tmp_path, {"limits.paging_bytes_max": 0}) as node:
         site = Site(node.api(), node.amqp)
         for name in "q", "a", "b":
             site.channel.queue_declare(name, durable=False)

@@ -21,7 +21,7 @@ TIMEOUT_S = 60
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Cluster]:
     """A fresh single node, so that its resident size does not depend on other tests."""
-    with Cluster(tmp_path / "own", size=1) as cluster:
+    with Cluster(tmp_path / "own", 1, {"limits.paging_bytes_max": 0}) as cluster:
         cluster.api(1).put("nodes", "node1", "watermarks", body={"memory": {"bytes": WATERMARK}})
         yield cluster
 

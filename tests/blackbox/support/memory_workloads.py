@@ -159,7 +159,7 @@ def names(count: int) -> list[str]:
     return [f"q{number}" for number in range(count)]
 
 
-@workload("Queue types", "Default exchange", "Publisher confirms", "x-queue-type", may_block=True)
+@workload("Queue types", "Default exchange", "Publisher confirms", "x-queue-type")
 def backlog_in_memory(driver: Driver) -> None:
     driver.declare("q", durable=False)
     driver.flood("", "q")

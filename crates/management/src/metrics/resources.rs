@@ -48,7 +48,7 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
         out.gauge(name, "Disk space available in bytes", free);
     }
     let name = "rabbitmq_disk_space_available_limit_bytes";
-    let help = "Free disk space below which publishers are blocked";
+    let help = "Free disk space below which the disk alarm is raised";
     out.gauge(name, help, process.disk_free_limit);
     let low = node.alarms().low();
     let name = "rabbitmq_alarms_memory_used_watermark";
@@ -69,7 +69,7 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     );
     let name = "warren_publishers_blocked";
     let help = "1 if publishers are blocked by a resource alarm on any node";
-    out.gauge(name, help, u8::from(process.alarm));
+    out.gauge(name, help, u8::from(node.alarms().is_active()));
     write_vhost_limits(out, node);
     let name = "warren_queued_bytes";
     out.gauge(
@@ -81,6 +81,14 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
         "warren_queued_bytes_limit",
         "Bytes of messages at which publishers are blocked",
         process.queued_bytes_limit,
+    );
+    let help = "Bytes that in-memory queues have paged to disk at present";
+    out.gauge("warren_paged_bytes", help, node.paged_bytes());
+    let help = "Bytes that in-memory queues have written to page files";
+    out.counter(
+        "warren_paging_written_bytes_total",
+        help,
+        node.paged_bytes_total(),
     );
     let (memory, help) = (&node.alarms().memory, "Limit on all memory pools together");
     out.gauge("warren_memory_ceiling_bytes", help, memory.ceiling());

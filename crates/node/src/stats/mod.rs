@@ -27,6 +27,7 @@ use protocol::ClientProtocol;
 use publish_totals::PublishTotals;
 use repairs::RepairStats;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use tokio::time::Instant;
 use traffic::ExchangeTraffic;
 use unroutable::UnroutableLog;
@@ -42,6 +43,9 @@ pub struct Counters {
     pub deleted_queues: DeletedQueueStats,
     /// The memory and evictions of deduplication and last-value keys.
     pub keys: KeyCounters,
+    /// The size of the page files, and the bytes that were ever written to them.
+    pub(crate) paged_bytes: AtomicU64,
+    pub(crate) paged_bytes_total: AtomicU64,
     pub(crate) repairs: RepairStats,
     /// Publish counts per exchange.
     pub(crate) traffic: ExchangeTraffic,
@@ -68,6 +72,8 @@ impl Counters {
             commits: Arc::default(),
             deleted_queues: DeletedQueueStats::default(),
             keys: KeyCounters::default(),
+            paged_bytes: AtomicU64::new(0),
+            paged_bytes_total: AtomicU64::new(0),
             repairs: RepairStats::default(),
             traffic: ExchangeTraffic::default(),
             unroutable: UnroutableLog::default(),

@@ -57,6 +57,8 @@ pub(crate) enum WorkerMessage {
     Reset(Incarnation),
     /// The node is near its memory watermark.
     ReclaimMemory,
+    /// A write or a read of page files has completed.
+    Paging(Box<super::paging::PagingMessage>),
     /// Requests the memory of the keys of each queue that has any.
     KeySizes(mpsc::UnboundedSender<Vec<u64>>),
     /// The keys of each queue may take at most this many bytes on this node.

@@ -10,8 +10,8 @@
 //! snapshot all indexes of the shard, and a handover or a change of the lease the leader's open queues.
 //!
 //! Invariants:
-//! - An iteration never waits for another task, another node or the disk. [`shards::reads`] and
-//!   [`shards::persistence`] run all disk I/O on blocking threads.
+//! - An iteration never waits for another task, another node or the disk. [`shards::reads`],
+//!   [`shards::persistence`] and [`paging`] run all disk I/O on blocking threads.
 //! - Work that visits all queues takes one slice per iteration ([`reconcile`], [`statistics`]).
 //! - The worker opens its first queue only after the clock has settled, because a node may start
 //!   with a wrong wall clock.
@@ -28,6 +28,7 @@ mod handles;
 mod key_budget;
 mod memory;
 mod message;
+mod paging;
 pub(crate) mod queue_reports;
 mod reconcile;
 mod repair;
@@ -112,6 +113,7 @@ pub(crate) struct Worker {
     log_space: LogSpace,
     repairs: RepairSchedule,
     memory: WorkerMemory,
+    page_writes: paging::PageWrites,
     reports: VecDeque<PendingReport>,
     /// When deleted queues were last reported, while there are any.
     deleted_queues_reported_at: Option<Duration>,
@@ -128,13 +130,18 @@ impl Worker {
         index: u8,
         mut inbox: mpsc::UnboundedReceiver<WorkerMessage>,
     ) {
+        let in_memory = ActiveLeader {
+            leader: paging::memory_leader(handles.cluster.settings().paging),
+            ..ActiveLeader::default()
+        };
         let mut worker = Self {
+            page_writes: paging::PageWrites::default(),
             memory: WorkerMemory::new(&handles.alarms.memory),
             handles,
             index,
             replicas: BTreeMap::new(),
             no_replica: ShardReplica::default(),
-            leaders: BTreeMap::from([(QueueGroup::Memory, ActiveLeader::default())]),
+            leaders: BTreeMap::from([(QueueGroup::Memory, in_memory)]),
             now: StepTime::default(),
             out: LeaderOutput::default(),
             deferred: DeferredMessages::default(),
@@ -268,6 +275,7 @@ impl Worker {
             }
             WorkerMessage::CaughtUp => self.retry_deferred(),
             WorkerMessage::ReclaimMemory => self.reclaim_memory(),
+            WorkerMessage::Paging(message) => self.handle_paging_message(*message),
             WorkerMessage::KeySizes(reply) => drop(reply.send(self.key_sizes())),
             WorkerMessage::LimitKeys(bytes_max) => self.limit_keys(bytes_max),
             // The requester may have timed out.
@@ -513,7 +521,14 @@ impl Worker {
         self.report_memory(memory);
         self.report_keys();
         self.report_deleted_queues();
-        let delays = [tick_delay, self.tick_repairs(), scan_delay, next];
+        let paging_delay = self.continue_paging();
+        let delays = [
+            tick_delay,
+            self.tick_repairs(),
+            scan_delay,
+            paging_delay,
+            next,
+        ];
         delays.into_iter().flatten().min()
     }
 

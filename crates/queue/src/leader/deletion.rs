@@ -126,6 +126,9 @@ impl QueueLeader {
     ) {
         if let Some(served) = served {
             self.memory = self.memory - served.memory;
+            if let Some(paging) = &mut self.paging {
+                paging.forget(id, &served.queue);
+            }
             if let Some(wake_ms) = served.wake_ms {
                 self.timers.remove(&(wake_ms, id));
             }

@@ -7,6 +7,7 @@
 //! - events for sessions, dead letters and queue deletions ([`LeaderOutput`])
 //! - log entries to propose ([`QueueLeader::next_entry`])
 //! - disk reads to perform ([`QueueLeader::next_read`])
+//! - page files to write and read ([`QueueLeader::next_page_write`], [`QueueLeader::next_page_read`])
 //! - the delay until it must be called again ([`QueueLeader::end_iteration`])
 //!
 //! A publish to a shard is admitted and added to the pending log entry. When that entry has been
@@ -32,6 +33,7 @@ mod deletion;
 mod groups;
 mod keys;
 mod load;
+mod paging;
 mod proposals;
 mod reads;
 mod retained;
@@ -42,8 +44,10 @@ mod term;
 #[cfg(test)]
 mod tests;
 
+pub use crate::queue::{PageFile, PageReadError, PageStorage};
 pub use deletion::deleted::{LossCause, LostDeadLetters};
 pub use deletion::{DeletionReason, DeletionWaiter, QueueDeletion};
+pub use paging::{LostPages, PageRead, PageReadResult, PageSizes, PageWrite, PageWriteResult};
 pub use reads::{DiskRead, DiskReadResult, RecordSource, RecordStorage};
 pub use sessions::consumer_recovery::ConsumerRecovery;
 pub use sessions::outbox::Outbox;
@@ -81,6 +85,8 @@ pub struct QueueLeader {
     settings_version: u32,
     deleted_queues: BTreeMap<QueueId, DeletedQueue>,
     reads: ReadScheduler,
+    /// Set if unreplicated queues can be paged.
+    paging: Option<Box<paging::Paging>>,
     /// The queues in which each session has a consumer or getter.
     sessions: BTreeMap<SessionId, BTreeSet<QueueId>>,
     absent_consumers: deletion::absent_consumers::AbsentConsumers,
@@ -227,11 +233,11 @@ impl QueueLeader {
         let was_blocking = served.queue.blocks_publishes();
         let result = act(served, &mut context);
         context.finish(served);
+        if !served.queue.awaited().is_empty() {
+            self.reads.enqueue(id);
+        }
         if let Some(term) = &mut self.term {
             term.intake.may_resume |= was_blocking && !served.queue.blocks_publishes();
-            if !served.queue.awaited().is_empty() {
-                self.reads.enqueue(id);
-            }
             served.log_dead_letter_source(id, &mut term.proposals, step);
             for change in served.queue.take_changes() {
                 term.proposals.add_change(id, change, step.now.level);
@@ -334,6 +340,7 @@ impl QueueLeader {
         let now = step.now;
         self.expire_recovery(step);
         self.resume_batches(step);
+        self.send_held_outcomes(step);
         for _ in 0..SLICE_MAX {
             let Some(&(_, id)) = self.timers.first().filter(|(at, _)| *at <= now.wall_ms) else {
                 break;
@@ -363,6 +370,7 @@ impl QueueLeader {
             term_deadline,
             candidates_deadline,
             self.schedule_deadline(now.monotonic),
+            self.paging.as_ref().and_then(|paging| paging.deadline()),
         ];
         let delays = deadlines
             .into_iter()
@@ -399,6 +407,9 @@ impl QueueLeader {
             &served.queue.flow,
             served.queue.is_saturated(),
         );
+        if let Some(paging) = &mut self.paging {
+            paging.track(id, &mut served.queue, step.now.wall_ms);
+        }
         served.update_memory(&mut self.memory);
         self.key_bytes -= std::mem::replace(&mut served.key_bytes, served.queue.key_bytes());
         self.key_bytes += served.key_bytes;

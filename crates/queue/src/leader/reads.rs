@@ -24,9 +24,9 @@ use window::{WindowRead, find_near};
 /// The fixed cost of one lookup in the log or the store, expressed in bytes.
 const LOOKUP_COST: usize = 512;
 /// The cost at which a read stops.
-const BYTES_MAX: usize = 8 << 20;
+pub(super) const BYTES_MAX: usize = 8 << 20;
 /// Maximum queues served by one read.
-const QUEUES_MAX: usize = 256;
+pub(super) const QUEUES_MAX: usize = 256;
 /// Entry reads count as wasted if they are at least this many times larger than the records used.
 const WASTE_FACTOR: u64 = 16;
 /// Smaller entries never count as wasted, because they cost no more than a read from the store.
@@ -109,6 +109,29 @@ impl ReadScheduler {
             self.waiting.push_back(id);
         }
     }
+
+    pub(super) fn is_in_flight(&self) -> bool {
+        self.is_in_flight
+    }
+
+    /// Starts a read, unless one is in flight or no queue waits. Returns whether it did.
+    pub(super) fn begin(&mut self) -> bool {
+        let is_due = !self.is_in_flight && !self.waiting.is_empty();
+        self.is_in_flight |= is_due;
+        is_due
+    }
+
+    pub(super) fn pop_waiting(&mut self) -> Option<QueueId> {
+        self.waiting.pop_front()
+    }
+
+    /// Ends the read that is in flight.
+    pub(super) fn end(&mut self, served: impl Iterator<Item = QueueId>) {
+        self.is_in_flight = false;
+        for id in served {
+            self.listed.remove(&id);
+        }
+    }
 }
 
 impl DiskRead {
@@ -170,13 +193,13 @@ impl DiskReadResult {
 impl QueueLeader {
     /// Returns the next read to perform. Call this after each [`QueueLeader::end_iteration`].
     pub fn next_read(&mut self, step: &StepContext<'_>) -> Option<DiskRead> {
-        if self.reads.is_in_flight || self.reads.waiting.is_empty() {
+        if self.term.is_none() || !self.reads.begin() {
             return None;
         }
         let (mut queues, mut cost) = (Vec::new(), 0);
         while cost < BYTES_MAX
             && queues.len() < QUEUES_MAX
-            && let Some(id) = self.reads.waiting.pop_front()
+            && let Some(id) = self.reads.pop_waiting()
         {
             let mut part = QueueReads {
                 queue: id,
@@ -203,7 +226,6 @@ impl QueueLeader {
             }
             queues.push(part);
         }
-        self.reads.is_in_flight = true;
         Some(DiskRead {
             queues,
             bytes: cost,
@@ -212,13 +234,12 @@ impl QueueLeader {
 
     /// Passes the result of the in-flight read to the queues.
     pub fn complete_read(&mut self, result: &DiskReadResult, step: &mut StepContext<'_>) {
-        self.reads.is_in_flight = false;
+        self.reads.end(result.served.iter().map(|(id, _)| *id));
         for id in result.deferred.iter().rev() {
             self.reads.waiting.push_front(*id);
         }
         let (term, state, mut taken) = (self.term(), step.state, 0);
         for &(id, ref windows) in &result.served {
-            self.reads.listed.remove(&id);
             let Some(served) = self.open_or_deleted_queue(id) else {
                 continue;
             };

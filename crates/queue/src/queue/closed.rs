@@ -9,6 +9,7 @@ use super::admin::load::QueueLoad;
 use super::delivery::horizon::HorizonState;
 use super::groups::GroupDeliveries;
 use super::ready::ReadyMessages;
+use super::records::lookup::ReadState;
 use super::replicated::ReplicatedState;
 use super::{Queue, RecordBuffer};
 use crate::stats::{Flow, GroupStats};
@@ -62,6 +63,8 @@ impl Queue {
                 .as_ref()
                 .is_some_and(|groups| groups.has_blocked_groups())
             && self.recount.is_none()
+            && self.pages.is_none()
+            && !self.reading.as_deref().is_some_and(ReadState::is_waiting)
             && !self.is_reranking()
             && self.delayed.is_empty()
             && self.dead_lettering() == 0
@@ -121,6 +124,8 @@ impl Queue {
             delayed_bytes: _,
             dead_letters: _,
             keyed: _,
+            pages: _,
+            reading: _,
             recount: _,
             rerank: _,
             is_behind: _,

@@ -489,6 +489,12 @@ impl Queue {
         if let Some(load) = self.load_state_mut() {
             load.progress = None;
         }
+        if self.is_paged() {
+            let unsent = self.dead_letter_state().unsent.iter();
+            let mut runs = Vec::from_iter(unsent.map(|((_, end), (start, _))| *start..*end));
+            runs.sort_unstable_by_key(|run| run.start);
+            self.retain_records(runs.into_iter());
+        }
         let queue = std::mem::take(self);
         *self = Self {
             // Reads must still follow the order of the store.
@@ -498,6 +504,8 @@ impl Queue {
             annotations: queue.annotations,
             dead_letters: queue.dead_letters,
             replicated: queue.replicated,
+            pages: queue.pages,
+            reading: queue.reading,
             ..Self::new(queue.settings)
         };
     }

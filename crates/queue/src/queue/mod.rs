@@ -25,6 +25,7 @@ mod delivery;
 mod expiry;
 mod groups;
 mod keyed;
+mod paging;
 mod ready;
 mod reconfigure;
 mod records;
@@ -41,6 +42,8 @@ pub(crate) use consumers::consumers_of;
 pub(crate) use context::{Delivery, EventSink, QueueChange, QueueEnv};
 pub(crate) use dead_letter::SendStop;
 pub use dead_letter::{DeadLetter, DeadLetterOutcome, PARKED_MAX};
+pub(crate) use paging::file::{BlockRead, FileBuilder, WrittenFile};
+pub use paging::file::{PageFile, PageReadError, PageStorage};
 pub(crate) use records::lookup::{UNREADABLE_RETRY_MS, WantedRecords};
 pub use records::memory::{CacheLimit, MemoryUse};
 pub use records::order::OrderProperties;
@@ -61,8 +64,10 @@ use delivery::claims::Claims;
 use expiry::Expiry;
 use groups::GroupState;
 use keyed::KeyedState;
+use paging::PageIndex;
 use ready::{REQUEUED_RANK, Rank, ReadyMessages};
 use reconfigure::Rerank;
+use records::lookup::ReadState;
 use records::recount::ByteRecount;
 use replicated::ReplicatedState;
 use std::collections::BTreeSet;
@@ -140,6 +145,10 @@ pub(crate) struct Queue {
     /// Set exactly if the settings group the messages.
     groups: Option<Box<GroupState>>,
     replicated: Option<ReplicatedState>,
+    /// Set while an unreplicated queue has records in page files.
+    pages: Option<Box<PageIndex>>,
+    /// Allocated on the first read from disk.
+    reading: Option<Box<ReadState>>,
     recount: Option<Box<ByteRecount>>,
     rerank: Option<Box<Rerank>>,
     /// Whether the ready messages may be out of date, because a timer or limit is waiting for a
@@ -204,12 +213,15 @@ impl Queue {
         self.mode = mode;
     }
 
-    /// Returns the queue's counts. `bytes` covers only the records in memory.
+    /// Returns the queue's counts. `bytes` covers only the records in memory and in page files.
     pub(crate) fn counts(&self) -> MessageCounts {
         MessageCounts {
             ready: self.ready.len(),
             unacked: self.unacked,
-            bytes: self.records.bytes(),
+            bytes: match &self.pages {
+                Some(pages) => self.resident_bytes() + pages.bytes(),
+                None => self.records.bytes(),
+            },
             consumers: self.consumers.len(),
         }
     }

@@ -83,6 +83,12 @@ impl Queue {
     ) -> (i16, u64) {
         let (property, end) = if self.replicated.is_some() {
             context.priority_run(positions)
+        } else if let Some(paged) = self
+            .pages
+            .as_ref()
+            .and_then(|pages| pages.priority_run(&positions))
+        {
+            paged
         } else {
             let record = self.records.get(positions.start);
             let property = record.and_then(|record| RecordMetadata::of(record.bytes()).priority);

@@ -1,11 +1,11 @@
-//! The records that a queue keeps in memory, by position: all records of an unreplicated queue, and
-//! those of a replicated queue that will be needed soon.
+//! The records that a queue keeps in memory, by position: the records of an unreplicated queue that
+//! are not [paged](super::paging), and those on disk that will be needed soon.
 //!
 //! Records stay in the block in which they arrived and have no reference count of their own. They
 //! are copied out only if the queue would otherwise pin much more memory than it uses, either on
 //! arrival or later, when most of their neighbours have been released.
 //!
-//! Records that were read out of position order are in [windows](window) instead.
+//! Records that were read from page files, or out of position order, are in [windows](window) instead.
 //!
 //! Invariant: chunks are sorted and do not overlap.
 
@@ -89,6 +89,16 @@ impl Slot {
     #[inline]
     fn is_filled(&self) -> bool {
         self.offset != Self::EMPTY.offset
+    }
+
+    #[inline]
+    fn record_in(self, block: &Bytes) -> Record<'_> {
+        Record {
+            block,
+            offset: self.offset,
+            len: self.len,
+            arrived_ms: self.arrived_ms,
+        }
     }
 }
 
@@ -222,12 +232,43 @@ impl RecordBuffer {
         self.bytes + self.windows.iter().map(RecordWindow::bytes).sum::<u64>()
     }
 
+    /// Returns the total bytes of the records outside windows.
+    #[inline]
+    pub(super) fn bytes_in_chunks(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the records outside windows, in the order of their positions.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
+        self.chunks.iter().flat_map(|chunk| {
+            let slots = (chunk.first..).zip(&chunk.slots);
+            let filled = slots.filter(|(_, slot)| slot.is_filled());
+            filled.map(|(position, slot)| (position, slot.record_in(&chunk.block)))
+        })
+    }
+
+    /// Returns the first records outside windows, until they reach `bytes_max`. It copies no block.
+    pub(super) fn share_oldest(&self, bytes_max: u64) -> Self {
+        let mut oldest = Self::default();
+        for (position, record) in self.iter() {
+            oldest.push(position, &record);
+            if oldest.bytes >= bytes_max {
+                break;
+            }
+        }
+        oldest
+    }
+
+    pub(super) fn clear_windows(&mut self) {
+        (self.windows, self.window_uses) = (Vec::new(), 0);
+    }
+
     /// Returns the memory that the records keep alive.
     pub(super) fn pinned_bytes(&self) -> u64 {
         self.allocated.pinned + self.window_bytes()
     }
 
-    fn window_bytes(&self) -> u64 {
+    pub(super) fn window_bytes(&self) -> u64 {
         self.windows.iter().map(RecordWindow::pinned_bytes).sum()
     }
 
@@ -407,12 +448,7 @@ impl RecordBuffer {
         let Some((at, slot)) = self.find_slot(position) else {
             return self.get_from_window(position);
         };
-        Some(Record {
-            block: &self.chunks[at].block,
-            offset: slot.offset,
-            len: slot.len,
-            arrived_ms: slot.arrived_ms,
-        })
+        Some(slot.record_in(&self.chunks[at].block))
     }
 
     fn get_from_window(&mut self, position: u64) -> Option<Record<'_>> {

@@ -4,7 +4,6 @@
 use super::admin::load::QueueLoad;
 use super::delivery::horizon::HorizonState;
 use super::keyed::KeyedState;
-use super::records::lookup::ReadState;
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
 use crate::replica::index::{Extent, QueueIndex};
 use crate::types::cause::ChangeCause;
@@ -34,17 +33,12 @@ pub(super) struct ReplicatedState {
     pub(super) rejected: BTreeSet<u64>,
     pub(super) load: Option<Box<QueueLoad>>,
     changes: Vec<QueueChange>,
-    /// Allocated on the first read.
-    pub(super) reading: Option<Box<ReadState>>,
 }
 
 impl ReplicatedState {
-    /// Whether no publish, change or read is in progress.
+    /// Whether no publish or change is in progress.
     pub(super) fn is_settled(&self) -> bool {
-        self.in_flight == 0
-            && self.rejected.is_empty()
-            && self.changes.is_empty()
-            && !self.reading.as_deref().is_some_and(ReadState::is_waiting)
+        self.in_flight == 0 && self.rejected.is_empty() && self.changes.is_empty()
     }
 }
 
@@ -181,7 +175,7 @@ impl Queue {
 
     /// Evicts a record that will not be needed soon, if it can be read back from disk.
     pub(super) fn evict_record(&mut self, position: u64) {
-        if self.replicated.is_some() {
+        if self.replicated.is_some() || self.is_on_page(position) {
             self.records.release(position);
         }
     }
@@ -197,6 +191,9 @@ impl Queue {
     pub(super) fn log(&mut self, change: QueueChange) {
         if let QueueChange::Removed(run, _) = &change {
             self.annotations.remove(run.clone());
+            if let Some(pages) = &mut self.pages {
+                pages.remove(run.clone());
+            }
             if let Some(keyed) = &mut self.keyed {
                 keyed.messages_removed(run.clone());
             }

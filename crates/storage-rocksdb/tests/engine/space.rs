@@ -119,6 +119,20 @@ fn messages_deleted_before_restart_return_their_space() {
 }
 
 #[test]
+fn page_file_does_not_outlive_its_engine() {
+    let dir = tempfile::tempdir().unwrap();
+    let (storage, id) = (
+        open(dir.path(), Duration::from_secs(3600)),
+        ChunkId::page_file(1, 2),
+    );
+    storage.state().put_chunk(id, value(0)).unwrap();
+    let read = storage.state().read_chunk(id, 0..100).unwrap();
+    assert_eq!(read, Some(value(0).slice(..100)));
+    storage.close().unwrap();
+    assert!(!dir.path().join("pages").exists());
+}
+
+#[test]
 fn corrupt_chunk_block_is_never_served() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path(), Duration::from_secs(3600));

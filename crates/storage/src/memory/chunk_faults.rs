@@ -25,10 +25,20 @@ pub enum ChunkFault {
 }
 
 impl Disk {
-    /// Returns each chunk with its contents as they were written, regardless of faults.
+    /// Returns each chunk with its contents as they were written, regardless of faults. Page files are
+    /// left out.
     #[must_use]
     pub fn peek_chunks(&self) -> Vec<(ChunkId, Bytes)> {
-        self.inner.lock().chunks.clone().into_iter().collect()
+        let chunks = self.inner.lock().chunks.clone().into_iter();
+        chunks.filter(|(id, _)| !id.is_page_file()).collect()
+    }
+
+    pub(super) fn remove_page_files(&self) {
+        let inner = &mut *self.inner.lock();
+        for (_, contents) in inner.chunks.extract_if(.., |id, _| id.is_page_file()) {
+            inner.chunk_bytes -= contents.len() as u64;
+        }
+        inner.chunk_faults.retain(|id, _| !id.is_page_file());
     }
 
     /// Damages a chunk until it is replaced or removed. Does nothing if it does not exist.

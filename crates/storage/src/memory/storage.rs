@@ -37,6 +37,7 @@ struct Process {
 
 impl MemoryStorage {
     pub(super) fn new(disk: Disk, epoch: u64) -> MemoryStorage {
+        disk.remove_page_files();
         let measured = disk.clone();
         MemoryStorage {
             process: Arc::new(Process {
@@ -331,7 +332,9 @@ impl ChunkStore for Process {
     fn put_chunk(&self, id: ChunkId, contents: Bytes) -> Result<(), StorageError> {
         let mut inner = self.lock_disk()?;
         inner.check_room(contents.len() as u64)?;
-        inner.sync("sync a chunk")?;
+        if !id.is_page_file() {
+            inner.sync("sync a chunk")?;
+        }
         inner.chunk_bytes += contents.len() as u64;
         inner.chunk_faults.remove(&id);
         let replaced = inner.chunks.insert(id, contents);

@@ -449,9 +449,12 @@ pub struct LimitsSection {
     /// the memory of the machine, container or service.
     #[serde(deserialize_with = "units::fraction_or_size")]
     pub memory_watermark: Amount,
-    /// Minimum free space on the data disk. Below this, publishers are blocked on all nodes.
+    /// Minimum free space on the data disk. Below this, the node raises its disk alarm.
     #[serde(deserialize_with = "disk_limit::deserialize")]
     pub disk_free_bytes_min: Amount,
+    /// Maximum disk space for the messages of non-durable and exclusive queues; 0 keeps them in memory.
+    #[serde(deserialize_with = "units::bytes_or_percentage")]
+    pub paging_bytes_max: Amount,
     /// How long a publish waits on a node without contact to a quorum before it is refused, in
     /// milliseconds.
     #[serde(deserialize_with = "units::milliseconds")]
@@ -490,6 +493,7 @@ impl Default for LimitsSection {
             message_bytes_max: 16 << 20,
             memory_watermark: Amount::Fraction(0.6),
             disk_free_bytes_min: Amount::Bytes(50_000_000),
+            paging_bytes_max: Amount::Fraction(1.0),
             unroutable_wait_ms: 5_000,
             quorum_default_prefetch: 2000,
             consumer_timeout_ms: 0,

@@ -324,6 +324,7 @@ fn sizes_and_durations_accept_units() {
             "disk_free_bytes_min",
             &["0.5", "'200%'", "'1,5GB'", "'1Gbit'"],
         ),
+        ("paging_bytes_max", &["0.5", "'200%'", "-1"]),
         ("frame_max", &["'4GiB'", "'99999999999TB'", "'1é'", "''"]),
     ] {
         for value in values {

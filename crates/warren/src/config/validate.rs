@@ -271,12 +271,13 @@ impl ConfigFile {
                 "must be above 0 and at most 1 (100%), or a size with a unit such as 2GiB",
             );
         }
-        if !limits.disk_free_bytes_min.is_at_most_total() {
-            return self.invalid(
-                "limits.disk_free_bytes_min",
-                limits.disk_free_bytes_min,
-                "must be at most 100%",
-            );
+        for (key, amount) in [
+            ("limits.disk_free_bytes_min", limits.disk_free_bytes_min),
+            ("limits.paging_bytes_max", limits.paging_bytes_max),
+        ] {
+            if !amount.is_at_most_total() {
+                return self.invalid(key, amount, "must be at most 100%");
+            }
         }
         Ok(())
     }

@@ -119,13 +119,14 @@ impl Restrictor {
 
 /// Whether the storage engine or the quarantine creates files or directories with this name.
 pub(super) fn is_storage_file(name: &str) -> bool {
-    const NAMES: [&str; 17] = [
+    const NAMES: [&str; 18] = [
         "CURRENT",
         "IDENTITY",
         "LOCK",
         "LOG",
         "raft-log",
         "chunks",
+        "pages",
         "reserve",
         "reserve-inodes",
         "reserve-probe",

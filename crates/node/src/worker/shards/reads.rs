@@ -7,7 +7,7 @@ use crate::worker::{QueueGroup, ShardMessage, Worker, WorkerHandles};
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
-use warren_memory::Pool;
+use warren_memory::{Charge, Pool};
 use warren_model::{QueueId, ShardId};
 use warren_queue::leader::{DiskRead, RecordSource, RecordStorage};
 use warren_queue::stream_read::{StoredValues, StreamRead, StreamStorage};
@@ -21,20 +21,29 @@ impl Worker {
     /// Starts a background read. The leader of `term` receives the result in a later iteration.
     pub(in crate::worker) fn begin_read(&self, shard: ShardId, term: u64, read: DiskRead) {
         let mut reader = self.shard_reader(shard);
-        // The storage engine has a second copy during the read.
-        let bytes = 2 * read.bytes as u64;
-        let mut charge = self.handles.alarms.memory.charge(Pool::Caches);
-        let has_room = charge.try_set(bytes);
-        let task = move || {
+        let bytes = read.bytes as u64;
+        self.run_read(bytes, move |mut charge| {
             let contents = read.perform(&mut reader);
-            charge.set(bytes / 2);
+            charge.set(bytes);
             let completed = ShardMessage::ReadCompleted {
                 term,
                 contents,
                 charge,
             };
             reader.handles.workers.send_to_shard(shard, completed);
-        };
+        });
+    }
+
+    /// Runs a read of about `bytes` on a blocking thread, and passes it the charge for its memory.
+    pub(in crate::worker) fn run_read(
+        &self,
+        bytes: u64,
+        read: impl FnOnce(Charge) + Send + 'static,
+    ) {
+        let mut charge = self.handles.alarms.memory.charge(Pool::Caches);
+        // The storage engine has a second copy during the read.
+        let has_room = charge.try_set(2 * bytes);
+        let task = move || read(charge);
         if has_room {
             self.handles.cluster.local.spawn_blocking(task);
         } else {

@@ -176,7 +176,8 @@ impl QueueLeader {
             progress_at: step.now.monotonic,
             lost: BTreeMap::new(),
         };
-        if self.term.is_none() {
+        // The node pages the dead letters of a paged queue, so they need no limit.
+        if self.term.is_none() && !deleted.served.queue.is_paged() {
             let mut context = QueueContext::new(id, 0, step);
             let excess = deleted.served.queue.send_final_window(&mut context);
             context.finish(&deleted.served);
@@ -269,6 +270,9 @@ impl QueueLeader {
             for change in deleted.served.queue.take_changes() {
                 term.proposals.add_change(id, change, now.level);
             }
+        }
+        if let Some(paging) = &mut self.paging {
+            paging.track(id, &mut deleted.served.queue, now.wall_ms);
         }
         deleted.served.update_memory(&mut self.memory);
         if let Some(wake_ms) = deleted.served.wake_ms.take_if(|at| *at <= now.wall_ms) {

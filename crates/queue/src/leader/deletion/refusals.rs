@@ -85,7 +85,13 @@ impl QueueLeader {
             number: batch.number,
             refusals: BatchRefusals::new(&batch.items, refused, step.now.level),
         };
-        self.send_or_hold(outcome, step);
+        let outcome = match &mut self.paging {
+            Some(paging) => paging.hold(&batch.items, outcome, step.now.monotonic),
+            None => Some(outcome),
+        };
+        if let Some(outcome) = outcome {
+            self.send_or_hold(outcome, step);
+        }
     }
 
     /// Continues with the outcomes that wait for a queue, after its deletion has succeeded or failed.
@@ -95,7 +101,11 @@ impl QueueLeader {
         }
     }
 
-    fn send_or_hold(&mut self, mut outcome: PendingOutcome, step: &mut StepContext<'_>) {
+    pub(in crate::leader) fn send_or_hold(
+        &mut self,
+        mut outcome: PendingOutcome,
+        step: &mut StepContext<'_>,
+    ) {
         let is_deleting = |id| {
             self.queues
                 .get(&id)

@@ -31,7 +31,7 @@ fn key_count(rig: &mut Rig) -> u64 {
 
 #[test]
 fn key_counts_while_its_message_is_in_the_queue() {
-    for mut rig in Rig::both(&settings(None, 10)) {
+    for mut rig in Rig::each_kind(&settings(None, 10)) {
         let batch = [
             keyed(1, "a"),
             keyed(2, "a"),
@@ -56,7 +56,7 @@ fn key_counts_while_its_message_is_in_the_queue() {
 
 #[test]
 fn key_with_a_ttl_outlives_its_message_and_is_then_freed() {
-    for mut rig in Rig::both(&settings(Some(5000), 10)) {
+    for mut rig in Rig::each_kind(&settings(Some(5000), 10)) {
         rig.publish([keyed(1, "a"), keyed(2, "b").with_header("x-cache-ttl", 100)]);
         rig.request(QueueRequestKind::Purge);
         rig.fail_over();
@@ -74,7 +74,7 @@ fn key_with_a_ttl_outlives_its_message_and_is_then_freed() {
 
 #[test]
 fn oldest_key_is_evicted_at_the_limit() {
-    for mut rig in Rig::both(&settings(Some(5000), 2)) {
+    for mut rig in Rig::each_kind(&settings(Some(5000), 2)) {
         rig.publish([keyed(1, 1), keyed(2, "1"), keyed(3, 3)]);
         rig.fail_over();
         rig.publish([keyed(4, 3i64), keyed(5, "1"), keyed(6, 1)]);
@@ -92,7 +92,7 @@ fn halve_keys(rig: &mut Rig) -> u64 {
 
 #[test]
 fn keys_of_an_empty_queue_need_no_memory_that_blocks_publishers() {
-    for mut rig in Rig::both(&settings(Some(5000), 10)) {
+    for mut rig in Rig::each_kind(&settings(Some(5000), 10)) {
         rig.publish([keyed(1, "a"), keyed(2, "b")]);
         rig.request(QueueRequestKind::Purge);
         assert_eq!(rig.leader.memory().required, 0);
@@ -136,7 +136,7 @@ fn key_of_a_refused_message_is_not_recorded() {
         overflow: Overflow::RejectPublish,
         ..settings(Some(5000), 10)
     };
-    for mut rig in Rig::both(&full) {
+    for mut rig in Rig::each_kind(&full) {
         assert_eq!(
             rig.publish([keyed(1, "a"), keyed(2, "b"), keyed(3, "a")]),
             Some(vec![1])
@@ -162,7 +162,7 @@ fn duplicate_is_not_confirmed_before_its_original_is_committed() {
 /// Returns an in-memory and a replicated queue, each with and without a TTL for its keys.
 fn all_kinds(adjust: impl Fn(QueueSettings) -> QueueSettings) -> impl Iterator<Item = Rig> {
     let ttls = [None, Some(60_000)].into_iter();
-    ttls.flat_map(move |ttl_ms| Rig::both(&adjust(settings(ttl_ms, 10))))
+    ttls.flat_map(move |ttl_ms| Rig::each_kind(&adjust(settings(ttl_ms, 10))))
 }
 
 fn with_dead_letters(settings: QueueSettings) -> QueueSettings {
@@ -236,7 +236,7 @@ fn moved_messages_and_dead_letters_are_no_duplicates() {
 
 #[test]
 fn delayed_retry_arrives_if_its_original_is_acknowledged_before_it_is_due() {
-    for mut rig in Rig::both(&settings(None, 10)) {
+    for mut rig in Rig::each_kind(&settings(None, 10)) {
         rig.publish([keyed(1, "a")]);
         let original = rig.get().unwrap();
         rig.publish([delayed(2, 5000), delayed(3, 5000)]);
@@ -290,7 +290,7 @@ fn repeat_of_a_message_that_is_still_delayed_is_dropped_during_consumer_recovery
 
 #[test]
 fn purge_frees_the_memory_of_deferred_checks() {
-    for mut rig in Rig::both(&settings(None, 10)) {
+    for mut rig in Rig::each_kind(&settings(None, 10)) {
         rig.publish([keyed(1, "a")]);
         rig.publish([delayed(2, 5000)]);
         assert_eq!(rig.stats().1.delayed, 1);

@@ -21,7 +21,7 @@ fn cancel(rig: &mut Rig, positions: Vec<u64>) -> u64 {
 
 #[test]
 fn cancellation_removes_only_delayed_messages_and_survives_failover() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         let delayed = [(1, 9000), (2, 8000), (3, 100), (4, 7000)];
         rig.publish(delayed.map(|(n, ms)| plain(n).with_header("x-delay", ms)));
         rig.publish([plain(5)]);

@@ -176,7 +176,7 @@ fn backlog_is_sent_one_window_at_a_time() {
 
 #[test]
 fn unroutable_dead_letters_are_reported() {
-    for mut rig in Rig::both(&to_exchange("dead")) {
+    for mut rig in Rig::each_kind(&to_exchange("dead")) {
         reject_two(&mut rig);
         delete(&mut rig);
         assert_eq!(forward(&mut rig, Unroutable), [2, 4]);
@@ -191,7 +191,7 @@ fn deleted_queue_gives_up_after_a_day_without_progress() {
         rig.act(|_, _| ());
         rig.advance(1000);
     };
-    for mut rig in Rig::both(&to_exchange("dead")) {
+    for mut rig in Rig::each_kind(&to_exchange("dead")) {
         reject_two(&mut rig);
         delete(&mut rig);
         wait_hours(&mut rig, 23);

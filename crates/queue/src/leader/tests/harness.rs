@@ -1,12 +1,13 @@
 //! Test fixture: one queue under a replaceable leader, with an in-memory log and store. All
 //! consumers belong to one session and are identified by number.
 
+use super::page_files::PageFiles;
 use crate::format::entry::record_at;
 use crate::leader::activity::served::ServedQueue;
 use crate::leader::activity::totals::IdleTotals;
 use crate::leader::context::QueueContext;
 use crate::leader::{
-    ConsumerRecovery, DiskRead, LeaderEnv, LeaderOutput, QueueDefinition, QueueLeader,
+    ConsumerRecovery, DiskRead, LeaderEnv, LeaderOutput, PageSizes, QueueDefinition, QueueLeader,
     RecordSource, RecordStorage, StepContext, StepTime,
 };
 use crate::protocol::*;
@@ -160,6 +161,7 @@ pub(super) struct Rig {
     pub(super) has_slow_disk: bool,
     pending_read: Option<DiskRead>,
     pub(super) reads: usize,
+    pub(super) pages: PageFiles,
     pub(super) wake: Option<Duration>,
     /// Unless set, the queue becomes idle after each iteration, and closes if it can.
     pub(super) keeps_active: bool,
@@ -230,9 +232,29 @@ impl Rig {
         rig
     }
 
-    pub(super) fn both(settings: &QueueSettings) -> [Self; 2] {
+    /// Returns an unreplicated queue whose records are paged after each iteration, to files of 1 KiB.
+    pub(super) fn paged(settings: QueueSettings) -> Self {
+        let mut rig = Self::in_memory(settings);
+        rig.leader = QueueLeader::with_paging(PageSizes {
+            backlog_bytes_min: 1,
+            file_bytes: 1024,
+        });
+        rig.act(|leader, step| leader.refresh_queue(QUEUE, step));
+        rig
+    }
+
+    /// Returns the kinds of queues that need no disk read for a new message.
+    pub(super) fn unpaged(settings: &QueueSettings) -> [Self; 2] {
         [
             Self::in_memory(settings.clone()),
+            Self::replicated(settings.clone()),
+        ]
+    }
+
+    pub(super) fn each_kind(settings: &QueueSettings) -> [Self; 3] {
+        [
+            Self::in_memory(settings.clone()),
+            Self::paged(settings.clone()),
             Self::replicated(settings.clone()),
         ]
     }
@@ -265,6 +287,7 @@ impl Rig {
         }
         assert_idle_totals(&mut self.leader, &mut step);
         self.pending_read = self.pending_read.take().or(self.leader.next_read(&step));
+        self.pages.start_io(&mut self.leader, &mut step);
         self.proposed.extend(std::iter::from_fn(|| {
             Some(Bytes::from(
                 self.leader.next_entry(self.now.monotonic)?.concat(),
@@ -287,6 +310,10 @@ impl Rig {
                 self.commit();
             } else if !self.has_slow_disk && self.pending_read.is_some() {
                 self.read();
+            } else if !self.has_slow_disk && self.pages.has_read() {
+                self.read_pages();
+            } else if !self.pages.has_slow_writes && self.pages.has_write() {
+                self.write_page_file();
             } else if self.wake.is_some_and(|wake| wake <= self.now.monotonic) {
                 self.step(|_, _| ());
             } else {

@@ -13,6 +13,8 @@ mod load;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod naive;
+mod page_files;
+mod paging;
 mod preview;
 mod progress;
 mod prune;

@@ -176,11 +176,15 @@ fn step(
 
 #[test]
 fn leader_matches_model_queue() {
-    for seed in 0..150 {
+    for seed in 0..200 {
         let mut random = Rng::new(seed);
         let settings = random_settings(&mut random);
-        let mut rig =
-            [Rig::in_memory, Rig::replicated, Rig::replicated][seed as usize % 3](settings.clone());
+        let mut rig = match seed {
+            0..150 => [Rig::in_memory, Rig::replicated, Rig::replicated][seed as usize % 3](
+                settings.clone(),
+            ),
+            _ => Rig::paged(settings.clone()),
+        };
         rig.env.is_warm = seed % 3 == 1;
         rig.keeps_active = seed % 2 == 0;
         let mut model = ModelQueue {

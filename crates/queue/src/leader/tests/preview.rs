@@ -50,7 +50,7 @@ fn forecast_equals_the_outcome_for_queues() {
             priority_max: (seed % 4 == 1).then_some(3),
             ..QueueSettings::default()
         };
-        for mut rig in Rig::both(&plain_queue) {
+        for mut rig in Rig::each_kind(&plain_queue) {
             for _ in 0..5 {
                 rig.publish((0..20).map(|_| TestMessage {
                     priority: random.sometimes(3).map(|priority| priority as u8),

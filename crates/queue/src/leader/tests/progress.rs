@@ -19,7 +19,7 @@ fn settle_next(rig: &mut Rig, settlement: Settlement) {
 
 #[test]
 fn ready_unacked_and_delayed_messages_are_unfinished() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         assert_eq!(first_unfinished(&mut rig), None);
         rig.publish([plain(1), plain(2).with_header("x-delay", 9000), plain(3)]);
         assert_eq!(first_unfinished(&mut rig), Some(1));
@@ -43,7 +43,7 @@ fn parked_message_is_finished_until_it_is_returned() {
         delivery_limit: Some(1),
         ..QueueSettings::default()
     };
-    for mut rig in Rig::both(&settings) {
+    for mut rig in Rig::each_kind(&settings) {
         rig.publish([plain(1)]);
         settle_next(&mut rig, Settlement::Fail);
         assert_eq!(first_unfinished(&mut rig), Some(1));

@@ -34,7 +34,7 @@ fn prune(rig: &mut Rig) -> Option<(u64, u32)> {
 
 #[test]
 fn message_keeps_its_queue_until_it_is_acked() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.publish([plain(1).with_header("x-delay", 100)]);
         assert_eq!(prune(&mut rig), Some((1, 0)), "delayed");
         rig.advance(200);
@@ -81,7 +81,7 @@ fn deletion_that_overtakes_the_seal_leaves_no_index() {
 
 #[test]
 fn dead_letter_keeps_its_queue() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         dead_letters: Some(DeadLetterTarget::default()),
         ..QueueSettings::default()
     }) {

@@ -32,7 +32,7 @@ fn prioritized(number: u64) -> TestMessage {
 
 #[test]
 fn backlog_is_ordered_by_the_new_priorities() {
-    for mut rig in Rig::both(&classic(None)) {
+    for mut rig in Rig::each_kind(&classic(None)) {
         rig.publish([10, 23, 39, 41, 51].map(prioritized));
         rig.move_to_store();
         for (settings, order) in [
@@ -53,7 +53,7 @@ fn backlog_is_ordered_by_the_new_priorities() {
 fn long_backlog_is_reranked_over_several_iterations_and_delivered_afterwards() {
     let mut numbers = Vec::from_iter((0..6000).map(|n| 10 * n + n % 7));
     numbers.extend((6000..6100).map(|n| 10 * n + 9));
-    for mut rig in Rig::both(&classic(None)) {
+    for mut rig in Rig::each_kind(&classic(None)) {
         rig.env.is_warm = true;
         rig.publish(numbers.iter().copied().map(prioritized));
         rig.consume(1, 1, 0);
@@ -82,7 +82,7 @@ fn long_backlog_is_reranked_over_several_iterations_and_delivered_afterwards() {
 
 #[test]
 fn unacked_and_delayed_messages_get_the_new_priorities() {
-    for mut rig in Rig::both(&classic(None)) {
+    for mut rig in Rig::each_kind(&classic(None)) {
         rig.publish([15, 21, 39].map(prioritized));
         let unacked = rig.get().unwrap();
         rig.publish(
@@ -134,7 +134,7 @@ fn delivered_messages_are_flagged_after_a_crash_whatever_the_priorities() {
 
 #[test]
 fn present_consumers_follow_single_active_consumer() {
-    for mut rig in Rig::both(&classic(None)) {
+    for mut rig in Rig::each_kind(&classic(None)) {
         rig.consume(1, 0, 0);
         rig.consume(2, 0, 0);
         for (single_active_consumer, receivers) in [(true, 1), (false, 2), (true, 1)] {
@@ -179,7 +179,7 @@ fn survey_counts_the_runs_that_new_priorities_add() {
             scale.separates_more_than(before.priority_scale()),
             added_runs > 0
         );
-        for mut rig in Rig::both(&before) {
+        for mut rig in Rig::each_kind(&before) {
             rig.publish([10, 20, 34, 41, 51, 62, 79, 80, 90].map(prioritized));
             for count in [1, 2, u32::MAX] {
                 let mut request = SurveyRequest {

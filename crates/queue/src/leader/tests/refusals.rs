@@ -17,7 +17,7 @@ fn publish_during_deletion(rig: &mut Rig) {
 
 #[test]
 fn refusal_is_flagged_once_the_queue_is_deleted() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         publish_during_deletion(&mut rig);
         rig.env.is_deleted = true;
         rig.act(|leader, step| leader.queue_deleted(QUEUE, step));

@@ -34,7 +34,7 @@ fn delete_if_unused(rig: &mut Rig) {
 #[test]
 fn declare_and_publish_after_a_failover_wait_for_the_deletion() {
     for delete in DELETIONS {
-        for mut rig in Rig::both(&QueueSettings::default()) {
+        for mut rig in Rig::each_kind(&QueueSettings::default()) {
             delete(&mut rig);
             rig.fail_over();
             assert!(matches!(&rig.out.deletions[..], [deletion] if deletion.is_sealed));

@@ -53,7 +53,7 @@ fn deletion_keeps_order_and_flags_of_other_messages() {
             group_by,
             ..QueueSettings::default()
         };
-        for mut rig in Rig::both(&settings) {
+        for mut rig in Rig::each_kind(&settings) {
             rig.publish((1..200).map(|n| TestMessage {
                 priority: Some((n % 3) as u8),
                 ..plain(n).with_header("x-delay", (n % 4 * 10) as i64)
@@ -78,7 +78,7 @@ fn deletion_keeps_order_and_flags_of_other_messages() {
 
 #[test]
 fn long_search_takes_few_bounded_steps() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.publish((0..10_000).map(plain));
         rig.fail_over();
         let steps = delete_containing(&mut rig, "9999");

@@ -28,7 +28,7 @@ fn header(record: &[u8], name: &str) -> Option<i128> {
 
 #[test]
 fn message_expires_at_head_by_arrival_time() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         message_ttl_ms: Some(1000),
         ..with_dead_letter_exchange()
     }) {
@@ -52,7 +52,7 @@ fn message_expires_at_head_by_arrival_time() {
 
 #[test]
 fn zero_ttl_requires_immediate_delivery() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         message_ttl_ms: Some(0),
         ..with_dead_letter_exchange()
     }) {
@@ -68,7 +68,7 @@ fn zero_ttl_requires_immediate_delivery() {
 
 #[test]
 fn mass_expiry_is_incremental_and_invisible_to_gets() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::unpaged(&QueueSettings::default()) {
         rig.env.is_warm = true;
         rig.publish(
             (0..10_000)
@@ -87,7 +87,7 @@ fn mass_expiry_is_incremental_and_invisible_to_gets() {
 
 #[test]
 fn policy_affects_existing_messages_once_table_is_current() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.publish([1, 22, 333, 4444].map(plain));
         rig.now.table_is_current = false;
         let first = rig.get().unwrap();
@@ -130,7 +130,7 @@ fn refusal_is_exact_and_survives_failover() {
 
 #[test]
 fn dead_letter_forwarded_by_full_queue_is_confirmed() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         length_max: Some(1),
         overflow: Overflow::RejectPublishDlx,
         ..with_dead_letter_exchange()
@@ -150,7 +150,7 @@ fn dead_letter_forwarded_by_full_queue_is_confirmed() {
 
 #[test]
 fn full_queue_refuses_a_moved_message_without_a_dead_letter() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         length_max: Some(1),
         overflow: Overflow::RejectPublishDlx,
         ..with_dead_letter_exchange()
@@ -222,7 +222,7 @@ fn message_over_delivery_limit_is_parked() {
 
 #[test]
 fn unroutable_dead_letter_is_parked_and_unparking_restarts_ttl() {
-    for mut rig in Rig::both(&with_dead_letter_exchange()) {
+    for mut rig in Rig::each_kind(&with_dead_letter_exchange()) {
         rig.publish([1, 2].map(|n| plain(n).with_ttl(50)));
         rig.advance(51);
         rig.forward(DeadLetterOutcome::Unroutable);
@@ -241,7 +241,7 @@ fn unroutable_dead_letter_is_parked_and_unparking_restarts_ttl() {
 
 #[test]
 fn delayed_messages_are_delivered_in_due_order() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         message_ttl_ms: Some(250),
         ..QueueSettings::default()
     }) {
@@ -356,7 +356,7 @@ fn single_active_consumer_survives_failover_and_yields_when_drained() {
 
 #[test]
 fn consumer_timeout_cancels_and_requeues_overdue_messages() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         consumer_timeout_ms: Some(1000),
         ..QueueSettings::default()
     }) {
@@ -377,7 +377,7 @@ fn consumer_timeout_cancels_and_requeues_overdue_messages() {
 
 #[test]
 fn unused_queue_expires_after_dead_letters_are_confirmed() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         expires_ms: Some(100),
         ..with_dead_letter_exchange()
     }) {
@@ -402,7 +402,7 @@ fn unused_queue_expires_after_dead_letters_are_confirmed() {
 
 #[test]
 fn paused_queue_accepts_publishes_without_delivering() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.operate(QueueOperation::Pause(true));
         rig.fail_over();
         rig.consume(1, 0, 0);
@@ -478,7 +478,7 @@ fn queue_deleted_before_its_refresh_sends_inherited_dead_letters() {
 
 #[test]
 fn delayed_messages_count_for_byte_limit_and_if_empty() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         bytes_max: Some(5),
         overflow: Overflow::RejectPublish,
         ..QueueSettings::default()
@@ -506,7 +506,7 @@ fn delayed_messages_count_for_byte_limit_and_if_empty() {
 
 #[test]
 fn delayed_message_with_zero_ttl_reaches_waiting_consumer() {
-    for mut rig in Rig::both(&with_dead_letter_exchange()) {
+    for mut rig in Rig::each_kind(&with_dead_letter_exchange()) {
         rig.consume(1, 1, 0);
         rig.publish([1, 2].map(|n| plain(n).with_ttl(0).with_header("x-delay", 100)));
         rig.advance(101);

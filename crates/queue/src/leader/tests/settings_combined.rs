@@ -24,7 +24,7 @@ fn park_one(rig: &mut Rig) {
 
 #[test]
 fn unparking_postpones_queue_expiry_but_parked_messages_do_not() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         expires_ms: Some(100),
         ..with_dead_letter_exchange()
     }) {
@@ -47,7 +47,7 @@ fn purge_removes_parked_messages_so_that_queue_is_empty() {
         user: String::new(),
         peer: String::new(),
     };
-    for mut rig in Rig::both(&with_dead_letter_exchange()) {
+    for mut rig in Rig::each_kind(&with_dead_letter_exchange()) {
         park_one(&mut rig);
         rig.request(if_empty());
         assert!(rig.out.deletions.is_empty());
@@ -65,7 +65,7 @@ fn purge_removes_parked_messages_so_that_queue_is_empty() {
 #[test]
 fn limited_queue_refuses_publishes_while_its_dead_letters_are_stuck() {
     for overflow in [Overflow::DropHead, Overflow::RejectPublishDlx] {
-        for mut rig in Rig::both(&QueueSettings {
+        for mut rig in Rig::each_kind(&QueueSettings {
             length_max: Some(10),
             overflow,
             ..with_dead_letter_exchange()
@@ -121,7 +121,7 @@ fn default_prefetch_limits_only_consumers_without_a_limit() {
 
 #[test]
 fn idle_consumer_does_not_exempt_delayed_messages_from_limit() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         length_max: Some(2),
         overflow: Overflow::RejectPublish,
         ..QueueSettings::default()

@@ -14,7 +14,7 @@ pub(super) fn ttl(message_ttl_ms: impl Into<Option<u64>>) -> QueueSettings {
 
 #[test]
 fn new_or_shorter_ttl_applies_only_to_later_messages() {
-    for mut rig in Rig::both(&ttl(None)) {
+    for mut rig in Rig::each_kind(&ttl(None)) {
         for (number, ttl_ms) in [(1, None), (2, Some(1000)), (3, Some(100))] {
             rig.set_settings(ttl(ttl_ms));
             rig.publish([plain(number)]);

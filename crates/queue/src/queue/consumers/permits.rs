@@ -145,6 +145,14 @@ impl Queue {
         })
     }
 
+    /// Whether the clock for TTLs stands still, because messages wait for a session's answer.
+    #[inline]
+    pub(crate) fn is_ttl_clock_stopped(&self, now_ms: u64) -> bool {
+        self.permit_wait
+            .since_ms
+            .is_some_and(|since_ms| now_ms < since_ms + CLOCK_LAG_MAX_MS)
+    }
+
     /// Whether the first ready message waits only for a session's answer.
     pub(in crate::queue) fn awaits_permit(&self, head: u64) -> bool {
         self.permit_wait.until_ms.is_some() && self.group_allows_delivery(head)

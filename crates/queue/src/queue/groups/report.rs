@@ -75,7 +75,8 @@ impl Queue {
             };
             if let GroupStatus::Delayed(position) = group.status() {
                 let cached = self.records.get(position).map(|record| record.arrived_ms);
-                let arrived_ms = cached.or_else(|| Some(context.estimate_from_index(position)?.1));
+                let arrived_ms =
+                    cached.or_else(|| Some(self.lookup_in_index(position, context)?.arrived_ms));
                 row.reason = BlockReason::Delayed;
                 row.age_ms =
                     now_ms.saturating_sub(arrived_ms.filter(|ms| *ms > 0).unwrap_or(now_ms));

@@ -1,4 +1,4 @@
-//! Fetches the records of a replicated queue that are not in its memory.
+//! Fetches the records of a replicated or [paged](crate::queue::paging) queue that are not in its memory.
 //!
 //! [`Queue::lookup`] takes a record from the replica's cache of recent log entries, or registers it
 //! as awaited, and the work that needs it stops. The leader then has it read from disk, calls
@@ -159,7 +159,10 @@ impl Queue {
         position: u64,
         context: &impl QueueEnv,
     ) -> Option<MessageInfo> {
-        let (metadata, arrived_ms) = context.estimate_from_index(position)?;
+        let (metadata, arrived_ms) = match &self.pages {
+            Some(pages) => pages.estimate(position)?,
+            None => context.estimate_from_index(position)?,
+        };
         Some(MessageInfo {
             position,
             metadata,
@@ -179,14 +182,14 @@ impl Queue {
     }
 
     fn request_record(&mut self, position: u64, context: &impl QueueEnv) -> LookupMiss {
+        let is_live = self.lookup_in_index(position, context).is_some();
         let Some(reading) = self.read_state_mut() else {
             return LookupMiss::Unavailable;
         };
         if context.now_ms() >= reading.retry_ms {
             reading.unreadable.clear();
         }
-        if reading.unreadable.contains(&position) || context.estimate_from_index(position).is_none()
-        {
+        if reading.unreadable.contains(&position) || !is_live {
             return LookupMiss::Unavailable;
         }
         if !reading.awaited.contains(&position) {
@@ -204,7 +207,7 @@ impl Queue {
     ) {
         let Some(reading) = self.read_state().filter(|reading| {
             let is_random = reading.record_bytes > 0 && reading.ahead.bytes_at(awaited) == 0;
-            (is_random || self.is_scattered())
+            (is_random || self.is_scattered() || self.is_paged())
                 && reading.windows.len() < WINDOWS_MAX
                 && reading.awaited.contains(&awaited)
                 && !reading.has_window_at(awaited)
@@ -235,12 +238,12 @@ impl Queue {
     }
 
     fn read_state_mut(&mut self) -> Option<&mut ReadState> {
-        let replicated = self.replicated.as_mut()?;
-        Some(replicated.reading.get_or_insert_default())
+        let can_read = self.has_records_on_disk();
+        can_read.then(|| &mut **self.reading.get_or_insert_default())
     }
 
     fn read_state(&self) -> Option<&ReadState> {
-        self.replicated.as_ref()?.reading.as_deref()
+        self.reading.as_deref()
     }
 
     fn want_at(&self, position: u64) -> Option<WantedRecords> {
@@ -281,10 +284,7 @@ impl Queue {
 
     /// Makes the next lookups read the unreadable messages again. Returns whether there are any.
     pub(crate) fn forget_unreadable(&mut self) -> bool {
-        let reading = self
-            .replicated
-            .as_mut()
-            .and_then(|state| state.reading.as_mut());
+        let reading = self.reading.as_mut();
         reading.is_some_and(|reading| !std::mem::take(&mut reading.unreadable).is_empty())
     }
 
@@ -360,13 +360,13 @@ impl Queue {
         windows.retain(|window| !window.is_empty());
         let records: usize = windows.iter().map(|window| window.positions().len()).sum();
         let bytes: u64 = windows.iter().map(RecordWindow::bytes).sum();
-        let is_scattered = self.is_scattered();
+        let has_streams = !self.is_scattered() && !self.is_paged();
         let Some(reading) = self.read_state_mut().filter(|_| records > 0) else {
             return 0;
         };
         reading.record_bytes = bytes / records as u64 + WINDOW_OVERHEAD as u64;
         // Work that turns out to be sequential continues as a stream.
-        for window in windows.iter().filter(|_| !is_scattered) {
+        for window in windows.iter().filter(|_| has_streams) {
             for &position in window.positions() {
                 if awaited.contains(&position) {
                     reading.ahead.record_read(position..position + 1, 0);
@@ -381,8 +381,25 @@ impl Queue {
     }
 
     fn evict_if_full(&mut self) {
-        if self.records.bytes() > 2 * self.cache_limit.bytes() || self.records.is_fragmented() {
-            self.records = RecordBuffer::default();
+        if self.cached_bytes() > 2 * self.cache_limit.bytes()
+            || (self.replicated.is_some() && self.records.is_fragmented())
+        {
+            self.evict_cache();
+        }
+    }
+
+    /// Returns the bytes of the records in memory that are also on disk.
+    fn cached_bytes(&self) -> u64 {
+        match self.replicated {
+            Some(_) => self.records.bytes(),
+            None => self.records.bytes() - self.resident_bytes(),
+        }
+    }
+
+    pub(super) fn evict_cache(&mut self) {
+        match self.replicated {
+            Some(_) => self.records = RecordBuffer::default(),
+            None => self.records.clear_windows(),
         }
     }
 
@@ -401,21 +418,20 @@ impl Queue {
     /// Evicts cached records that are no longer needed, at the end of [`Queue::tick`]. Returns when
     /// to try again if it is too early.
     pub(in crate::queue) fn evict_idle_records(&mut self, now_ms: u64) -> Option<u64> {
-        let reading = &mut self.replicated.as_mut()?.reading;
-        let read_ms = reading.as_mut().map_or(0, |reading| {
+        let read_ms = self.reading.as_mut().map_or(0, |reading| {
             reading.is_fresh = false;
             reading.read_ms
         });
         let is_wanted = self.consumers.len() > 0 && self.ready.len() + self.unacked > 0;
-        if is_wanted || self.records.bytes() == 0 || !self.awaited().is_empty() {
+        if is_wanted || self.cached_bytes() == 0 || !self.awaited().is_empty() {
             return None;
         }
         if now_ms < read_ms + CACHE_IDLE_MS {
             return Some(read_ms + CACHE_IDLE_MS);
         }
         self.cache_oldest();
-        self.records = RecordBuffer::default();
-        self.replicated.as_mut()?.reading = None;
+        self.evict_cache();
+        self.reading = None;
         None
     }
 

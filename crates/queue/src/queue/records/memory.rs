@@ -41,9 +41,9 @@ impl Sub for MemoryUse {
 }
 
 impl MemoryUse {
-    /// Classifies the memory of records. A replicated queue can read them back from disk.
-    pub(crate) fn of_records(bytes: u64, is_replicated: bool) -> Self {
-        let reclaimable = if is_replicated { bytes } else { 0 };
+    /// Classifies the memory of records. It is reclaimable if they can be read back from disk.
+    pub(crate) fn of_records(bytes: u64, is_on_disk: bool) -> Self {
+        let reclaimable = if is_on_disk { bytes } else { 0 };
         Self {
             required: bytes - reclaimable,
             reclaimable,
@@ -51,7 +51,7 @@ impl MemoryUse {
     }
 }
 
-/// The record bytes that each replicated queue may keep in memory for its consumers. The limit also
+/// The record bytes that each queue may cache for its consumers. The limit also
 /// scales a queue's read-ahead, its window of dead letters in flight, and the number of messages that it
 /// skips for their groups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,6 +100,7 @@ impl Queue {
             required: self.unacked * UNACKED_BYTES
                 + entries * ENTRY_BYTES
                 + self.annotations.bytes()
+                + self.pages.as_ref().map_or(0, |pages| pages.memory_bytes())
                 + self
                     .keyed
                     .as_ref()
@@ -111,7 +112,13 @@ impl Queue {
         bookkeeping
             + dead_letters.unwrap_or_default()
             + groups.unwrap_or_default()
-            + MemoryUse::of_records(self.records.footprint(), self.replicated.is_some())
+            + self.record_memory()
+    }
+
+    fn record_memory(&self) -> MemoryUse {
+        let cached = self.records.window_bytes();
+        let rest = self.records.footprint() - cached;
+        MemoryUse::of_records(cached, true) + MemoryUse::of_records(rest, self.replicated.is_some())
     }
 
     pub(crate) fn set_cache_limit(&mut self, limit: CacheLimit) {
@@ -120,13 +127,14 @@ impl Queue {
 
     /// Evicts cached records if they exceed the limit, and releases mostly unused blocks.
     pub(crate) fn reclaim_memory(&mut self) {
+        let cached = match self.replicated {
+            Some(_) => self.records.pinned_bytes(),
+            None => self.records.window_bytes(),
+        };
         // Records that were just read have not been used yet, and would be read again at once.
-        if self.replicated.is_some()
-            && !self.is_fresh()
-            && self.records.pinned_bytes() > self.cache_limit.bytes()
-        {
+        if !self.is_fresh() && cached > self.cache_limit.bytes() {
             self.cache_oldest();
-            self.records = crate::queue::RecordBuffer::default();
+            self.evict_cache();
         }
         self.records.compact_if_worthwhile();
     }

@@ -1,4 +1,4 @@
-//! Recounts the exact body bytes of a replicated queue's ready messages when the queue has a byte
+//! Recounts the exact body bytes of a replicated or paged queue's ready messages when the queue has a byte
 //! limit and its total has become an estimate, for example after a leader change.
 //!
 //! The index knows the size of complete extents; messages in other extents must be read. During a
@@ -41,7 +41,7 @@ impl Queue {
     }
 
     fn needs_exact_bytes(&self) -> bool {
-        self.replicated.is_some() && self.settings.bytes_max.is_some() && self.ready.len() > 0
+        self.has_records_on_disk() && self.settings.bytes_max.is_some() && self.ready.len() > 0
     }
 
     /// Whether a recount is in progress.
@@ -59,7 +59,10 @@ impl Queue {
             return;
         }
         while recount.is_full && self.read_sizes(&mut recount, context) {
-            let bytes = recount.sum(self.ready.runs(), context);
+            let bytes = recount.sum(self.ready.runs(), |run| match self.replicated {
+                Some(_) => context.body_bytes(run),
+                None => self.unreplicated_body_bytes(run),
+            });
             if recount.unread.is_empty() {
                 self.ready.bytes = bytes;
                 return;
@@ -117,11 +120,16 @@ impl Queue {
 
 impl ByteRecount {
     /// Sums the body bytes of `runs`. Messages of unknown size are left out and added to `unread`.
-    fn sum(&mut self, runs: Vec<Range<u64>>, context: &impl QueueEnv) -> u64 {
+    /// `body_bytes` is like [`QueueEnv::body_bytes`].
+    fn sum(
+        &mut self,
+        runs: Vec<Range<u64>>,
+        mut body_bytes: impl FnMut(Range<u64>) -> (Option<u64>, u64),
+    ) -> u64 {
         let mut bytes = 0;
         for mut run in runs {
             while !run.is_empty() {
-                let (known, until) = context.body_bytes(run.clone());
+                let (known, until) = body_bytes(run.clone());
                 let part = std::mem::replace(&mut run.start, until)..until;
                 let sizes = self.sizes.range(part.clone());
                 match known {

@@ -95,7 +95,7 @@ impl Rig {
 
 #[test]
 fn group_has_one_unacked_message_and_blocks_no_other() {
-    for mut rig in Rig::both(&grouped()) {
+    for mut rig in Rig::each_kind(&grouped()) {
         rig.publish([10, 11, 1, 20].map(message));
         rig.consume(1, 0, 0);
         rig.publish([21, 2, 30, 12].map(message));
@@ -121,7 +121,7 @@ fn settlement_without_successor_shares_a_later_entry() {
 
 #[test]
 fn requeue_closed_channel_and_timeout_repeat_the_message() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         consumer_timeout_ms: Some(1000),
         ..grouped()
     }) {
@@ -140,7 +140,7 @@ fn requeue_closed_channel_and_timeout_repeat_the_message() {
 
 #[test]
 fn delayed_message_blocks_only_its_group() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         retry: Some(RETRY),
         ..grouped()
     }) {
@@ -177,7 +177,7 @@ fn delayed_message_blocks_only_its_group() {
 
 #[test]
 fn dead_letter_releases_its_group_and_returned_one_follows_the_unacked() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         dead_letters: Some(DeadLetterTarget::default()),
         ..grouped()
     }) {
@@ -196,7 +196,7 @@ fn dead_letter_releases_its_group_and_returned_one_follows_the_unacked() {
 
 #[test]
 fn get_skips_blocked_groups_and_waits_for_a_settlement_to_commit() {
-    for mut rig in Rig::both(&grouped()) {
+    for mut rig in Rig::each_kind(&grouped()) {
         rig.publish((0..5000).map(|n| keyed(n, n / 4999)));
         let first = rig.get().unwrap();
         assert_eq!(rig.get().unwrap().number, 4999);
@@ -219,7 +219,7 @@ fn get_skips_blocked_groups_and_waits_for_a_settlement_to_commit() {
 
 #[test]
 fn browsing_and_no_ack_consumer_get_queue_order_whatever_the_priorities() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         quorum: true,
         ..grouped()
     }) {
@@ -248,7 +248,7 @@ fn browsing_and_no_ack_consumer_get_queue_order_whatever_the_priorities() {
 
 #[test]
 fn blocked_queue_requests_no_permits() {
-    for mut rig in Rig::both(&grouped()) {
+    for mut rig in Rig::each_kind(&grouped()) {
         rig.consume_with_permits();
         rig.publish([10, 11].map(message));
         for number in [10, 11] {
@@ -268,7 +268,7 @@ fn waiting_messages_count_towards_the_length_limit() {
         (Overflow::RejectPublish, [11, 12]),
         (Overflow::DropHead, [13, 14]),
     ] {
-        for mut rig in Rig::both(&QueueSettings {
+        for mut rig in Rig::each_kind(&QueueSettings {
             length_max: Some(2),
             overflow,
             ..grouped()
@@ -282,7 +282,7 @@ fn waiting_messages_count_towards_the_length_limit() {
 
 #[test]
 fn ttl_of_zero_delivers_to_an_unblocked_group() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         message_ttl_ms: Some(0),
         ..grouped()
     }) {
@@ -369,7 +369,7 @@ fn new_leader_blocks_the_groups_of_unacked_messages() {
 
 #[test]
 fn policy_change_waits_for_all_unacked_messages_of_a_group() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.consume(1, 2, 0);
         rig.publish([10, 11, 12, 13, 20].map(message));
         rig.set_settings(grouped());
@@ -398,7 +398,7 @@ fn unreadable_message_stops_the_scan_until_it_is_quarantined() {
 
 #[test]
 fn skip_limit_follows_the_cache_limit() {
-    for mut rig in Rig::both(&grouped()) {
+    for mut rig in Rig::each_kind(&grouped()) {
         rig.consume(1, 0, 0);
         rig.publish((0..20_000).map(|n| keyed(n, 1)));
         assert!(rig.leader.memory().reclaimable > 20_000 * 64);
@@ -482,7 +482,7 @@ fn listing_has_the_hundred_largest_groups_and_cuts_long_keys() {
 
 #[test]
 fn closed_queue_remembers_that_its_messages_lack_keys() {
-    for mut rig in Rig::both(&grouped()) {
+    for mut rig in Rig::each_kind(&grouped()) {
         for (number, lacks_keys) in [(1, true), (10, false), (2, false)] {
             rig.publish([message(number)]);
             let got = rig.get().unwrap();
@@ -558,7 +558,7 @@ fn scan_that_exhausts_the_memory_is_repeated_ever_more_rarely() {
 
 #[test]
 fn skip_limit_bounds_the_blocked_groups() {
-    for mut rig in Rig::both(&grouped()) {
+    for mut rig in Rig::each_kind(&grouped()) {
         rig.leader.set_cache_limit(CacheLimit::MIN);
         rig.consume(1, 0, 0);
         rig.publish((0..5000).map(|n| keyed(n, n)));

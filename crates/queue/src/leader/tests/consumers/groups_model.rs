@@ -59,6 +59,7 @@ impl Model {
             ..grouped()
         };
         let mut rig = match random.one_in(4) {
+            true if seed % 2 == 1 => Rig::paged(settings),
             true => Rig::in_memory(settings),
             false => Rig::replicated(settings),
         };

@@ -91,7 +91,7 @@ fn only_a_grant_gives_credit_and_unused_credit_stays() {
         default_prefetch: Some(1),
         ..QueueSettings::default()
     };
-    for mut rig in Rig::both(&settings) {
+    for mut rig in Rig::unpaged(&settings) {
         let mut link = TestLink::new(&mut rig, 1, 2);
         rig.publish((1..=5).map(plain));
         assert_eq!(rig.received.len(), 2);
@@ -106,7 +106,7 @@ fn only_a_grant_gives_credit_and_unused_credit_stays() {
 
 #[test]
 fn drained_credit_is_not_restored_by_a_repeated_or_stale_grant() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.publish([plain(1)]);
         let mut link = TestLink::new(&mut rig, 1, 0);
         link.flow(&mut rig, 10, true);
@@ -195,7 +195,7 @@ fn drain_waits_for_the_commit_that_frees_a_group_but_not_for_its_consumer() {
 
 #[test]
 fn repeated_attach_delivers_the_messages_of_the_earlier_generation_again() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.publish((1..=2).map(plain));
         let mut link = TestLink::new(&mut rig, 1, 1);
         link.attach(&mut rig, None);
@@ -213,7 +213,7 @@ fn timeout_suspends_a_link_until_its_session_has_seen_it_and_resumes() {
         consumer_timeout_ms: Some(1000),
         ..QueueSettings::default()
     };
-    for mut rig in Rig::both(&settings) {
+    for mut rig in Rig::each_kind(&settings) {
         let mut link = TestLink::new(&mut rig, 1, 5);
         rig.publish([plain(1)]);
         rig.advance(1100);
@@ -286,7 +286,7 @@ fn resumed_link_with_unacked_messages_leaves_its_successor_active() {
 
 #[test]
 fn settlement_that_crosses_a_timeout_has_no_effect() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         consumer_timeout_ms: Some(1000),
         ..QueueSettings::default()
     }) {

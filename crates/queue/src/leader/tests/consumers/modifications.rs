@@ -77,7 +77,7 @@ fn counts(record: &[u8]) -> (u32, u32) {
 fn only_failures_and_lost_sessions_count_and_headers_do_not() {
     for mut rig in [true, false]
         .into_iter()
-        .flat_map(|quorum| Rig::both(&settings(quorum)))
+        .flat_map(|quorum| Rig::each_kind(&settings(quorum)))
     {
         rig.publish([plain(1).with_header("x-delivery-count", 7)]);
         TestLink::new(&mut rig, 1, 9);

@@ -7,8 +7,8 @@ use crate::protocol::{QueueOperation, QueueRequestKind, QueueResponse, ToSession
 use crate::testing::plain;
 use warren_model::{Credit, FeatureLevel, QueueSettings};
 
-fn rigs(settings: &QueueSettings, consumers: u32) -> [Rig; 2] {
-    Rig::both(settings).map(|mut rig| {
+fn rigs(settings: &QueueSettings, consumers: u32) -> [Rig; 3] {
+    Rig::each_kind(settings).map(|mut rig| {
         rig.env.unreserved_bytes_max = Some(2);
         (1..=consumers).for_each(|consumer| rig.consume(consumer, 0, 0));
         rig
@@ -140,7 +140,7 @@ fn short_queue_reserves_unless_it_would_drop_the_message() {
 
 #[test]
 fn large_message_is_read_only_after_its_reservation() {
-    let [_, mut rig] = rigs(&QueueSettings::default(), 0);
+    let [_, _, mut rig] = rigs(&QueueSettings::default(), 0);
     rig.publish([plain(100)]);
     rig.fail_over();
     let reads = rig.reads;
@@ -153,7 +153,7 @@ fn large_message_is_read_only_after_its_reservation() {
 /// Returns a queue whose link 1 drains with a credit of one, and keeps a reservation while the
 /// first of `numbers` is read.
 fn reading_for_link(numbers: [u64; 2]) -> (Rig, TestLink) {
-    let [_, mut rig] = rigs(&QueueSettings::default(), 0);
+    let [_, _, mut rig] = rigs(&QueueSettings::default(), 0);
     rig.publish(numbers.map(plain));
     rig.move_to_store();
     rig.fail_over();

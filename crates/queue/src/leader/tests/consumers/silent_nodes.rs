@@ -13,7 +13,7 @@ fn mark_down(rig: &mut Rig) {
 #[test]
 fn absent_consumer_loses_its_messages_but_keeps_its_queue() {
     for expires_ms in [None, Some(1000)] {
-        for mut rig in Rig::both(&QueueSettings {
+        for mut rig in Rig::each_kind(&QueueSettings {
             expires_ms,
             ..QueueSettings::default()
         }) {
@@ -76,7 +76,7 @@ fn retained_batch_is_enqueued_once_per_process_and_number() {
 #[test]
 fn late_ack_removes_only_a_replicated_message_that_no_other_consumer_holds() {
     for is_redelivered in [true, false] {
-        for mut rig in Rig::both(&QueueSettings::default()) {
+        for mut rig in Rig::each_kind(&QueueSettings::default()) {
             rig.consume(1, 1, 0);
             rig.publish([plain(1), plain(2)]);
             let late = rig.received.remove(0);

@@ -21,8 +21,8 @@ fn consume_shared(rig: &mut Rig, consumer: u32) {
 }
 
 /// Consumers 1 and 2 need permits, and consumer 3 does not.
-fn rigs(settings: &QueueSettings) -> [Rig; 2] {
-    Rig::both(settings).map(|mut rig| {
+fn rigs(settings: &QueueSettings) -> [Rig; 3] {
+    Rig::each_kind(settings).map(|mut rig| {
         consume_shared(&mut rig, 1);
         consume_shared(&mut rig, 2);
         rig.consume(3, 0, 0);
@@ -107,7 +107,7 @@ fn burst_takes_one_round_trip() {
 
 #[test]
 fn lower_priority_receives_only_while_the_channel_is_full() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.consume(1, 0, -1);
         consume_shared(&mut rig, 2);
         rig.publish((0..3).map(plain));
@@ -195,8 +195,8 @@ fn dropping_settings() -> [QueueSettings; 6] {
 }
 
 /// Consumers 1 to 3 need permits.
-fn shared_rigs(settings: &QueueSettings) -> [Rig; 2] {
-    Rig::both(settings).map(|mut rig| {
+fn shared_rigs(settings: &QueueSettings) -> [Rig; 3] {
+    Rig::each_kind(settings).map(|mut rig| {
         for consumer in 1..=3 {
             consume_shared(&mut rig, consumer);
         }
@@ -221,7 +221,7 @@ fn ttls_and_length_limits_wait_for_turns() {
 #[test]
 fn ttls_and_length_limits_apply_once_the_channel_is_full() {
     for settings in dropping_settings() {
-        for mut rig in Rig::both(&settings) {
+        for mut rig in Rig::each_kind(&settings) {
             consume_shared(&mut rig, 1);
             rig.publish((0..9).map(plain));
             rig.advance(200);
@@ -269,7 +269,7 @@ fn slow_commit_expires_no_message_that_a_consumer_has_room_for() {
 
 #[test]
 fn offer_does_not_revive_a_message_that_expired_in_a_backlog() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.publish([plain(1), plain(2).with_ttl(100), plain(3)]);
         rig.advance(110);
         consume_shared(&mut rig, 1);
@@ -292,7 +292,7 @@ fn no_publish_is_refused_by_waiting_for_a_turn() {
 
 #[test]
 fn sessions_of_earlier_releases_get_no_offer() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.now.level = FeatureLevel(9);
         consume_shared(&mut rig, 1);
         rig.publish([plain(1)]);
@@ -334,7 +334,7 @@ fn unreadable_message_is_not_offered_until_its_retry() {
 
 #[test]
 fn expired_message_is_not_offered_while_the_table_is_stale() {
-    for mut rig in Rig::both(&QueueSettings {
+    for mut rig in Rig::each_kind(&QueueSettings {
         message_ttl_ms: Some(1_000),
         ..QueueSettings::default()
     }) {

@@ -11,7 +11,7 @@ use warren_model::{QueueSettings, Settlement};
 const IDLE_MS: u64 = 15_000;
 
 fn rigs(settings: &QueueSettings) -> [Rig; 2] {
-    Rig::both(settings).map(|mut rig| {
+    Rig::unpaged(settings).map(|mut rig| {
         rig.keeps_active = true;
         rig
     })

@@ -156,7 +156,7 @@ fn scattered_dead_letters_and_parked_messages_are_counted() {
 
 #[test]
 fn consumer_receives_only_its_initial_credit() {
-    for mut rig in Rig::both(&QueueSettings::default()) {
+    for mut rig in Rig::each_kind(&QueueSettings::default()) {
         rig.publish((0..100).map(kilobyte));
         let (consumer, credit) = (1, Credit { bytes: 4000 });
         rig.request(QueueRequestKind::InitialCredit { consumer, credit });

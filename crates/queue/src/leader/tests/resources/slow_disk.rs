@@ -257,7 +257,7 @@ fn zero_ttl_message_survives_until_permit_is_granted() {
         message_ttl_ms: Some(0),
         ..QueueSettings::default()
     };
-    for mut rig in Rig::both(&settings) {
+    for mut rig in Rig::each_kind(&settings) {
         let grant = consume_with_permits(&mut rig);
         rig.publish([plain(1), plain(2)]);
         rig.advance(10);
@@ -274,7 +274,7 @@ fn exact_expiry_still_fires_after_permit_consumer_attaches() {
         exact_expiry: true,
         ..QueueSettings::default()
     };
-    for mut rig in Rig::both(&settings) {
+    for mut rig in Rig::each_kind(&settings) {
         rig.publish([plain(1), plain(2).with_ttl(20)]);
         // TTLs wait for the session's answer, which is that its channel is full.
         let decline = ConsumerControl {
