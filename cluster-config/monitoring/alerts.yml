@@ -164,8 +164,8 @@ groups:
         expr: rabbitmq_alarms_free_disk_space_watermark > 0 and on (job, instance) warren_links
         labels: {severity: critical}
         annotations:
-          summary: "Disk alarm on {{ $labels.instance }}: publishers are blocked on all nodes"
-          description: "Free disk space is below limits.disk_free_bytes_min. Free up space or consume queued messages."
+          summary: "Disk alarm on {{ $labels.instance }}: it stores no more messages"
+          description: "Free disk space is below limits.disk_free_bytes_min. Publishers are blocked unless a majority of replicas has room. Free up space or consume queued messages."
 
       # The prediction applies only after 30 minutes of data, because disk usage grows fastest on a
       # new node.

@@ -86,6 +86,7 @@ pub use admin::restore;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
 pub use admin::undo::UndoError;
 pub use admin::vhosts::VhostTotals;
+pub use alarms::majorities::DiskAlarmScope;
 pub use alarms::vhosts::VhostUsage;
 pub use alarms::{Alarms, LowResources};
 pub use auth::login::backends::{LoginError, LoginReport, RenewalError};

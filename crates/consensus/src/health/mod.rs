@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::NodeId;
+use warren_model::{NodeId, ShardId};
 
 use election_delay::ElectionDelay;
 use election_log::ElectionLog;
@@ -56,6 +56,8 @@ pub struct NodeHealth {
     peer_disks: RwLock<BTreeMap<NodeId, DiskState>>,
     peer_fitness: RwLock<BTreeMap<NodeId, Fitness>>,
     indirect_peers: RwLock<BTreeSet<NodeId>>,
+    /// Set while the node stands aside because its disk is full, to the shards that still need it.
+    needing_full_disk: RwLock<Option<BTreeSet<ShardId>>>,
     pub(crate) elections: ElectionLog,
     pub(crate) election_delay: ElectionDelay,
 }
@@ -71,6 +73,27 @@ impl NodeHealth {
     /// Records whether the local disk has hung for so long that even a suspect one is better.
     pub fn set_hang_is_lasting(&self, is_lasting: bool) {
         self.is_hang_lasting.store(is_lasting, Ordering::Relaxed);
+    }
+
+    /// Records that the local disk is full, and that all shards but the given ones have a majority with
+    /// room. `None` ends that state.
+    pub fn stand_aside(&self, except_in: Option<BTreeSet<ShardId>>) {
+        *self.needing_full_disk.write() = except_in;
+    }
+
+    /// Whether the node [stands aside](Self::stand_aside), and should therefore lead nothing.
+    #[must_use]
+    pub fn is_standing_aside(&self) -> bool {
+        self.needing_full_disk.read().is_some()
+    }
+
+    /// Whether the local disk is full, and the shard has a majority with room without it.
+    #[must_use]
+    pub fn is_standing_aside_in(&self, shard: ShardId) -> bool {
+        let needing = self.needing_full_disk.read();
+        needing
+            .as_ref()
+            .is_some_and(|shards| !shards.contains(&shard))
     }
 
     /// Records whether the shard thread with this index has stalled for long, and returns the

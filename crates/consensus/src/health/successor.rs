@@ -19,7 +19,7 @@ pub enum TransferReason {
     BrokenLink,
     /// The leader's replica is about to move to another node.
     ReplicaMove,
-    /// The leader's data is corrupt, or its routing table lags.
+    /// The leader's data is corrupt, its disk is full, or its routing table lags.
     Evacuation,
     /// The leader's disk hangs.
     HungDisk,
@@ -35,7 +35,7 @@ pub enum TransferReason {
 pub enum Fitness {
     /// The peer's disk hangs, so it could not persist its election.
     HungDisk,
-    /// The peer is stopping or has a stalled thread, or its data is corrupt or rolled back.
+    /// The peer is stopping, has a stalled thread or a full disk, or its data is corrupt or rolled back.
     Refusing,
     /// The peer has no routing lease while another has one, so its routing table may lag.
     Behind,

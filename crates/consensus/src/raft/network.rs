@@ -60,7 +60,7 @@ const LARGE_APPEND_BYTES: usize = 1 << 20;
 /// failure, so that leaders of earlier releases can decode it.
 pub(crate) const NO_SPACE: &str = "no disk space for the entries";
 /// Delay before such entries are read and sent again.
-const NO_SPACE_BACKOFF: Duration = Duration::from_millis(500);
+pub(crate) const NO_SPACE_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Traffic classes, limits and timeouts for one group's requests.
 #[derive(Clone, Copy, Debug)]

@@ -5,12 +5,19 @@
 //! committed, the leader purges them and sends a snapshot instead. That lets the follower free consumed
 //! messages first, and stay behind without blocking publishers unless the quorum needs it.
 //!
+//! A follower with a disk alarm also refuses entries that fit, if the other replicas have room. Their
+//! reports may be wrong about the quorum, so it takes entries that are still uncommitted when they return.
+//!
 //! Cost: one measurement of the volume per append, except for small ones to a follower that keeps up.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use warren_model::ShardId;
 use warren_storage::{DiskBudget, DiskSpace, Purpose, Reservation};
+
+use crate::raft::network::NO_SPACE_BACKOFF;
 
 /// Uncommitted entries up to the budget's floor divided by this number are never refused, because
 /// their settlements may free the disk.
@@ -25,6 +32,8 @@ pub(super) struct AppendSpace {
     /// The bytes that catching up has taken close to the watermark or below it.
     overdrawn_bytes: AtomicU64,
     has_warned: AtomicBool,
+    /// When the replica began to leave the entries after the end of its log to the others, and that end.
+    declined: Mutex<Option<(Instant, Option<u64>)>>,
 }
 
 /// The entries that an append adds to the log.
@@ -43,7 +52,21 @@ impl AppendSpace {
             has_caught_up: AtomicBool::new(false),
             overdrawn_bytes: AtomicU64::new(0),
             has_warned: AtomicBool::new(false),
+            declined: Mutex::default(),
         }
+    }
+
+    /// Returns whether a replica that stands aside refuses entries. Its log ends at `log_end`.
+    pub(super) fn declines(&self, entries: NewEntries, log_end: Option<u64>) -> bool {
+        // A new leader's blank entry and a change of the membership take no space.
+        if entries.bytes == 0 {
+            return false;
+        }
+        self.has_caught_up.store(false, Ordering::Relaxed);
+        let mut declined = self.declined.lock();
+        declined.take_if(|(_, end)| *end != log_end);
+        let (since, _) = declined.get_or_insert_with(|| (Instant::now(), log_end));
+        entries.is_committed || since.elapsed() < NO_SPACE_BACKOFF
     }
 
     /// Reserves the space for entries, or returns `None` if they must be refused. `leader_falls_back`
@@ -146,6 +169,28 @@ mod tests {
         let space = space_with(500);
         let taken = [100, 100, 60, 1].map(|bytes| takes(&space, bytes, true));
         assert_eq!(taken, [true, false, true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replica_that_stands_aside_takes_only_entries_that_stay_uncommitted() {
+        let space = space_with(500);
+        let declines = |is_committed, log_end| {
+            let bytes = 1;
+            space.declines(
+                NewEntries {
+                    bytes,
+                    is_committed,
+                },
+                Some(log_end),
+            )
+        };
+        assert!(declines(false, 7));
+        tokio::time::advance(NO_SPACE_BACKOFF).await;
+        assert!(declines(true, 7) && !declines(false, 7));
+        assert!(
+            declines(false, 8),
+            "the others get a chance with each append"
+        );
     }
 
     #[test]

@@ -166,7 +166,15 @@ impl ShardGroup {
             let level = self.wire.get().and_then(|wire| wire.peer_level(from));
             level >= Some(FeatureLevel::SNAPSHOT_OFFERS)
         };
-        let reserve = |entries| self.append_space.reserve(entries, leader_falls_back);
+        let reserve = |entries| {
+            let log_end = || self.elections.last_log_id().map(|id| id.index);
+            if self.config.health.is_standing_aside_in(self.shard)
+                && self.append_space.declines(entries, log_end())
+            {
+                return None;
+            }
+            self.append_space.reserve(entries, leader_falls_back)
+        };
         let reservation = match self.new_entries(&rpc).map(reserve) {
             Some(None) => return reply_to.send(&Reply::Failed(NO_SPACE.into())),
             reservation => reservation.flatten(),

@@ -46,6 +46,7 @@ pub(crate) fn account_unwritten(alarms: &Alarms, before: u64, after: u64) {
 /// Checks free disk space periodically until the node stops.
 pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
     while !alarms.cluster.local.is_stopping() {
+        alarms.refresh_majorities();
         let headroom = check_disk(&alarms).unwrap_or(u64::MAX);
         let interval = Duration::from_millis(headroom / BYTES_PER_MS);
         // An aligned sleep may be longer than its period, so it needs a margin.
@@ -62,6 +63,7 @@ pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
 /// if there is none left. A volume that cannot be measured counts as unlimited.
 pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
     let _check = alarms.disk_check.lock();
+    alarms.broadcast_disk_limit();
     let status = alarms.disk_status();
     let headroom = status.map_or(Some(u64::MAX), |status| status.publisher_headroom());
     let for_streams = status.map_or(Some(u64::MAX), |status| status.stream_headroom());

@@ -6,6 +6,7 @@
 //! tells its linked peers, because any of them may lead a shard that it replicates.
 
 use super::Alarms;
+use super::majorities::BlockedShards;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::wire::NodeMessage;
 use parking_lot::RwLock;
@@ -21,9 +22,12 @@ pub(super) struct Exhaustion {
 }
 
 impl Alarms {
-    /// Returns whether the disk of this node or of a linked peer is exhausted.
+    /// Returns whether exhausted disks leave any shard without a majority that has room.
     pub(crate) fn is_disk_exhausted(&self) -> bool {
-        self.is_active() && !self.exhaustion.nodes.read().is_empty()
+        self.is_active() && {
+            let exhausted = self.exhaustion.nodes.read().clone();
+            self.shards_blocked_by(&exhausted) != BlockedShards::None
+        }
     }
 
     /// Updates this node's state. Returns the bytes that are left, unless the disk is exhausted.
@@ -35,7 +39,11 @@ impl Alarms {
             status.is_some_and(|status| budget.check_exhaustion(status, was_exhausted));
         if is_exhausted != was_exhausted {
             self.set_exhausted(own, is_exhausted);
-            if is_exhausted {
+            if is_exhausted && !self.is_disk_exhausted() {
+                tracing::warn!(
+                    "the disk is exhausted; dead letters continue while a majority of their targets' replicas has room"
+                );
+            } else if is_exhausted {
                 tracing::warn!(
                     "dead letters for durable queues wait for disk space; free up disk space, or consume or purge queued messages"
                 );

@@ -1,4 +1,5 @@
-//! Resource alarms. While any node is low on memory or disk, publishers are blocked on every node.
+//! Resource alarms. While any node is low on memory, publishers are blocked on every node. A disk alarm
+//! blocks them only if it leaves shards without a [majority](majorities) that has room.
 //!
 //! A node detects its own alarms ([`watermarks`], [`disk`]) and reports them to its sessions, to
 //! all linked peers, and to each peer that links later. A peer's report is valid only while its
@@ -17,6 +18,7 @@ pub(crate) mod buffers;
 pub(crate) mod disk;
 pub(crate) mod evictable;
 mod exhaustion;
+pub(crate) mod majorities;
 pub(crate) mod spare;
 mod stream_space;
 pub(crate) mod vhosts;
@@ -28,14 +30,16 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::NodeMessage;
 use crate::events::Event;
+use majorities::{BlockedShards, Majorities};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use warren_consensus::NodeHealth;
 use warren_memory::Ledger;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_storage::Storage;
 
 /// The resources that a node is low on.
@@ -71,6 +75,8 @@ pub(crate) struct AlarmState {
     any: AtomicBool,
     /// Whether there are alarms, and all are buffer alarms.
     is_of_buffers: AtomicBool,
+    /// Whether there are alarms, and they block only the publishers to some shards.
+    is_of_shards: AtomicBool,
     state: Mutex<ClusterAlarms>,
     broadcaster: StateBroadcaster<LowResources>,
 }
@@ -79,33 +85,59 @@ pub(crate) struct AlarmState {
 struct ClusterAlarms {
     own: LowResources,
     peers: BTreeMap<NodeId, LowResources>,
+    majorities: Majorities,
+    /// The effect of the disk alarms, derived from the other fields.
+    blocked: BlockedShards,
 }
 
 impl ClusterAlarms {
+    /// Returns the alarms that block any publishers.
     fn combined(&self) -> LowResources {
         let any = |test: fn(LowResources) -> bool| {
             test(self.own) || self.peers.values().copied().any(test)
         };
+        let (memory, disk) = (any(|low| low.memory), self.blocked != BlockedShards::None);
         LowResources {
-            memory: any(|low| low.memory),
-            disk: any(|low| low.disk),
-            is_buffer_alarm: any(LowResources::any) && !any(LowResources::blocks_all),
+            memory,
+            disk,
+            is_buffer_alarm: memory && !disk && !any(|low| low.memory && !low.is_buffer_alarm),
+        }
+    }
+
+    /// Returns the shards that still need this node's disk, if it is full and some shards do not.
+    fn shards_needing_own_disk(&self) -> Option<BTreeSet<ShardId>> {
+        match &self.blocked {
+            BlockedShards::None => self.own.disk.then(BTreeSet::new),
+            BlockedShards::Some(shards) => self.own.disk.then(|| shards.clone()),
+            BlockedShards::All => None,
         }
     }
 }
 
 impl AlarmState {
-    /// Applies `change`. If the cluster's alarms changed, returns the new
-    /// reason, where `Some(None)` means unblocked.
-    fn change(&self, change: impl FnOnce(&mut ClusterAlarms)) -> Option<Option<&'static str>> {
+    /// Applies `change` on the node `me`, and passes the new state to `observe`. If the blocked publishers
+    /// have changed, returns the new reason, where `Some(None)` means unblocked.
+    fn change(
+        &self,
+        me: NodeId,
+        change: impl FnOnce(&mut ClusterAlarms),
+        observe: impl FnOnce(&ClusterAlarms),
+    ) -> Option<Option<&'static str>> {
         let mut state = self.state.lock();
         let before = state.combined();
         change(&mut state);
+        let all = state.peers.iter().chain([(&me, &state.own)]);
+        let full = all.filter(|(_, low)| low.disk).map(|(node, _)| *node);
+        let blocked = state.majorities.blocked_by(&full.collect());
+        let was_blocked = std::mem::replace(&mut state.blocked, blocked);
         let after = state.combined();
+        let is_of_shards = !after.memory && matches!(state.blocked, BlockedShards::Some(_));
+        self.is_of_shards.store(is_of_shards, Ordering::Relaxed);
         self.any.store(after.any(), Ordering::Relaxed);
         self.is_of_buffers
             .store(after.is_buffer_alarm, Ordering::Relaxed);
-        (before != after).then_some(after.reason())
+        observe(&state);
+        (before != after || was_blocked != state.blocked).then_some(after.reason())
     }
 }
 
@@ -114,6 +146,7 @@ pub struct Alarms {
     cluster: Arc<Cluster>,
     messenger: Arc<Messenger>,
     storage: Arc<dyn Storage>,
+    health: Arc<NodeHealth>,
     raised: AlarmState,
     is_withdrawn: AtomicBool,
     stream_space: stream_space::StreamSpace,
@@ -128,6 +161,7 @@ pub struct Alarms {
     /// Notified for each change while memory is scarce.
     pub(crate) scarce: Notify,
     disk_free_limit: AtomicU64,
+    disk_limit_broadcaster: StateBroadcaster<bool>,
     /// Held during a check of the disk, so that an older result cannot replace a newer one.
     disk_check: Mutex<()>,
 }
@@ -137,11 +171,13 @@ impl Alarms {
         cluster: Arc<Cluster>,
         messenger: Arc<Messenger>,
         storage: Arc<dyn Storage>,
+        health: Arc<NodeHealth>,
     ) -> Arc<Self> {
         let alarms = Arc::new(Self {
             memory: cluster.local.memory.clone(),
             scarce: Notify::new(),
             disk_free_limit: cluster.settings().disk_free_limit_bytes.into(),
+            disk_limit_broadcaster: StateBroadcaster::default(),
             disk_check: Mutex::default(),
             raised: AlarmState::default(),
             is_withdrawn: AtomicBool::new(false),
@@ -154,13 +190,14 @@ impl Alarms {
             cluster,
             messenger,
             storage,
+            health,
         });
         alarms.memory.observe(Arc::<Self>::downgrade(&alarms));
         alarms.update_budget_limits();
         alarms
     }
 
-    /// Returns whether publishers are blocked by an alarm on any node.
+    /// Returns whether any publishers are blocked by an alarm on any node.
     pub fn is_active(&self) -> bool {
         self.raised.any.load(Ordering::Relaxed)
     }
@@ -168,6 +205,11 @@ impl Alarms {
     /// Returns whether publishers are blocked, but only by [buffer alarms](buffers).
     pub(crate) fn is_buffer_alarm(&self) -> bool {
         self.raised.is_of_buffers.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether publishers are blocked, but only those to [some shards](Self::is_shard_blocked).
+    pub(crate) fn blocks_only_some_shards(&self) -> bool {
+        self.raised.is_of_shards.load(Ordering::Relaxed)
     }
 
     /// Returns the blocking reason that is sent to clients, if an alarm is active.
@@ -189,12 +231,12 @@ impl Alarms {
         self.raised.state.lock().own
     }
 
-    /// Returns the linked peers whose alarms block this node's publishers.
+    /// Returns the linked peers that have an alarm.
     pub(crate) fn peers_with_alarms(&self) -> Vec<NodeId> {
         self.raised.state.lock().peers.keys().copied().collect()
     }
 
-    /// Returns the resources that this node or any linked peer is low on.
+    /// Returns the resources for which this node or any linked peer blocks publishers.
     pub(crate) fn low_on_any_node(&self) -> LowResources {
         self.raised.state.lock().combined()
     }
@@ -211,13 +253,12 @@ impl Alarms {
 
     /// Updates this node's alarms and notifies peers and sessions of any change.
     pub(crate) fn set_low(&self, change: impl FnOnce(&mut LowResources)) {
-        let changed = self.raised.change(|state| {
+        self.change_alarms(|state| {
             let before = state.own;
             change(&mut state.own);
             self.emit_events(before, state.own);
         });
         self.broadcast_alarms();
-        self.block_or_unblock(changed);
     }
 
     /// Records whether this node has withdrawn from the cluster, and updates its peers.
@@ -259,31 +300,45 @@ impl Alarms {
 
     /// Stores a peer's alarms. `None` means that its link was lost.
     pub(crate) fn set_peer_alarms(&self, peer: NodeId, low: Option<LowResources>) {
-        let mut before = None;
-        let changed = self.raised.change(|state| {
-            before = match low.filter(|low| low.any()) {
+        self.change_alarms(|state| {
+            let before = match low.filter(|low| low.any()) {
                 Some(low) => state.peers.insert(peer, low),
                 None => state.peers.remove(&peer),
             };
+            match low {
+                Some(low) => log_peer_alarms(peer, before.unwrap_or_default(), low),
+                None => state.majorities.remove_peer(peer),
+            }
         });
-        if let Some(low) = low {
-            log_peer_alarms(peer, before.unwrap_or_default(), low);
-        }
-        self.block_or_unblock(changed);
     }
 
     /// Sends this node's alarms to a newly linked peer.
     pub(crate) fn send_alarms_to(&self, peer: NodeId) {
+        self.send_disk_limit_to(peer);
         let to_peer = |low: &LowResources| self.cluster.send_to_node(peer, alarm_message(*low));
         self.raised.broadcaster.resend(to_peer);
         self.send_stream_space_to(peer);
         self.send_exhaustion_to(peer);
     }
 
-    fn block_or_unblock(&self, changed: Option<Option<&'static str>>) {
-        match changed {
+    /// Applies a change, and notifies the Raft groups and the sessions of its effect.
+    fn change_alarms(&self, change: impl FnOnce(&mut ClusterAlarms)) {
+        let mut has_full_disk = false;
+        let observe = |state: &ClusterAlarms| {
+            has_full_disk = state.own.disk || state.peers.values().any(|low| low.disk);
+            self.health.stand_aside(state.shards_needing_own_disk());
+        };
+        match self.raised.change(self.cluster.id(), change, observe) {
             None => return,
+            Some(None) if has_full_disk => {
+                tracing::info!("every shard has a majority with disk space; unblocking publishers");
+            }
             Some(None) => tracing::info!("all resource alarms cleared; unblocking publishers"),
+            Some(Some(_)) if self.blocks_only_some_shards() => {
+                tracing::warn!(
+                    "blocking the publishers to shards that lack a majority with disk space"
+                );
+            }
             Some(Some(reason)) => tracing::warn!(
                 reason,
                 "blocking publishers until all resource alarms clear"
@@ -333,27 +388,25 @@ mod tests {
             disk,
             is_buffer_alarm: false,
         };
-        assert_eq!(alarms.change(|s| s.own = low(false, false)), None);
+        let change = |change: &dyn Fn(&mut ClusterAlarms)| alarms.change(NodeId(1), change, |_| ());
+        assert_eq!(change(&|s| s.own = low(false, false)), None);
         assert_eq!(
-            alarms.change(|s| s.own = low(false, true)),
+            change(&|s| s.own = low(false, true)),
             Some(Some("low on disk"))
         );
         let peer = NodeId(2);
-        let changed = alarms.change(|s| {
+        let changed = change(&|s| {
             s.peers.insert(peer, low(true, false));
         });
         assert_eq!(changed, Some(Some("low on memory")));
         assert!(alarms.any.load(Ordering::Relaxed));
         assert_eq!(
-            alarms.change(|s| {
+            change(&|s| {
                 s.peers.remove(&peer);
             }),
             Some(Some("low on disk"))
         );
-        assert_eq!(
-            alarms.change(|s| s.own = LowResources::default()),
-            Some(None)
-        );
+        assert_eq!(change(&|s| s.own = LowResources::default()), Some(None));
         assert!(!alarms.any.load(Ordering::Relaxed));
     }
 }

@@ -1,14 +1,16 @@
 //! Stops streams from growing before they raise the disk alarm, which would block all publishers.
 //!
 //! A node is short of space for streams when it is within a margin of its disk watermark. It tells
-//! its linked peers, because any of them may lead a stream that it replicates.
+//! its linked peers, because any of them may lead a stream that it replicates. A stream stops once
+//! its shard has no [majority](super::majorities) with space.
 
 use super::Alarms;
+use super::majorities::BlockedShards;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::wire::NodeMessage;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 
 /// The margin equals the watermark, within these bounds.
 const MARGIN_BYTES_MIN: u64 = 32 << 20;
@@ -22,9 +24,19 @@ pub(super) struct StreamSpace {
 }
 
 impl Alarms {
-    /// Returns whether this node and all linked peers have space for streams to grow.
+    /// Returns whether all shards have space for their streams to grow.
     pub fn streams_may_grow(&self) -> bool {
-        self.stream_space.short.read().is_empty()
+        self.shards_without_stream_space() == BlockedShards::None
+    }
+
+    /// Returns whether one shard has space for its streams to grow.
+    pub(crate) fn streams_may_grow_in(&self, shard: ShardId) -> bool {
+        !self.shards_without_stream_space().contains(shard)
+    }
+
+    fn shards_without_stream_space(&self) -> BlockedShards {
+        let short = self.stream_space.short.read().clone();
+        self.shards_blocked_by(&short)
     }
 
     /// Returns the free bytes above the disk watermark that streams leave to queues.
@@ -37,7 +49,12 @@ impl Alarms {
     pub(super) fn check_stream_space(&self, is_full: bool) {
         let is_short = is_full && self.cluster.level() >= FeatureLevel::STREAMS;
         if self.set_stream_space(self.cluster.id(), is_short) {
-            if is_short {
+            if is_short && self.streams_may_grow() {
+                tracing::warn!(
+                    margin_bytes = self.stream_margin(),
+                    "free disk space is close to limits.disk_free_bytes_min; streams continue while a majority of their replicas has room"
+                );
+            } else if is_short {
                 tracing::warn!(
                     margin_bytes = self.stream_margin(),
                     "refusing publishes to streams: free disk space is close to limits.disk_free_bytes_min; free up disk space, or shorten the streams' retention"

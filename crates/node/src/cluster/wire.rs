@@ -66,6 +66,8 @@ pub(crate) enum NodeMessage {
     /// All of the sender's sessions have attached their consumers to the recipient's non-replicated
     /// queues again, over a new link. Requires feature level 10.
     Resubscribed,
+    /// Whether an operator has changed the sender's disk limit at run time. Requires feature level 11.
+    DiskLimit { is_overridden: bool },
 }
 
 /// A node's report to its peers, which lets them work around partial failures.
@@ -78,7 +80,7 @@ pub(crate) struct NodeCondition {
     /// lossy link.
     pub(crate) has_broken_link: bool,
     pub(crate) led_shards: Vec<ShardId>,
-    /// False if the sender is stopping or has a stalled thread, or if its data is corrupt or rolled back.
+    /// False if the sender is stopping, has a stalled thread or a full disk, or if its data is corrupt or rolled back.
     pub(crate) accepts_leadership: bool,
     /// Whether the sender holds a routing lease.
     pub(crate) may_route: bool,

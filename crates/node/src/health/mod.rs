@@ -98,7 +98,7 @@ struct LinkFindings {
     fully_linked: Vec<NodeId>,
     /// Whether packet loss makes this node a worse leader than a peer.
     is_lossy: bool,
-    /// Whether a link is broken or lossy, or was recently.
+    /// Whether a link is broken or lossy or the disk is full, or was recently.
     is_held_down: bool,
     /// Why this node is not ready, if a broken link keeps it from reaching queues.
     unreachable_queues: Option<String>,
@@ -389,6 +389,7 @@ impl Health {
         let has_lasted = since.is_some_and(|since| now - since >= timing.unreachable_grace);
         let is_broken = !view.broken.is_empty();
         let is_lossy = self.examine_loss(examiner, &Vec::from_iter(peers.into_keys()), now);
+        let has_fault = is_broken || is_lossy || self.shared.is_standing_aside();
         let findings = LinkFindings {
             unreachable_queues: has_lasted.then(|| {
                 format!(
@@ -397,7 +398,7 @@ impl Health {
                 )
             }),
             is_lossy,
-            is_held_down: examiner.hold_down.update(is_broken || is_lossy, now),
+            is_held_down: examiner.hold_down.update(has_fault, now),
             fully_linked: view.fully_linked,
             broken: view.broken.clone(),
         };
@@ -488,6 +489,7 @@ impl Health {
             has_broken_link: self.has_broken_link(),
             led_shards: self.led_shards(),
             accepts_leadership: !self.shared.has_stalled_thread()
+                && !self.shared.is_standing_aside()
                 && self.storage.corruption().is_none()
                 && !self.cluster.metadata().is_suspended()
                 && self.cluster.metadata().rollback_status() == RollbackStatus::Participating,
@@ -517,6 +519,8 @@ impl Health {
             (TransferReason::HungDisk, "hung disk")
         } else if self.has_broken_link() {
             (TransferReason::BrokenLink, "broken or lossy link")
+        } else if self.shared.is_standing_aside() {
+            (TransferReason::Evacuation, "full disk")
         } else {
             return false;
         };

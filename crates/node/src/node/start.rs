@@ -311,7 +311,12 @@ impl Node {
             proposer.clone(),
             login_key,
         ));
-        let alarms = Alarms::new(cluster.clone(), messenger.clone(), storage.clone());
+        let alarms = Alarms::new(
+            cluster.clone(),
+            messenger.clone(),
+            storage.clone(),
+            health.shared.clone(),
+        );
         let publish = Arc::new(PublishHandles {
             cluster: cluster.clone(),
             messenger: messenger.clone(),

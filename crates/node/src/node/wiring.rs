@@ -519,6 +519,9 @@ impl Node {
             NodeMessage::StreamSpace { is_short } => {
                 self.alarms.set_stream_space(from, is_short);
             }
+            NodeMessage::DiskLimit { is_overridden } => {
+                self.alarms.set_disk_limit_overridden(from, is_overridden);
+            }
             NodeMessage::DiskExhausted { is_exhausted } => {
                 self.alarms.set_exhausted(from, is_exhausted)
             }

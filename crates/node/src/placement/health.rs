@@ -100,11 +100,14 @@ impl PlacementView {
         unopened.or_else(|| self.shards.shards().into_iter().find_map(stopped))
     }
 
-    /// Returns why this node's data or routing table may fail the queues that it leads, if it may.
+    /// Returns why this node's data, disk or routing table may fail the queues that it leads, if it may.
     pub(super) fn reason_not_to_lead(&self) -> Option<&'static str> {
         let metadata = self.cluster.metadata();
         if self.storage.corruption().is_some() || metadata.is_suspended() {
             return Some("local data is corrupt");
+        }
+        if self.health.shared.is_standing_aside() {
+            return Some("the disk is full");
         }
         self.inbox
             .is_table_stale(metadata.table().version())

@@ -444,7 +444,7 @@ impl Placer {
         }
     }
 
-    /// Transfers a shard away from this node's corrupt data or stale routing table, which would block
+    /// Transfers a shard away from this node's corrupt data, full disk or stale routing table, which would block
     /// queues. Returns false if no replica is eligible to take over.
     async fn evacuate(&mut self, shard: ShardId, reason: &str) -> bool {
         let is_due = |node| {

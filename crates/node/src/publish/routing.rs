@@ -252,12 +252,12 @@ impl Publisher {
         addresses.len() as u32
     }
 
-    /// Returns how many in-memory queues on nodes with a memory alarm a publish would reach.
-    pub(crate) fn copies_in_low_memory(
+    /// Returns the location of each queue that a publish would reach, without the route cache.
+    pub(crate) fn destinations(
         &self,
         vhost: &str,
         publish: &warren_host::Publish<'_>,
-    ) -> usize {
+    ) -> Vec<QueueLocation> {
         // The publish itself reports errors.
         let headers = Properties::parse(publish.properties)
             .unwrap_or_default()
@@ -280,12 +280,7 @@ impl Publisher {
             .table()
             .read()
             .route(&query, &mut route);
-        let is_low = |place| matches!(place, QueueLocation::Node(node, _) if self.handles.alarms.is_low_on_memory(node));
-        route
-            .queues
-            .iter()
-            .filter(|queue| is_low(queue.place))
-            .count()
+        route.queues.iter().map(|queue| queue.place).collect()
     }
 
     /// Discards the cached routes, and with them the results of permission checks.

@@ -89,7 +89,7 @@ impl Streams {
         async move { drop(receiver.changed().await) }
     }
 
-    /// Returns whether all nodes have enough free disk space. If not, appends are refused unless they
+    /// Returns whether all shards have enough free disk space. If not, appends are refused unless they
     /// are deduplicated. The caller must hold those back.
     pub fn has_disk_space(&self) -> bool {
         self.handles.alarms.streams_may_grow()

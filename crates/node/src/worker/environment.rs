@@ -64,7 +64,10 @@ impl LeaderEnv for WorkerEnvironment<'_> {
     }
 
     fn streams_may_grow(&self) -> bool {
-        self.handles.alarms.streams_may_grow()
+        match self.group {
+            QueueGroup::Shard(shard) => self.handles.alarms.streams_may_grow_in(shard),
+            QueueGroup::Memory => self.handles.alarms.streams_may_grow(),
+        }
     }
 
     fn claim_log_space(&self, bytes: u64) -> bool {

@@ -167,11 +167,13 @@ impl ShardReplica {
     }
 
     /// Takes a part of a snapshot. After a refusal, the caller must
-    /// [discard](IncomingSnapshot::discard) the snapshot.
+    /// [discard](IncomingSnapshot::discard) the snapshot. A replica that `stands_aside` has a disk alarm
+    /// that blocks no publisher, so small snapshots would follow each other until its disk is full.
     pub fn receive_part(
         &mut self,
         records: Vec<Record>,
         is_first: bool,
+        stands_aside: bool,
         limits: ShardLogLimits,
         budget: &DiskBudget,
     ) -> Result<StagingTask, SnapshotRefusal> {
@@ -199,7 +201,9 @@ impl ShardReplica {
                     task.deleted_chunks = self.accept_base(value, transfer.applied)?;
                     transfer.has_base = true;
                 }
-                Some((&state_keys::SIZE, _)) => transfer.reserve_all(value, limits, budget)?,
+                Some((&state_keys::SIZE, _)) => {
+                    transfer.reserve_all(value, stands_aside, limits, budget)?
+                }
                 Some(_) | None => self
                     .incoming
                     .add_data(&mut transfer, key, value, &mut task)?,
@@ -364,6 +368,7 @@ impl Transfer {
     fn reserve_all(
         &mut self,
         size: &[u8],
+        stands_aside: bool,
         limits: ShardLogLimits,
         budget: &DiskBudget,
     ) -> Result<(), SnapshotRefusal> {
@@ -373,7 +378,8 @@ impl Transfer {
             files: bytes / limits.chunk_bytes().max(1),
             ..DiskSpace::file(bytes)
         };
-        let reservation = reserve(budget, space, is_urgent || bytes <= limits.chunk_bytes());
+        let is_small = bytes <= limits.chunk_bytes() && !stands_aside;
+        let reservation = reserve(budget, space, is_urgent || is_small);
         self.reservation = Some(reservation.ok_or(SnapshotRefusal::NoSpace { bytes })?);
         let margin = if is_urgent {
             u64::MAX

@@ -85,7 +85,7 @@ impl Harness {
             let budget = self.storage.budget();
             match self
                 .replica
-                .receive_part(records, transfer.parts == 0, LIMITS, budget)
+                .receive_part(records, transfer.parts == 0, false, LIMITS, budget)
             {
                 Ok(task) => self.run_staging_task(task),
                 Err(refusal) => {

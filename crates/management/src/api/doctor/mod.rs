@@ -49,7 +49,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::Semaphore;
 use warren_api_types::doctor::{Diagnosis, Severity, Verdict};
-use warren_node::{ConnectionDetail, ConnectionFilter, Node};
+use warren_node::{ConnectionDetail, ConnectionFilter, DiskAlarmScope, Node};
 use warren_queue::stats::QueueSelection;
 
 /// Maximum number of requests that examine the cluster at the same time. Others wait.
@@ -158,6 +158,10 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Verdict {
     let mut errors = findings.into_sorted();
     errors.retain(|finding| finding.report.severity == Severity::Error);
     let has = |check| errors.iter().any(|finding| finding.check == check);
+    let has_disk_alarm = |scope| {
+        let mut reports = cluster.running();
+        reports.any(|(_, report)| report.low_on_disk && report.disk_alarm_scope == scope)
+    };
     let shards = cluster.shards.len();
     let leaderless = cluster.shards.iter().filter(|shard| shard.leader.is_none());
     let leaderless = leaderless.count();
@@ -172,8 +176,11 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Verdict {
         let summary =
             format!("The durable queues in {leaderless} of {shards} shards are unavailable.");
         ("unavailable", summary)
-    } else if has(Check::DiskAlarm) || has(Check::MemoryAlarm) {
+    } else if has_disk_alarm(DiskAlarmScope::AllShards) || has(Check::MemoryAlarm) {
         let summary = "Publishers are blocked on all nodes. Consumers keep running.";
+        ("blocked", summary.to_owned())
+    } else if has_disk_alarm(DiskAlarmScope::SomeShards) {
+        let summary = "Publishers to some durable queues are blocked. Consumers keep running.";
         ("blocked", summary.to_owned())
     } else if !errors.is_empty() {
         let summary = "All durable queues are available, but the cluster needs attention.";

@@ -4,7 +4,7 @@ use super::finding::{Check, Finding, Findings};
 use super::text::{count, duration, quote, size};
 use crate::api::cluster::availability::Availability;
 use std::time::{Duration, SystemTime};
-use warren_node::{Certificate, CertificateUse, NodeInfo};
+use warren_node::{Certificate, CertificateUse, DiskAlarmScope, NodeInfo};
 
 /// Disk space is low when less than this, or less than the limit itself, is left above the limit.
 const DISK_HEADROOM_MIN: u64 = 1 << 30;
@@ -56,12 +56,19 @@ fn check_disk(name: &str, report: &NodeInfo, findings: &mut Findings) {
     let is_low = |free: u64| free.saturating_sub(limit) < limit.max(DISK_HEADROOM_MIN);
     if report.low_on_disk {
         let usage = findings.for_monitor(usage);
-        let summary =
-            format!("{name} has a disk alarm{usage}. Publishers are blocked on all nodes.");
+        let effect = match report.disk_alarm_scope {
+            DiskAlarmScope::NoShard => "Publishers continue, but its replicas fall behind.",
+            DiskAlarmScope::SomeShards => {
+                "Publishers are blocked in shards that lack a majority with room."
+            }
+            DiskAlarmScope::AllShards => "Publishers are blocked on all nodes.",
+        };
+        let summary = format!("{name} has a disk alarm{usage}. {effect}");
         findings.add(Finding::error(Check::DiskAlarm, summary, remedy).on_node(name));
     } else if findings.is_for_monitor && report.disk_free.is_some_and(is_low) {
-        let summary =
-            format!("{name} is low on disk space{usage}. At the limit, publishers are blocked.");
+        let summary = format!(
+            "{name} is low on disk space{usage}. At the limit, it stores no more messages."
+        );
         findings.add(Finding::warning(Check::DiskSpaceLow, summary, remedy).on_node(name));
     }
 }

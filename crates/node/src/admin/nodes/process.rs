@@ -5,6 +5,7 @@ use super::identity::IdentityReport;
 use super::integrity::IntegrityReport;
 use super::process_usage::ProcessUsage;
 use crate::admin::Admin;
+use crate::alarms::majorities::DiskAlarmScope;
 use crate::cluster::clock::ClockStatus;
 use crate::config::ProcessFiles;
 use crate::health::HealthReport;
@@ -43,6 +44,8 @@ pub struct NodeInfo {
     pub alarm: bool,
     /// Whether the node's disk alarm is active.
     pub low_on_disk: bool,
+    /// The publishers that the cluster's disk alarms block, as far as the node knows.
+    pub disk_alarm_scope: DiskAlarmScope,
     /// Message bytes held in memory.
     pub queued_bytes: u64,
     /// The value of `queued_bytes` that raises the memory alarm.
@@ -252,6 +255,7 @@ impl Admin {
             sockets_max: self.registry.sockets.limit(),
             alarm: self.alarms.low().memory,
             low_on_disk: self.alarms.low().disk,
+            disk_alarm_scope: self.alarms.disk_alarm_scope(),
             queued_bytes: self.alarms.memory.message_bytes(),
             queued_bytes_limit: self.alarms.memory.alarm_threshold(),
             memory_ceiling: Some(self.alarms.memory.ceiling()),

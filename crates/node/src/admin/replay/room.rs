@@ -102,7 +102,9 @@ impl Room {
             let (large, small) = (Amount::UNLIMITED, Amount::UNLIMITED);
             return Self { large, small };
         }
-        let disk = alarms.disk_status();
+        let disk = alarms
+            .disk_status()
+            .filter(|_| !alarms.is_own_disk_unneeded());
         let (limit, used) = (
             alarms.memory.alarm_threshold(),
             alarms.memory.message_bytes(),

@@ -144,6 +144,8 @@ pub(super) struct QueueClient {
     pub(super) moves_from: Option<String>,
     /// Whether the client has begun any publish while its virtual host was below its byte limit.
     has_published_within_limit: bool,
+    /// The shard whose lack of disk space has held back the last publish.
+    blocked_shard: Option<warren_model::ShardId>,
     transactions: Transactions,
     /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
@@ -202,6 +204,7 @@ impl QueueClient {
             link_routing: None,
             moves_from: None,
             has_published_within_limit: false,
+            blocked_shard: None,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),
             waiting_gets: BTreeMap::new(),

@@ -9,6 +9,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_host::{NoLease, Publish, PublishStatus, Publishing, QueueSession, Stage};
 use warren_links::LocalRouting;
+use warren_model::ShardId;
+use warren_model::command::QueueLocation;
 use warren_routing::{RouteError, STREAM};
 
 /// How long a publish waits for an exchange to finish replaying its history.
@@ -79,7 +81,14 @@ impl QueueClient {
             return PublishStatus::Busy;
         }
         let alarms = &self.handles.alarms;
-        if alarms.is_active() {
+        if alarms.blocks_only_some_shards() {
+            self.blocked_shard = self.find_blocked_shard(publish);
+            if self.blocked_shard.is_some() {
+                // The shard may be unblocked before the driver asks whether the session is blocked.
+                self.awaits_turn = true;
+                return PublishStatus::Busy;
+            }
+        } else if alarms.is_active() {
             let may_finish = alarms.is_buffer_alarm() && publish.was_buffered;
             if !may_finish && (self.is_blocked_by_node_alarm() || self.multiplies_memory(publish)) {
                 self.awaits_turn |= self.drained_node.get().is_some();
@@ -173,7 +182,16 @@ impl QueueClient {
 
     #[inline]
     fn is_blocked_by_node_alarm(&self) -> bool {
-        self.handles.alarms.is_active() && !self.relieves_alarm()
+        self.handles.alarms.is_active() && !self.avoids_blocked_shards() && !self.relieves_alarm()
+    }
+
+    /// Returns whether the alarms block only shards for which this session has no publish waiting.
+    fn avoids_blocked_shards(&self) -> bool {
+        let alarms = &self.handles.alarms;
+        alarms.blocks_only_some_shards()
+            && !self
+                .blocked_shard
+                .is_some_and(|shard| alarms.is_shard_blocked(shard))
     }
 
     #[inline]
@@ -213,11 +231,32 @@ impl QueueClient {
     /// Returns whether a link's publish could add more to the nodes with an alarm than it takes from them.
     #[cold]
     fn multiplies_memory(&self, publish: &Publish<'_>) -> bool {
-        !matches!(self.link_routing, Some(LocalRouting::Into(_)))
-            && self
-                .publisher
-                .copies_in_low_memory(self.identity.vhost(), publish)
-                > 1
+        let alarms = &self.handles.alarms;
+        let is_low = |place: &QueueLocation| matches!(place, QueueLocation::Node(node, _) if alarms.is_low_on_memory(*node));
+        let places = self.destinations(publish);
+        places.into_iter().filter(is_low).count() > 1
+    }
+
+    /// Returns a shard that a publish would reach, and that disk alarms block.
+    #[cold]
+    fn find_blocked_shard(&self, publish: &Publish<'_>) -> Option<ShardId> {
+        self.destinations(publish)
+            .into_iter()
+            .find_map(|place| match place {
+                QueueLocation::Shard(shard) => {
+                    self.handles.alarms.is_shard_blocked(shard).then_some(shard)
+                }
+                QueueLocation::Node(..) => None,
+            })
+    }
+
+    fn destinations(&self, publish: &Publish<'_>) -> Vec<QueueLocation> {
+        let vhost = self.identity.vhost();
+        let Some(LocalRouting::Into(queue)) = &self.link_routing else {
+            return self.publisher.destinations(vhost, publish);
+        };
+        let table = self.handles.cluster.metadata().table().read();
+        Vec::from_iter(table.queue(vhost, queue).map(|queue| queue.place))
     }
 
     /// Returns whether the publisher's window has room for more input.

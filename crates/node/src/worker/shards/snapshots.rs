@@ -132,7 +132,11 @@ impl Worker {
             return;
         };
         let limits = self.handles.cluster.settings().logs;
-        match replica.receive_part(records, first, limits, self.handles.storage.budget()) {
+        let (stands_aside, budget) = (
+            self.handles.alarms.is_standing_aside_in(shard),
+            self.handles.storage.budget(),
+        );
+        match replica.receive_part(records, first, stands_aside, limits, budget) {
             Ok(task) => self.run_staging_task(shard, task, Some(done)),
             Err(refusal) => {
                 if let SnapshotRefusal::NoSpace { bytes } = refusal {

@@ -260,10 +260,11 @@ fn evaluate_health(
             reasons.push(format!("{name} is not serving clients"));
         }
         for alarm in node.alarms.iter().flatten() {
-            reasons.push(format!(
-                "{name} is low on {}: publishers are blocked",
-                cell_of(alarm)
-            ));
+            let effect = match alarm.as_str() {
+                "disk" => "publishers are blocked unless a majority of replicas has room",
+                _ => "publishers are blocked",
+            };
+            reasons.push(format!("{name} is low on {}: {effect}", cell_of(alarm)));
         }
         for other in node.links_missing.iter().flatten() {
             reasons.push(format!("{name} has no link to {}", cell_of(other)));
@@ -362,7 +363,7 @@ mod tests {
                     alarms: one("disk"),
                     ..node("a")
                 },
-                "a is low on disk: publishers are blocked",
+                "a is low on disk: publishers are blocked unless a majority of replicas has room",
             ),
             (
                 NodeHealth {

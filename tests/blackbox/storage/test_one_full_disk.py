@@ -1,0 +1,89 @@
+"""A full disk blocks only the shards that have no majority with room."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from amqp import Channel, Connection
+from launcher import TIMEOUT_S, Cluster
+from programs import warrenctl
+from small_disks import MIB, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, leave_free, publish_confirmed, used_bytes
+from targets import eventually
+
+SIZE = 64 << 10
+DISKS = [1024 * MIB, 1024 * MIB, 256 * MIB]
+#: These nodes start with a disk alarm.
+FULL = {"limits.disk_free_bytes_min": "1000TB"}
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def open_channel(cluster: Cluster, node: int) -> Channel:
+    channel = Connection(cluster.amqp(node), timeout=TIMEOUT_S).channel()
+    channel.confirm_select()
+    return channel
+
+
+def leaders(cluster: Cluster) -> set[str]:
+    return set(cluster.api(1).get("ring")["owners"])
+
+
+def await_blocking(cluster: Cluster, is_blocking: bool) -> None:
+    gauge = f"\nwarren_publishers_blocked {int(is_blocking)}\n"
+    eventually(lambda: all(gauge in node.metrics() for node in cluster.nodes), TIMEOUT_S, gauge)
+
+
+def test_full_node_stands_aside_and_catches_up_when_it_has_room(tmp_path: Path) -> None:
+    backlog = range(40 * MIB // SIZE)
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISKS) as cluster:
+        cluster.settle()
+        channel = open_channel(cluster, 3)
+        channel.queue_declare("q")
+        channel.queue_declare("s", arguments={"x-queue-type": "stream"})
+        leave_free(cluster, 3, 20 * MIB)
+        eventually(lambda: has_disk_alarm(cluster, 3) and leaders(cluster) == {"node1", "node2"}, TIMEOUT_S, "the node hands its shards over")
+        used = used_bytes(cluster, 3)
+        publish_confirmed(channel, "", "q", backlog, SIZE)
+        publish_confirmed(channel, "", "s", range(16), SIZE)
+        assert not channel.connection.inbox[0], "the full node's client was not blocked"
+        assert used_bytes(cluster, 3) < used + 8 * MIB
+        report = warrenctl(cluster.nodes[0], "doctor", status=None).stdout
+        assert "node3 has a disk alarm" in report and "Publishers continue" in report
+
+        (data_dir(cluster, 3) / "filler").unlink()
+        eventually(lambda: "node3" in leaders(cluster), TIMEOUT_S, "the node leads again")
+        cluster.kill(1)
+        consume_exactly(channel, "q", backlog, SIZE)
+
+
+def test_full_node_serves_the_quorum_after_another_node_is_lost(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, shards=1)
+    cluster.nodes[2].config |= FULL
+    with cluster:
+        await_blocking(cluster, False)
+        channel = open_channel(cluster, 2)
+        channel.queue_declare("q")
+        publish_confirmed(channel, "", "q", range(32), SIZE)
+        cluster.kill(1)
+        eventually(lambda: "\nwarren_publishers_blocked 1\n" in cluster.nodes[1].metrics(), TIMEOUT_S, "publishers are blocked")
+        eventually(lambda: cluster.api(2).request("DELETE", "queues", "/", "q", "contents")[0] == 204, TIMEOUT_S, "the shard commits a purge")
+
+
+def test_only_publishers_to_the_full_nodes_shards_are_blocked(tmp_path: Path) -> None:
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISKS, {"cluster.replicas": 1}) as cluster:
+        cluster.settle(replicas=1)
+        blocked, other = open_channel(cluster, 1), open_channel(cluster, 1)
+        for node in 2, 3:
+            open_channel(cluster, node).queue_declare(f"on{node}", arguments={"x-queue-leader-locator": "client-local"})
+            assert cluster.api(1).get("queues", "/", f"on{node}")["node"] == f"node{node}"
+        leave_free(cluster, 3, 20 * MIB)
+        await_blocking(cluster, True)
+        tag = blocked.publish("", "on3", b"waits")
+        assert "disk" in blocked.connection.wait(0, "connection.blocked").reason
+        publish_confirmed(other, "", "on2", range(16), SIZE)
+        assert other.get("on3") is None
+        (data_dir(cluster, 3) / "filler").unlink()
+        assert blocked.confirms([tag], timeout=TIMEOUT_S) == {tag: "ack"}
+        blocked.connection.wait(0, "connection.unblocked")
