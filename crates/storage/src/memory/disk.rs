@@ -3,9 +3,11 @@
 //!
 //! A log write updates `logs`, which reads see, and joins `waiting`. A sync covers all writes that
 //! are waiting when it starts. When it ends, their changes are applied to `logs_synced` and their
-//! callbacks run in call order.
+//! callbacks run in call order. On a disk with limited bandwidth, a sync covers only the oldest
+//! writes, and also takes the time to transfer them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +24,9 @@ use crate::{
 
 /// The interval at which a hung sync checks whether it may complete.
 const HANG_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// With limited bandwidth, a sync covers the bytes of this time, but at least one write. A larger
+/// write is transferred in steps of this length, so that it notices when the limit ends.
+const TRANSFER_STEP_MS: u64 = 50;
 
 /// A simulated disk. Clones share their contents.
 #[derive(Clone, Default)]
@@ -58,6 +63,8 @@ pub(super) struct DiskState {
 
     pub(super) completion: Completion,
     pub(super) sync_delay: Duration,
+    /// The bandwidth of the log, if it is limited.
+    pub(super) bytes_per_ms: Option<NonZeroU64>,
     /// Whether a spawned sync is in flight.
     pub(super) syncing: bool,
     /// The number of upcoming syncs that will fail.
@@ -151,14 +158,35 @@ impl Disk {
                 return;
             }
             inner.syncing = true;
-            let (disk, epoch, count) = (self.clone(), inner.epoch, inner.waiting.len());
+            let (disk, epoch, (count, bytes)) = (self.clone(), inner.epoch, inner.next_sync());
             (
                 spawner,
                 inner.sync_delay,
-                Box::new(move || disk.end_sync(epoch, count)),
+                Box::new(move || disk.transfer(epoch, count, bytes)),
             )
         };
         spawner(delay, job);
+    }
+
+    /// Ends a sync once its remaining `bytes` have been transferred.
+    fn transfer(&self, epoch: u64, count: usize, bytes: u64) {
+        let (rate, completion) = {
+            let inner = self.inner.lock();
+            (inner.bytes_per_ms, inner.completion.clone())
+        };
+        let (Some(rate), Completion::Spawned(spawner), 1..) = (rate, completion, bytes) else {
+            return self.end_sync(epoch, count);
+        };
+        let step_ms = (bytes / rate).min(TRANSFER_STEP_MS);
+        let left = match step_ms {
+            TRANSFER_STEP_MS => bytes - step_ms * rate.get(),
+            _ => 0,
+        };
+        let disk = self.clone();
+        spawner(
+            Duration::from_millis(step_ms),
+            Box::new(move || disk.transfer(epoch, count, left)),
+        );
     }
 
     fn end_sync(&self, epoch: u64, count: usize) {
@@ -185,6 +213,22 @@ impl Disk {
 }
 
 impl DiskState {
+    /// Returns the number of writes that the next sync covers, and the bytes that delay it.
+    fn next_sync(&self) -> (usize, u64) {
+        let Some(rate) = self.bytes_per_ms else {
+            return (self.waiting.len(), 0);
+        };
+        let (mut count, mut total) = (0, 0);
+        for write in &self.waiting {
+            let bytes = write.change.as_ref().map_or(0, Change::bytes);
+            if count > 0 && total + bytes > rate.get() * TRANSFER_STEP_MS {
+                break;
+            }
+            (count, total) = (count + 1, total + bytes);
+        }
+        (count, total)
+    }
+
     /// Ends the process that has the disk open and returns its writes that will never complete.
     pub(super) fn kill_process(&mut self) -> VecDeque<PendingWrite> {
         self.epoch += 1;

@@ -1,6 +1,7 @@
 //! Fault injection for a simulated disk: power loss, syncs that fail or hang, a full or slow
 //! disk, flipped bits, lost records, and reads that fail or return nothing.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,11 @@ impl Disk {
     /// Sets the duration of future syncs, for [`Completion::Spawned`].
     pub fn set_sync_delay(&self, delay: Duration) {
         self.inner.lock().sync_delay = delay;
+    }
+
+    /// Limits the bandwidth of the log, for [`Completion::Spawned`]. `None` means unlimited.
+    pub fn set_bandwidth(&self, bytes_per_ms: Option<NonZeroU64>) {
+        self.inner.lock().bytes_per_ms = bytes_per_ms;
     }
 
     /// Makes the next `count` syncs fail. The first failure stops the engine until the disk is
@@ -121,6 +127,14 @@ impl Disk {
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.inner.lock().used_bytes()
+    }
+
+    /// Returns the total size of the [page files](crate::ChunkId::page_file) in bytes.
+    #[must_use]
+    pub fn page_file_bytes(&self) -> u64 {
+        let inner = self.inner.lock();
+        let files = inner.chunks.iter().filter(|(id, _)| id.is_page_file());
+        files.map(|(_, contents)| contents.len() as u64).sum()
     }
 
     /// Simulates a power loss, which kills the process.
