@@ -64,11 +64,21 @@ pub enum Case {
     FrozenClose,
     /// A shard's leader handed over because of a broken or lossy link.
     LinkHandover,
+    /// A flood of publishes was confirmed after more than the timeout of a publish.
+    SlowFlood,
+    /// A node raised its election delay.
+    ElectionDelay,
+    /// A virtual host reached its `max-bytes`.
+    BlockedVhost,
+    /// A node paged an in-memory queue to disk.
+    Paging,
+    /// A publish was confirmed while a node had the disk alarm.
+    ConfirmDuringAlarm,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 17] = [
+    const ALL: [(Self, &'static str, &'static str); 22] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -102,6 +112,19 @@ impl Case {
         (Self::Fence, "fence", "this node is fenced"),
         (Self::FrozenClose, "frozen-close", "has read nothing"),
         (Self::LinkHandover, "link-handover", "is broken or lossy"),
+        (
+            Self::SlowFlood,
+            "slow-flood",
+            "outlasted the publish timeout",
+        ),
+        (Self::ElectionDelay, "election-delay", "delaying elections"),
+        (Self::BlockedVhost, "blocked-vhost", "reached its max-bytes"),
+        (Self::Paging, "paging", "has paged"),
+        (
+            Self::ConfirmDuringAlarm,
+            "confirm-during-alarm",
+            "confirmed during a disk alarm",
+        ),
     ];
 
     /// Returns the case that a timeline event shows, if any.

@@ -11,6 +11,7 @@ mod disaster;
 pub(crate) mod drain;
 #[cfg(test)]
 mod idle;
+mod page_files;
 pub(crate) mod panics;
 pub(crate) mod probe;
 pub(crate) mod shard_probe;
@@ -20,7 +21,7 @@ use crate::cluster::{Cluster, NodeCommand};
 use crate::faults::FaultDriver;
 use crate::invariants::{
     Availability, Balance, CommittedEntries, Digests, Exclusives, Fact, Growth, Leaders, Levels,
-    Memory, Space,
+    Memory, Overload, Space,
 };
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase, Violation};
@@ -253,6 +254,9 @@ impl<'a> Run<'a> {
         if let Some(to) = placement.and_then(|checks| checks.pinned_to) {
             self.cluster.send_command(0, NodeCommand::Pin(to));
         }
+        if self.options.has_fixed_placement() && self.options.level >= FeatureLevel::HELD_BATCHES {
+            self.oracle.state().overload.begin();
+        }
         self.oracle.enter(Phase::Working);
         let begins = self.sim.elapsed();
         let mut driver = FaultDriver::new(self.options, begins);
@@ -341,6 +345,7 @@ impl<'a> Run<'a> {
         }
         while !self.step()? {}
         self.check_resource_usage()?;
+        self.check_page_files()?;
         self.await_on_all_nodes(Memory::NAME, |node| {
             Memory::check_released(&node.alarms().memory)
         })
@@ -527,6 +532,12 @@ impl<'a> Run<'a> {
             self.oracle
                 .report_if_failed(CommittedEntries::NAME, verdict);
         }
+        let verdict = {
+            let state = &mut *self.oracle.state();
+            let (overload, now) = (&mut state.overload, self.sim.elapsed());
+            overload.check_elections(&running, &state.conditions, now)
+        };
+        self.oracle.report_if_failed(Overload::NAME, verdict);
         if self.options.operator.is_some() && !self.oracle.is_stopping() {
             let (now, mut conditions) =
                 (self.sim.elapsed(), self.oracle.state().conditions.clone());

@@ -5,11 +5,12 @@
 //! that arrive in between are queued in order for [`Client::next_event`]. After a channel error the
 //! client opens a new channel. After any other failure it is unusable.
 //!
-//! The client checks three invariants:
+//! The client checks four invariants:
 //!
 //! - `no-hang`: an operation completes within its timeout as long as the node is reachable.
 //! - `no-internal-error`: the server never reports a protocol or internal error.
 //! - `calm`: the connection is not lost while the cluster is in steady state.
+//! - `overload`: nor is it lost while the cluster is only slow.
 
 mod amqp10;
 mod consume;
@@ -175,6 +176,18 @@ impl Client {
         heartbeat_s: u16,
         disconnects: Option<DisconnectInjector>,
     ) -> ClientResult<Self> {
+        Self::connect_in("/", oracle, host, node, heartbeat_s, disconnects).await
+    }
+
+    /// Like [`Self::connect`], for any virtual host.
+    pub(crate) async fn connect_in(
+        vhost: &str,
+        oracle: &Oracle,
+        host: &str,
+        node: usize,
+        heartbeat_s: u16,
+        disconnects: Option<DisconnectInjector>,
+    ) -> ClientResult<Self> {
         let since = oracle.now();
         let until = Instant::now() + CONNECT_TIMEOUT;
         let opened = match dial(node, until).await {
@@ -182,7 +195,10 @@ impl Client {
                 let mut client =
                     Self::new(stream, oracle.clone(), host.to_owned(), node, heartbeat_s);
                 client.disconnects = disconnects;
-                client.open(heartbeat_s, until).await.map(|()| client)
+                client
+                    .open(vhost, heartbeat_s, until)
+                    .await
+                    .map(|()| client)
             }
             Err(failure) => Err(failure),
         };
@@ -215,8 +231,9 @@ impl Client {
         }
     }
 
-    async fn open(&mut self, heartbeat_s: u16, until: Instant) -> ClientResult<()> {
+    async fn open(&mut self, vhost: &str, heartbeat_s: u16, until: Instant) -> ClientResult<()> {
         let mut handshake = Handshake::new(Login {
+            vhost: short(vhost),
             capabilities: &["consumer_cancel_notify"],
             channel_max: Limit::Exactly(10),
             // The client does not negotiate: every node must accept frames of this size.
@@ -560,6 +577,7 @@ fn check_error(
         }
         ClientError::ChannelClosed(..) | ClientError::Disconnected => {}
         ClientError::TimedOut | ClientError::Lost(_) | ClientError::ConnectionClosed(..) => {
+            oracle.check_overload(format_args!("{host} at {server} ({operation}): {failure}"));
             if oracle.is_steady_for(STEADY_AFTER) && !oracle.is_gone(node) {
                 oracle.report_violation("calm", format_args!("{host} at {server} ({operation}): {failure}, with no disturbance since {:?}", oracle.last_disturbance()));
             }

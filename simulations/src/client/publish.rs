@@ -58,6 +58,13 @@ impl Client {
         }
     }
 
+    /// Skips message ids until the next message has a body of at least `bytes`.
+    pub(crate) fn skip_bodies_below(&mut self, bytes: usize) {
+        while self.next_id().body().len() < bytes {
+            self.published += 1;
+        }
+    }
+
     /// Publishes the next message with `properties`. The message is always persistent.
     pub(crate) async fn publish_with(
         &mut self,

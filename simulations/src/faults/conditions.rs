@@ -13,8 +13,12 @@ pub(crate) struct Conditions {
     pub(crate) since: Duration,
     /// Whether any fault is active.
     pub(crate) has_faults: bool,
-    /// Whether the faults may stall the whole cluster, for example by a disk alarm.
+    /// Whether the faults may stall the whole cluster, for example by two disk alarms.
     pub(crate) may_stall: bool,
+    /// Whether the bandwidth of the disks is limited.
+    pub(crate) has_saturated_disks: bool,
+    /// Whether the only fault is a full disk whose node raises the alarm and keeps running.
+    has_lone_disk_alarm: bool,
     /// The node that was suspended, if no other fault has overlapped. One could let a packet through.
     pub(crate) suspended: Option<usize>,
     /// Whether a disk hangs, a link is broken or a node lags. Only the nodes' reports reveal that.
@@ -36,6 +40,8 @@ impl Conditions {
         let mut conditions = Self {
             since,
             has_faults: !active.is_empty(),
+            has_saturated_disks: active.iter().any(|f| f.kind == FaultKind::SaturatedDisks),
+            has_lone_disk_alarm: matches!(active, [fault] if fault.reserve_bytes() > 0),
             ..Self::default()
         };
         for fault in active {
@@ -79,16 +85,21 @@ impl Conditions {
                     let earlier = conditions.cut.replace((fault.node, fault.other));
                     conditions.may_stall |= earlier.is_some();
                 }
+                FaultKind::FullDisk if conditions.has_lone_disk_alarm => {
+                    conditions.failed.insert(fault.node);
+                }
                 // A leader that cannot read a message keeps its shard, and the queue waits.
                 FaultKind::ReadErrors
                 | FaultKind::Corruption
                 | FaultKind::Loss
                 | FaultKind::SlowDisks
+                | FaultKind::SaturatedDisks
                 | FaultKind::FullDisk
                 | FaultKind::Split => conditions.may_stall = true,
                 FaultKind::Garble
                 | FaultKind::ThreadPort
                 | FaultKind::SlowDisk
+                | FaultKind::Stalls
                 | FaultKind::Jump
                 | FaultKind::WrongClock
                 | FaultKind::Join
@@ -99,11 +110,14 @@ impl Conditions {
         conditions
     }
 
-    /// Returns the conditions for a cluster at the given feature level.
-    pub(crate) fn at_level(&self, level: FeatureLevel) -> Self {
+    /// Returns the conditions for a cluster at the given feature level, whose smallest shard has
+    /// `voters_min` voters.
+    pub(crate) fn in_cluster(&self, level: FeatureLevel, voters_min: usize) -> Self {
+        let blocks_publishers =
+            self.has_lone_disk_alarm && (level < FeatureLevel::DISK_MAJORITIES || voters_min < 3);
         let is_undetected = self.needs_reports && level < FeatureLevel::NODE_CONDITIONS;
         Self {
-            may_stall: self.may_stall || is_undetected,
+            may_stall: self.may_stall || is_undetected || blocks_publishers,
             ..self.clone()
         }
     }

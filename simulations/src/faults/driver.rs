@@ -2,7 +2,9 @@
 //! before each step.
 
 use super::triggers::Triggers;
-use super::{Conditions, Fault, FaultKind, MIN_BACKUP_AGE, SLOW_SYNC_MIN, lag, split, suspend};
+use super::{
+    Conditions, Fault, FaultKind, MIN_BACKUP_AGE, SLOW_SYNC_MIN, lag, split, stalls, suspend,
+};
 use crate::cluster::{Cluster, NodeCommand};
 use crate::coverage::Subject;
 use crate::invariants::{LaggingNode, METADATA_GROUP};
@@ -36,6 +38,8 @@ pub(crate) struct FaultDriver {
     active: Vec<Fault>,
     /// Whether the active split has already swapped sides.
     has_swapped: bool,
+    /// The node that an active `stalls` fault has stalled at the moment.
+    stalled: Option<usize>,
     /// The node of the active `lag` fault, unless another fault has overlapped it.
     lagging: Option<LaggingNode>,
     /// The simulated time from which the schedule is measured.
@@ -54,6 +58,7 @@ impl FaultDriver {
             pending: options.faults.iter().rev().copied().collect(),
             active: Vec::new(),
             has_swapped: false,
+            stalled: None,
             lagging: None,
             base,
             rng: options.draws().stream("fault effects"),
@@ -95,6 +100,7 @@ impl FaultDriver {
             self.revert(fault, sim, cluster, oracle);
             self.publish_conditions(sim, cluster, oracle);
         }
+        self.continue_stalls(now, sim, cluster, oracle);
         for node in cluster.take_pending_restarts() {
             self.start(node, sim, cluster);
         }
@@ -148,6 +154,39 @@ impl FaultDriver {
         }
     }
 
+    /// Begins or ends a stall, if one is due.
+    fn continue_stalls(
+        &mut self,
+        now: Duration,
+        sim: &mut turmoil::Sim<'_>,
+        cluster: &Cluster,
+        oracle: &Oracle,
+    ) {
+        let fault = self.active.iter().find(|f| f.kind == FaultKind::Stalls);
+        let stalled = fault.and_then(|fault| stalls::stalled_node(fault, now, &cluster.members()));
+        if std::mem::replace(&mut self.stalled, stalled) == stalled {
+            return;
+        }
+        if let Some(node) = stalled {
+            oracle.record_disturbance(format_args!("{} stalls", node_name(node)));
+        }
+        self.set_links(sim, cluster, oracle);
+    }
+
+    /// Marks all nodes as faulted while a disk alarm may block their publishers. One full disk of
+    /// three blocks none, unless there is another fault.
+    fn record_blocking_alarms(&self, is_alone: bool, cluster: &Cluster, oracle: &Oracle) {
+        let spares_majority = is_alone
+            && !self.has_operator
+            && cluster.members().len() > 2
+            && oracle.level() >= FeatureLevel::DISK_MAJORITIES;
+        let alarms = self.active.iter().filter(|fault| fault.reserve_bytes() > 0);
+        for fault in alarms.filter(|_| !spares_majority) {
+            let until = self.base + fault.at + fault.duration + RECOVERY_GRACE;
+            (0..cluster.hosts()).for_each(|node| oracle.node_faulted(node, until));
+        }
+    }
+
     fn inject(
         &mut self,
         fault: Fault,
@@ -176,12 +215,15 @@ impl FaultDriver {
         if !matches!(fault.kind, FaultKind::Stop | FaultKind::Upgrade) {
             oracle.state().deletions.stops.record_fault(until);
         }
-        if fault.kind == FaultKind::SlowDisks {
+        if matches!(fault.kind, FaultKind::SlowDisks | FaultKind::SaturatedDisks) {
             oracle.state().moves.disks_are_slow(until);
         }
-        // A disk alarm blocks publishers on all nodes.
+        if !fault.kind.is_overload() {
+            oracle.state().overload.end();
+        }
+        self.record_blocking_alarms(is_alone, cluster, oracle);
         (0..cluster.hosts())
-            .filter(|node| fault.affects(*node) || fault.reserve_bytes() > 0)
+            .filter(|node| fault.affects(*node))
             .for_each(|node| oracle.node_faulted(node, until));
         let node = fault.node;
         match fault.kind {
@@ -256,7 +298,9 @@ impl FaultDriver {
             | FaultKind::FullDisk
             | FaultKind::HungDisk
             | FaultKind::ReadErrors => self.set_disk(node, cluster),
-            FaultKind::SlowDisks => self.set_disks(cluster),
+            FaultKind::SlowDisks | FaultKind::SaturatedDisks => self.set_disks(cluster),
+            // `continue_stalls` follows the active faults.
+            FaultKind::Stalls => {}
             FaultKind::Garble | FaultKind::ThreadPort => self.set_packets(node, cluster),
             FaultKind::Partition
             | FaultKind::Cut
@@ -308,13 +352,20 @@ impl FaultDriver {
                 self.crash(node, false, sim, cluster, oracle);
                 self.start(node, sim, cluster);
             }
+            FaultKind::FullDisk
+                if fault.recovers_in_place() && has_working_storage(node, oracle) =>
+            {
+                self.set_disk(node, cluster);
+            }
             FaultKind::FullDisk | FaultKind::ReadErrors => {
                 self.set_disk(node, cluster);
                 self.crash(node, false, sim, cluster, oracle);
                 self.start(node, sim, cluster);
             }
             FaultKind::SlowDisk | FaultKind::HungDisk => self.set_disk(node, cluster),
-            FaultKind::SlowDisks => self.set_disks(cluster),
+            FaultKind::SlowDisks | FaultKind::SaturatedDisks => self.set_disks(cluster),
+            // `continue_stalls` follows the active faults.
+            FaultKind::Stalls => {}
             FaultKind::Garble | FaultKind::ThreadPort => self.set_packets(node, cluster),
             FaultKind::Corruption => {
                 if cluster.repair_log(node) {
@@ -400,6 +451,11 @@ impl FaultDriver {
             Some(slow) => disk.set_sync_delay(slow),
             None => cluster.reset_disk(node),
         }
+        let saturations = self
+            .active
+            .iter()
+            .filter(|fault| fault.kind == FaultKind::SaturatedDisks);
+        disk.set_bandwidth(saturations.map(Fault::bandwidth).min());
         disk.hang_syncs(self.active_fault(node, FaultKind::HungDisk).is_some());
         disk.fail_reads(self.active_fault(node, FaultKind::ReadErrors).is_some());
         let full = self.active_fault(node, FaultKind::FullDisk);
@@ -429,7 +485,7 @@ impl FaultDriver {
             let paused = self.active.iter().any(|fault| {
                 matches!(fault.kind, FaultKind::Pause | FaultKind::Suspend) && fault.node == node
             });
-            if paused {
+            if paused || self.stalled == Some(node) {
                 sim.hold(node_name(node), CLIENTS);
             } else {
                 sim.release(node_name(node), CLIENTS);
@@ -454,6 +510,7 @@ impl FaultDriver {
                 FaultKind::Hold | FaultKind::Pause | FaultKind::Suspend => {
                     stalled |= involves(fault)
                 }
+                FaultKind::Stalls => stalled |= [Some(a), Some(b)].contains(&self.stalled),
                 FaultKind::Loss => lossy |= between(fault),
                 FaultKind::OneWay
                 | FaultKind::PowerLoss
@@ -474,6 +531,7 @@ impl FaultDriver {
                 | FaultKind::Jump
                 | FaultKind::Upgrade
                 | FaultKind::SlowDisks
+                | FaultKind::SaturatedDisks
                 | FaultKind::HungDisk
                 | FaultKind::ReadErrors
                 | FaultKind::ZoneLoss
@@ -503,4 +561,10 @@ impl FaultDriver {
             sim.hold(from.as_str(), to.as_str());
         }
     }
+}
+
+/// Returns whether a node is running, and none of its writes has failed.
+fn has_working_storage(number: usize, oracle: &Oracle) -> bool {
+    let mut running = oracle.running().into_iter();
+    running.any(|(other, node)| other == number && node.storage_failure().is_none())
 }

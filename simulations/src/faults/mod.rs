@@ -16,6 +16,7 @@ mod lag;
 mod lost_binding;
 mod plans;
 mod split;
+mod stalls;
 pub(crate) mod suspend;
 mod triggers;
 
@@ -23,14 +24,15 @@ pub(crate) use conditions::Conditions;
 pub(crate) use driver::FaultDriver;
 pub(crate) use lost_binding::lose_binding;
 pub(crate) use plans::{
-    MIN_BACKUP_AGE, STOP_ALLOWANCE, add_jumps_of_peers, plan_catch_up, plan_for, plan_frequent,
-    plan_lasting, plan_lost_learner, plan_one, plan_overlapping, plan_restores, plan_sequential,
-    plan_upgrades,
+    MIN_BACKUP_AGE, STOP_ALLOWANCE, add_jumps_of_peers, plan_catch_up, plan_disk_alarm, plan_for,
+    plan_frequent, plan_lasting, plan_lost_learner, plan_one, plan_overlapping, plan_restores,
+    plan_sequential, plan_throughout, plan_upgrades,
 };
 
 use crate::cluster::Cluster;
 use crate::options::node_name;
 use std::fmt;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// Minimum size of a clock jump.
@@ -40,10 +42,14 @@ const JUMP_MIN: Duration = Duration::from_millis(10);
 const JUMP_SPREAD_MS: u64 = 61;
 /// The size of the disk reserve during a full-disk fault that has one.
 const RESERVE_BYTES: u64 = 1 << 20;
+/// The bits of a full disk's parameter that give it a reserve, and spare its node the restart.
+const RECOVERS_IN_PLACE: u64 = 0b11;
 /// Minimum sync time of a slow disk.
 const SLOW_SYNC_MIN: Duration = Duration::from_millis(80);
 /// While all disks are slow, the sync time exceeds the minimum by less than this.
 const SLOW_SYNC_SPREAD_MS: u64 = 221;
+/// The bandwidths of saturated disks, in bytes per millisecond.
+const BANDWIDTHS: [u64; 3] = [400, 700, 1200];
 
 /// The kind of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -75,7 +81,7 @@ pub enum FaultKind {
     /// One sync fails on a node's disk. When the fault ends, the node restarts as after a power
     /// loss.
     FailingSync,
-    /// A node's disk is full. When the fault ends, space is freed and the node restarts.
+    /// A node's disk is full. When the fault ends, space is freed and the node usually restarts.
     FullDisk,
     /// A node loses power and restarts with an empty disk.
     Wipe,
@@ -128,11 +134,16 @@ pub enum FaultKind {
     Lag,
     /// Like `Pause`, but the node's lease clock also moves on, as in a machine that was suspended.
     Suspend,
+    /// The logs of all nodes have less bandwidth than the greedy workload needs. No node counts as
+    /// faulted.
+    SaturatedDisks,
+    /// One node after another has its traffic held for somewhat longer than a leader lease.
+    Stalls,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 35] = [
         Self::PowerLoss,
         Self::Kill,
         Self::PowerLossOfAll,
@@ -166,6 +177,8 @@ impl FaultKind {
         Self::ThreadPort,
         Self::Lag,
         Self::Suspend,
+        Self::SaturatedDisks,
+        Self::Stalls,
     ];
 
     /// Returns the name used in output.
@@ -205,6 +218,8 @@ impl FaultKind {
             Self::LostState => "lost-state",
             Self::ThreadPort => "thread-port",
             Self::Lag => "lag",
+            Self::SaturatedDisks => "saturated-disks",
+            Self::Stalls => "stalls",
         }
     }
 
@@ -225,6 +240,7 @@ impl FaultKind {
             | Self::HungDisk
             | Self::ReadErrors
             | Self::ZoneLoss
+            | Self::SaturatedDisks
             | Self::SlowDisks => true,
             Self::PowerLossOfAll
             | Self::Partition
@@ -236,6 +252,7 @@ impl FaultKind {
             | Self::ThreadPort
             | Self::Wipe
             | Self::Join
+            | Self::Stalls
             | Self::Move => nodes > 1,
             // The two remaining nodes must form a majority.
             Self::Leave
@@ -283,8 +300,18 @@ impl FaultKind {
             | Self::ReadErrors
             | Self::WrongClock
             | Self::Lag
+            | Self::SaturatedDisks
+            | Self::Stalls
             | Self::Split => false,
         }
+    }
+
+    /// Returns whether the fault only makes nodes slow, so that no client may fail because of it.
+    fn is_overload(self) -> bool {
+        matches!(
+            self,
+            Self::SlowDisk | Self::SlowDisks | Self::SaturatedDisks | Self::Stalls
+        )
     }
 
     /// Returns whether the fault may occur at most once per run.
@@ -315,7 +342,7 @@ impl Fault {
     /// Returns whether the fault affects `node` or one of its links.
     fn affects(&self, node: usize) -> bool {
         match self.kind {
-            FaultKind::PowerLossOfAll | FaultKind::Split => true,
+            FaultKind::PowerLossOfAll | FaultKind::Split | FaultKind::Stalls => true,
             FaultKind::ZoneLoss => self.parameter >> node & 1 == 1,
             FaultKind::Cut | FaultKind::Loss => node == self.node || node == self.other,
             FaultKind::PowerLoss
@@ -345,6 +372,7 @@ impl Fault {
             FaultKind::Join
             | FaultKind::Move
             | FaultKind::SlowDisks
+            | FaultKind::SaturatedDisks
             | FaultKind::OlderDisk
             | FaultKind::WrongClock => false,
         }
@@ -357,11 +385,23 @@ impl Fault {
         SLOW_SYNC_MIN + Duration::from_millis(self.parameter % SLOW_SYNC_SPREAD_MS)
     }
 
+    /// Returns the bandwidth of saturated disks, in bytes per millisecond.
+    fn bandwidth(&self) -> NonZeroU64 {
+        let rate = BANDWIDTHS[self.parameter as usize % BANDWIDTHS.len()];
+        NonZeroU64::new(rate).unwrap_or(NonZeroU64::MIN)
+    }
+
     /// Returns the size of a full disk's reserve. Half of the full disks have one, so their node
     /// raises the disk alarm and keeps running. The others fail at the next write.
     fn reserve_bytes(&self) -> u64 {
         let has_reserve = self.kind == FaultKind::FullDisk && self.parameter % 2 == 1;
         if has_reserve { RESERVE_BYTES } else { 0 }
+    }
+
+    /// Returns whether the node of a full disk must recover without a restart, if its writes have
+    /// succeeded. That applies to half of the disks with a reserve.
+    fn recovers_in_place(&self) -> bool {
+        self.reserve_bytes() > 0 && self.parameter & RECOVERS_IN_PLACE == RECOVERS_IN_PLACE
     }
 
     /// Returns whether the fault affects any node or link.
@@ -430,6 +470,8 @@ impl fmt::Display for Fault {
             FaultKind::WrongClock => write!(f, " of {node} by {} h", self.clock_error_hours()),
             FaultKind::Jump => write!(f, " of {node} by {:?}", self.jump_size()),
             FaultKind::SlowDisks => write!(f, " with syncs of {:?}", self.slow_sync()),
+            FaultKind::SaturatedDisks => write!(f, " at {} kB/s", self.bandwidth()),
+            FaultKind::Stalls => write!(f, " of {:?}", stalls::length(self)),
         }?;
         write!(f, " for {:.1} s", self.duration.as_secs_f64())
     }

@@ -2,7 +2,7 @@
 //!
 //! Every schedule is ordered by start time.
 
-use super::{Fault, FaultKind, JUMP_SPREAD_MS};
+use super::{Fault, FaultKind, JUMP_SPREAD_MS, RECOVERS_IN_PLACE};
 use crate::options::pick;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -110,6 +110,25 @@ pub(crate) fn plan_lasting(
 ) -> Vec<Fault> {
     let duration = Duration::from_millis(rng.random_range(12_000..15_000));
     plan_for(duration, rng, kinds, nodes, work)
+}
+
+/// Like [`plan_lasting`], for a full disk whose node raises the alarm and is not restarted.
+pub(crate) fn plan_disk_alarm(rng: &mut StdRng, nodes: usize, work: Duration) -> Vec<Fault> {
+    let mut faults = plan_lasting(rng, &[FaultKind::FullDisk], nodes, work);
+    for fault in &mut faults {
+        fault.parameter |= RECOVERS_IN_PLACE;
+    }
+    faults
+}
+
+/// Generates one fault that lasts from the warm-up to the end, or none if the run is too short.
+pub(crate) fn plan_throughout(
+    rng: &mut StdRng,
+    kind: FaultKind,
+    nodes: usize,
+    work: Duration,
+) -> Vec<Fault> {
+    plan_for(work.saturating_sub(WARM_UP), rng, &[kind], nodes, work)
 }
 
 /// Generates one fault of the given duration, or none if the run is too short.

@@ -41,6 +41,7 @@ pub use cluster::levels::Levels;
 pub use cluster::memory::Memory;
 pub use cluster::moves::Moves;
 pub(crate) use cluster::moves::{ObservedShard, Role};
+pub(crate) use cluster::overload::Overload;
 pub use cluster::placement::{Balance, Growth};
 pub use cluster::space::Space;
 pub(crate) use cluster::suspensions::Suspensions;
@@ -72,10 +73,11 @@ pub use unacked::UnackedTracker;
 pub(crate) const DYNAMIC_QUEUES: &str = "dynamic-queues";
 pub(crate) const LINK_CREDIT: &str = "link-credit";
 pub(crate) const LINKS_CONTINUE: &str = "links-continue";
+pub(crate) const PAGE_FILES: &str = "page-files";
 pub(crate) const UPDATE: &str = "update";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 53] = [
+pub const ALL: [(&str, &str); 55] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -231,6 +233,14 @@ pub const ALL: [(&str, &str); 53] = [
     (
         Memory::NAME,
         "after the queues are drained, memory usage is bounded by the remaining messages",
+    ),
+    (
+        PAGE_FILES,
+        "once the in-memory queues are deleted, no node has or counts a page file",
+    ),
+    (
+        Overload::NAME,
+        "while disks are only slow, nodes only stall and clients are only greedy, no client that reads its socket is closed or nacked, and elections end within 10 s",
     ),
     (
         ConsumerGroups::NAME,

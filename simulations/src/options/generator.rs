@@ -6,6 +6,9 @@
 //! Most runs have the [random operator](crate::random_operator), which destroys data only when the
 //! cluster can survive that. In the others, the schedule itself adds, removes and damages nodes. Their
 //! shards always have three replicas, so the oracle can also demand a reason for each change of leader.
+//!
+//! A few runs are overloaded. Half of those have no other fault, so that the `overload` invariant
+//! holds throughout.
 
 use super::{Draws, HOSTS_MAX, Options, log_limits};
 use crate::cluster::roster::zone_name;
@@ -41,6 +44,14 @@ const TRIGGERED_FAULTS: [FaultKind; 5] = [
     FaultKind::Kill,
     FaultKind::PowerLoss,
 ];
+/// The faults of an overloaded run.
+const OVERLOADS: [&[FaultKind]; 5] = [
+    &[FaultKind::SaturatedDisks],
+    &[FaultKind::SaturatedDisks],
+    &[FaultKind::Stalls],
+    &[FaultKind::Stalls],
+    &[FaultKind::SaturatedDisks, FaultKind::Stalls],
+];
 
 /// The runs in which the generator schedules a kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,7 +78,7 @@ impl Scheduling {
             HungDisk | ReadErrors | ZoneLoss | WrongClock => Self::WithOperator,
             Join | Move | Split => Self::WithoutOperator,
             Wipe | Leave | Corruption | OlderDisk => Self::Destructive,
-            Jump | Upgrade | Lag | LostState => Self::Separate,
+            Jump | Upgrade | Lag | LostState | SaturatedDisks | Stalls => Self::Separate,
         }
     }
 
@@ -92,20 +103,39 @@ impl Options {
         if draws.chance("small allowance", 0.2) {
             options.tuning.retained_bytes_max = SMALL_ALLOWANCE_BYTES;
         }
+        if draws.chance("early paging", 0.5) {
+            options.draw_paging();
+        }
         options.draw_workloads();
-        if draws.chance("operator", 0.7) {
-            options.draw_operator();
-        } else {
-            options.draw_faults_without_operator();
+        let is_overloaded = draws.chance("overload", 0.12);
+        if is_overloaded {
+            let tenants = std::iter::repeat_n(Workload::Greedy, draws.within("tenants", 1..=2));
+            options.workloads.extend(tenants);
         }
-        if draws.chance("long pause", 0.2) {
-            options.add_long_pause();
+        if !is_overloaded || draws.chance("overload beside other faults", 0.5) {
+            options.draw_faults();
         }
-        if draws.chance("clock jumps", 0.2) {
-            options.add_faults(FaultKind::Jump, 4);
+        if is_overloaded {
+            options.add_overload(draws.pick("overload faults", &OVERLOADS));
         }
         options.draw_clock_step();
         options
+    }
+
+    /// Draws the operator, if there is one, and all faults other than those of an overload.
+    fn draw_faults(&mut self) {
+        let draws = self.draws();
+        if draws.chance("operator", 0.7) {
+            self.draw_operator();
+        } else {
+            self.draw_faults_without_operator();
+        }
+        if draws.chance("long pause", 0.2) {
+            self.add_long_pause();
+        }
+        if draws.chance("clock jumps", 0.2) {
+            self.add_faults(FaultKind::Jump, 4);
+        }
     }
 
     /// Draws the hardware, the settings and the habits of clients, for a cluster without faults.
@@ -145,6 +175,14 @@ impl Options {
         tuning.unread_bytes_max = draws.pick("unread", &[32 << 10, unread]);
         tuning.shared_body_bytes_min = draws.pick("shared bodies", &[1, 1, shared]);
         tuning.stripe_bytes = draws.pick("stripe", &[1, 1, 1_500, tuning.stripe_bytes]);
+    }
+
+    /// Draws limits with which a few messages of an in-memory queue are paged.
+    pub(super) fn draw_paging(&mut self) {
+        let (draws, paging) = (self.draws(), &mut self.tuning.paging);
+        paging.memory_bytes_max = draws.pick("paging memory", &[1 << 10, 1 << 10, 64 << 10]);
+        paging.backlog_bytes_min = draws.pick("paged backlog", &[1, 2 << 10, 32 << 10]);
+        paging.file_bytes = draws.pick("page files", &[1 << 10, 16 << 10, 256 << 10]);
     }
 
     fn draw_clock_step(&mut self) {
@@ -276,6 +314,10 @@ impl Options {
         if draws.chance("has a lasting fault", 0.65) {
             schedule = lasting(&LASTING_FAULTS, "lasting fault");
         }
+        if draws.chance("has a lasting disk alarm", 0.08) {
+            let rng = &mut draws.stream("lasting disk alarm");
+            schedule = faults::plan_disk_alarm(rng, hosts, self.work);
+        }
         if schedule.is_empty() && draws.chance("has faults", 0.85) {
             let kinds = Scheduling::kinds(&[Scheduling::Always, Scheduling::WithOperator]);
             schedule = self.draw_schedule(&draws.subset("fault", &kinds, 0.2), hosts);
@@ -320,6 +362,16 @@ impl Options {
         for _ in (0..count).filter(|_| kind.fits(self.nodes)) {
             faults::plan_one(rng, &mut self.faults, kind, self.nodes, self.work);
         }
+    }
+
+    /// Adds one fault of each kind, for as much of the run as possible.
+    pub(super) fn add_overload(&mut self, kinds: &[FaultKind]) {
+        for kind in kinds.iter().filter(|kind| kind.fits(self.nodes)) {
+            let rng = &mut self.draws().stream(kind.name());
+            self.faults
+                .extend(faults::plan_throughout(rng, *kind, self.nodes, self.work));
+        }
+        self.faults.sort_by_key(|fault| fault.at);
     }
 
     /// Pauses a machine for somewhat less or more than the grace period, if the run is long enough.

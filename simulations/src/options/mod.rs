@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 use warren_model::FeatureLevel;
-use warren_node::{RingConfig, Settings, ShardLogLimits};
+use warren_node::{PagingLimits, RingConfig, Settings, ShardLogLimits};
 use warren_transport::RoundTripMax;
 
 /// The most nodes that a run can have.
@@ -92,6 +92,7 @@ pub(crate) struct Tuning {
     pub(crate) append_entries_max: u64,
     pub(crate) shared_body_bytes_min: usize,
     pub(crate) stripe_bytes: usize,
+    pub(crate) paging: PagingLimits,
     pub(crate) grace_period: Duration,
     /// Whether each node keeps non-durable exchanges from a random one of its starts on.
     pub(crate) may_keep_exchanges: bool,
@@ -189,6 +190,7 @@ impl Options {
                 append_entries_max: defaults.append_entries_max,
                 shared_body_bytes_min: defaults.shared_body_bytes_min,
                 stripe_bytes: defaults.stripe_bytes,
+                paging: defaults.paging,
                 grace_period: defaults.grace_period,
                 may_keep_exchanges: false,
                 retained_bytes_max: defaults.retained_bytes_max,
@@ -238,6 +240,12 @@ impl Options {
     /// Returns the operations from which the random operator picks.
     pub(crate) fn operations(&self) -> &[Operation] {
         self.operator.as_ref().map_or(&[], |plan| &plan.operations)
+    }
+
+    /// Returns whether only a fault can change the members or move a replica.
+    pub(crate) fn has_fixed_placement(&self) -> bool {
+        let operates = |plan: &OperatorPlan| !plan.operations.is_empty() || plan.first.is_some();
+        self.placement.is_none() && !self.operator.as_ref().is_some_and(operates)
     }
 
     /// Returns the scrub's interval, if the run damages data that only the scrub may find.
@@ -320,6 +328,10 @@ impl fmt::Display for Options {
                 "basic.get",
             ),
             (habits.amqp10_share > 0.0, "AMQP 1.0"),
+            (
+                self.tuning.paging.memory_bytes_max < u64::MAX,
+                "early paging",
+            ),
             (self.operator.is_some(), "an operator"),
         ];
         for (_, name) in traits.iter().filter(|(is_present, _)| *is_present) {

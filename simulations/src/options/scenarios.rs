@@ -352,6 +352,45 @@ pub const SCENARIOS: &[Scenario] = &[
         seconds: 16,
         script: power_loss,
     },
+    Scenario {
+        name: "saturated-disks",
+        description: "greedy tenants publish more than the disks write within a publish's timeout",
+        reaches: &[Subject::Case(Case::SlowFlood)],
+        seconds: 28,
+        script: saturated_disks,
+    },
+    Scenario {
+        name: "stalls",
+        description: "the nodes keep stalling for longer than a leader lease, and elections must end",
+        reaches: &[Subject::Case(Case::ElectionDelay)],
+        seconds: 20,
+        script: |options| {
+            (options.nodes, options.shards) = (3, 3);
+            publish_and_consume(options, 2, 2);
+            options.add_overload(&[FaultKind::Stalls]);
+        },
+    },
+    Scenario {
+        name: "greedy-tenants",
+        description: "forgotten queues are paged or block their virtual host, while leaders change",
+        reaches: &[
+            Subject::Case(Case::Paging),
+            Subject::Case(Case::BlockedVhost),
+        ],
+        seconds: 12,
+        script: greedy_tenants,
+    },
+    Scenario {
+        name: "full-disk",
+        description: "one disk of three is full, and publishes must still be confirmed",
+        reaches: &[Subject::Case(Case::ConfirmDuringAlarm)],
+        seconds: 18,
+        script: |options| {
+            lasting_fault(options, FaultKind::FullDisk);
+            let rng = &mut options.draws().stream("faults");
+            options.faults = faults::plan_disk_alarm(rng, options.nodes, options.work);
+        },
+    },
 ];
 
 /// Faults that isolate a leader from its majority without stopping it.
@@ -801,4 +840,22 @@ fn power_loss(options: &mut Options) {
     options.habits.consume_modes = vec![ConsumeMode::ManualAck];
     options.habits.processing_times_ms = vec![50];
     fail_in_turn(options, &[FaultKind::PowerLoss]);
+}
+
+fn saturated_disks(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 1);
+    publish_and_consume(options, 1, 1);
+    options.workloads.extend([Workload::Greedy; 4]);
+    let habits = &mut options.habits;
+    (habits.think, habits.disconnect_probability) = (Duration::from_millis(300), 0.0);
+    // The fault's parameter is 0, which selects the lowest bandwidth.
+    add_fault(options, FaultKind::SaturatedDisks, 0, 1..28);
+}
+
+fn greedy_tenants(options: &mut Options) {
+    options.nodes = 3;
+    options.workloads = vec![Workload::Greedy; 4];
+    options.draw_paging();
+    add_fault(options, FaultKind::Move, 0, 1..2);
+    add_fault(options, FaultKind::Kill, 0, 9..11);
 }

@@ -16,8 +16,8 @@ use crate::coverage::Subject;
 use crate::faults::Conditions;
 use crate::invariants::{
     Availability, BareMessages, Breach, CommittedEntries, Declares, Deletions, Digests, Exclusives,
-    ForcedRecovery, HashRing, Homes, Inspections, Messages, Moves, SettingsChecker, SteadyState,
-    UnackedTracker,
+    ForcedRecovery, HashRing, Homes, Inspections, Messages, Moves, Overload, SettingsChecker,
+    SteadyState, UnackedTracker,
 };
 use crate::timeline::Timeline;
 use crate::workloads::traffic;
@@ -92,6 +92,7 @@ pub(crate) struct OracleState {
     pub(crate) inspections: Inspections,
     pub(crate) steady_state: SteadyState,
     pub(crate) moves: Moves,
+    pub(crate) overload: Overload,
     /// Nodes that have served a client since the last fault.
     served: BTreeSet<usize>,
     /// Whether the shared queues have been drained.
@@ -169,6 +170,7 @@ impl Oracle {
             inspections: Inspections::default(),
             steady_state: SteadyState::default(),
             moves: Moves::default(),
+            overload: Overload::default(),
             served: BTreeSet::new(),
             drained: false,
             kept_bytes: 0,
@@ -240,6 +242,12 @@ impl Oracle {
         if let Err(description) = verdict {
             self.report_violation(invariant, description);
         }
+    }
+
+    /// Reports a lost connection or a nack, unless a fault other than overload explains it.
+    pub(crate) fn check_overload(&self, failure: impl fmt::Display) {
+        let verdict = self.state().overload.check_failure(failure);
+        self.report_if_failed(Overload::NAME, verdict);
     }
 
     /// Reports a breach of a queue guarantee. If the guarantee holds only in steady state, the

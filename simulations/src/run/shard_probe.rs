@@ -33,7 +33,11 @@ pub(crate) async fn run(number: usize, node: Arc<Node>, oracle: Oracle) {
         }
     };
     let probe = async |shard| {
+        let had_alarm = has_disk_alarm(&oracle);
         if publish(&node, shard).await {
+            if had_alarm && has_disk_alarm(&oracle) {
+                oracle.record("probe", "a publish was confirmed during a disk alarm");
+            }
             let now = oracle.now();
             oracle
                 .state()
@@ -53,6 +57,11 @@ pub(crate) async fn run(number: usize, node: Arc<Node>, oracle: Oracle) {
         }
     };
     join(sample_readiness, probe_shards).await;
+}
+
+fn has_disk_alarm(oracle: &Oracle) -> bool {
+    let running = oracle.running();
+    running.iter().any(|(_, node)| node.alarms().low().disk)
 }
 
 /// Returns whether a message for the shard's probe queue was confirmed.

@@ -81,7 +81,7 @@ async fn run_round(
     client.close().await
 }
 
-fn has_delivery_alarm(ctx: &WorkloadContext, host: usize) -> bool {
+pub(super) fn has_delivery_alarm(ctx: &WorkloadContext, host: usize) -> bool {
     let running = ctx.oracle.running();
     let mut nodes = running.iter();
     nodes.any(|(other, node)| *other == host && node.has_delivery_alarm())

@@ -10,6 +10,7 @@ mod consume;
 mod consumer_group;
 mod contend;
 mod freeze;
+mod greedy;
 mod hash;
 mod history;
 mod publish;
@@ -25,6 +26,7 @@ mod vhost;
 use crate::client::{Client, ClientError, DisconnectInjector};
 use crate::cluster::Cluster;
 use crate::coverage::Subject;
+use crate::message::MessageId;
 use crate::options::{ClientHabits, Options, pick};
 use crate::oracle::Oracle;
 use rand::Rng;
@@ -91,11 +93,13 @@ pub enum Workload {
     Freeze,
     /// Deletes and moves selected messages of a private queue.
     Select,
+    /// Floods a queue in a private virtual host, which may have a byte limit, and consumes it late.
+    Greedy,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -123,6 +127,7 @@ impl Workload {
         Self::Subscribe,
         Self::Freeze,
         Self::Select,
+        Self::Greedy,
     ];
 
     /// Returns the name used in output.
@@ -155,6 +160,7 @@ impl Workload {
             Self::Detach => "detach",
             Self::Subscribe => "subscribe",
             Self::Freeze => "freeze",
+            Self::Greedy => "greedy",
             Self::DynamicQueue => "dynamic-queue",
         }
     }
@@ -248,6 +254,7 @@ impl WorkloadContext {
             Workload::Exclusive => queues::exclusive::run(&mut self).await,
             Workload::Subscribe => queues::subscribe::run(&mut self).await,
             Workload::Freeze => freeze::run(&mut self).await,
+            Workload::Greedy => greedy::run(&mut self).await,
             Workload::Hash => hash::run(&mut self).await,
             Workload::Contend => contend::run(&mut self).await,
             Workload::Inspect => queues::inspect::run(&mut self).await,
@@ -338,12 +345,24 @@ impl WorkloadContext {
     }
 
     pub(crate) async fn connect_to(&mut self, node: usize) -> Result<Client, ClientError> {
+        self.connect_in("/", node).await
+    }
+
+    async fn connect_in(&mut self, vhost: &str, node: usize) -> Result<Client, ClientError> {
         let disconnects =
             DisconnectInjector::new(self.rng.random(), self.habits.disconnect_probability);
         let (oracle, heartbeat_s) = (&self.oracle, self.habits.heartbeat_s);
-        let client = Client::connect(oracle, &self.host, node, heartbeat_s, disconnects).await?;
+        let client =
+            Client::connect_in(vhost, oracle, &self.host, node, heartbeat_s, disconnects).await?;
         self.cover_workload();
         Ok(client)
+    }
+
+    /// Reports nacks from queues that have no length limit.
+    fn report_nacks(&self, ids: &[MessageId]) {
+        let (host, count) = (&self.host, ids.len());
+        self.oracle
+            .check_overload(format_args!("{host} had {count} publishes nacked"));
     }
 
     /// Counts the workload as covered, unless the cluster may still lack its features.

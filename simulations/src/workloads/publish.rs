@@ -61,6 +61,7 @@ async fn await_confirms(
             Some(Event::Confirmed(ids, true)) => ctx.oracle.confirmed(&ids),
             Some(Event::Confirmed(ids, false)) => {
                 ctx.oracle.refused(&ids);
+                ctx.report_nacks(&ids);
                 if ctx.oracle.is_steady_for(STEADY_AFTER) {
                     let description = format!(
                         "{} had {} publishes nacked, with no disturbance since {:?}",

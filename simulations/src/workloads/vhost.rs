@@ -93,7 +93,7 @@ async fn create(node: Arc<Node>, vhost: String) -> Option<Vec<QueueId>> {
     Some(table.queues(&vhost).map(|queue| queue.id).collect())
 }
 
-async fn delete(node: Arc<Node>, name: String) -> Option<()> {
+pub(super) async fn delete(node: Arc<Node>, name: String) -> Option<()> {
     let command = Command::DeleteVhost { name };
     let deleted = node.metadata().propose(command, PROPOSAL_TIMEOUT).await;
     deleted.ok().map(drop)

@@ -77,9 +77,14 @@ impl Availability {
             .iter()
             .map(|(_, node)| node.metadata().table().read());
         let oldest_level = tables.clone().map(|table| table.level()).min();
-        let conditions = &conditions.at_level(oldest_level.unwrap_or(FeatureLevel::NEWEST));
         let newest = tables.max_by_key(|table| table.index());
         let shards: Vec<ShardId> = newest.map_or(Vec::new(), |t| t.active_shards().collect());
+        let known = shards.iter().filter_map(|shard| self.shards.get(shard));
+        let voter_sets = known.flat_map(|progress| &progress.membership.1);
+        let conditions = &conditions.in_cluster(
+            oldest_level.unwrap_or(FeatureLevel::NEWEST),
+            voter_sets.map(Vec::len).min().unwrap_or(0),
+        );
         let hosts: Vec<usize> = running.iter().map(|(host, _)| *host).collect();
         for shard in shards {
             // A node that waits for the rollback check may not vote yet.
@@ -238,6 +243,22 @@ mod tests {
         [fault.at, fault.duration]
             .into_iter()
             .try_for_each(|now| availability.check_shard(SHARD, &replicas, &[0], &conditions, now))
+    }
+
+    #[test]
+    fn full_disk_excuses_only_small_shards_and_old_levels() {
+        let fault = Fault {
+            at: Duration::ZERO,
+            duration: TIMEOUT,
+            kind: FaultKind::FullDisk,
+            node: 1,
+            other: 1,
+            parameter: 1,
+        };
+        let conditions = Conditions::of(&[fault], 3, fault.at);
+        let may_stall = [(11, 3), (11, 2), (10, 3)]
+            .map(|(level, voters)| conditions.in_cluster(FeatureLevel(level), voters).may_stall);
+        assert_eq!(may_stall, [false, true, true]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ pub(super) mod leaders;
 pub(super) mod levels;
 pub(super) mod memory;
 pub(super) mod moves;
+pub(super) mod overload;
 pub(super) mod placement;
 pub(super) mod space;
 pub(super) mod suspensions;
