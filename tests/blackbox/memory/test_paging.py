@@ -10,7 +10,8 @@ import pytest
 
 from amqp import Channel, Connection
 from launcher import TIMEOUT_S, Node
-from small_disks import MIB, consume_exactly, publish_confirmed
+from programs import warrenctl
+from small_disks import MIB, cluster_on_small_disks, consume_exactly, publish_confirmed
 from targets import HOST, eventually
 
 SIZE = 32 << 10
@@ -72,3 +73,17 @@ def test_memory_alarm_applies_beyond_the_paging_limit(tmp_path: Path) -> None:
         assert "memory" in connection.wait(0, "connection.blocked").reason
         assert 0 < paged_bytes(node) <= 16 * MIB
         assert "limits.paging_bytes_max" in node.log
+
+
+def test_paging_leaves_room_for_streams_and_the_doctor_names_its_queue(tmp_path: Path) -> None:
+    with cluster_on_small_disks(tmp_path / "cluster", 1, 256 * MIB, {"limits.memory_watermark": "64MiB"}) as cluster:
+        node = cluster.nodes[0]
+        channel = open_channel(node)
+        channel.queue_declare("forgotten", durable=False)
+        channel.queue_declare("s", arguments={"x-queue-type": "stream"})
+        while "failed to page" not in node.log:
+            publish_confirmed(channel, "", "forgotten", range(16), SIZE)
+        publish_confirmed(channel, "", "s", range(12 * MIB // SIZE), SIZE)
+        node.api().put("nodes", node.name, "watermarks", body={"disk_free": {"bytes": 1 << 40}})
+        report = " ".join(warrenctl(node, "doctor", status=None).stdout.split())
+        assert "Largest queues: 'forgotten'" in report and "set_disk_free_limit 50000000" in report

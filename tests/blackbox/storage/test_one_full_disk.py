@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,10 @@ def leaders(cluster: Cluster) -> set[str]:
     return set(cluster.api(1).get("ring")["owners"])
 
 
+def doctor(cluster: Cluster) -> str:
+    return " ".join(warrenctl(cluster.nodes[1], "doctor", status=None).stdout.split())
+
+
 def await_blocking(cluster: Cluster, is_blocking: bool) -> None:
     gauge = f"\nwarren_publishers_blocked {int(is_blocking)}\n"
     eventually(lambda: all(gauge in node.metrics() for node in cluster.nodes), TIMEOUT_S, gauge)
@@ -49,7 +54,7 @@ def test_full_node_stands_aside_and_catches_up_when_it_has_room(tmp_path: Path) 
         publish_confirmed(channel, "", "s", range(16), SIZE)
         assert not channel.connection.inbox[0], "the full node's client was not blocked"
         assert used_bytes(cluster, 3) < used + 8 * MIB
-        report = warrenctl(cluster.nodes[0], "doctor", status=None).stdout
+        report = doctor(cluster)
         assert "node3 has a disk alarm" in report and "Publishers continue" in report
 
         (data_dir(cluster, 3) / "filler").unlink()
@@ -87,3 +92,21 @@ def test_only_publishers_to_the_full_nodes_shards_are_blocked(tmp_path: Path) ->
         (data_dir(cluster, 3) / "filler").unlink()
         assert blocked.confirms([tag], timeout=TIMEOUT_S) == {tag: "ack"}
         blocked.connection.wait(0, "connection.unblocked")
+
+
+def test_alarm_lasts_while_a_replica_has_no_room_to_catch_up(tmp_path: Path) -> None:
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISKS) as cluster:
+        cluster.settle()
+        channel, full = open_channel(cluster, 2), cluster.nodes[2]
+        channel.queue_declare("q")
+        leave_free(cluster, 3, 20 * MIB)
+        eventually(lambda: has_disk_alarm(cluster, 3), TIMEOUT_S, "the alarm is raised")
+        publish_confirmed(channel, "", "q", range(48 * MIB // SIZE), SIZE)
+        eventually(lambda: "no disk space to catch up" in full.log, TIMEOUT_S, "the replica refuses a snapshot")
+        # This leaves room above the limit, but not for the backlog.
+        filler = data_dir(cluster, 3) / "filler"
+        os.truncate(filler, filler.stat().st_size - 56 * MIB)
+        eventually(lambda: "its replicas need room to catch up" in doctor(cluster), TIMEOUT_S, "the doctor explains the alarm")
+        assert "set_disk_free_limit" not in doctor(cluster)
+        cluster.kill(1)
+        eventually(lambda: "\nwarren_publishers_blocked 1\n" in cluster.nodes[1].metrics(), TIMEOUT_S, "publishers are blocked")

@@ -62,6 +62,14 @@ impl AppendSpace {
         if entries.bytes == 0 {
             return false;
         }
+        // The alarm outlasts the shortage, and a replica that can keep up meanwhile should.
+        if self
+            .budget
+            .status()
+            .is_none_or(|disk| disk.publisher_headroom().is_some())
+        {
+            return false;
+        }
         self.has_caught_up.store(false, Ordering::Relaxed);
         let mut declined = self.declined.lock();
         declined.take_if(|(_, end)| *end != log_end);
@@ -185,6 +193,14 @@ mod tests {
             )
         };
         assert!(declines(false, 7));
+        let (bytes, is_committed) = (1, true);
+        assert!(!space_with(3000).declines(
+            NewEntries {
+                bytes,
+                is_committed
+            },
+            None
+        ));
         tokio::time::advance(NO_SPACE_BACKOFF).await;
         assert!(declines(true, 7) && !declines(false, 7));
         assert!(

@@ -3,16 +3,23 @@
 //! The alarm compares the watermark with the space that is left for new messages: the free space,
 //! less a released reserve, the space that is reserved for growth, the messages in flight, and the
 //! bytes that shards have yet to move out of their logs. It is also raised when few inodes are free.
+//!
+//! A node that [stands aside](super::majorities) frees its pending bytes at once, although its replicas
+//! fall behind. It therefore *holds* its alarm for a while, and for as long as one of them has no room to
+//! catch up. Its peers would otherwise count it towards a majority.
 
 use super::Alarms;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use warren_storage::{BudgetLimits, BudgetStatus};
 
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The assumed maximum write rate. The disk is checked before it could reach the watermark.
 const BYTES_PER_MS: u64 = 1 << 20;
+/// How long an alarm is held. A leader repeats a refused snapshot well within this time.
+const HOLD_TIME: Duration = Duration::from_secs(8);
 
 impl Alarms {
     /// Returns the free bytes on the data volume, if they can be determined.
@@ -23,6 +30,25 @@ impl Alarms {
     /// Measures the data volume. Returns `None` if its free space is unknown.
     pub(crate) fn disk_status(&self) -> Option<BudgetStatus> {
         self.storage.budget().status()
+    }
+
+    /// Records that a voter on this node has no room to catch up.
+    pub(crate) fn extend_disk_alarm(&self) {
+        let now = Instant::now();
+        if let Some(until) = self
+            .disk_alarm_hold
+            .lock()
+            .as_mut()
+            .filter(|until| now < **until)
+        {
+            *until = now + HOLD_TIME;
+        }
+    }
+
+    /// Returns the configured watermark, if an operator has replaced it at run time.
+    pub(crate) fn overridden_disk_limit(&self) -> Option<u64> {
+        let configured = self.cluster.settings().disk_free_limit_bytes;
+        (configured != self.disk_free_limit()).then_some(configured)
     }
 
     /// Passes the current watermark on to the disk budget.
@@ -62,13 +88,16 @@ pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
 /// Raises or clears the disk alarm. Returns the available bytes above the next threshold, or `None`
 /// if there is none left. A volume that cannot be measured counts as unlimited.
 pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
-    let _check = alarms.disk_check.lock();
+    let mut hold = alarms.disk_alarm_hold.lock();
+    let now = Instant::now();
+    // Under a limit that an operator has set, a held alarm would block all publishers.
+    hold.take_if(|until| *until <= now || alarms.overridden_disk_limit().is_some());
     alarms.broadcast_disk_limit();
     let status = alarms.disk_status();
     let headroom = status.map_or(Some(u64::MAX), |status| status.publisher_headroom());
     let for_streams = status.map_or(Some(u64::MAX), |status| status.stream_headroom());
     alarms.set_low(|low| {
-        let was_low = std::mem::replace(&mut low.disk, headroom.is_none());
+        let was_low = std::mem::replace(&mut low.disk, headroom.is_none() || hold.is_some());
         match (was_low, status.filter(|_| low.disk)) {
             (false, Some(status)) => log_alarm(alarms, &status),
             (true, None) => tracing::info!(
@@ -80,6 +109,9 @@ pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
             (false, None) | (true, Some(_)) => {}
         }
     });
+    if headroom.is_none() && alarms.is_own_disk_unneeded() {
+        *hold = Some(now + HOLD_TIME);
+    }
     alarms.check_stream_space(for_streams.is_none());
     let until_exhausted = alarms.update_exhaustion(status.as_ref());
     for_streams.or(headroom).or(until_exhausted)

@@ -149,7 +149,7 @@ impl Alarms {
     pub(super) fn broadcast_disk_limit(&self) {
         self.disk_limit_broadcaster.update(
             || {
-                self.disk_free_limit() != self.cluster.settings().disk_free_limit_bytes
+                self.overridden_disk_limit().is_some()
                     && self.cluster.level() >= FeatureLevel::DISK_MAJORITIES
             },
             |&is_overridden| {

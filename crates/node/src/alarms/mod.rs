@@ -162,8 +162,9 @@ pub struct Alarms {
     pub(crate) scarce: Notify,
     disk_free_limit: AtomicU64,
     disk_limit_broadcaster: StateBroadcaster<bool>,
-    /// Held during a check of the disk, so that an older result cannot replace a newer one.
-    disk_check: Mutex<()>,
+    /// Until when the [disk] alarm is held. Locked during a check of the disk, so that an older result
+    /// cannot replace a newer one.
+    disk_alarm_hold: Mutex<Option<Instant>>,
 }
 
 impl Alarms {
@@ -178,7 +179,7 @@ impl Alarms {
             scarce: Notify::new(),
             disk_free_limit: cluster.settings().disk_free_limit_bytes.into(),
             disk_limit_broadcaster: StateBroadcaster::default(),
-            disk_check: Mutex::default(),
+            disk_alarm_hold: Mutex::default(),
             raised: AlarmState::default(),
             is_withdrawn: AtomicBool::new(false),
             stream_space: Default::default(),

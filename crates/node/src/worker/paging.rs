@@ -8,7 +8,7 @@
 //! | Up to 70 % | Pages ever shorter queues, so the node's longest go first on whichever worker they are |
 //! | 80 % | Also slows the publishers to those queues, while it is writing |
 //!
-//! Paging leaves the disk as much room as streams do. Beyond that, or beyond its configured limit, the
+//! Paging stops one margin before streams do, so it makes none refuse a publish. Beyond that, or beyond its configured limit, the
 //! records stay in memory, and the memory alarm applies.
 
 use super::{QueueGroup, Worker, WorkerHandles, WorkerMessage};
@@ -216,10 +216,17 @@ impl PageFiles {
             Purpose::Streams
         };
         let storage = &self.handles.storage;
-        let reservation = storage
-            .budget()
-            .try_reserve(DiskSpace::file(bytes), purpose);
-        let written = reservation
+        let has_room = storage.budget().status().is_none_or(|disk| {
+            is_rewrite || disk.available(purpose).bytes >= bytes + disk.limits().stream_margin
+        });
+        let reserve = || {
+            storage
+                .budget()
+                .try_reserve(DiskSpace::file(bytes), purpose)
+        };
+        let written = has_room
+            .then(reserve)
+            .flatten()
             .ok_or(PagingStop::NoSpace)
             .and_then(|_reservation| {
                 let id = ChunkId::page_file(self.worker, number);

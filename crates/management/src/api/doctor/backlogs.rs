@@ -5,6 +5,7 @@
 
 use super::finding::{Check, Finding, Findings};
 use super::text::{quote, size};
+use crate::api::cluster::availability::Availability;
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,7 +17,12 @@ use warren_routing::{QueueView, Table};
 
 const NAMED_MAX: usize = 3;
 
-pub(super) async fn check(node: &Node, vhosts: &BTreeSet<String>, findings: &mut Findings) {
+pub(super) async fn check(
+    node: &Node,
+    cluster: &Availability,
+    vhosts: &BTreeSet<String>,
+    findings: &mut Findings,
+) {
     for (vhost, usage) in node.alarms().all_vhost_usage() {
         if usage.is_blocked && vhosts.contains(&vhost) {
             let summary = format!(
@@ -51,7 +57,10 @@ pub(super) async fn check(node: &Node, vhosts: &BTreeSet<String>, findings: &mut
     let mut sizes = Vec::from_iter(sizes.filter(|(_, bytes)| *bytes > 0));
     sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
     for finding in blocks {
-        let largest = largest_behind(node, finding, &sizes, vhosts).await;
+        let is_paging = cluster.running().any(|(member, report)| {
+            finding.report.node.as_ref() == Some(&member.name) && report.paged_bytes > 0
+        });
+        let largest = largest_behind(node, finding, is_paging, &sizes, vhosts).await;
         if !largest.is_empty() {
             let list = format!(" Largest queues: {}.", largest.join(", "));
             finding.report.summary.push_str(&list);
@@ -60,9 +69,11 @@ pub(super) async fn check(node: &Node, vhosts: &BTreeSet<String>, findings: &mut
 }
 
 /// Describes the first queues in `sizes` that contribute to a finding, and that the user may see.
+/// `is_paging` is whether the finding's node has page files.
 async fn largest_behind(
     node: &Node,
     finding: &Finding,
+    is_paging: bool,
     sizes: &[(QueueId, u64)],
     vhosts: &BTreeSet<String>,
 ) -> Vec<String> {
@@ -73,7 +84,7 @@ async fn largest_behind(
         for (id, bytes) in chunk {
             if let Some(queue) = table.queue_by_id(*id)
                 && vhosts.contains(queue.vhost)
-                && contributes(&table, &queue, finding)
+                && contributes(&table, &queue, finding, is_paging)
             {
                 let (name, vhost, size) = (queue.name, queue.vhost, size(*bytes));
                 largest.push(format!("'{name}' in vhost '{vhost}' ({size})"));
@@ -86,14 +97,16 @@ async fn largest_behind(
     largest
 }
 
-fn contributes(table: &Table, queue: &QueueView<'_>, finding: &Finding) -> bool {
+fn contributes(table: &Table, queue: &QueueView<'_>, finding: &Finding, is_paging: bool) -> bool {
     if let Some(vhost) = &finding.report.vhost {
         return queue.vhost == vhost && !table.queue_settings(queue).is_bounded_stream();
     }
     let name_of = |id| table.node(id).map(|record| &record.name);
     let has_alarm = |id| name_of(id) == finding.report.node.as_ref();
     match queue.place {
-        QueueLocation::Node(host, _) => finding.check == Check::MemoryAlarm && has_alarm(host),
+        QueueLocation::Node(host, _) => {
+            (is_paging || finding.check == Check::MemoryAlarm) && has_alarm(host)
+        }
         QueueLocation::Shard(shard) => {
             let mut replicas = table
                 .placement(shard)

@@ -110,7 +110,7 @@ pub(crate) async fn get(
     integrity::check(&cluster, &mut findings);
     repairs::check(&cluster, &mut findings);
     resources::check(&cluster, SystemTime::now(), &mut findings);
-    backlogs::check(&node, &vhosts, &mut findings).await;
+    backlogs::check(&node, &cluster, &vhosts, &mut findings).await;
     clocks::check(&cluster, &mut findings);
     links::check(&failed_links, &vhosts, &mut findings);
     if access.is_monitor() {

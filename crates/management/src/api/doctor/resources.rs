@@ -38,7 +38,8 @@ fn check_memory(name: &str, report: &NodeInfo, findings: &mut Findings) {
     let summary = format!("{name} has a memory alarm{usage}. Publishers are blocked on all nodes.");
     let remedy = format!(
         "Consume or purge the largest queues (`warrenctl queue list --sort=-memory`), or raise the \
-         limit with `warrenctl -n {} set_vm_memory_high_watermark FRACTION`.",
+         limit with `warrenctl -n {} set_vm_memory_high_watermark FRACTION`. Non-durable queues \
+         page to disk only while it has room, and up to `limits.paging_bytes_max`.",
         quote(name)
     );
     findings.add(Finding::error(Check::MemoryAlarm, summary, remedy).on_node(name));
@@ -47,11 +48,28 @@ fn check_memory(name: &str, report: &NodeInfo, findings: &mut Findings) {
 fn check_disk(name: &str, report: &NodeInfo, findings: &mut Findings) {
     let limit = report.disk_free_limit;
     let usage = describe_disk(report);
+    let about_limit = match report.overridden_disk_limit {
+        Some(configured) => format!(
+            "The limit was set at run time, so its alarm blocks all publishers. Restore the \
+             configured one with `warrenctl -n {} set_disk_free_limit {}`.",
+            quote(name),
+            if findings.is_for_monitor {
+                configured.to_string()
+            } else {
+                "BYTES".to_owned()
+            }
+        ),
+        None if report.disk_alarm_scope == DiskAlarmScope::AllShards => format!(
+            "If the limit is too high, run `warrenctl -n {} set_disk_free_limit BYTES`.",
+            quote(name)
+        ),
+        // An alarm under a limit that is set at run time would block all publishers.
+        None => "If the limit is too high, lower `limits.disk_free_bytes_min`.".to_owned(),
+    };
     let remedy = format!(
-        "Free disk space on {name}: enlarge the volume, or consume or purge durable queues \
+        "Free disk space on {name}: enlarge the volume, or consume or purge the largest queues \
          (`warrenctl queue list --sort=-message_bytes`). Do not delete files in the data \
-         directory. If the limit is too high, run `warrenctl -n {} set_disk_free_limit BYTES`.",
-        quote(name)
+         directory. {about_limit}"
     );
     let is_low = |free: u64| free.saturating_sub(limit) < limit.max(DISK_HEADROOM_MIN);
     if report.low_on_disk {
@@ -81,6 +99,7 @@ fn describe_disk(report: &NodeInfo) -> String {
     let (pending, limit) = (report.disk_pending, report.disk_free_limit);
     let cause = match report.scarce_inodes {
         Some(inodes) => format!(", but only {}", count(inodes, "inode")),
+        None if report.is_disk_alarm_held => ", but its replicas need room to catch up".to_owned(),
         None if report.low_on_disk && free >= limit && pending > 0 => {
             format!(
                 ", but pending writes and the reserve need {} of that",

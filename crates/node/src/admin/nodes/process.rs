@@ -15,6 +15,7 @@ use crate::stats::deleted_queues::StuckDeadLetters;
 use crate::stats::meter::MessageStats;
 use crate::stats::unroutable::UnroutableMessages;
 use serde::{Deserialize, Serialize};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_memory::PoolUsage;
@@ -110,6 +111,12 @@ pub struct NodeInfo {
     pub disk_free_limit: u64,
     /// The part of `disk_free` that counts as used: messages in flight, planned moves and the reserve.
     pub disk_pending: u64,
+    /// Whether the disk alarm lasts only because the node's replicas have fallen behind.
+    pub is_disk_alarm_held: bool,
+    /// The configured `disk_free_limit`, if an operator has replaced it at run time.
+    pub overridden_disk_limit: Option<u64>,
+    /// The size of the page files of in-memory queues.
+    pub paged_bytes: u64,
     /// The free inodes, if they are too few for publishers.
     pub scarce_inodes: Option<u64>,
     /// The connections with the most channels, if they have suspiciously many.
@@ -242,6 +249,10 @@ impl Admin {
         });
         NodeInfo {
             disk_pending: disk.map_or(0, |disk| disk.pending().bytes),
+            is_disk_alarm_held: self.alarms.low().disk
+                && disk.is_some_and(|disk| disk.publisher_headroom().is_some()),
+            overridden_disk_limit: self.alarms.overridden_disk_limit(),
+            paged_bytes: self.counters.paged_bytes.load(Ordering::Relaxed),
             scarce_inodes,
             crowded_connections: self.crowded_connections(),
             uptime_ms: u64::try_from(self.cluster.local.started.elapsed().as_millis())

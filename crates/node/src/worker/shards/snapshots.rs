@@ -141,6 +141,11 @@ impl Worker {
             Err(refusal) => {
                 if let SnapshotRefusal::NoSpace { bytes } = refusal {
                     replica.refused_snapshots += 1;
+                    let (me, status) =
+                        (self.handles.cluster.id(), self.handles.shards.status(shard));
+                    if status.is_some_and(|status| status.voters.contains(&me)) {
+                        self.handles.alarms.extend_disk_alarm();
+                    }
                     if replica.refused_snapshots % REFUSALS_PER_WARNING == REFUSALS_BEFORE_WARNING {
                         tracing::warn!(
                             shard = shard.0,
