@@ -110,3 +110,21 @@ def test_alarm_lasts_while_a_replica_has_no_room_to_catch_up(tmp_path: Path) -> 
         assert "set_disk_free_limit" not in doctor(cluster)
         cluster.kill(1)
         eventually(lambda: "\nwarren_publishers_blocked 1\n" in cluster.nodes[1].metrics(), TIMEOUT_S, "publishers are blocked")
+
+
+@pytest.mark.suite("scenarios")
+def test_status_reports_a_quorum_that_waits_for_disk_space(tmp_path: Path) -> None:
+    with cluster_on_small_disks(tmp_path / "cluster", 3, [1024 * MIB, 1024 * MIB, 96 * MIB]) as cluster:
+        cluster.settle()
+        cluster.kill(3)
+        channel = open_channel(cluster, 2)
+        channel.queue_declare("q")
+        publish_confirmed(channel, "", "q", range(128 * MIB // SIZE), SIZE)
+        cluster.start(3)
+        eventually(lambda: "no disk space to catch up" in cluster.nodes[2].log, TIMEOUT_S, "the replica refuses a snapshot")
+        cluster.kill(1)
+
+        def status() -> str:
+            return " ".join(warrenctl(cluster.nodes[1], "cluster", "status", status=None).stdout.split())
+
+        eventually(lambda: "needs a replica that has no disk space" in status(), TIMEOUT_S, "the status names the cause")

@@ -12,6 +12,7 @@ use super::Alarms;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_model::ShardId;
 use warren_storage::{BudgetLimits, BudgetStatus};
 
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -33,8 +34,9 @@ impl Alarms {
     }
 
     /// Records that a voter on this node has no room to catch up.
-    pub(crate) fn extend_disk_alarm(&self) {
+    pub(crate) fn record_lack_of_room(&self, shard: ShardId) {
         let now = Instant::now();
+        self.lacks_room_at.lock().insert(shard, now);
         if let Some(until) = self
             .disk_alarm_hold
             .lock()
@@ -43,6 +45,13 @@ impl Alarms {
         {
             *until = now + HOLD_TIME;
         }
+    }
+
+    /// Returns the shards whose local replicas have recently had no room to catch up.
+    pub(crate) fn shards_without_room(&self) -> Vec<u16> {
+        let mut refusals = self.lacks_room_at.lock();
+        refusals.retain(|_, at| at.elapsed() < HOLD_TIME);
+        refusals.keys().map(|shard| shard.0).collect()
     }
 
     /// Returns the configured watermark, if an operator has replaced it at run time.

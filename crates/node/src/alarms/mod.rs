@@ -165,6 +165,8 @@ pub struct Alarms {
     /// Until when the [disk] alarm is held. Locked during a check of the disk, so that an older result
     /// cannot replace a newer one.
     disk_alarm_hold: Mutex<Option<Instant>>,
+    /// When each local replica last refused a snapshot for lack of space.
+    lacks_room_at: Mutex<BTreeMap<ShardId, Instant>>,
 }
 
 impl Alarms {
@@ -180,6 +182,7 @@ impl Alarms {
             disk_free_limit: cluster.settings().disk_free_limit_bytes.into(),
             disk_limit_broadcaster: StateBroadcaster::default(),
             disk_alarm_hold: Mutex::default(),
+            lacks_room_at: Mutex::default(),
             raised: AlarmState::default(),
             is_withdrawn: AtomicBool::new(false),
             stream_space: Default::default(),

@@ -12,7 +12,9 @@
 
 use crate::limits::PEER_TIMEOUT;
 use warren_model::NodeId;
-use warren_node::{Node, NodeInfo, NodeResponses, ShardHealth, ShardState, ShardSurvey};
+use warren_node::{
+    Node, NodeInfo, NodeResponses, ReplicaState, ShardHealth, ShardState, ShardSurvey,
+};
 use warren_routing::Table;
 
 /// Returns the nodes that are up, which includes running nodes that are missing from `reports`.
@@ -138,6 +140,24 @@ impl Availability {
             leader: leader.filter(|_| has_quorum),
             reports,
         }
+    }
+
+    /// Returns whether a shard's quorum needs a replica that has no room to catch up. Its leader keeps
+    /// its lease, but commits nothing.
+    pub(crate) fn waits_for_room(&self, shard: &ShardHealth) -> bool {
+        let lacks_room = |node: &NodeId| {
+            let report = self.reports.get(*node);
+            shard.replica(*node) == Some(ReplicaState::CatchingUp)
+                && report.is_some_and(|report| report.shards_without_room.contains(&shard.id.0))
+        };
+        let stores = |node: &&NodeId| {
+            shard.replica(**node).is_some_and(ReplicaState::is_working) && !lacks_room(node)
+        };
+        let is_short = |voters: &Vec<NodeId>| {
+            voters.iter().any(lacks_room)
+                && voters.iter().filter(stores).count() * 2 <= voters.len()
+        };
+        shard.voter_sets.iter().any(is_short)
     }
 
     pub(crate) fn is_up(&self, id: NodeId) -> bool {

@@ -165,6 +165,11 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Verdict {
     let shards = cluster.shards.len();
     let leaderless = cluster.shards.iter().filter(|shard| shard.leader.is_none());
     let leaderless = leaderless.count();
+    let without_room = cluster
+        .shards
+        .iter()
+        .filter(|shard| cluster.waits_for_room(shard))
+        .count();
 
     let (state, summary) = if !cluster.has_quorum || !node.metadata().may_route() {
         let summary = format!(
@@ -175,6 +180,12 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Verdict {
     } else if leaderless > 0 {
         let summary =
             format!("The durable queues in {leaderless} of {shards} shards are unavailable.");
+        ("unavailable", summary)
+    } else if without_room > 0 {
+        let summary = format!(
+            "The durable queues in {without_room} of {shards} shards are unavailable: their quorum \
+             needs a replica that has no disk space to catch up."
+        );
         ("unavailable", summary)
     } else if has_disk_alarm(DiskAlarmScope::AllShards) || has(Check::MemoryAlarm) {
         let summary = "Publishers are blocked on all nodes. Consumers keep running.";

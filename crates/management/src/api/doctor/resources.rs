@@ -59,10 +59,14 @@ fn check_disk(name: &str, report: &NodeInfo, findings: &mut Findings) {
                 "BYTES".to_owned()
             }
         ),
-        None if report.disk_alarm_scope == DiskAlarmScope::AllShards => format!(
-            "If the limit is too high, run `warrenctl -n {} set_disk_free_limit BYTES`.",
-            quote(name)
-        ),
+        None if report.disk_alarm_scope == DiskAlarmScope::AllShards
+            && !report.is_disk_alarm_held =>
+        {
+            format!(
+                "If the limit is too high, run `warrenctl -n {} set_disk_free_limit BYTES`.",
+                quote(name)
+            )
+        }
         // An alarm under a limit that is set at run time would block all publishers.
         None => "If the limit is too high, lower `limits.disk_free_bytes_min`.".to_owned(),
     };

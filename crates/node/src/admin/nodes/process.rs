@@ -113,6 +113,8 @@ pub struct NodeInfo {
     pub disk_pending: u64,
     /// Whether the disk alarm lasts only because the node's replicas have fallen behind.
     pub is_disk_alarm_held: bool,
+    /// The shards whose replicas on the node have recently had no room to catch up.
+    pub shards_without_room: Vec<u16>,
     /// The configured `disk_free_limit`, if an operator has replaced it at run time.
     pub overridden_disk_limit: Option<u64>,
     /// The size of the page files of in-memory queues.
@@ -251,6 +253,7 @@ impl Admin {
             disk_pending: disk.map_or(0, |disk| disk.pending().bytes),
             is_disk_alarm_held: self.alarms.low().disk
                 && disk.is_some_and(|disk| disk.publisher_headroom().is_some()),
+            shards_without_room: self.alarms.shards_without_room(),
             overridden_disk_limit: self.alarms.overridden_disk_limit(),
             paged_bytes: self.counters.paged_bytes.load(Ordering::Relaxed),
             scarce_inodes,

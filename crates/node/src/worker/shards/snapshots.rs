@@ -144,7 +144,7 @@ impl Worker {
                     let (me, status) =
                         (self.handles.cluster.id(), self.handles.shards.status(shard));
                     if status.is_some_and(|status| status.voters.contains(&me)) {
-                        self.handles.alarms.extend_disk_alarm();
+                        self.handles.alarms.record_lack_of_room(shard);
                     }
                     if replica.refused_snapshots % REFUSALS_PER_WARNING == REFUSALS_BEFORE_WARNING {
                         tracing::warn!(
