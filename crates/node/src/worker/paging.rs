@@ -57,7 +57,7 @@ pub(crate) enum PagingStop {
     Storage(#[from] StorageError),
 }
 
-/// What the node's memory demands of its workers.
+/// The paging that the node's memory use requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Pressure {
     /// The size from which queues are paged, if any are.

@@ -1,4 +1,4 @@
-//! What only paged queues do. The tests that use [`Rig::each_kind`] cover the rest.
+//! Behaviour that is specific to paged queues. The tests that use [`Rig::each_kind`] cover the rest.
 
 use super::harness::{QUEUE, Rig};
 use crate::DeadLetterOutcome;
