@@ -90,7 +90,8 @@ impl Model {
             })),
             18 | 19 => self.rig.advance(self.random.below(120)),
             20 | 21 => self.rig.is_stalled = true,
-            22 => self.rig.has_slow_disk = true,
+            // The model browses an unreplicated queue, which must not wait for its page files.
+            22 => self.rig.has_slow_disk = self.rig.leader.term() > 0,
             23 | 24 => self.check_progress(),
             25 => {
                 let set = [MessageSet::Ready, MessageSet::Delayed][self.random.below_usize(2)];
