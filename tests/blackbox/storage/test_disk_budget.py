@@ -124,7 +124,7 @@ def test_dead_letters_that_multiply_data_wait_for_disk_space(tmp_path: Path, nod
             channel.queue_declare(queue, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
             channel.queue_bind(queue, "amq.fanout")
         publish_confirmed(channel, "amq.fanout", "", numbers, 2 * SIZE)
-        filler = leave_above_watermark(cluster, nodes, 0)
+        fillers = [leave_above_watermark(cluster, node, 0) for node in cluster.all()]
         cluster.api(1).put("policies", "/", "expire", body={"pattern": "^source", "definition": {"max-length": 0}})
         eventually(lambda: logged(cluster, "wait for disk space") or logged(cluster, "storage failed"), 60, "the disk fills up")
 
@@ -133,7 +133,8 @@ def test_dead_letters_that_multiply_data_wait_for_disk_space(tmp_path: Path, nod
         channel.consume("dead")
         for _ in range(len(sources) * len(numbers)):
             channel.ack(channel.wait("basic.deliver", timeout=90).delivery_tag)
-        filler.unlink()
+        for filler in fillers:
+            filler.unlink()
         assert not logged(cluster, "storage failed")
 
 

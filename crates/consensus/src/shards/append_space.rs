@@ -71,6 +71,7 @@ impl AppendSpace {
             return false;
         }
         self.has_caught_up.store(false, Ordering::Relaxed);
+        self.warn_once(entries);
         let mut declined = self.declined.lock();
         declined.take_if(|(_, end)| *end != log_end);
         let (since, _) = declined.get_or_insert_with(|| (Instant::now(), log_end));
@@ -109,17 +110,21 @@ impl AppendSpace {
             }
         }
         let reservation = self.budget.try_reserve(space, Purpose::Replication);
-        let has_warned = self
-            .has_warned
-            .swap(reservation.is_none(), Ordering::Relaxed);
-        if reservation.is_none() && !has_warned {
+        match reservation {
+            Some(_) => self.has_warned.store(false, Ordering::Relaxed),
+            None => self.warn_once(entries),
+        }
+        reservation
+    }
+
+    fn warn_once(&self, entries: NewEntries) {
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 shard = self.shard.0,
                 needed_bytes = entries.bytes,
                 "no disk space for a shard's log entries; this replica stays behind until the backlog shrinks or the disk has room"
             );
         }
-        reservation
     }
 
     /// Records that the log has reached a leader's commit index. From then on the replica takes

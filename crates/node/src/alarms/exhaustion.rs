@@ -6,7 +6,6 @@
 //! tells its linked peers, because any of them may lead a shard that it replicates.
 
 use super::Alarms;
-use super::majorities::BlockedShards;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::wire::NodeMessage;
 use parking_lot::RwLock;
@@ -22,12 +21,10 @@ pub(super) struct Exhaustion {
 }
 
 impl Alarms {
-    /// Returns whether exhausted disks leave any shard without a majority that has room.
+    /// Returns whether disk alarms block any shard, and the disk of this node or of a linked peer is
+    /// exhausted. One such disk suffices, because the quorum may need it while another replica is behind.
     pub(crate) fn is_disk_exhausted(&self) -> bool {
-        self.is_active() && {
-            let exhausted = self.exhaustion.nodes.read().clone();
-            self.shards_blocked_by(&exhausted) != BlockedShards::None
-        }
+        self.is_active() && self.low_on_any_node().disk && !self.exhaustion.nodes.read().is_empty()
     }
 
     /// Updates this node's state. Returns the bytes that are left, unless the disk is exhausted.
@@ -39,13 +36,9 @@ impl Alarms {
             status.is_some_and(|status| budget.check_exhaustion(status, was_exhausted));
         if is_exhausted != was_exhausted {
             self.set_exhausted(own, is_exhausted);
-            if is_exhausted && !self.is_disk_exhausted() {
+            if is_exhausted {
                 tracing::warn!(
-                    "the disk is exhausted; dead letters continue while a majority of their targets' replicas has room"
-                );
-            } else if is_exhausted {
-                tracing::warn!(
-                    "dead letters for durable queues wait for disk space; free up disk space, or consume or purge queued messages"
+                    "dead letters for durable queues wait for disk space unless a majority of replicas has room; free up disk space, or consume or purge queued messages"
                 );
             } else {
                 tracing::info!("dead letters have enough disk space again");
