@@ -13,7 +13,8 @@
 use crate::limits::PEER_TIMEOUT;
 use warren_model::NodeId;
 use warren_node::{
-    Node, NodeInfo, NodeResponses, ReplicaState, ShardHealth, ShardState, ShardSurvey,
+    DiskAlarmScope, Node, NodeInfo, NodeResponses, ReplicaState, ShardHealth, ShardState,
+    ShardSurvey,
 };
 use warren_routing::Table;
 
@@ -145,19 +146,21 @@ impl Availability {
     /// Returns whether a shard's quorum needs a replica that has no room to catch up. Its leader keeps
     /// its lease, but commits nothing.
     pub(crate) fn waits_for_room(&self, shard: &ShardHealth) -> bool {
-        let lacks_room = |node: &NodeId| {
-            let report = self.reports.get(*node);
-            shard.replica(*node) == Some(ReplicaState::CatchingUp)
+        let lacks_room = |node: NodeId| {
+            let report = self.reports.get(node);
+            shard.replica(node) == Some(ReplicaState::CatchingUp)
                 && report.is_some_and(|report| report.shards_without_room.contains(&shard.id.0))
         };
-        let stores = |node: &&NodeId| {
-            shard.replica(**node).is_some_and(ReplicaState::is_working) && !lacks_room(node)
-        };
-        let is_short = |voters: &Vec<NodeId>| {
-            voters.iter().any(lacks_room)
-                && voters.iter().filter(stores).count() * 2 <= voters.len()
-        };
-        shard.voter_sets.iter().any(is_short)
+        let stores =
+            |node| shard.replica(node).is_some_and(ReplicaState::is_working) && !lacks_room(node);
+        shard.voter_sets.iter().flatten().copied().any(lacks_room) && !shard.has_majority(stores)
+    }
+
+    /// Returns whether a node leads no shards because its disk is full.
+    pub(crate) fn is_passive(&self, id: NodeId) -> bool {
+        self.reports.get(id).is_some_and(|report| {
+            report.low_on_disk && report.disk_alarm_scope != DiskAlarmScope::AllShards
+        })
     }
 
     pub(crate) fn is_up(&self, id: NodeId) -> bool {

@@ -10,7 +10,7 @@ use warren_api_types::ring::{
     self, Move, MoveKind, Placement, Plan, Ring, RingMember, ShardMember,
 };
 use warren_model::{NodeId, ShardId};
-use warren_node::{LeaderDirectory, ShardHealth, ShardState};
+use warren_node::{LeaderDirectory, ShardHealth, ShardState, preferred_leader_among};
 use warren_routing::Table;
 
 /// Returns the ring's members and each shard's state, replicas and leader. Each shard's number of
@@ -19,7 +19,7 @@ pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Jso
     let cluster = Availability::observe(&node).await;
     let table = node.metadata().table().read();
     let directory = node.queue_leaders(&table);
-    let preferred = preferred_leaders(&cluster, &directory);
+    let preferred = preferred_leaders(&cluster, &table, &directory);
     let with_queues = parameters.is_true("queues");
     let shards = cluster.shards.iter().zip(&preferred);
     let placements: Vec<Placement> = shards
@@ -65,22 +65,34 @@ pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Jso
 /// Returns the pending replica and leadership moves.
 pub(crate) async fn plan(State(node): NodeState) -> Json<Plan> {
     let cluster = Availability::observe(&node).await;
-    let directory = node.queue_leaders(&node.metadata().table().read());
-    let moves = pending_moves(&cluster, &preferred_leaders(&cluster, &directory));
+    let table = node.metadata().table().read();
+    let directory = node.queue_leaders(&table);
+    let moves = pending_moves(&cluster, &preferred_leaders(&cluster, &table, &directory));
     Json(Plan {
         epoch: directory.epoch(),
         moves,
     })
 }
 
-/// Returns the node that should lead each of the cluster's shards, if it is up.
-fn preferred_leaders(cluster: &Availability, directory: &LeaderDirectory) -> Vec<Option<NodeId>> {
+/// Returns the node that should lead each of the cluster's shards, if it is up. A node with a full
+/// disk hands its shards over, and they stay with their next leaders until it has room.
+fn preferred_leaders(
+    cluster: &Availability,
+    table: &Table,
+    directory: &LeaderDirectory,
+) -> Vec<Option<NodeId>> {
     let all: Vec<Option<NodeId>> = directory.preferred().collect();
-    let of = |shard: &ShardHealth| all.get(usize::from(shard.id.0)).copied().flatten();
-    let preferred = cluster.shards.iter().map(of);
-    preferred
-        .map(|node| node.filter(|node| cluster.is_up(*node)))
-        .collect()
+    let may_lead = |node| cluster.is_up(node) && !cluster.is_passive(node);
+    let of = |shard: &ShardHealth| {
+        let placed = all.get(usize::from(shard.id.0)).copied().flatten()?;
+        if !cluster.is_passive(placed) {
+            return cluster.is_up(placed).then_some(placed);
+        }
+        let leader = shard.leader.filter(|leader| may_lead(*leader));
+        let successor = || preferred_leader_among(table, shard.id, may_lead);
+        leader.or_else(successor).or(shard.leader)
+    };
+    cluster.shards.iter().map(of).collect()
 }
 
 fn placement(

@@ -171,6 +171,11 @@ impl ReplicaState {
 }
 
 impl ShardHealth {
+    /// Returns whether `counts` holds for a majority of each set of voters.
+    pub fn has_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        has_majority(&self.voter_sets, counts)
+    }
+
     pub(crate) fn new(record: &ShardRecord, evidence: &Evidence) -> Self {
         let view = ShardView { record, evidence };
         let leader = view.leader();
