@@ -229,8 +229,8 @@ impl FeatureLevel {
     pub const HELD_BATCHES: FeatureLevel = FeatureLevel(11);
     /// Enables [`VhostLimit::MaxBytes`], and requests for the bytes that count towards it.
     pub const VHOST_BYTE_LIMITS: FeatureLevel = FeatureLevel(11);
-    /// A full disk blocks only the shards that lack a majority with room, and nodes report whether an
-    /// operator has changed their disk limit.
+    /// A full disk blocks only the shards that lack a majority with room, and nodes report their room
+    /// to each other.
     pub const DISK_MAJORITIES: FeatureLevel = FeatureLevel(11);
 }
 

@@ -146,9 +146,9 @@ pub trait Host {
     /// Starts a request. The host passes `ticket` back with the reply.
     fn request(&mut self, ticket: u64, request: Request);
 
-    /// Returns whether publishes are accepted now. If not, the session retries later. A publisher that
-    /// `is_deduplicated` should wait rather than be refused.
-    fn may_publish(&self, is_deduplicated: bool) -> bool;
+    /// Returns whether publishes to a stream are accepted now. If not, the session retries later. A
+    /// publisher that `is_deduplicated` should wait rather than be refused.
+    fn may_publish(&self, stream: StreamKey, is_deduplicated: bool) -> bool;
     /// Appends entries to a stream, deduplicated by `reference` unless that is empty. Completed by
     /// [`confirm`](crate::Session::confirm).
     fn publish(

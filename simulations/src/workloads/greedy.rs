@@ -1,9 +1,9 @@
 //! The greedy workload: a tenant floods a queue without waiting for confirms, forgets it for a
 //! while, and then consumes it. Each round has its own virtual host.
 //!
-//! A flood exceeds what saturated disks write in several seconds. At other times it is small,
-//! because nothing would limit its cost, and meets a low `max-bytes` or an in-memory queue that may
-//! be paged. The queue must deliver every confirmed message in order.
+//! A flood exceeds what saturated disks write in several seconds. While the disks are fast, the
+//! flood is small, which keeps the run short. It then goes to a virtual host with a low `max-bytes`,
+//! or to an in-memory queue that may be paged. The queue must deliver every confirmed message in order.
 
 use super::freeze::has_delivery_alarm;
 use super::stream::running_node;

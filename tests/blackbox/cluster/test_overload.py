@@ -101,6 +101,27 @@ def test_saturated_disks_only_slow_clients_down(cluster):
     assert api.request("GET", "queues", "/", "idle", "settled", query=f"mark={unsettled['mark']}")[1]["settled"]
 
 
+@pytest.mark.suite("scenarios")
+def test_http_publish_waits_for_saturated_disks(cluster):
+    message = {"routing_key": "jobs", "payload": "x" * SIZE, "payload_encoding": "string", "properties": {}}
+
+    def publish(_):
+        began = time.monotonic()
+        status, _ = cluster.api(1).request("POST", "exchanges", "/", "amq.default", "publish", body=message, timeout=120)
+        return status, time.monotonic() - began
+
+    cluster.api(1).put("queues", "/", "jobs", body={"durable": True})
+    for node in cluster.nodes:
+        (node.folder / "throttled").touch()
+    with ThreadPoolExecutor(2 * PUBLISHERS) as pool:
+        jobs = [pool.submit(publish_job, cluster, number) for number in range(PUBLISHERS)]
+        statuses, waits = zip(*pool.map(publish, range(4 * PUBLISHERS)), strict=True)
+        for job in jobs:
+            job.result()
+    assert set(statuses) == {200}
+    assert max(waits) > 5, "the disks were not saturated"
+
+
 @pytest.mark.timed("the stalls must be shorter than the longest election delay")
 def test_repeated_stalls_cause_no_further_elections(cluster):
     def stall_each_node(rounds):

@@ -11,7 +11,7 @@ from amqp import Channel, Connection
 from launcher import TIMEOUT_S, Cluster
 from programs import warrenctl
 from small_disks import MIB, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, leave_free, publish_confirmed, used_bytes
-from targets import eventually
+from targets import ApiError, eventually
 
 SIZE = 64 << 10
 DISKS = [1024 * MIB, 1024 * MIB, 256 * MIB]
@@ -35,12 +35,17 @@ def doctor(cluster: Cluster) -> str:
     return " ".join(warrenctl(cluster.nodes[1], "doctor", status=None).stdout.split())
 
 
+def publish_over_http(cluster: Cluster, queue: str) -> int:
+    message = {"routing_key": queue, "payload": "http", "payload_encoding": "string", "properties": {}}
+    return cluster.api(1).request("POST", "exchanges", "/", "amq.default", "publish", body=message)[0]
+
+
 def await_blocking(cluster: Cluster, is_blocking: bool) -> None:
     gauge = f"\nwarren_publishers_blocked {int(is_blocking)}\n"
     eventually(lambda: all(gauge in node.metrics() for node in cluster.nodes), TIMEOUT_S, gauge)
 
 
-def test_full_node_stands_aside_and_catches_up_when_it_has_room(tmp_path: Path) -> None:
+def test_full_node_hands_over_and_catches_up_when_it_has_room(tmp_path: Path) -> None:
     backlog = range(40 * MIB // SIZE)
     with cluster_on_small_disks(tmp_path / "cluster", 3, DISKS) as cluster:
         cluster.settle()
@@ -61,6 +66,14 @@ def test_full_node_stands_aside_and_catches_up_when_it_has_room(tmp_path: Path) 
         eventually(lambda: "node3" in leaders(cluster), TIMEOUT_S, "the node leads again")
         cluster.kill(1)
         consume_exactly(channel, "q", backlog, SIZE)
+
+
+def test_ring_expects_no_leadership_to_move_to_a_full_node(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path)
+    cluster.nodes[2].config |= FULL
+    with cluster:
+        eventually(lambda: leaders(cluster) == {"node1", "node2"}, TIMEOUT_S, "the node hands its shards over")
+        cluster.settle()
 
 
 def test_full_node_serves_the_quorum_after_another_node_is_lost(tmp_path: Path) -> None:
@@ -89,6 +102,9 @@ def test_only_publishers_to_the_full_nodes_shards_are_blocked(tmp_path: Path) ->
         assert "disk" in blocked.connection.wait(0, "connection.blocked").reason
         publish_confirmed(other, "", "on2", range(16), SIZE)
         assert other.get("on3") is None
+        assert publish_over_http(cluster, "on2") == 200
+        with pytest.raises(ApiError, match="publishers are blocked"):
+            publish_over_http(cluster, "on3")
         (data_dir(cluster, 3) / "filler").unlink()
         assert blocked.confirms([tag], timeout=TIMEOUT_S) == {tag: "ack"}
         blocked.connection.wait(0, "connection.unblocked")
@@ -128,3 +144,6 @@ def test_status_reports_a_quorum_that_waits_for_disk_space(tmp_path: Path) -> No
             return " ".join(warrenctl(cluster.nodes[1], "cluster", "status", status=None).stdout.split())
 
         eventually(lambda: "needs a replica that has no disk space" in status(), TIMEOUT_S, "the status names the cause")
+        eventually(lambda: "\nwarren_publishers_blocked 1\n" in cluster.nodes[1].metrics(), TIMEOUT_S, "publishers are blocked")
+        channel.publish("", "q", b"waits")
+        assert "disk" in channel.connection.wait(0, "connection.blocked").reason

@@ -56,7 +56,7 @@ pub struct NodeHealth {
     peer_disks: RwLock<BTreeMap<NodeId, DiskState>>,
     peer_fitness: RwLock<BTreeMap<NodeId, Fitness>>,
     indirect_peers: RwLock<BTreeSet<NodeId>>,
-    /// Set while the node stands aside because its disk is full, to the shards that still need it.
+    /// Set while the node is passive because its disk is full, to the shards that still need it.
     needing_full_disk: RwLock<Option<BTreeSet<ShardId>>>,
     pub(crate) elections: ElectionLog,
     pub(crate) election_delay: ElectionDelay,
@@ -77,19 +77,19 @@ impl NodeHealth {
 
     /// Records that the local disk is full, and that all shards but the given ones have a majority with
     /// room. `None` ends that state.
-    pub fn stand_aside(&self, except_in: Option<BTreeSet<ShardId>>) {
+    pub fn set_passive(&self, except_in: Option<BTreeSet<ShardId>>) {
         *self.needing_full_disk.write() = except_in;
     }
 
-    /// Whether the node [stands aside](Self::stand_aside), and should therefore lead nothing.
+    /// Whether the node is [passive](Self::set_passive), and should therefore lead nothing.
     #[must_use]
-    pub fn is_standing_aside(&self) -> bool {
+    pub fn is_passive(&self) -> bool {
         self.needing_full_disk.read().is_some()
     }
 
     /// Whether the local disk is full, and the shard has a majority with room without it.
     #[must_use]
-    pub fn is_standing_aside_in(&self, shard: ShardId) -> bool {
+    pub fn is_passive_in(&self, shard: ShardId) -> bool {
         let needing = self.needing_full_disk.read();
         needing
             .as_ref()

@@ -56,7 +56,7 @@ impl AppendSpace {
         }
     }
 
-    /// Returns whether a replica that stands aside refuses entries. Its log ends at `log_end`.
+    /// Returns whether a passive replica refuses entries. Its log ends at `log_end`.
     pub(super) fn declines(&self, entries: NewEntries, log_end: Option<u64>) -> bool {
         // A new leader's blank entry and a change of the membership take no space.
         if entries.bytes == 0 {
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn replica_that_stands_aside_takes_only_entries_that_stay_uncommitted() {
+    async fn passive_replica_takes_only_entries_that_stay_uncommitted() {
         let space = space_with(500);
         let declines = |is_committed, log_end| {
             let bytes = 1;

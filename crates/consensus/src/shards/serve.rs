@@ -168,7 +168,7 @@ impl ShardGroup {
         };
         let reserve = |entries| {
             let log_end = || self.elections.last_log_id().map(|id| id.index);
-            if self.config.health.is_standing_aside_in(self.shard)
+            if self.config.health.is_passive_in(self.shard)
                 && self.append_space.declines(entries, log_end())
             {
                 return None;

@@ -34,8 +34,9 @@ use warren_node::Node;
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// Maximum time from the end of authentication to the response headers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Request timeout for exports and imports, which may be large.
-const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(120);
+/// Request timeout for exports and imports, which may be large, and for publishes, which a saturated
+/// shard may hold.
+const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The routes that a listener serves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -154,8 +155,8 @@ fn with_middleware(
     node: &Arc<Node>,
 ) -> MethodRouter<Arc<Node>> {
     let timeout = match operation.budget {
-        Budget::Standard | Budget::Session | Budget::Publish => REQUEST_TIMEOUT,
-        Budget::Definitions | Budget::Frames => DEFINITIONS_TIMEOUT,
+        Budget::Standard | Budget::Session => REQUEST_TIMEOUT,
+        Budget::Definitions | Budget::Frames | Budget::Publish => LONG_REQUEST_TIMEOUT,
     };
     let mut handler = handler
         .route_layer(from_fn(authorize::ask_backend_on_demand))

@@ -4,11 +4,13 @@
 //! less a released reserve, the space that is reserved for growth, the messages in flight, and the
 //! bytes that shards have yet to move out of their logs. It is also raised when few inodes are free.
 //!
-//! A node that [stands aside](super::majorities) frees its pending bytes at once, although its replicas
-//! fall behind. It therefore *holds* its alarm for a while, and for as long as one of them has no room to
-//! catch up. Its peers would otherwise count it towards a majority.
+//! A [passive](super::majorities) node frees its pending bytes at once, although its replicas fall
+//! behind. It therefore *holds* its alarm for a while, and for as long as one of them has no room to
+//! catch up. The alarm would otherwise flap.
 
 use super::Alarms;
+use crate::cluster::wire::DiskRoom;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,6 +23,28 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const BYTES_PER_MS: u64 = 1 << 20;
 /// How long an alarm is held. A leader repeats a refused snapshot well within this time.
 const HOLD_TIME: Duration = Duration::from_secs(8);
+
+/// The shortages of disk space within the last [`HOLD_TIME`].
+#[derive(Debug, Default)]
+pub(super) struct RecentShortages {
+    /// When the hold of the alarm was last renewed.
+    held_at: Option<Instant>,
+    /// When each local replica last refused a snapshot.
+    refused_at: BTreeMap<ShardId, Instant>,
+}
+
+impl RecentShortages {
+    fn expire(&mut self, now: Instant) {
+        self.held_at.take_if(|at| now - *at >= HOLD_TIME);
+        self.refused_at.retain(|_, at| now - *at < HOLD_TIME);
+    }
+
+    fn record_refusal(&mut self, shard: ShardId, now: Instant) {
+        self.expire(now);
+        self.refused_at.insert(shard, now);
+        self.held_at = self.held_at.map(|_| now);
+    }
+}
 
 impl Alarms {
     /// Returns the free bytes on the data volume, if they can be determined.
@@ -35,23 +59,18 @@ impl Alarms {
 
     /// Records that a voter on this node has no room to catch up.
     pub(crate) fn record_lack_of_room(&self, shard: ShardId) {
-        let now = Instant::now();
-        self.lacks_room_at.lock().insert(shard, now);
-        if let Some(until) = self
-            .disk_alarm_hold
-            .lock()
-            .as_mut()
-            .filter(|until| now < **until)
-        {
-            *until = now + HOLD_TIME;
-        }
+        self.shortages.lock().record_refusal(shard, Instant::now());
+    }
+
+    /// Records that a replica on this node has installed a snapshot.
+    pub(crate) fn record_catch_up(&self, shard: ShardId) {
+        self.shortages.lock().refused_at.remove(&shard);
     }
 
     /// Returns the shards whose local replicas have recently had no room to catch up.
     pub(crate) fn shards_without_room(&self) -> Vec<u16> {
-        let mut refusals = self.lacks_room_at.lock();
-        refusals.retain(|_, at| at.elapsed() < HOLD_TIME);
-        refusals.keys().map(|shard| shard.0).collect()
+        let shortages = self.shortages.lock();
+        shortages.refused_at.keys().map(|shard| shard.0).collect()
     }
 
     /// Returns the configured watermark, if an operator has replaced it at run time.
@@ -97,16 +116,23 @@ pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
 /// Raises or clears the disk alarm. Returns the available bytes above the next threshold, or `None`
 /// if there is none left. A volume that cannot be measured counts as unlimited.
 pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
-    let mut hold = alarms.disk_alarm_hold.lock();
-    let now = Instant::now();
-    // Under a limit that an operator has set, a held alarm would block all publishers.
-    hold.take_if(|until| *until <= now || alarms.overridden_disk_limit().is_some());
-    alarms.broadcast_disk_limit();
+    let mut shortages = alarms.shortages.lock();
+    let (now, is_overridden) = (Instant::now(), alarms.overridden_disk_limit().is_some());
+    shortages.expire(now);
+    // An operator who lowers the limit expects the alarm to end at once.
+    shortages.held_at.take_if(|_| is_overridden);
     let status = alarms.disk_status();
     let headroom = status.map_or(Some(u64::MAX), |status| status.publisher_headroom());
     let for_streams = status.map_or(Some(u64::MAX), |status| status.stream_headroom());
+    // This precedes the alarm, whose effect depends on it.
+    alarms.broadcast_room(DiskRoom {
+        is_full: headroom.is_none(),
+        is_overridden,
+        shards_without_room: shortages.refused_at.keys().copied().collect(),
+    });
+    let is_low = headroom.is_none() || shortages.held_at.is_some();
     alarms.set_low(|low| {
-        let was_low = std::mem::replace(&mut low.disk, headroom.is_none() || hold.is_some());
+        let was_low = std::mem::replace(&mut low.disk, is_low);
         match (was_low, status.filter(|_| low.disk)) {
             (false, Some(status)) => log_alarm(alarms, &status),
             (true, None) => tracing::info!(
@@ -119,7 +145,7 @@ pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
         }
     });
     if headroom.is_none() && alarms.is_own_disk_unneeded() {
-        *hold = Some(now + HOLD_TIME);
+        shortages.held_at = Some(now);
     }
     alarms.check_stream_space(for_streams.is_none());
     let until_exhausted = alarms.update_exhaustion(status.as_ref());

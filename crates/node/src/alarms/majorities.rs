@@ -1,8 +1,10 @@
 //! Decides which shards a set of full disks blocks.
 //!
 //! A full disk is no worse than a dead node: a shard takes messages while a majority of its replicas is
-//! reachable and has room. The full node then *stands aside*. It hands its leaderships over, and refuses
+//! reachable and has room. The full node is then *passive*. It hands its leaderships over, and refuses
 //! the entries that the others can commit without it.
+//!
+//! A replica also has no room if the backlog that it lacks does not fit, even without an alarm.
 //!
 //! Operators set a high disk limit at run time in order to stop all publishers, so such a limit blocks
 //! every shard.
@@ -10,9 +12,11 @@
 //! Cost: one pass over the placements for each decision, but only while some disk is full.
 
 use super::Alarms;
-use crate::cluster::wire::NodeMessage;
+use crate::cluster::wire::{DiskRoom, NodeMessage};
+use crate::placement::status::report::has_majority;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 
 /// The shards that take no messages for lack of disk space.
@@ -54,23 +58,37 @@ pub(super) struct Majorities {
     table_version: Option<u64>,
     /// This node and its linked peers, except those whose disks hang.
     usable: BTreeSet<NodeId>,
-    /// The nodes whose disk limits were set at run time.
-    overridden: BTreeSet<NodeId>,
+    /// The last report of this node and of each linked peer, unless it has the default value.
+    rooms: BTreeMap<NodeId, DiskRoom>,
 }
 
 impl Majorities {
-    /// Returns the shards that have a replica on a `full` node, and no majority elsewhere.
+    /// Returns the shards that the disk alarms of the given nodes block. An alarm that is only
+    /// [held](super::disk) does not count, because that node stores entries again.
+    pub(super) fn blocked_by_alarms(&self, mut alarmed: BTreeSet<NodeId>) -> BlockedShards {
+        if !self.placements.is_empty() {
+            alarmed.retain(|node| self.rooms.get(node).is_some_and(|room| room.is_full));
+        }
+        self.blocked_by(&alarmed)
+    }
+
+    /// Returns the shards that have a replica without room, and no majority elsewhere. No replica on a
+    /// `full` node has room.
     pub(super) fn blocked_by(&self, full: &BTreeSet<NodeId>) -> BlockedShards {
-        if full.is_empty() {
+        if full.is_empty() && (self.rooms.is_empty() || self.placements.is_empty()) {
             return BlockedShards::None;
         }
-        if !full.is_disjoint(&self.overridden) {
+        let is_overridden = |node| self.rooms.get(node).is_some_and(|room| room.is_overridden);
+        if full.iter().any(is_overridden) {
             return BlockedShards::All;
         }
-        let has_room = |node: &&NodeId| self.usable.contains(*node) && !full.contains(*node);
-        let blocked = self.placements.iter().filter(|(_, replicas)| {
-            replicas.iter().any(|node| full.contains(node))
-                && replicas.iter().filter(has_room).count() * 2 <= replicas.len()
+        let blocked = self.placements.iter().filter(|(shard, replicas)| {
+            let is_behind = |room: &DiskRoom| room.shards_without_room.contains(shard);
+            let lacks_room =
+                |node: NodeId| full.contains(&node) || self.rooms.get(&node).is_some_and(is_behind);
+            let stores = |node| self.usable.contains(&node) && !lacks_room(node);
+            replicas.iter().copied().any(lacks_room)
+                && !has_majority(std::slice::from_ref(replicas), stores)
         });
         let blocked: BTreeSet<ShardId> = blocked.map(|(shard, _)| *shard).collect();
         match blocked.len() {
@@ -83,7 +101,15 @@ impl Majorities {
     /// Forgets a peer whose link was lost.
     pub(super) fn remove_peer(&mut self, peer: NodeId) {
         self.usable.remove(&peer);
-        self.overridden.remove(&peer);
+        self.rooms.remove(&peer);
+    }
+
+    fn set_room(&mut self, node: NodeId, room: DiskRoom) {
+        if room == DiskRoom::default() {
+            self.rooms.remove(&node);
+        } else {
+            self.rooms.insert(node, room);
+        }
     }
 }
 
@@ -102,9 +128,21 @@ impl Alarms {
         self.raised.state.lock().blocked.contains(shard)
     }
 
+    /// Returns whether alarms block a publish to the queues that `locations` returns.
+    pub(crate) fn blocks_publish<L: IntoIterator<Item = QueueLocation>>(
+        &self,
+        locations: impl FnOnce() -> L,
+    ) -> bool {
+        if !self.blocks_only_some_shards() {
+            return self.is_active();
+        }
+        let is_blocked = |location| matches!(location, QueueLocation::Shard(shard) if self.is_shard_blocked(shard));
+        locations().into_iter().any(is_blocked)
+    }
+
     /// Returns whether a shard does without this node's full disk.
-    pub(crate) fn is_standing_aside_in(&self, shard: ShardId) -> bool {
-        self.health.is_standing_aside_in(shard)
+    pub(crate) fn is_passive_in(&self, shard: ShardId) -> bool {
+        self.health.is_passive_in(shard)
     }
 
     /// Returns whether every shard does without this node's full disk.
@@ -145,37 +183,31 @@ impl Alarms {
         });
     }
 
-    /// Reports whether this node's disk limit differs from the configured one.
-    pub(super) fn broadcast_disk_limit(&self) {
-        self.disk_limit_broadcaster.update(
-            || {
-                self.overridden_disk_limit().is_some()
-                    && self.cluster.level() >= FeatureLevel::DISK_MAJORITIES
+    /// Reports this node's room to all nodes, if it has changed.
+    pub(super) fn broadcast_room(&self, room: DiskRoom) {
+        self.room_broadcaster.update(
+            || match self.cluster.level() >= FeatureLevel::DISK_MAJORITIES {
+                true => room,
+                false => DiskRoom::default(),
             },
-            |&is_overridden| {
-                self.set_disk_limit_overridden(self.cluster.id(), is_overridden);
-                self.cluster
-                    .send_to_linked(&NodeMessage::DiskLimit { is_overridden });
+            |room| {
+                self.set_room(self.cluster.id(), room.clone());
+                let message = NodeMessage::DiskRoom(Box::new(room.clone()));
+                self.cluster.send_to_linked(&message);
             },
         );
     }
 
-    pub(super) fn send_disk_limit_to(&self, peer: NodeId) {
-        self.disk_limit_broadcaster.resend(|&is_overridden| {
-            self.cluster
-                .send_to_node(peer, NodeMessage::DiskLimit { is_overridden });
+    pub(super) fn send_room_to(&self, peer: NodeId) {
+        self.room_broadcaster.resend(|room| {
+            let message = NodeMessage::DiskRoom(Box::new(room.clone()));
+            self.cluster.send_to_node(peer, message);
         });
     }
 
-    /// Records whether a node's disk limit was set at run time.
-    pub(crate) fn set_disk_limit_overridden(&self, node: NodeId, is_overridden: bool) {
-        self.change_alarms(|state| {
-            if is_overridden {
-                state.majorities.overridden.insert(node);
-            } else {
-                state.majorities.overridden.remove(&node);
-            }
-        });
+    /// Records a node's report of its room.
+    pub(crate) fn set_room(&self, node: NodeId, room: DiskRoom) {
+        self.change_alarms(|state| state.majorities.set_room(node, room));
     }
 }
 
@@ -217,9 +249,29 @@ mod tests {
     }
 
     #[test]
+    fn replica_without_room_blocks_only_its_shard_and_only_if_needed() {
+        let mut cluster = majorities(&[&[1, 2, 3], &[1, 2, 3]]);
+        let room = DiskRoom {
+            shards_without_room: vec![ShardId(1)],
+            ..DiskRoom::default()
+        };
+        cluster.set_room(NodeId(3), room);
+        assert_eq!(cluster.blocked_by_alarms(nodes(&[])), BlockedShards::None);
+        cluster.remove_peer(NodeId(1));
+        let second = BlockedShards::Some([ShardId(1)].into());
+        assert_eq!(cluster.blocked_by_alarms(nodes(&[])), second);
+        let with_held_alarm = cluster.blocked_by_alarms(nodes(&[3]));
+        assert_eq!(with_held_alarm, second);
+    }
+
+    #[test]
     fn limit_set_at_run_time_or_an_older_cluster_blocks_all_shards() {
         let mut cluster = majorities(&[&[1, 2, 3]]);
-        cluster.overridden = nodes(&[3]);
+        let room = DiskRoom {
+            is_overridden: true,
+            ..DiskRoom::default()
+        };
+        cluster.set_room(NodeId(3), room);
         assert_eq!(cluster.blocked_by(&nodes(&[3])), BlockedShards::All);
         assert_eq!(cluster.blocked_by(&nodes(&[2])), BlockedShards::None);
         assert_eq!(majorities(&[]).blocked_by(&nodes(&[2])), BlockedShards::All);

@@ -28,7 +28,7 @@ use crate::cluster::Cluster;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
-use crate::cluster::wire::NodeMessage;
+use crate::cluster::wire::{DiskRoom, NodeMessage};
 use crate::events::Event;
 use majorities::{BlockedShards, Majorities};
 use parking_lot::Mutex;
@@ -128,7 +128,7 @@ impl AlarmState {
         change(&mut state);
         let all = state.peers.iter().chain([(&me, &state.own)]);
         let full = all.filter(|(_, low)| low.disk).map(|(node, _)| *node);
-        let blocked = state.majorities.blocked_by(&full.collect());
+        let blocked = state.majorities.blocked_by_alarms(full.collect());
         let was_blocked = std::mem::replace(&mut state.blocked, blocked);
         let after = state.combined();
         let is_of_shards = !after.memory && matches!(state.blocked, BlockedShards::Some(_));
@@ -161,12 +161,9 @@ pub struct Alarms {
     /// Notified for each change while memory is scarce.
     pub(crate) scarce: Notify,
     disk_free_limit: AtomicU64,
-    disk_limit_broadcaster: StateBroadcaster<bool>,
-    /// Until when the [disk] alarm is held. Locked during a check of the disk, so that an older result
-    /// cannot replace a newer one.
-    disk_alarm_hold: Mutex<Option<Instant>>,
-    /// When each local replica last refused a snapshot for lack of space.
-    lacks_room_at: Mutex<BTreeMap<ShardId, Instant>>,
+    room_broadcaster: StateBroadcaster<DiskRoom>,
+    /// Locked during a check of the disk, so that an older result cannot replace a newer one.
+    shortages: Mutex<disk::RecentShortages>,
 }
 
 impl Alarms {
@@ -180,9 +177,8 @@ impl Alarms {
             memory: cluster.local.memory.clone(),
             scarce: Notify::new(),
             disk_free_limit: cluster.settings().disk_free_limit_bytes.into(),
-            disk_limit_broadcaster: StateBroadcaster::default(),
-            disk_alarm_hold: Mutex::default(),
-            lacks_room_at: Mutex::default(),
+            room_broadcaster: StateBroadcaster::default(),
+            shortages: Mutex::default(),
             raised: AlarmState::default(),
             is_withdrawn: AtomicBool::new(false),
             stream_space: Default::default(),
@@ -318,7 +314,7 @@ impl Alarms {
 
     /// Sends this node's alarms to a newly linked peer.
     pub(crate) fn send_alarms_to(&self, peer: NodeId) {
-        self.send_disk_limit_to(peer);
+        self.send_room_to(peer);
         let to_peer = |low: &LowResources| self.cluster.send_to_node(peer, alarm_message(*low));
         self.raised.broadcaster.resend(to_peer);
         self.send_stream_space_to(peer);
@@ -330,7 +326,7 @@ impl Alarms {
         let mut has_full_disk = false;
         let observe = |state: &ClusterAlarms| {
             has_full_disk = state.own.disk || state.peers.values().any(|low| low.disk);
-            self.health.stand_aside(state.shards_needing_own_disk());
+            self.health.set_passive(state.shards_needing_own_disk());
         };
         match self.raised.change(self.cluster.id(), change, observe) {
             None => return,

@@ -66,8 +66,19 @@ pub(crate) enum NodeMessage {
     /// All of the sender's sessions have attached their consumers to the recipient's non-replicated
     /// queues again, over a new link. Requires feature level 10.
     Resubscribed,
-    /// Whether an operator has changed the sender's disk limit at run time. Requires feature level 11.
-    DiskLimit { is_overridden: bool },
+    /// What the sender's disk can store. Requires feature level 11.
+    DiskRoom(Box<DiskRoom>),
+}
+
+/// The details from which a node's peers derive the [blocked shards](crate::alarms::majorities).
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct DiskRoom {
+    /// Whether the available space is below the limit. The alarm may last longer.
+    pub(crate) is_full: bool,
+    /// Whether an operator has changed the limit at run time.
+    pub(crate) is_overridden: bool,
+    /// The shards whose replicas have no room to catch up.
+    pub(crate) shards_without_room: Vec<ShardId>,
 }
 
 /// A node's report to its peers, which lets them work around partial failures.

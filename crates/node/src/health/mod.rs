@@ -389,7 +389,7 @@ impl Health {
         let has_lasted = since.is_some_and(|since| now - since >= timing.unreachable_grace);
         let is_broken = !view.broken.is_empty();
         let is_lossy = self.examine_loss(examiner, &Vec::from_iter(peers.into_keys()), now);
-        let has_fault = is_broken || is_lossy || self.shared.is_standing_aside();
+        let has_fault = is_broken || is_lossy || self.shared.is_passive();
         let findings = LinkFindings {
             unreachable_queues: has_lasted.then(|| {
                 format!(
@@ -489,7 +489,7 @@ impl Health {
             has_broken_link: self.has_broken_link(),
             led_shards: self.led_shards(),
             accepts_leadership: !self.shared.has_stalled_thread()
-                && !self.shared.is_standing_aside()
+                && !self.shared.is_passive()
                 && self.storage.corruption().is_none()
                 && !self.cluster.metadata().is_suspended()
                 && self.cluster.metadata().rollback_status() == RollbackStatus::Participating,
@@ -519,7 +519,7 @@ impl Health {
             (TransferReason::HungDisk, "hung disk")
         } else if self.has_broken_link() {
             (TransferReason::BrokenLink, "broken or lossy link")
-        } else if self.shared.is_standing_aside() {
+        } else if self.shared.is_passive() {
             (TransferReason::Evacuation, "full disk")
         } else {
             return false;

@@ -519,9 +519,7 @@ impl Node {
             NodeMessage::StreamSpace { is_short } => {
                 self.alarms.set_stream_space(from, is_short);
             }
-            NodeMessage::DiskLimit { is_overridden } => {
-                self.alarms.set_disk_limit_overridden(from, is_overridden);
-            }
+            NodeMessage::DiskRoom(room) => self.alarms.set_room(from, *room),
             NodeMessage::DiskExhausted { is_exhausted } => {
                 self.alarms.set_exhausted(from, is_exhausted)
             }

@@ -106,7 +106,7 @@ impl PlacementView {
         if self.storage.corruption().is_some() || metadata.is_suspended() {
             return Some("local data is corrupt");
         }
-        if self.health.shared.is_standing_aside() {
+        if self.health.shared.is_passive() {
             return Some("the disk is full");
         }
         self.inbox

@@ -408,6 +408,12 @@ impl Publisher {
         }
     }
 
+    /// Returns whether a busy leader has reported that it holds a publish that is still in flight.
+    pub(super) fn has_held_batches(&self) -> bool {
+        let mut batches = self.to_shards.values().flat_map(|to| to.in_flight.values());
+        batches.any(|sent| sent.held.is_some())
+    }
+
     /// Refuses batches that timed out waiting for a leader. Returns an error if a leader may have
     /// received an overdue batch: its outcome is then unknown, and the session must end. The same
     /// applies to overdue settlements that the session confirms to its client.

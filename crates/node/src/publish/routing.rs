@@ -256,7 +256,7 @@ impl Publisher {
     pub(crate) fn destinations(
         &self,
         vhost: &str,
-        publish: &warren_host::Publish<'_>,
+        publish: &OutgoingMessage<'_>,
     ) -> Vec<QueueLocation> {
         // The publish itself reports errors.
         let headers = Properties::parse(publish.properties)

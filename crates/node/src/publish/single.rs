@@ -46,7 +46,7 @@ pub enum PublishError {
 }
 
 /// Publishes a message for an authenticated user and waits up to `timeout` for its queues to accept
-/// it. Returns false if the message was unroutable.
+/// it, or longer while a busy leader holds it. Returns false if the message was unroutable.
 ///
 /// # Errors
 /// See [`PublishError`].
@@ -59,9 +59,6 @@ pub(crate) async fn publish(
     timeout: Duration,
 ) -> Result<bool, PublishError> {
     let until = Instant::now() + timeout;
-    if handles.alarms.is_active() {
-        return Err(PublishError::Blocked);
-    }
     if handles.alarms.is_vhost_blocked(vhost) {
         return Err(PublishError::VhostBlocked);
     }
@@ -74,6 +71,10 @@ pub(crate) async fn publish(
     let checked = principal.decide(|| check(handles, principal, actor, vhost, message));
     checked.await.map_err(PublishError::Refused)?;
     let mut session = StandalonePublisher::open(handles);
+    let destinations = || session.publisher.destinations(vhost, message);
+    if handles.alarms.blocks_publish(destinations) {
+        return Err(PublishError::Blocked);
+    }
     let outcomes = loop {
         let started =
             principal.decide(|| start_publish(&mut session, principal, actor, vhost, message));
@@ -86,10 +87,10 @@ pub(crate) async fn publish(
         }
     };
     let queues = outcomes - session.publisher.take_history_count();
-    let outcome = timeout_at(until, wait_for_outcomes(&mut session, outcomes)).await;
+    let outcome = wait_for_outcomes(&mut session, outcomes, until).await;
     let counts = MessageCounts {
         publish: 1,
-        confirm: matches!(outcome, Ok(Ok(true))).into(),
+        confirm: matches!(outcome, Ok(Some(true))).into(),
         return_unroutable: (queues == 0).into(),
         ..MessageCounts::default()
     };
@@ -97,10 +98,10 @@ pub(crate) async fn publish(
         .counters
         .count_messages(COUNTED_AS, Some(vhost), counts, Instant::now());
     match outcome {
-        Ok(Ok(true)) => Ok(queues > 0),
-        Ok(Ok(false)) => Err(PublishError::Nacked),
-        Ok(Err(reason)) => Err(PublishError::Unknown(reason.to_string())),
-        Err(_) => Err(PublishError::Unknown(format!(
+        Ok(Some(true)) => Ok(queues > 0),
+        Ok(Some(false)) => Err(PublishError::Nacked),
+        Err(reason) => Err(PublishError::Unknown(reason.to_string())),
+        Ok(None) => Err(PublishError::Unknown(format!(
             "no response within {} s: the queue leader may be unreachable or overloaded",
             timeout.as_secs()
         ))),
@@ -170,17 +171,26 @@ fn start_publish(
     Ok(queues)
 }
 
+/// Returns whether all queues accepted the message, or `None` after `until`. While a busy leader holds
+/// the message, the publisher's own deadline applies instead.
 async fn wait_for_outcomes(
     session: &mut StandalonePublisher,
     mut outstanding: u32,
-) -> Result<bool, SessionInterrupted> {
+    until: Instant,
+) -> Result<Option<bool>, SessionInterrupted> {
     let mut combined = CombinedOutcome::default();
     while outstanding > 0 {
-        session.drive().await?;
+        if session.publisher.has_held_batches() {
+            session.drive().await?;
+        } else if let Ok(driven) = timeout_at(until, session.drive()).await {
+            driven?;
+        } else {
+            return Ok(None);
+        }
         session.publisher.report_outcomes(|_, outcome| {
             outstanding -= 1;
             combined.record(outcome);
         });
     }
-    Ok(combined.is_success())
+    Ok(Some(combined.is_success()))
 }

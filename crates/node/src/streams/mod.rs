@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
+use warren_model::command::QueueLocation;
 use warren_model::{QueueId, QueueRef, SessionId};
 use warren_routing::STREAM;
 
@@ -89,10 +90,13 @@ impl Streams {
         async move { drop(receiver.changed().await) }
     }
 
-    /// Returns whether all shards have enough free disk space. If not, appends are refused unless they
-    /// are deduplicated. The caller must hold those back.
-    pub fn has_disk_space(&self) -> bool {
-        self.handles.alarms.streams_may_grow()
+    /// Returns whether a stream's shard has enough free disk space. If not, appends are refused unless
+    /// they are deduplicated. The caller must hold those back.
+    pub fn has_disk_space(&self, stream: QueueRef) -> bool {
+        match stream.location {
+            QueueLocation::Shard(shard) => self.handles.alarms.streams_may_grow_in(shard),
+            QueueLocation::Node(..) => self.handles.alarms.streams_may_grow(),
+        }
     }
 
     /// Opens a session. It ends when all its handles and subscriptions are dropped.

@@ -167,13 +167,13 @@ impl ShardReplica {
     }
 
     /// Takes a part of a snapshot. After a refusal, the caller must
-    /// [discard](IncomingSnapshot::discard) the snapshot. A replica that `stands_aside` has a disk alarm
+    /// [discard](IncomingSnapshot::discard) the snapshot. If `is_passive` is set, the replica has a disk alarm
     /// that blocks no publisher, so small snapshots would follow each other until its disk is full.
     pub fn receive_part(
         &mut self,
         records: Vec<Record>,
         is_first: bool,
-        stands_aside: bool,
+        is_passive: bool,
         limits: ShardLogLimits,
         budget: &DiskBudget,
     ) -> Result<StagingTask, SnapshotRefusal> {
@@ -202,7 +202,7 @@ impl ShardReplica {
                     transfer.has_base = true;
                 }
                 Some((&state_keys::SIZE, _)) => {
-                    transfer.reserve_all(value, stands_aside, limits, budget)?
+                    transfer.reserve_all(value, is_passive, limits, budget)?
                 }
                 Some(_) | None => self
                     .incoming
@@ -368,7 +368,7 @@ impl Transfer {
     fn reserve_all(
         &mut self,
         size: &[u8],
-        stands_aside: bool,
+        is_passive: bool,
         limits: ShardLogLimits,
         budget: &DiskBudget,
     ) -> Result<(), SnapshotRefusal> {
@@ -378,7 +378,7 @@ impl Transfer {
             files: bytes / limits.chunk_bytes().max(1),
             ..DiskSpace::file(bytes)
         };
-        let is_small = bytes <= limits.chunk_bytes() && !stands_aside;
+        let is_small = bytes <= limits.chunk_bytes() && !is_passive;
         let reservation = reserve(budget, space, is_urgent || is_small);
         self.reservation = Some(reservation.ok_or(SnapshotRefusal::NoSpace { bytes })?);
         let margin = if is_urgent {

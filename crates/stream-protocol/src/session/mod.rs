@@ -221,12 +221,11 @@ impl Session {
         if !self.requests.has_room() || (command == key::PUBLISH && !self.publishers.has_room()) {
             return Err(Stall::Pending);
         }
-        let is_deduplicated = || {
-            let id = frame.get(PUBLISHER_ID_AT);
-            id.is_some_and(|id| self.publishers.is_deduplicated(*id))
-        };
+        let publisher = frame
+            .get(PUBLISHER_ID_AT)
+            .filter(|_| command == key::PUBLISH);
         match host.may_look_up() {
-            Ok(true) if command != key::PUBLISH || host.may_publish(is_deduplicated()) => Ok(()),
+            Ok(true) if publisher.is_none_or(|id| self.publishers.may_publish(*id, host)) => Ok(()),
             Ok(_) => Err(Stall::Blocked),
             Err(reason) => {
                 self.fail(ResponseCode::InternalError, reason.to_string(), host);

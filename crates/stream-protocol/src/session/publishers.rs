@@ -60,10 +60,12 @@ impl Publishers {
         self.unconfirmed_bytes < UNCONFIRMED_MAX
     }
 
-    pub(super) fn is_deduplicated(&self, id: u8) -> bool {
-        self.by_id
-            .get(&id)
-            .is_some_and(|publisher| !publisher.reference.is_empty())
+    /// Returns whether the host accepts a publisher's messages now. Those of an unknown publisher are
+    /// refused at once.
+    pub(super) fn may_publish(&self, id: u8, host: &impl Host) -> bool {
+        self.by_id.get(&id).is_none_or(|publisher| {
+            host.may_publish(publisher.stream, !publisher.reference.is_empty())
+        })
     }
 
     pub(super) fn remove(&mut self, id: u8) -> Result<(), ResponseCode> {

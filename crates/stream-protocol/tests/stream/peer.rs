@@ -203,7 +203,7 @@ impl Host for TestHost {
         self.calls.push(Call::Request(ticket, request));
     }
 
-    fn may_publish(&self, is_deduplicated: bool) -> bool {
+    fn may_publish(&self, _: StreamKey, is_deduplicated: bool) -> bool {
         !(self.has_alarm || is_deduplicated && self.is_short_of_space)
     }
 

@@ -22,7 +22,7 @@ impl Admin {
         to: QueueRef,
         messages: &[(OutgoingMessage<'_>, u64)],
     ) -> Result<(), PublishError> {
-        if self.alarms.is_active() {
+        if self.alarms.blocks_publish(|| [to.location]) {
             return Err(PublishError::Blocked);
         }
         let is_over_limit = {

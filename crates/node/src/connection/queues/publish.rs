@@ -31,6 +31,17 @@ enum PublishTiming {
     AtCommit,
 }
 
+#[inline]
+fn outgoing<'a>(publish: &Publish<'a>) -> OutgoingMessage<'a> {
+    OutgoingMessage {
+        exchange: publish.exchange,
+        routing_key: publish.routing_key,
+        properties: publish.properties,
+        body: publish.body,
+        native: publish.native,
+    }
+}
+
 impl Publishing for QueueClient {
     fn can_buffer_content(&mut self, has_begun: bool) -> bool {
         if !self.passes_byte_limit(has_begun) {
@@ -106,13 +117,7 @@ impl QueueClient {
             vhost: self.identity.vhost(),
             actor: &|| self.identity.actor(),
         };
-        let outgoing = OutgoingMessage {
-            exchange: publish.exchange,
-            routing_key: publish.routing_key,
-            properties: publish.properties,
-            body: publish.body,
-            native: publish.native,
-        };
+        let outgoing = outgoing(publish);
         let series = publish.channel;
         self.publisher.firehose.channel = series;
         let tag = publish
@@ -253,7 +258,7 @@ impl QueueClient {
     fn destinations(&self, publish: &Publish<'_>) -> Vec<QueueLocation> {
         let vhost = self.identity.vhost();
         let Some(LocalRouting::Into(queue)) = &self.link_routing else {
-            return self.publisher.destinations(vhost, publish);
+            return self.publisher.destinations(vhost, &outgoing(publish));
         };
         let table = self.handles.cluster.metadata().table().read();
         Vec::from_iter(table.queue(vhost, queue).map(|queue| queue.place))

@@ -394,10 +394,10 @@ impl Host for StreamHost {
         }
     }
 
-    fn may_publish(&self, is_deduplicated: bool) -> bool {
-        !self.handles.alarms.is_active()
+    fn may_publish(&self, stream: StreamKey, is_deduplicated: bool) -> bool {
+        !self.handles.alarms.blocks_publish(|| [stream.location])
             && !self.is_over_byte_limit()
-            && (!is_deduplicated || self.handles.streams.has_disk_space())
+            && (!is_deduplicated || self.handles.streams.has_disk_space(stream))
     }
 
     fn publish(

@@ -132,11 +132,11 @@ impl Worker {
             return;
         };
         let limits = self.handles.cluster.settings().logs;
-        let (stands_aside, budget) = (
-            self.handles.alarms.is_standing_aside_in(shard),
+        let (is_passive, budget) = (
+            self.handles.alarms.is_passive_in(shard),
             self.handles.storage.budget(),
         );
-        match replica.receive_part(records, first, stands_aside, limits, budget) {
+        match replica.receive_part(records, first, is_passive, limits, budget) {
             Ok(task) => self.run_staging_task(shard, task, Some(done)),
             Err(refusal) => {
                 if let SnapshotRefusal::NoSpace { bytes } = refusal {
@@ -207,6 +207,7 @@ impl Worker {
             return;
         }
         self.report_damaged_chunks_again(shard);
+        self.handles.alarms.record_catch_up(shard);
         self.set_replica(shard, Some(replica));
         let _ = done.send(Ok(()));
     }
