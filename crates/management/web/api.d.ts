@@ -70,6 +70,7 @@ export type Member = Stats & {
   config_files: string[];
   log_files: string[];
   db_dir?: string;
+  messages_discarded?: Record<string, number>;
 };
 
 export type QueueOrExchange = Named & {
@@ -108,6 +109,7 @@ export type Queue = QueueOrExchange &
     messages_ungrouped?: number;
     deduplication_keys?: number;
     messages_deduplicated?: number;
+    messages_discarded?: Record<string, number>;
     oldest_message_age_ms?: number;
     head_message_timestamp?: number;
     delivery_limit?: number | "unlimited";

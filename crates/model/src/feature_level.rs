@@ -73,6 +73,9 @@ impl FeatureLevel {
     pub const QUEUE_TOTALS: FeatureLevel = FeatureLevel(9);
     /// Adds the consumer capacity over time to the statistics of a peer's queues.
     pub const CONSUMER_CAPACITY: FeatureLevel = FeatureLevel(10);
+    /// Adds the discarded messages to the statistics of a peer's queues, and enables the request that
+    /// deletes messages instead of moving them.
+    pub const DISCARD_COUNTS: FeatureLevel = FeatureLevel(11);
     /// Enables the forwarded batches and appends that share the bodies of a fanout.
     pub const SHARED_BODIES: FeatureLevel = FeatureLevel(9);
     /// A node that supports this level accepts striped messages, whatever the cluster's level.

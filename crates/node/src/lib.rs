@@ -140,6 +140,7 @@ pub use stats::connection::{
 pub use stats::connection_filter::{ConnectionFilter, UsedQueues};
 pub use stats::deleted_queues::StuckDeadLetters;
 pub use stats::latency::Latency;
+pub use stats::losses::{Loss, LossKind};
 pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
 pub use stats::protocol::ClientProtocol;
 pub use stats::publish_totals::PublishTotals;

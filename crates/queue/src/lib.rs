@@ -54,4 +54,4 @@ pub use types::keys::ExportedKey;
 pub use types::keys::KeyUpdate;
 pub use types::refused_items::RefusedItems;
 pub use types::ttl_history::TtlHistory;
-pub use types::{cause, delivery_state};
+pub use types::{cause, delivery_state, discard};

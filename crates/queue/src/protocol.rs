@@ -591,6 +591,12 @@ pub enum QueueOperation {
     /// Like `Browse`, but copies only selected messages. Response: [`QueueResponse::Searched`].
     /// Requires feature level 10.
     Search(Box<SearchRequest>),
+    /// Like `Remove`, for messages that no other queue has received. They count as discarded.
+    /// Requires feature level 11.
+    Delete {
+        set: MessageSet,
+        positions: Vec<u64>,
+    },
 }
 
 /// The blocked message groups of a queue. It is empty for a queue without groups.

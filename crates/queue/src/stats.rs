@@ -1,6 +1,7 @@
 //! Queue statistics for clients and operators: current counts, and cumulative counters from which
 //! the management API derives rates.
 
+use crate::types::discard::DiscardCounts;
 use crate::types::load::LoadProgress;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -75,6 +76,10 @@ pub struct QueueGauges {
     /// Set while a restore uses the queue. The released encoding of this type does not include it.
     #[rkyv(with = rkyv::with::Skip)]
     pub restore: Option<LoadProgress>,
+    /// The messages discarded since the leader opened the queue. The released encoding of this type
+    /// does not include them.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub discarded: DiscardCounts,
 }
 
 impl QueueGauges {

@@ -12,6 +12,7 @@ mod certificates;
 mod clients;
 mod clock;
 mod cluster;
+mod discards;
 mod health;
 mod identity;
 mod integrity;
@@ -42,6 +43,7 @@ pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     let process = node.admin().process();
     clients::write(&mut out, &node, &process).await;
     messages::write(&mut out, &node);
+    discards::write(&mut out, &node);
     streams::write_errors(&mut out, &node);
     resources::write(&mut out, &node, &process);
     queues::write_totals(&mut out, &node.admin().local_queue_totals().await);

@@ -15,7 +15,7 @@ import { View } from "../lib/view.js";
 import { Findings } from "../parts/findings.js";
 import { table } from "../parts/table.js";
 import { CLIENT_RATES, traffic } from "../parts/traffic.js";
-import { card, code, facts, heading, link, state } from "../parts/widgets.js";
+import { card, code, facts, heading, link, pairs, state } from "../parts/widgets.js";
 
 /** @extends {View<[Member[], Ring]>} */
 export class NodesView extends View {
@@ -114,11 +114,13 @@ function details(node) {
   /** @type {(used: number, limit: number) => Element} */
   const share = (used, limit) => gauge(`${number(used)} of ${number(limit)}`, used, limit);
   const files = (/** @type {string[]} */ paths) => paths.length > 0 && paths.map(code);
+  const discarded = node.messages_discarded ?? {};
   return facts({
     "File descriptors": share(node.fd_used, node.fd_total),
     "Socket descriptors": share(node.sockets_used, node.sockets_total),
     "Memory high watermark": `${bytes(node.mem_limit)}${node.mem_alarm ? " (alarm)" : ""}`,
     "Disk low watermark": `${bytes(node.disk_free_limit)}${node.disk_free_alarm ? " (alarm)" : ""}`,
+    "Discarded messages": Object.keys(discarded).length > 0 && pairs(discarded),
     Version: node.applications[0].version,
     "OS pid": node.os_pid,
     "Config file": files(node.config_files),

@@ -191,6 +191,7 @@ function details(queue, missing) {
     Redelivered: rated("redeliver"),
     "Dead-lettered": rated("dead_letter"),
     Dropped: rated("drop"),
+    Discarded: !!queue.messages_discarded && pairs(queue.messages_discarded),
     "Duplicates dropped": ifAny(queue.messages_deduplicated),
     "Deduplication keys": ifAny(queue.deduplication_keys),
     "Groups blocked": ifAny(queue.groups_blocked),

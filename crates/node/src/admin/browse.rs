@@ -242,11 +242,12 @@ impl QueueBrowser {
     /// # Errors
     /// See [`QueueOperationError`].
     pub async fn remove(&self, positions: Vec<u64>) -> Result<u64, QueueOperationError> {
-        self.execute_counted(QueueOperation::Remove {
-            set: self.set,
-            positions,
-        })
-        .await
+        let set = self.set;
+        let operation = match self.handles.cluster.level() >= FeatureLevel::DISCARD_COUNTS {
+            true => QueueOperation::Delete { set, positions },
+            false => QueueOperation::Remove { set, positions },
+        };
+        self.execute_counted(operation).await
     }
 
     /// Makes parked messages ready and returns their number.
@@ -303,7 +304,9 @@ impl QueueBrowser {
             }
         }
         *moved += taken.len() as u64;
-        self.remove(taken).await?;
+        let (set, positions) = (self.set, taken);
+        self.execute_counted(QueueOperation::Remove { set, positions })
+            .await?;
         (!was_refused)
             .then_some(deleted)
             .ok_or(QueueOperationError::TargetRefused)
@@ -395,6 +398,7 @@ fn required_level(operation: &QueueOperation) -> FeatureLevel {
         QueueOperation::LastValue { .. } => FeatureLevel::EXCHANGE_HISTORY,
         QueueOperation::Survey(_) => FeatureLevel::PREVIEWS,
         QueueOperation::Search(_) => FeatureLevel::MESSAGE_SEARCH,
+        QueueOperation::Delete { .. } => FeatureLevel::DISCARD_COUNTS,
         QueueOperation::Load(_) => FeatureLevel::BACKUPS,
     }
 }

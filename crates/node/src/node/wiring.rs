@@ -18,10 +18,13 @@ use crate::placement::placer;
 use crate::publish::replies;
 use crate::stats::churn::ChurnEvent;
 use crate::stats::connection_filter::ConnectionFilter;
+use crate::stats::losses::Loss;
 use crate::worker::{ShardMessage, WorkerMessage};
 use futures::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::Instant;
 use warren_consensus::{MetadataHooks, RollbackStatus};
 use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, QueueId};
@@ -46,12 +49,17 @@ impl MetadataHooks for NodeCallbacks {
             return;
         }
         node.follow_event_bindings();
+        node.report_losses(events);
         let mut deleted: Vec<QueueId> = Vec::new();
+        let mut lost: BTreeSet<QueueId> = BTreeSet::new();
         let (mut members_changed, mut settings_changed) = (false, false);
         let mut created = 0;
         for event in events {
             match event {
                 TableEvent::QueueDeleted { id, .. } => deleted.push(*id),
+                TableEvent::QueueLost { id, .. } => {
+                    lost.insert(*id);
+                }
                 TableEvent::ExchangeDeleted { vhost, name } => {
                     node.counters.traffic.remove(vhost, name)
                 }
@@ -100,7 +108,7 @@ impl MetadataHooks for NodeCallbacks {
                 TableEvent::QueueSettingsChanged => settings_changed = true,
                 // Sessions revalidate cached permissions on each use. As in RabbitMQ, existing
                 // consumers continue after their permission is revoked.
-                TableEvent::UserChanged { .. } => {}
+                TableEvent::UserChanged { .. } | TableEvent::ExchangeLost { .. } => {}
             }
         }
         if created + deleted.len() > 0 && node.cluster.metadata().leader() == Some(node.id()) {
@@ -113,6 +121,11 @@ impl MetadataHooks for NodeCallbacks {
         if !deleted.is_empty() {
             node.streams().queues_deleted(&deleted);
             node.messenger.queues_deleted(&deleted);
+            if !lost.is_empty() {
+                deleted.retain(|id| !lost.contains(id));
+                node.workers
+                    .broadcast(|| WorkerMessage::Lost(lost.iter().copied().collect()));
+            }
             node.workers
                 .broadcast(|| WorkerMessage::Deleted(deleted.clone()));
         }
@@ -438,6 +451,16 @@ impl Loopback for NodeCallbacks {
 }
 
 impl Node {
+    /// Logs the queues and exchanges that the routing table has lost, and keeps them for `doctor`.
+    fn report_losses(&self, events: &[TableEvent]) {
+        let mut losses = events.iter().filter_map(Loss::of_event).peekable();
+        // A new node applies the cluster's whole past before it becomes a member.
+        if losses.peek().is_some() && self.metadata().table().read().node(self.id()).is_some() {
+            let now = Instant::now();
+            losses.for_each(|loss| self.counters.losses.record(loss, now));
+        }
+    }
+
     /// Wakes the tasks that enforce the limits of virtual hosts and users.
     pub(super) fn follow_limits(&self) {
         self.access.usage.notify_changed();

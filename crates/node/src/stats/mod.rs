@@ -6,6 +6,7 @@ pub(crate) mod connection_filter;
 pub(crate) mod deleted_queues;
 pub(crate) mod keys;
 pub(crate) mod latency;
+pub(crate) mod losses;
 pub(crate) mod meter;
 pub(crate) mod protocol;
 pub(crate) mod publish_totals;
@@ -21,6 +22,7 @@ use churn::Churn;
 use deleted_queues::DeletedQueueStats;
 use keys::KeyCounters;
 use latency::{CommitLatency, Latency};
+use losses::LossLog;
 use meter::{MessageStats, Meter};
 use parking_lot::Mutex;
 use protocol::ClientProtocol;
@@ -33,6 +35,7 @@ use traffic::ExchangeTraffic;
 use unroutable::UnroutableLog;
 use vhost_outcomes::VhostOutcomes;
 use warren_host::MessageCounts;
+use warren_queue::discard::{DiscardCounts, RemovalCounts};
 use warren_stream_protocol::ErrorCounts;
 
 /// A node's counters since startup.
@@ -43,6 +46,7 @@ pub struct Counters {
     pub deleted_queues: DeletedQueueStats,
     /// The memory and evictions of deduplication and last-value keys.
     pub keys: KeyCounters,
+    pub(crate) losses: LossLog,
     /// The size of the page files, and the bytes that were ever written to them.
     pub(crate) paged_bytes: AtomicU64,
     pub(crate) paged_bytes_total: AtomicU64,
@@ -53,6 +57,7 @@ pub struct Counters {
     pub(crate) vhost_outcomes: VhostOutcomes,
     messages: Mutex<Messages>,
     publish_totals: Mutex<ByProtocol<PublishTotals>>,
+    removals: Mutex<RemovalCounts>,
     stream_errors: Mutex<ErrorCounts>,
 }
 
@@ -72,6 +77,7 @@ impl Counters {
             commits: Arc::default(),
             deleted_queues: DeletedQueueStats::default(),
             keys: KeyCounters::default(),
+            losses: LossLog::default(),
             paged_bytes: AtomicU64::new(0),
             paged_bytes_total: AtomicU64::new(0),
             repairs: RepairStats::default(),
@@ -83,6 +89,7 @@ impl Counters {
                 by_protocol: Default::default(),
             }),
             publish_totals: Mutex::default(),
+            removals: Mutex::default(),
             stream_errors: Mutex::default(),
         }
     }
@@ -100,6 +107,20 @@ impl Counters {
 
     pub(crate) fn add_publish_totals(&self, protocol: ClientProtocol, more: PublishTotals) {
         self.publish_totals.lock()[protocol as usize] += more;
+    }
+
+    /// Returns the messages that this node's queue leaders have discarded, by reason.
+    pub fn discarded(&self) -> DiscardCounts {
+        self.removals.lock().discarded()
+    }
+
+    /// Like [`Self::discarded`], with the counts of dead letters.
+    pub fn removals(&self) -> RemovalCounts {
+        *self.removals.lock()
+    }
+
+    pub(crate) fn add_removals(&self, more: RemovalCounts) {
+        *self.removals.lock() += more;
     }
 
     /// Returns the errors that this node has reported to clients of the stream protocol.

@@ -13,6 +13,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::time::Duration;
 use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
+use warren_queue::discard::DiscardReason;
 use warren_queue::load::LoadProgress;
 use warren_queue::shard::ShardState;
 use warren_queue::stats::{
@@ -265,6 +266,38 @@ impl From<StatsV6> for FlowStats {
     }
 }
 
+/// The format from feature level 11.
+#[derive(Archive, Serialize, Deserialize)]
+struct StatsV7 {
+    stats: StatsV6,
+    /// The counts that are not zero, each after the index of its reason in [`DiscardReason::ALL`].
+    discarded: Vec<(u8, u64)>,
+}
+
+impl From<FlowStats> for StatsV7 {
+    fn from(stats: FlowStats) -> Self {
+        let counts = stats.details.discarded.nonzero();
+        Self {
+            stats: stats.into(),
+            discarded: counts
+                .map(|(reason, count)| (reason as u8, count))
+                .collect(),
+        }
+    }
+}
+
+impl From<StatsV7> for FlowStats {
+    fn from(row: StatsV7) -> Self {
+        let mut stats = Self::from(row.stats);
+        for (index, count) in row.discarded {
+            if let Some(reason) = DiscardReason::ALL.get(usize::from(index)) {
+                stats.details.discarded.record(*reason, count);
+            }
+        }
+        stats
+    }
+}
+
 impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
     fn all(queues: &[(QueueId, MessageCounts, QueueStats)]) -> Vec<Self> {
         let row = |(id, counts, stats): &(QueueId, MessageCounts, QueueStats)| Self {
@@ -294,7 +327,9 @@ impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
 
 /// Returns the tag of the newest row format that the cluster's feature level allows.
 pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
-    Bytes::from_static(if level >= FeatureLevel::CONSUMER_CAPACITY {
+    Bytes::from_static(if level >= FeatureLevel::DISCARD_COUNTS {
+        &[7]
+    } else if level >= FeatureLevel::CONSUMER_CAPACITY {
         &[6]
     } else if level >= FeatureLevel::MESSAGE_GROUPS {
         &[5]
@@ -340,6 +375,7 @@ pub(crate) fn encode(
         [4] => rkyv::to_bytes(&Row::<StatsV4>::all(queues)),
         [5] => rkyv::to_bytes(&Row::<StatsV5>::all(queues)),
         [6] => rkyv::to_bytes(&Row::<StatsV6>::all(queues)),
+        [7] => rkyv::to_bytes(&Row::<StatsV7>::all(queues)),
         _ => rkyv::to_bytes(&Row::<FlowStats>::all(queues)),
     }
 }
@@ -354,6 +390,7 @@ pub(crate) fn decode(
         [4] => rkyv::from_bytes(bytes).map(Row::<StatsV4>::read),
         [5] => rkyv::from_bytes(bytes).map(Row::<StatsV5>::read),
         [6] => rkyv::from_bytes(bytes).map(Row::<StatsV6>::read),
+        [7] => rkyv::from_bytes(bytes).map(Row::<StatsV7>::read),
         _ => rkyv::from_bytes(bytes).map(Row::<FlowStats>::read),
     }
 }
@@ -398,6 +435,21 @@ mod tests {
             let format = format_tag(FeatureLevel(level));
             let rows = decode(&format, &encode(&format, &queues)?)?;
             assert_eq!(rows[0].2.details().consumer_capacity(), expected);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn discards_are_sent_only_from_their_feature_level() -> Result<(), rancor::Error> {
+        let mut stats = FlowStats::default();
+        for (count, reason) in (1..).zip(DiscardReason::ALL) {
+            stats.details.discarded.record(reason, count);
+        }
+        let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
+        for (level, expected) in [(10, FlowStats::default()), (11, stats)] {
+            let format = format_tag(FeatureLevel(level));
+            let rows = decode(&format, &encode(&format, &queues)?)?;
+            assert_eq!(rows[0].2.details().discarded, expected.details.discarded);
         }
         Ok(())
     }

@@ -401,7 +401,7 @@ impl ForwarderTask {
             return Err(NotSent::Finished(if is_rejected_dead_letter {
                 DeadLetterOutcome::Unroutable
             } else {
-                DeadLetterOutcome::Dropped
+                DeadLetterOutcome::Cycle
             }));
         }
         Ok(letter)

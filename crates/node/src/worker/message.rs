@@ -27,6 +27,8 @@ pub(crate) enum WorkerMessage {
     Created(QueueId),
     /// These queues were removed from the routing table.
     Deleted(Vec<QueueId>),
+    /// Like `Deleted`, for queues that were lost with a node.
+    Lost(Vec<QueueId>),
     /// A deletion that a leader requested has failed.
     DeletionFailed {
         group: QueueGroup,

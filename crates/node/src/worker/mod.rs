@@ -22,6 +22,7 @@ mod dead_letters;
 mod deferred;
 mod deleted_queues;
 mod deleting;
+mod discards;
 mod dispatch;
 mod environment;
 mod handles;
@@ -221,6 +222,11 @@ impl Worker {
                     ids.iter().for_each(|id| leader.queue_deleted(*id, context))
                 });
             }
+            WorkerMessage::Lost(ids) => {
+                self.with_each_leader(|leader, context| {
+                    ids.iter().for_each(|id| leader.queue_lost(*id, context))
+                });
+            }
             WorkerMessage::DeletionFailed {
                 group,
                 term,
@@ -270,7 +276,7 @@ impl Worker {
                     leader
                         .queues()
                         .into_iter()
-                        .for_each(|id| leader.queue_deleted(id, context));
+                        .for_each(|id| leader.queue_lost(id, context));
                 });
             }
             WorkerMessage::CaughtUp => self.retry_deferred(),
@@ -515,6 +521,7 @@ impl Worker {
         let leaders = self.leaders.values();
         let unapplied = leaders.map(|active| active.leader.unapplied_bytes()).sum();
         self.log_space.set_unapplied(&handles, unapplied);
+        self.report_discards();
         self.send_events();
         let tick_delay = self.tick_replicas();
         self.review_indexes();

@@ -120,13 +120,19 @@ impl Worker {
                     && handles.workers.index_at(*id, location) == worker
             });
             let index = table.index();
+            // A snapshot does not record why a queue is gone, but no client could reach this node.
+            let is_up = table.node(handles.cluster.id()).is_some_and(|node| node.up);
+            let are_lost = group == QueueGroup::Memory && !is_up;
             drop(table);
             // A wrong table must not cost all replicas a queue's messages. The worker reconciles
             // again once the table is confirmed.
             let may_delete = metadata.is_table_confirmed();
             for id in missing {
                 if may_delete && id.created_at() <= index {
-                    leader.queue_deleted(id, context);
+                    match are_lost {
+                        true => leader.queue_lost(id, context),
+                        false => leader.queue_deleted(id, context),
+                    }
                 }
             }
             for id in present {

@@ -6,6 +6,7 @@ use super::{QueueLeader, StepContext};
 use crate::format::entry::{MessageRun, MessageSpan, record_at};
 use crate::queue::Record;
 use crate::replica::shard::ApplyEffect;
+use crate::types::discard::DiscardReason;
 use bytes::Bytes;
 use std::ops::Range;
 use std::time::Duration;
@@ -57,6 +58,9 @@ impl QueueLeader {
                 }
                 ApplyEffect::Applied(session, number) => self.confirm(session, number, step),
                 ApplyEffect::StreamChanged(queue, count) => self.stream_changed(queue, count, step),
+                ApplyEffect::StreamDuplicates(queue, count) => {
+                    self.count_discarded(queue, DiscardReason::Duplicate, count, step);
+                }
                 ApplyEffect::Caused(..) | ApplyEffect::HorizonSet(_) => {}
                 ApplyEffect::SessionEnded(session) => self.session_end_applied(session),
                 // A handover affects all queues. A closed one gets its mode when it is reopened.
@@ -65,6 +69,7 @@ impl QueueLeader {
             }
         }
         self.finish_block(receivers, payload);
+        self.counted_deletions.forget_dropped(step);
         let own = self
             .term
             .as_mut()

@@ -8,6 +8,7 @@ use super::context::QueueContext;
 use super::{QueueLeader, StepContext};
 use crate::queue::{HeldMessages, QueueChange};
 use crate::types::cause::ChangeCause;
+use crate::types::discard::DiscardReason;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use warren_model::{FeatureLevel, QueueId};
@@ -85,6 +86,7 @@ impl QueueLeader {
                 term.proposals.add_change(queue, change, step.now.level);
             }
         }
+        self.count_discarded(queue, DiscardReason::Damaged, removable.len() as u64, step);
         removable
     }
 }

@@ -24,6 +24,7 @@ pub(super) mod refusals;
 use super::proposals::DeferredAction;
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
+use crate::types::discard::DiscardReason;
 use warren_model::{FeatureLevel, QueueId, SessionId};
 
 /// A queue deletion to propose to the metadata log.
@@ -91,11 +92,22 @@ impl DeletionReason {
 impl QueueLeader {
     /// Handles the removal of a queue from the routing table.
     pub fn queue_deleted(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        self.remove_queue(id, DiscardReason::QueueDeleted, step);
+    }
+
+    /// Removes a deleted queue, whose messages are discarded for `reason`.
+    pub(super) fn remove_queue(
+        &mut self,
+        id: QueueId,
+        reason: DiscardReason,
+        step: &mut StepContext<'_>,
+    ) {
         if self.deleted_queues.contains_key(&id) {
             return;
         }
         self.resume_outcomes(id, step);
         self.open_deleted(id, step);
+        self.count_deletion(id, reason, step);
         self.with_queue(id, step, |served, context| served.queue.delete(context));
         if let Some(term) = &mut self.term {
             term.intake.may_resume = true;

@@ -30,6 +30,7 @@ mod batches;
 mod context;
 mod damage;
 mod deletion;
+mod discards;
 mod groups;
 mod keys;
 mod load;
@@ -47,6 +48,7 @@ mod tests;
 pub use crate::queue::{PageFile, PageReadError, PageStorage};
 pub use deletion::deleted::{LossCause, LostDeadLetters};
 pub use deletion::{DeletionReason, DeletionWaiter, QueueDeletion};
+pub use discards::UnexpectedDiscards;
 pub use paging::{LostPages, PageRead, PageReadResult, PageSizes, PageWrite, PageWriteResult};
 pub use reads::{DiskRead, DiskReadResult, RecordSource, RecordStorage};
 pub use sessions::consumer_recovery::ConsumerRecovery;
@@ -90,6 +92,7 @@ pub struct QueueLeader {
     /// The queues in which each session has a consumer or getter.
     sessions: BTreeMap<SessionId, BTreeSet<QueueId>>,
     absent_consumers: deletion::absent_consumers::AbsentConsumers,
+    counted_deletions: discards::CountedDeletions,
     retained_outcomes: retained::RetainedOutcomes,
     /// The outcomes that wait for the result of each queue's deletion.
     pending_outcomes: BTreeMap<QueueId, Vec<deletion::refusals::PendingOutcome>>,

@@ -1,10 +1,13 @@
 //! The interface between a leader and the queue worker that drives it: the context passed to each
 //! call, and the output that the worker must process afterwards.
 
-use super::{DeletionWaiter, LostDeadLetters, Outbox, QueueDeletion, RecordSource};
+use super::{
+    DeletionWaiter, LostDeadLetters, Outbox, QueueDeletion, RecordSource, UnexpectedDiscards,
+};
 use crate::queue::DeadLetter;
 use crate::replica::shard::ShardState;
 use crate::stream_read::{RecentEntries, StreamRead};
+use crate::types::discard::RemovalCounts;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
@@ -116,6 +119,10 @@ pub struct LeaderOutput {
     pub unreadable: Vec<RecordSource>,
     /// Dead letters that deleted queues have given up.
     pub lost_dead_letters: Vec<LostDeadLetters>,
+    /// The messages that queues have discarded or dead-lettered.
+    pub removals: Option<RemovalCounts>,
+    /// Those of them that an operator must learn of.
+    pub unexpected_discards: Vec<UnexpectedDiscards>,
     /// The last queue with a message whose headers had no room for its annotations.
     pub omitted_annotations: Option<QueueId>,
     /// Reads of streams to perform and respond to.

@@ -20,6 +20,7 @@ use crate::stream::{
     StreamQuery, StreamRequest, StreamResponse, StreamStats,
 };
 use crate::stream_read::ReadSource;
+use crate::types::discard::DiscardReason;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use warren_model::stream::StreamSettings;
@@ -46,7 +47,7 @@ pub(super) struct ServedStream {
     queries: Vec<PendingQuery>,
     /// The layout that the log has, or will have once the proposed entries are applied.
     layout: Option<StreamLayout>,
-    /// The highest offset to which retention has proposed to trim.
+    /// The highest offset to which this leader has proposed to trim.
     trimmed_to: u64,
 }
 
@@ -172,6 +173,7 @@ impl QueueLeader {
                 StreamQuery::Offset(name),
             ),
             StreamRequest::Truncate { before } => {
+                self.record_trim(queue, before, DiscardReason::Purged, step);
                 (Some(StreamChange::Trim(before)), StreamQuery::Stats)
             }
             StreamRequest::Query(query) => (None, query),
@@ -334,13 +336,30 @@ impl QueueLeader {
         if !step.now.table_is_current {
             return Some(step.now.wall_ms + STALE_TABLE_RETRY_MS);
         }
-        served.trimmed_to = offset;
+        self.record_trim(id, offset, DiscardReason::Retention, step);
         self.term
             .as_mut()?
             .proposals
             .urgently()
             .stream(id, &StreamChange::Trim(offset));
         wake_ms
+    }
+
+    /// Counts the messages that a proposal to trim a stream discards.
+    fn record_trim(
+        &mut self,
+        id: QueueId,
+        offset: u64,
+        reason: DiscardReason,
+        step: &mut StepContext<'_>,
+    ) {
+        let Some((served, stream)) = self.stream_mut(id).zip(step.state.stream(id)) else {
+            return;
+        };
+        let first = served.trimmed_to.max(stream.first_offset());
+        served.trimmed_to = offset.min(stream.next_offset()).max(first);
+        let messages = served.trimmed_to - first;
+        self.count_discarded(id, reason, messages, step);
     }
 
     fn stream_mut(&mut self, id: QueueId) -> Option<&mut ServedStream> {

@@ -7,6 +7,7 @@
 
 use super::admin::load::QueueLoad;
 use super::delivery::horizon::HorizonState;
+use super::discards::DiscardState;
 use super::groups::GroupDeliveries;
 use super::ready::ReadyMessages;
 use super::records::lookup::ReadState;
@@ -15,6 +16,7 @@ use super::{Queue, RecordBuffer};
 use crate::stats::{Flow, GroupStats};
 use crate::types::annotations::AnnotationMap;
 use crate::types::delivery_state::DeliveryStateMap;
+use crate::types::discard::DiscardCounts;
 use crate::types::ttl_history::TtlHistory;
 use std::sync::Arc;
 use warren_model::{ConsumerId, QueueSettings};
@@ -45,6 +47,7 @@ pub(crate) struct ClosedState {
     states: Option<Box<(DeliveryStateMap, AnnotationMap)>>,
     active_consumer: Option<Box<ConsumerId>>,
     group_deliveries: Option<Box<GroupDeliveries>>,
+    discarded: Option<Box<DiscardCounts>>,
 }
 
 impl Queue {
@@ -108,6 +111,7 @@ impl Queue {
             has_delays,
             flow,
             groups,
+            discards,
             // The leader supplies these again.
             name: _,
             settings: _,
@@ -157,6 +161,7 @@ impl Queue {
             states: (!states.is_empty()).then(|| Box::new((states, annotations))),
             active_consumer: consumers.active.map(Box::new),
             group_deliveries: groups.map(|groups| Box::new(groups.deliveries)),
+            discarded: discards.and_then(|discards| discards.close()),
         }
     }
 }
@@ -210,6 +215,9 @@ impl ClosedState {
             records: unbox(self.records),
             states,
             annotations,
+            discards: self
+                .discarded
+                .map(|total| Box::new(DiscardState::reopen(*total))),
             ..Queue::new(settings)
         };
         queue.expiry.message_ttl_end = message_ttl_end;

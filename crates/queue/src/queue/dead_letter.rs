@@ -12,6 +12,7 @@ use super::{MemoryUse, Queue, QueueEnv, RecordBuffer};
 use crate::message::amend::add_failures;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
+use crate::types::discard::{DeadLetterMode, DiscardReason};
 use bytes::Bytes;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -59,8 +60,10 @@ pub struct DeadLetter {
 pub enum DeadLetterOutcome {
     /// All target queues confirmed the message.
     Confirmed,
-    /// The message was discarded by cycle detection or by the at-most-once strategy.
+    /// The message has no target, and must not be parked.
     Dropped,
+    /// All targets would have closed a cycle, so the message must be discarded.
+    Cycle,
     /// The exchange does not exist or routed the message to no queue.
     Unroutable,
 }
@@ -283,12 +286,15 @@ impl Queue {
         reason: DeathReason,
         settings_are_current: bool,
     ) {
+        let mode = DeadLetterMode::of(&self.settings);
+        self.removal_counts().record_death(mode, reason);
         if self.settings.dead_letters.is_none()
             && settings_are_current
             && reason != DeathReason::DeliveryLimit
         {
             // The removal frees a key without a TTL, and saves logging its release.
-            self.discard(position, reason.into());
+            self.flow.drop += 1;
+            self.discard(position, reason.into(), reason.into());
             return self.release_key(position);
         }
         self.release_key(position);
@@ -326,9 +332,17 @@ impl Queue {
         self.log_state(position, state, reason.into());
     }
 
-    fn discard(&mut self, position: u64, cause: ChangeCause) {
+    fn discard_dead_letter(&mut self, position: u64, reason: DiscardReason) {
         self.flow.drop += 1;
-        self.remove(position, cause);
+        self.discard(position, reason, ChangeCause::Unroutable);
+    }
+
+    /// Returns the reason for which a dead letter without a target is discarded.
+    fn reason_without_target(&self, reason: DeathReason) -> DiscardReason {
+        match self.settings.dead_letters {
+            Some(_) => DiscardReason::DeadLetterFailed,
+            None => reason.into(),
+        }
     }
 
     /// Handles an applied state change. Dead letters can be sent once their state is in the log.
@@ -416,7 +430,13 @@ impl Queue {
         if outcome == DeadLetterOutcome::Confirmed {
             dead.dead_lettering -= 1;
             self.flow.dead_letter += 1;
+            let mode = DeadLetterMode::of(&self.settings);
+            self.removal_counts().record_confirmed(mode);
             return self.remove(position, ChangeCause::Forwarded);
+        }
+        if outcome == DeadLetterOutcome::Cycle {
+            dead.dead_lettering -= 1;
+            return self.discard_dead_letter(position, DiscardReason::Cycle);
         }
         let parks = outcome == DeadLetterOutcome::Unroutable
             && self.settings.strategy() != Some(DeadLetterStrategy::AtMostOnce);
@@ -427,10 +447,10 @@ impl Queue {
     fn park_or_discard(&mut self, position: u64, reason: DeathReason, parks: bool, since_ms: u64) {
         self.dead_letter_state().dead_lettering -= 1;
         if mutant!(ParkedDropped) {
-            return self.discard(position, ChangeCause::Unroutable);
+            return self.discard_dead_letter(position, self.reason_without_target(reason));
         }
         if !parks {
-            return self.discard(position, ChangeCause::Unroutable);
+            return self.discard_dead_letter(position, self.reason_without_target(reason));
         }
         self.evict_record(position);
         self.log_state(
@@ -451,10 +471,10 @@ impl Queue {
         dead.parked_bytes += u64::from(bytes);
         while let Some(dead) = &mut self.dead_letters
             && (dead.parked.len() > PARKED_MAX || dead.parked_bytes > PARKED_BYTES_MAX)
-            && let Some((&oldest, _)) = dead.parked.first_key_value()
+            && let Some((&oldest, &ParkedMessage { reason, .. })) = dead.parked.first_key_value()
         {
             dead.unpark(oldest);
-            self.discard(oldest, ChangeCause::Unroutable);
+            self.discard_dead_letter(oldest, self.reason_without_target(reason));
         }
     }
 
@@ -503,6 +523,7 @@ impl Queue {
             records: queue.records,
             annotations: queue.annotations,
             dead_letters: queue.dead_letters,
+            discards: queue.discards,
             replicated: queue.replicated,
             pages: queue.pages,
             reading: queue.reading,
@@ -519,7 +540,9 @@ impl Queue {
         dead.failures.clear();
         dead.is_final_window = true;
         let sent = dead.in_flight.len() as u64;
-        std::mem::replace(&mut dead.dead_lettering, sent) - sent
+        let excess = std::mem::replace(&mut dead.dead_lettering, sent) - sent;
+        self.count_discarded(DiscardReason::DeadLetterFailed, excess);
+        excess
     }
 
     /// Sends a deleted queue's next dead letters. This takes the place of its tick.
@@ -535,7 +558,7 @@ impl Queue {
         if let Some((position, _)) = dead.next_unsent() {
             dead.pop_unsent();
             dead.dead_lettering -= 1;
-            self.remove(position, ChangeCause::Damaged);
+            self.discard(position, DiscardReason::Damaged, ChangeCause::Damaged);
         }
     }
 }

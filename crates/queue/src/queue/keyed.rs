@@ -17,6 +17,7 @@ use super::admission::Admission;
 use super::{Queue, QueueChange, ServiceMode};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;
+use crate::types::discard::DiscardReason;
 use crate::types::keys::{
     DETACHED_POSITION_MIN, KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE,
 };
@@ -43,8 +44,6 @@ const DEFERRED_CLAIM_BYTES: u64 = 96;
 #[derive(Debug, Default)]
 pub(super) struct KeyedState {
     pub(super) index: KeyIndex,
-    /// Duplicates dropped since the leader opened the queue.
-    pub(super) duplicates: u64,
     /// The claims of delayed messages whose key was taken when they arrived, by position.
     deferred: BTreeMap<u64, KeyClaim>,
 }
@@ -112,7 +111,7 @@ impl Queue {
             RecordMetadata::of(record).delay_ms > 0 && self.has_been_deliverable(holder, now_ms)
         };
         if holder.is_some_and(|holder| !may_be_retry_of(holder)) {
-            self.keyed.get_or_insert_default().duplicates += 1;
+            self.count_discarded(DiscardReason::Duplicate, 1);
             return Admission::Duplicate;
         }
         let position = self.next_admitted();
@@ -160,8 +159,7 @@ impl Queue {
             self.record_key(&claim, position, now_ms);
             return false;
         }
-        self.keyed.get_or_insert_default().duplicates += 1;
-        self.remove(position, ChangeCause::Duplicate);
+        self.discard(position, DiscardReason::Duplicate, ChangeCause::Duplicate);
         true
     }
 

@@ -22,6 +22,7 @@ mod consumers;
 mod context;
 mod dead_letter;
 mod delivery;
+mod discards;
 mod expiry;
 mod groups;
 mod keyed;
@@ -61,6 +62,7 @@ use crate::types::ttl_history::TtlHistory;
 use consumers::{Consumers, PermitWait};
 use dead_letter::DeadLetterState;
 use delivery::claims::Claims;
+use discards::DiscardState;
 use expiry::Expiry;
 use groups::GroupState;
 use keyed::KeyedState;
@@ -139,6 +141,7 @@ pub(crate) struct Queue {
     /// Body bytes of the delayed messages; an estimate for those delayed by an earlier leader.
     delayed_bytes: u64,
     dead_letters: Option<Box<DeadLetterState>>,
+    discards: Option<Box<DiscardState>>,
     expiry: Expiry,
     ttls: Option<TtlHistory>,
     keyed: Option<Box<KeyedState>>,
@@ -386,7 +389,7 @@ impl Queue {
             .remove(info.position, due_ms, info.metadata.body_bytes)
     }
 
-    /// Permanently removes a detached message.
+    /// Permanently removes a detached message. Use [`Queue::discard`] if that drops it.
     #[inline]
     fn remove(&mut self, position: u64, cause: ChangeCause) {
         self.records.release(position);

@@ -56,6 +56,8 @@ pub enum ApplyEffect {
     HorizonSet(QueueId),
     /// A stream was changed, and this many messages were appended to it.
     StreamChanged(QueueId, u64),
+    /// A stream has dropped this many messages as duplicates.
+    StreamDuplicates(QueueId, u64),
 }
 
 /// The replicated state of one shard.
@@ -262,10 +264,13 @@ impl ShardState {
                     for run in batch.runs().filter(|run| run.count > 0) {
                         self.changes += IndexUsage::steps_of(run.count.into());
                         let queue = self.queues.get_or_create(run.queue);
-                        if let Some(count) =
+                        if let Some((count, duplicates)) =
                             queue.append_to_stream((index, entry), &run, at_ms, is_loaded)
                         {
                             effects(ApplyEffect::StreamChanged(run.queue, count));
+                            if duplicates > 0 {
+                                effects(ApplyEffect::StreamDuplicates(run.queue, duplicates));
+                            }
                             continue;
                         }
                         let position = self.append_run(index, entry, &run, at_ms);
@@ -464,6 +469,7 @@ mod tests {
                     | ApplyEffect::Caused(..)
                     | ApplyEffect::HorizonSet(_)
                     | ApplyEffect::StreamChanged(..)
+                    | ApplyEffect::StreamDuplicates(..)
                     | ApplyEffect::DeliveredTo(..) => format!("{effect:?}"),
                 });
             }

@@ -4,6 +4,7 @@ pub(crate) mod annotations;
 pub mod cause;
 pub(crate) mod dead_letter_source;
 pub mod delivery_state;
+pub mod discard;
 pub(crate) mod horizon;
 pub(crate) mod keys;
 pub(crate) mod load;

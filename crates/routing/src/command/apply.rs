@@ -60,6 +60,28 @@ pub enum TableEvent {
         /// The shard or node that stored the queue's messages.
         place: QueueLocation,
     },
+    /// A non-durable or exclusive queue was lost with a node. Its `QueueDeleted` event follows.
+    QueueLost {
+        /// The queue's id.
+        id: QueueId,
+        /// The queue's virtual host.
+        vhost: String,
+        /// The queue's name.
+        name: String,
+        /// The node's name, or `None` if all nodes had stopped.
+        node: Option<String>,
+        /// Whether the queue belonged to one connection.
+        is_exclusive: bool,
+    },
+    /// A restart of all nodes deletes a non-durable exchange. Its `ExchangeDeleted` event follows.
+    ExchangeLost {
+        /// The exchange's virtual host.
+        vhost: String,
+        /// The exchange's name.
+        name: String,
+        /// Whether it was the source of a binding to a durable queue or to another exchange.
+        was_bound: bool,
+    },
     /// An exchange was deleted.
     ExchangeDeleted {
         /// The exchange's virtual host.

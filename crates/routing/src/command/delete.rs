@@ -130,6 +130,9 @@ impl Table {
             let key = record::queue_key(&vhost, &name);
             self.set_previous_arguments(&key, None, applied);
             self.erase(applied, key, &record::queue_value(&queue.as_record()));
+            if let Some(node) = self.absent_node_of(&queue) {
+                applied.events.push(self.loss_of(&queue, Some(node)));
+            }
             applied.events.push(TableEvent::QueueDeleted {
                 id: queue.id,
                 vhost,

@@ -18,7 +18,9 @@
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
-use warren_model::command::{NodeUp, Placement};
+use crate::table::queue::Queue;
+use crate::table::slab::NONE;
+use warren_model::command::{NodeUp, Placement, QueueLocation};
 use warren_model::{
     CommandOutcome, FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId, mutant,
 };
@@ -457,6 +459,30 @@ impl Table {
         self.delete_queues(&queues, applied);
     }
 
+    /// Returns the node that has a queue's messages or its owner, if that node is silent or down.
+    pub(crate) fn absent_node_of(&self, queue: &Queue) -> Option<&NodeRecord> {
+        let host = match queue.place {
+            QueueLocation::Node(node, _) => Some(node),
+            QueueLocation::Shard(_) => None,
+        };
+        let owner = queue.exclusive.map(|session| session.node);
+        let nodes = host.into_iter().chain(owner);
+        nodes
+            .filter_map(|node| self.nodes.get(&node))
+            .find(|node| !node.up)
+    }
+
+    /// Returns the event for a queue that is lost with `node`, or with all nodes.
+    pub(crate) fn loss_of(&self, queue: &Queue, node: Option<&NodeRecord>) -> TableEvent {
+        TableEvent::QueueLost {
+            id: queue.id,
+            vhost: self.vhost_name(queue.vhost).to_string(),
+            name: queue.name.to_string(),
+            node: node.map(|node| node.name.clone()),
+            is_exclusive: queue.exclusive.is_some(),
+        }
+    }
+
     /// Returns the queues that are exclusive to the sessions of an incarnation.
     pub(crate) fn exclusive_queues_of(
         &self,
@@ -512,16 +538,25 @@ impl Table {
             let queues = self.vhosts[vhost]
                 .queues
                 .values()
-                .map(|slot| &self.queues[*slot]);
-            let queues: Vec<QueueId> = queues
-                .filter(|queue| !queue.durable)
-                .map(|queue| queue.id)
-                .collect();
+                .map(|slot| &self.queues[*slot])
+                .filter(|queue| !queue.durable);
+            let losses = queues.clone().map(|queue| self.loss_of(queue, None));
+            applied.events.extend(losses);
+            let queues: Vec<QueueId> = queues.map(|queue| queue.id).collect();
             self.delete_queues(&queues, applied);
             if !self.exchange_keepers().is_empty() {
                 continue;
             }
             let exchanges: Vec<u32> = self.vhosts[vhost].exchanges.values().copied().collect();
+            // Report them first, because each deletion removes bindings of the others.
+            let all = exchanges.iter().map(|slot| &self.exchanges[*slot]);
+            for exchange in all.filter(|exchange| !exchange.durable) {
+                applied.events.push(TableEvent::ExchangeLost {
+                    vhost: self.vhost_name(vhost).to_string(),
+                    name: exchange.name.to_string(),
+                    was_bound: exchange.outgoing.head != NONE,
+                });
+            }
             for slot in exchanges {
                 // Deleting an earlier exchange may have cascaded to this one.
                 if self

@@ -267,6 +267,7 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
         "serves_clients": process.is_serving,
         "message_stats": stats::channel_stats_json(&process.stats),
     });
+    row["messages_discarded"] = json!(process.discarded);
     if let Value::Object(fields) = &mut row {
         for (name, count) in &process.churn {
             stats::put_counter(fields, name, *count);

@@ -3,7 +3,7 @@
 use super::nodes::UNUSED_MEMORY_CATEGORIES;
 use crate::api::schemas::{counters, message_stats, queue_totals};
 use crate::route::schema::{
-    Schema, array, boolean, choice, either, int64, integer, number, object, table, text, typed,
+    Schema, array, boolean, choice, either, int64, integer, map, number, object, table, text, typed,
 };
 use warren_api_types::cluster::Coverage;
 use warren_api_types::links::FailedLink;
@@ -75,6 +75,7 @@ pub(crate) fn node() -> Schema {
         .explained("memory_ceiling", integer().nullable(), "The limit on all memory pools together")
         .explained("memory_pools", array(pool), "The use and the current limit of each memory pool")
         .explained("connections", integer(), "The number of client connections")
+        .explained("messages_discarded", map(integer()), "Messages that the node's queues have dropped since it started, by reason")
         .explained("serves_clients", boolean(), "Whether the node accepts clients")
         .explained("log_level", text().nullable(), "The current log level")
         .explained("certificates", array(certificate), "The certificates in use")

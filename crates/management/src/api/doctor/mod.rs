@@ -24,6 +24,7 @@ mod groups;
 mod identity;
 mod integrity;
 mod links;
+mod losses;
 mod partial_failures;
 mod queues;
 mod repairs;
@@ -123,6 +124,7 @@ pub(crate) async fn get(
     groups::check_consumers(&node, &outlines, &vhosts, &mut findings).await;
     groups::check_queues(&node, &counts, &vhosts, &access.principal, &mut findings).await;
     routing::check_unroutable(&node, &cluster, &vhosts, &mut findings);
+    losses::check(&node, &cluster, &vhosts, &mut findings);
     let mut ignored = arguments::IgnoredArguments::default();
     let mut fallbacks = BTreeMap::new();
     for vhost in &vhosts {

@@ -54,6 +54,12 @@ pub(crate) fn put_details(
     ] {
         fields.put(name, || number);
     }
+    if details.discarded.nonzero().next().is_some() {
+        fields.put("messages_discarded", || {
+            let counts = details.discarded.nonzero();
+            Value::from_iter(counts.map(|(reason, messages)| (reason.name(), messages)))
+        });
+    }
     if let Some(timestamp) = details.head_timestamp {
         fields.put("head_message_timestamp", || timestamp);
     }

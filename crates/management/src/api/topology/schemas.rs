@@ -44,6 +44,7 @@ pub(crate) fn queue() -> Schema {
         .explained("messages_delayed", integer(), "Messages that wait for their delay to expire")
         .explained("messages_dead_lettering", integer(), "Dead letters that their destinations have not confirmed yet")
         .explained("messages_parked", integer(), "Dead letters that had no destination")
+        .explained("messages_discarded", map(integer()), "Messages that the current leader has dropped, by reason")
         .explained("oldest_message_age_ms", integer(), "The age of the oldest ready message")
         .explained("deduplication_keys", integer(), "The number of remembered deduplication keys")
         .explained("messages_deduplicated", integer(), "Messages that were dropped as duplicates")

@@ -8,7 +8,9 @@ use super::request::Family::{
 };
 use crate::exposition::{Exposition, Labels};
 use crate::limits::PEER_TIMEOUT;
-use crate::metrics::{clients, cluster, identity, messages, queues, raft, resources, streams};
+use crate::metrics::{
+    clients, cluster, discards, identity, messages, queues, raft, resources, streams,
+};
 use warren_node::Node;
 
 /// The resource metrics that belong to a family.
@@ -42,6 +44,7 @@ async fn add_all(report: &mut Report, node: &Node) {
     identity::write(&mut all, node, "per-object");
     clients::write(&mut all, node, &process).await;
     messages::write(&mut all, node);
+    discards::write(&mut all, node);
     streams::write_errors(&mut all, node);
     resources::write(&mut all, node, &process);
     cluster::write_routing_table(&mut all, node);

@@ -10,7 +10,7 @@ use super::slot::ScrapeSlot;
 use crate::error::Error;
 use crate::exposition::Labels;
 use crate::limits::CHUNK_SIZE;
-use crate::metrics::{queues, streams};
+use crate::metrics::{discards, queues, streams};
 use std::sync::Arc;
 use warren_model::QueueId;
 use warren_model::command::QueueLocation;
@@ -99,6 +99,7 @@ pub(super) async fn add(
     add_metrics(report.section(&queues, |q| {
         Labels::new(&[("vhost", &q.vhost), ("queue", &q.name)])
     }));
+    add_discards(report, &queues);
     add_info(report, &queues);
     Ok(())
 }
@@ -167,6 +168,24 @@ fn add_metrics(mut section: Section<'_, Queue>) {
             Some(value_of(&q.gauges.stream?) as f64)
         });
     }
+}
+
+/// Adds a series for each reason for which a queue has discarded messages.
+fn add_discards(report: &mut Report, queues: &[Queue]) {
+    let mut rows = Vec::new();
+    for queue in queues {
+        let counts = queue.gauges.discarded.nonzero();
+        rows.extend(counts.map(|(reason, messages)| (queue, reason.name(), messages)));
+    }
+    let mut section = report.section(&rows, |(queue, reason, _)| {
+        Labels::new(&[
+            ("vhost", &queue.vhost),
+            ("queue", &queue.name),
+            ("reason", reason),
+        ])
+    });
+    let (name, help) = (discards::DISCARDED, discards::DISCARDED_HELP);
+    section.add(QueueMetrics, name, help, |(.., messages)| *messages);
 }
 
 /// Adds the queue types, which RabbitMQ includes with any family of queue gauges.

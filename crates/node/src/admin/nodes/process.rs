@@ -12,9 +12,11 @@ use crate::health::HealthReport;
 use crate::placement::lag::ReplicaLag;
 use crate::placement::moves::ReplicaMove;
 use crate::stats::deleted_queues::StuckDeadLetters;
+use crate::stats::losses::Loss;
 use crate::stats::meter::MessageStats;
 use crate::stats::unroutable::UnroutableMessages;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -93,6 +95,10 @@ pub struct NodeInfo {
     pub unroutable: Vec<UnroutableMessages>,
     /// The largest deleted queues whose dead letters make no progress.
     pub stuck_dead_letters: Vec<StuckDeadLetters>,
+    /// The messages that the node's queue leaders have discarded, by the name of the reason.
+    pub discarded: BTreeMap<String, u64>,
+    /// The recent losses that no setting or request called for.
+    pub losses: Vec<Loss>,
     /// Corrupt, differing and quarantined data.
     pub integrity: IntegrityReport,
     /// Refused links, and other conflicts with the peers.
@@ -298,6 +304,10 @@ impl Admin {
             replica_moves: self.placement.replica_moves(),
             replica_lags: Some(self.placement.replica_lags()),
             stuck_dead_letters: self.counters.deleted_queues.stuck(),
+            discarded: (self.counters.discarded().nonzero())
+                .map(|(reason, messages)| (reason.name().to_owned(), messages))
+                .collect(),
+            losses: self.counters.losses.recent(Instant::now()),
             unroutable: self.counters.unroutable.recent(Instant::now()),
             integrity: self.integrity(),
             identity: self.identity(),

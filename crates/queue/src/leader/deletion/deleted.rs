@@ -18,6 +18,7 @@ use crate::leader::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::queue::{DeadLetterOutcome, QueueChange, SendStop, UNREADABLE_RETRY_MS};
 use crate::types::cause::ChangeCause;
 use crate::types::dead_letter_source::DeadLetterSource;
+use crate::types::discard::DiscardReason;
 use crate::types::keys::KeyUpdate;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -180,7 +181,7 @@ impl QueueLeader {
         if self.term.is_none() && !deleted.served.queue.is_paged() {
             let mut context = QueueContext::new(id, 0, step);
             let excess = deleted.served.queue.send_final_window(&mut context);
-            context.finish(&deleted.served);
+            context.finish(&mut deleted.served);
             deleted.count_lost(LossCause::OverLimit, excess);
         }
         self.deleted_queues.insert(id, deleted);
@@ -259,8 +260,12 @@ impl QueueLeader {
         if deleted.send(waited, &mut context) == SendStop::Reading {
             self.reads.enqueue(id);
         }
-        context.finish(&deleted.served);
-        let pending = deleted.served.queue.dead_lettering();
+        let queue = &mut deleted.served.queue;
+        let pending = queue.dead_lettering();
+        if waited >= TARGET_WAIT {
+            queue.count_discarded(DiscardReason::DeadLetterFailed, pending);
+        }
+        context.finish(&mut deleted.served);
         if pending == 0 || waited >= TARGET_WAIT {
             deleted.count_lost(LossCause::Refused, pending);
             deleted.report_losses(id, step);

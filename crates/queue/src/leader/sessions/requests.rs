@@ -24,6 +24,7 @@ use crate::protocol::survey::Survey;
 use crate::protocol::{QueueOperation, QueueRequest, QueueRequestKind, QueueResponse, ToSession};
 use crate::queue::{EventSink, QueueEnv, ServiceMode, consumers_of};
 use crate::replica::index::{QueueIndex, USED_BY_CONSUMERS, USED_BY_GETS};
+use crate::types::discard::DiscardReason;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use warren_model::{ConsumerId, QueueId, SessionId, Subscription, mutant};
@@ -530,6 +531,11 @@ impl ServedQueue {
             }
             QueueOperation::Remove { set, positions } => {
                 QueueResponse::MessageCount(queue.remove_from(*set, positions, context))
+            }
+            QueueOperation::Delete { set, positions } => {
+                let deleted = queue.remove_from(*set, positions, context);
+                queue.count_discarded(DiscardReason::Deleted, deleted);
+                QueueResponse::MessageCount(deleted)
             }
             QueueOperation::Unpark { positions } => {
                 QueueResponse::MessageCount(queue.unpark(positions, context))

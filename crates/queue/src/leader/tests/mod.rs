@@ -7,6 +7,7 @@ mod consumers;
 mod deduplication;
 mod delayed;
 mod deleted;
+mod discards;
 mod failover;
 mod harness;
 mod load;

@@ -8,6 +8,7 @@ use crate::queue::{MessageInfo, Queue, QueueChange, QueueEnv};
 use crate::stats::{DeduplicationStats, QueueGauges};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeliveryPhase, DeliveryState};
+use crate::types::discard::DiscardReason;
 use warren_model::message::Message;
 use warren_protocol::Properties;
 
@@ -88,8 +89,9 @@ impl Queue {
             head_timestamp: self.head_timestamp(heads, context),
             deduplication: self.settings.deduplication.map(|_| DeduplicationStats {
                 keys: self.keyed.as_ref().map_or(0, |keyed| keyed.index.len()),
-                duplicates: self.keyed.as_ref().map_or(0, |keyed| keyed.duplicates),
+                duplicates: self.discarded()[DiscardReason::Duplicate],
             }),
+            discarded: self.discarded(),
             groups: self.group_stats(),
             stream: None,
             restore: self.load_progress(),
@@ -198,6 +200,7 @@ impl Queue {
             std::mem::take(&mut self.delayed),
         );
         self.delayed_bytes = 0;
+        self.count_discarded(DiscardReason::Purged, ready.len());
         for run in ready.runs() {
             self.records.release_run(run.clone());
             self.states.remove(run.clone());
@@ -206,13 +209,13 @@ impl Queue {
         let mut delayed: Vec<u64> = delayed.into_iter().map(|(_, position)| position).collect();
         delayed.sort_unstable();
         for position in &delayed {
-            self.remove(*position, ChangeCause::Purged);
+            self.discard(*position, DiscardReason::Purged, ChangeCause::Purged);
         }
         while let Some(dead) = &mut self.dead_letters
             && let Some((&position, _)) = dead.parked.first_key_value()
         {
             dead.unpark(position);
-            self.remove(position, ChangeCause::Purged);
+            self.discard(position, DiscardReason::Purged, ChangeCause::Purged);
         }
         self.rebuild_groups();
         ready.len() + delayed.len() as u64

@@ -5,6 +5,7 @@
 
 use crate::queue::{Queue, QueueEnv};
 use crate::types::cause::ChangeCause;
+use crate::types::discard::DiscardReason;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::ConsumerId;
@@ -71,7 +72,7 @@ impl Queue {
                 dead.unpark(position);
                 dead.withdraw_in_flight(position);
             }
-            self.remove(position, ChangeCause::Damaged);
+            self.discard(position, DiscardReason::Damaged, ChangeCause::Damaged);
             // A publisher that sends the lost message again must not be refused as a duplicate.
             self.release_key(position);
         }

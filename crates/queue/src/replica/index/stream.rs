@@ -3,6 +3,7 @@
 use super::{ExtentLocation, ExtentSummary, QueueIndex};
 use crate::format::entry::{MessageRun, record_at};
 use crate::stream::{StreamChange, StreamIndex};
+use warren_model::stream::StreamPayload;
 
 impl QueueIndex {
     /// Returns the stream's state, or `None` if the queue is not a stream.
@@ -11,7 +12,7 @@ impl QueueIndex {
     }
 
     /// Appends the records of a run in the log entry `index`, except for duplicates. Returns the
-    /// number of new messages, or `None` if the queue is not a stream.
+    /// numbers of new messages and of duplicates, or `None` if the queue is not a stream.
     #[inline]
     pub(crate) fn append_to_stream(
         &mut self,
@@ -19,18 +20,20 @@ impl QueueIndex {
         run: &MessageRun,
         at_ms: u64,
         is_loaded: bool,
-    ) -> Option<u64> {
+    ) -> Option<(u64, u64)> {
         let mut stream = self.stream.take()?;
         let first_offset = stream.next_offset();
         // An extent has no holes, so each duplicate ends one.
-        let (mut from, mut bytes) = (0, 0);
+        let (mut from, mut bytes, mut duplicates) = (0, 0, 0);
         for n in 0..=run.count {
             let record = (n < run.count).then(|| record_at(entry, run.items_at, run.block_at, n));
-            if let Some((start, len)) = record.flatten()
-                && stream.append(&entry[start as usize..][..len as usize], at_ms, is_loaded)
-            {
-                bytes += u64::from(len);
-                continue;
+            if let Some((start, len)) = record.flatten() {
+                let record = &entry[start as usize..][..len as usize];
+                if stream.append(record, at_ms, is_loaded) {
+                    bytes += u64::from(len);
+                    continue;
+                }
+                duplicates += StreamPayload::of(record).records();
             }
             if from < n {
                 let location = ExtentLocation::Entry {
@@ -44,7 +47,8 @@ impl QueueIndex {
             (from, bytes) = (n + 1, 0);
         }
         stream.finish_chunk(first_offset);
-        Some(self.stream.insert(stream).next_offset() - first_offset)
+        let appended = self.stream.insert(stream).next_offset() - first_offset;
+        Some((appended, duplicates))
     }
 
     /// Makes a stream that has never had a message start at offset 1.
