@@ -1,6 +1,6 @@
 //! The history of changes to the routing table, and the result of undoing one.
 
-use crate::preview::QueueLoss;
+use crate::preview::{EffectiveChange, QueueLoss};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -108,8 +108,17 @@ pub struct RoutingUndo {
     /// The queues that lose messages.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<QueueLoss>,
+    /// The queues and exchanges whose effective settings change, in up to 1,000 groups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<EffectiveChange>,
+    /// The number of further queues and exchanges whose effective settings change, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub more_settings: Option<u64>,
+    /// Other effects that may be unintended, such as a policy that stops applying.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Up to 1,000 objects that the undo leaves out. Their `cause` is `already-exists`,
-    /// `added-queue-stays`, `added-exchange-in-use` or `temporary-object-gone`.
+    /// `already-removed`, `added-queue-stays`, `added-exchange-in-use` or `temporary-object-gone`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<ChangedObject>,
     /// The number of further skipped objects, if there are any.

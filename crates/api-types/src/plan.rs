@@ -12,17 +12,24 @@ pub struct DefinitionsPlan {
     pub id: String,
     /// The virtual host.
     pub vhost: String,
-    /// The objects that change, and the losses of the queues that stay.
+    /// The objects that change, and the losses of the queues that stay. Its warnings are moved to
+    /// `warnings`, because both fields have the same key.
     #[serde(flatten)]
     pub preview: Preview,
     /// The removed and changed objects for which `objects` has no room, as in `- queue orders`.
     pub further_objects: Vec<String>,
-    /// The pruned exchanges that remain the dead-letter or alternate exchange of another object.
+    /// Effects that may be unintended, such as a pruned exchange that remains a dead-letter exchange.
     pub warnings: Vec<String>,
     /// The objects that are pruned together with their messages.
     pub pruned: Vec<PrunedStore>,
-    /// The objects that the file lacks and pruning keeps, other than built-in and temporary ones.
+    /// The objects that the file lacks and pruning keeps, other than built-in ones.
     pub kept: Vec<KeptObject>,
+    /// The `keep` patterns that the node has applied. Release 1.0.0 ignores them.
+    #[serde(default)]
+    pub keep: Vec<String>,
+    /// The settings that objects outside `match` lose. They need `allow_loss`.
+    #[serde(default)]
+    pub outside_match: Vec<String>,
     /// The parts of the file that are left out, or stored without effect.
     pub without_effect: Vec<WithoutEffect>,
     /// The effects that an undo does not reverse.
@@ -49,7 +56,7 @@ pub struct PrunedStore {
 /// An object that stays although the file lacks it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct KeptObject {
-    /// `queue`, `exchange` or `policy`.
+    /// `queue`, `exchange`, `binding` or `policy`.
     pub kind: String,
     /// The name.
     pub name: String,
@@ -78,6 +85,12 @@ impl DefinitionsPlan {
 
     /// Describes each effect that needs `allow_loss`.
     pub fn losses(&self) -> impl Iterator<Item = String> {
+        self.message_losses()
+            .chain(self.outside_match.iter().cloned())
+    }
+
+    /// Describes the messages and consumers that are lost.
+    pub fn message_losses(&self) -> impl Iterator<Item = String> {
         let restricted = self
             .preview
             .queues

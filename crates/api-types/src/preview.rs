@@ -3,6 +3,7 @@
 use crate::changes::ChangedObject;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::fmt;
 
 /// The effects of a policy, an import, a restore or an undo on the cluster as it is now.
@@ -18,9 +19,52 @@ pub struct Preview {
     pub objects: Vec<ChangedObject>,
     /// All queues and streams that would or might lose or refuse messages, the largest loss first.
     pub queues: Vec<QueueLoss>,
-    /// Other effects that may be unintended, such as declarations that stop working.
+    /// The queues and exchanges whose effective settings change, in up to 1,000 groups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<EffectiveChange>,
+    /// The number of further queues and exchanges whose effective settings change, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub more_settings: Option<u64>,
+    /// Other effects that may be unintended, such as a policy that stops applying.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// Queues or exchanges of one virtual host whose effective settings change in the same way.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct EffectiveChange {
+    /// `queue` or `exchange`.
+    pub kind: String,
+    /// The virtual host.
+    pub vhost: String,
+    /// The names of up to 10 of them.
+    pub names: Vec<String>,
+    /// Their number.
+    pub count: u64,
+    /// The settings whose values change.
+    pub settings: Vec<SettingChange>,
+}
+
+/// One effective setting before and after a change.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SettingChange {
+    /// The setting's policy key, such as `message-ttl`.
+    pub key: String,
+    /// The present value, or null if the setting is new.
+    pub before: Option<EffectiveSetting>,
+    /// The new value, or null if the setting is removed.
+    pub after: Option<EffectiveSetting>,
+}
+
+/// The value of a setting, and its origin.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct EffectiveSetting {
+    /// The value. A very long one is shortened.
+    pub value: Value,
+    /// `argument`, `policy`, `operator_policy` or `default`.
+    pub source: String,
+    /// The name of that policy or operator policy.
+    pub policy: Option<String>,
 }
 
 /// The messages that one queue or stream would lose. Each counts under one cause.
@@ -42,6 +86,10 @@ pub struct QueueLoss {
     /// An estimate of further messages that exceed a length limit if unacked and delayed ones become
     /// ready, and dead letters of this change arrive, before consumers make room.
     pub at_risk: u64,
+    /// An upper bound for the other messages that have a TTL, and would be dropped when it ends because
+    /// the queue loses its dead-letter exchange.
+    #[serde(default)]
+    pub dropped_at_expiry: u64,
     /// Whether the queue itself would be deleted, with its bindings. It may be empty.
     pub deletes_queue: bool,
     /// Whether the queue accepts publishes now, but would be full and refuse them.
@@ -85,6 +133,14 @@ impl Preview {
         self.objects.truncate(Self::OBJECTS_MAX);
         self.queues.extend(other.queues);
         self.warnings.extend(other.warnings);
+        self.settings.extend(other.settings);
+        let unlisted = self
+            .settings
+            .drain(self.settings.len().min(Self::OBJECTS_MAX)..);
+        let more = unlisted
+            .map(|change| change.count)
+            .chain(other.more_settings);
+        self.more_settings = more.chain(self.more_settings).reduce(u64::saturating_add);
         self.queues
             .sort_by_key(|loss| std::cmp::Reverse(loss.total()));
     }
@@ -95,6 +151,7 @@ impl QueueLoss {
     pub fn needs_consent(&self) -> bool {
         self.total() > 0
             || self.at_risk > 0
+            || self.dropped_at_expiry > 0
             || self.deletes_queue
             || self.accuracy == Accuracy::Unknown
     }
@@ -134,6 +191,12 @@ impl fmt::Display for QueueLoss {
             effects.push(format!(
                 "may drop {} at its length limit {when}",
                 self.at_risk
+            ));
+        }
+        if self.dropped_at_expiry > 0 {
+            effects.push(format!(
+                "drops up to {} waiting messages when they expire, instead of dead-lettering them",
+                self.dropped_at_expiry
             ));
         }
         if self.refuses_publishes {

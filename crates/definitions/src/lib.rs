@@ -14,8 +14,10 @@ pub mod objects;
 pub mod policies;
 pub mod routing_tests;
 pub mod scratch;
+pub mod strict;
 
 pub use fields::Fields;
+pub use warren_routing::plan::{QueueLifetime, dependent_exchanges};
 
 /// The reason why a value in a file or request is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

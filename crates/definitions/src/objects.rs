@@ -34,6 +34,9 @@ pub fn parse_queue(
     body: Fields<'_>,
 ) -> Result<DeclareQueue, Invalid> {
     let name = body.name("name")?;
+    if name.is_empty() {
+        return Err(Invalid::new("the name is empty"));
+    }
     Ok(DeclareQueue {
         vhost,
         durable: body.flag_or("durable", true)?,

@@ -345,6 +345,18 @@ export type DrainPreview = {
   needs_force: boolean;
   queues_in_memory: number;
 };
+export type EffectiveChange = {
+  kind: string;
+  vhost: string;
+  names: string[];
+  count: number;
+  settings: SettingChange[];
+};
+export type EffectiveSetting = {
+  value: unknown;
+  source: string;
+  policy: string | null;
+};
 export type Explanation = {
   node: string;
   applied_index: number;
@@ -505,6 +517,8 @@ export type Preview = {
   removed: number;
   objects: ChangedObject[];
   queues: QueueLoss[];
+  settings?: EffectiveChange[];
+  more_settings?: number;
   warnings?: string[];
 };
 export type PublisherSequence = {
@@ -519,6 +533,7 @@ export type QueueLoss = {
   overflowed: number;
   deleted: number;
   at_risk: number;
+  dropped_at_expiry: number;
   deletes_queue: boolean;
   refuses_publishes: boolean;
   dead_letter_exchange: string | null;
@@ -611,6 +626,9 @@ export type RoutingUndo = {
   objects: ChangedObject[];
   more_objects: number;
   queues?: QueueLoss[];
+  settings?: EffectiveChange[];
+  more_settings?: number;
+  warnings?: string[];
   skipped?: ChangedObject[];
   more_skipped?: number;
 };
@@ -636,6 +654,11 @@ export type Session = {
 export type SessionVhost = {
   name: string;
   declares: boolean;
+};
+export type SettingChange = {
+  key: string;
+  before: EffectiveSetting | null;
+  after: EffectiveSetting | null;
 };
 export type Severity = "error" | "warning";
 export type ShardMember = {

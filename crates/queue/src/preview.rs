@@ -31,6 +31,10 @@ pub struct Restriction {
     shortens_ttl: bool,
     begins_exact_expiry: bool,
     drops_dead_letters: bool,
+    /// Whether the dead-letter exchange is removed, so that expiry and overflow begin to drop messages.
+    ends_dead_lettering: bool,
+    /// Whether it is removed while the queue's TTL continues to apply to the present messages.
+    drops_at_queue_ttl: bool,
     deletes_if_unused: bool,
     deletes: bool,
     /// The limits at which publishes are refused before and after the change, if it tightens them.
@@ -61,6 +65,9 @@ pub struct Loss {
     /// Further messages that exceed a length limit if the unacked and delayed ones become ready, and the
     /// dead letters arrive, before consumers make room.
     pub at_risk: u64,
+    /// An upper bound for the other messages that have a TTL, and would be dropped when it ends instead
+    /// of being dead-lettered.
+    pub dropped_at_expiry: u64,
     /// Whether the queue itself would be deleted.
     pub deletes_queue: bool,
     /// Whether the queue accepts publishes now, but would be full and refuse them.
@@ -102,9 +109,16 @@ impl Restriction {
             ttl_ms: ttl_ms(after),
             ..Self::default()
         };
+        let ends_dead_lettering = before.dead_letters.is_some() && after.dead_letters.is_none();
+        // A limit that used to dead-letter messages begins to drop them.
+        let begins_to_drop = |limit: fn(&QueueSettings) -> Option<u64>| {
+            lowered(limit).or(limit(after).filter(|_| ends_dead_lettering))
+        };
         let restriction = Self {
-            length_max: lowered(|of| of.length_max.filter(|_| of.overflow == Overflow::DropHead)),
-            bytes_max: lowered(|of| match of.stream {
+            length_max: begins_to_drop(|of| {
+                of.length_max.filter(|_| of.overflow == Overflow::DropHead)
+            }),
+            bytes_max: begins_to_drop(|of| match of.stream {
                 Some(stream) => stream.bytes_max,
                 None => of.bytes_max.filter(|_| of.overflow == Overflow::DropHead),
             }),
@@ -113,6 +127,10 @@ impl Restriction {
                 && (harmless.is_stream || level < FeatureLevel::FIXED_DEADLINES),
             begins_exact_expiry: after.exact_expiry && !before.exact_expiry,
             drops_dead_letters: keeps_dead_letters(before) && !keeps_dead_letters(after),
+            ends_dead_lettering,
+            drops_at_queue_ttl: ends_dead_lettering
+                && after.message_ttl_ms.is_some()
+                && (before.message_ttl_ms.is_some() || level < FeatureLevel::FIXED_DEADLINES),
             deletes_if_unused: lowered(|of| of.expires_ms).is_some(),
             reject_limits: Some([before, after].map(RejectLimits::of))
                 .filter(|[old, new]| new.is_tighter_than(old)),
@@ -175,7 +193,9 @@ fn keeps_dead_letters(settings: &QueueSettings) -> bool {
 impl Loss {
     /// Whether the queue keeps its messages and stays in service.
     pub fn is_harmless(&self) -> bool {
-        self.total() + self.at_risk == 0 && !self.deletes_queue && !self.refuses_publishes
+        self.total() + self.at_risk + self.dropped_at_expiry == 0
+            && !self.deletes_queue
+            && !self.refuses_publishes
     }
 
     /// Returns the number of lost messages.
@@ -265,16 +285,21 @@ impl Forecast {
             // A deleted queue still forwards its dead letters.
             deleted += messages.saturating_sub(expired + overflowed + gauges.dead_lettering);
         }
+        let (at_risk, dropped_at_expiry) = match deletes_queue {
+            true => (0, 0),
+            false => {
+                let at_risk = self.at_risk(expired + overflowed);
+                let counted = expired + overflowed + at_risk;
+                (at_risk, self.expiring_unrouted().saturating_sub(counted))
+            }
+        };
         let loss = Loss {
             messages,
             expired,
             overflowed,
             deleted,
-            at_risk: if deletes_queue {
-                0
-            } else {
-                self.at_risk(expired + overflowed)
-            },
+            at_risk,
+            dropped_at_expiry,
             deletes_queue,
             refuses_publishes: restriction.reject_limits.is_some_and(|[old, new]| {
                 old.has_room(counts, gauges) && !new.has_room(counts, gauges)
@@ -301,7 +326,12 @@ impl Forecast {
         // Dropping the head can uncover overdue messages.
         let may_expire = begins_exact_expiry || self.excess_by_length() > 0;
         match &self.survey {
-            None => self.counts.ready > 0 && (may_expire || lowers_ttl || bytes_max.is_some()),
+            None => {
+                let depends_on_messages = may_expire || lowers_ttl || bytes_max.is_some();
+                // Only the leader knows whether messages have TTLs of their own.
+                (self.counts.ready > 0 && depends_on_messages)
+                    || (self.expiring_unrouted() > 0 && !self.restriction.drops_at_queue_ttl)
+            }
             Some(Survey::Stream { .. } | Survey::Runs(_)) => false,
             Some(Survey::Queue(survey)) => {
                 let may_overflow = bytes_max.is_some_and(|max| survey.bytes_bound > max);
@@ -322,6 +352,16 @@ impl Forecast {
         !self.restriction.has_exact_expiry
             && !self.restriction.is_quorum
             && left.any(|message| !message.is_overdue)
+    }
+
+    /// Counts the messages that may expire after the queue has lost its dead-letter exchange.
+    fn expiring_unrouted(&self) -> u64 {
+        let may_expire = self.restriction.drops_at_queue_ttl
+            || self
+                .queue_survey()
+                .is_none_or(|survey| survey.has_deadlines);
+        let waiting = self.counts.ready + self.counts.unacked + self.gauges.delayed;
+        u64::from(self.restriction.ends_dead_lettering && may_expire) * waiting
     }
 
     fn at_risk(&self, lost: u64) -> u64 {

@@ -55,6 +55,7 @@ pub use exchange::is_predeclared;
 pub use history::Retention;
 pub use history::replay::{ReplayBinding, ReplayRound};
 pub use policy::EffectivePolicy;
+pub use policy::comparison::{Setting, SettingChange, SettingOrigin};
 pub use policy::group_by::{GroupByError, group_by_argument};
 pub use policy::locator::Locator;
 pub use policy::matcher::PolicyMatcher;

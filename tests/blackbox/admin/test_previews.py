@@ -85,6 +85,33 @@ def test_preview_lists_indirect_losses(node):
         assert effects("source", "max-length=298") == {"source": (0, 2, False)}
 
 
+def test_displaced_or_detached_policy_is_reported(node):
+    fill(node, "guarded", 1)
+    node.api().put("exchanges", "/", "guarded", body={"type": "direct"})
+    definition = {"dead-letter-exchange": "amq.fanout", "alternate-exchange": "amq.fanout", "ha-mode": "all"}
+    node.api().post("definitions", "/", body={"policies": [{"name": "net", "pattern": "^guarded", "definition": definition}]})
+    detached = "queue 'guarded' in vhost '/' no longer gets dead-letter-exchange from policy 'net'"
+    displace = ("policy", "declare", "ttl", "--pattern", "^guarded", "--priority", "1", "--set", "message-ttl=60000")
+    text = warrenctl(node, *displace, "--dry-run").stdout
+    assert detached in text and "exchange 'guarded' in vhost '/' loses its alternate exchange" in text
+    assert "message-ttl: - => 60000 (policy 'ttl')" in text
+    assert detached in warrenctl(node, *displace, "--quiet").stderr
+    assert "policy 'net'" not in warrenctl(node, "policy", "delete", "ttl", "--yes").stderr
+    # The message has no TTL, so the update needs no consent.
+    assert detached in warrenctl(node, "queue", "update", "guarded", "--argument", "x-queue-type=quorum").stderr
+
+
+def test_dead_letters_are_followed_over_new_routes_and_through_full_queues(node):
+    for queue in ("hop1", "hop2", "hop3"):
+        fill(node, queue, 5)
+    limits = {"hop1": 2, "hop2": 5, "hop3": 5}
+    queues = [{"name": name, "arguments": {"x-max-length": limit, "x-dead-letter-exchange": name}} for name, limit in limits.items()]
+    bindings = [{"source": source, "destination": queue, "destination_type": "queue", "routing_key": ""} for source, queue in (("hop1", "hop2"), ("hop2", "hop3"))]
+    file = {"exchanges": [{"name": name, "type": "fanout"} for name in limits], "queues": queues, "bindings": bindings}
+    rows = node.api().post("definitions", "/", "plan", body=file)["queues"]
+    assert {row["name"]: (row["overflowed"], row["at_risk"]) for row in rows} == {"hop1": (3, 0), "hop2": (0, 3), "hop3": (0, 3)}
+
+
 @pytest.mark.suite("scenarios")
 def test_every_node_previews_a_backlog_that_outlives_a_ttl_policy_and_its_leader(tmp_path):
     with Cluster(tmp_path, 3, shards=1) as cluster:

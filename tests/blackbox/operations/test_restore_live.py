@@ -318,8 +318,11 @@ def test_temporary_queues_return_only_on_request(tmp_path, node, vhost, channel,
     for queue in queues:
         channel.queue_bind(queue, "amq.fanout")
     fill(channel, "backlog", 1, 1)
+    node.api().put("exchanges", vhost, "own", body={"type": "fanout", "auto_delete": True})
+    channel.queue_bind("auto-delete", "own")
     back_up(*queues)
     result = restore(node, tmp_path)
+    assert "own" not in [row["name"] for row in node.api().get("exchanges", vhost)]
     assert result.stdout.count("the queue is temporary") == 5 and "skipping 1 message in temporary queues" in result.stderr
     assert channel.routed("amq.fanout", "", b"event")
     assert {row["name"]: channel.bodies(row["name"]) for row in node.api().get("queues", vhost)} == {"q": bodies(1, 3), "permanent": [b"event"]}

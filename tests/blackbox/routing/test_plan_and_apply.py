@@ -2,6 +2,8 @@
 
 import itertools
 import json
+import signal
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -10,8 +12,8 @@ import pytest
 from pika.exceptions import NackError, UnroutableError
 
 from launcher import Cluster, Node
-from programs import warrenctl
-from targets import ApiError, eventually
+from programs import WARRENCTL, isolated, warrenctl
+from targets import HOST, ApiError, eventually
 
 NUMBERS = itertools.count()
 
@@ -159,6 +161,101 @@ def test_plan_names_every_removal_and_what_has_no_effect(site):
 def test_exported_objects_of_a_federation_link_are_left_out(site):
     file = topology({"name": "link", "arguments": {"x-internal-purpose": "federation"}}, bound=["link"])
     assert [row["name"] for row in site.post("plan", file)["objects"]] == ["x"]
+
+
+def test_waiting_messages_lose_their_dead_letter_exchange_only_with_consent(site):
+    delay = {"x-message-ttl": 3_600_000}
+    site.post("apply", topology(*({"name": name, "arguments": delay | {"x-dead-letter-exchange": "x"}} for name in ("empty", "wait"))))
+    with site.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.basic_publish("", "wait", b"m")
+    assert "loses its dead-letter exchange" in site.run("apply", topology({"name": "empty", "arguments": delay})).stdout
+    # The default exchange would return the message to its queue, which is a cycle.
+    for arguments in (delay | {"x-dead-letter-exchange": ""}, delay):
+        file = topology({"name": "wait", "arguments": arguments})
+        assert "drops up to 1 waiting" in site.run("apply", file, status=65).stderr
+    site.run("apply", file, "--allow-loss")
+
+
+def test_settings_outside_the_match_pattern_are_removed_only_with_consent(site):
+    limit = {"name": "theirs", "pattern": "^theirs", "definition": {"max-length": 9, "message-ttl": 9}}
+    exchange = {"name": "x", "type": "topic", "arguments": {"alternate-exchange": "amq.fanout"}}
+    site.post("apply", {"exchanges": [exchange], "queues": [{"name": "theirs"}], "policies": [limit]})
+    scope = ("--prune", "--match", "^ours")
+    for file, removed in (
+        (topology("ours"), "exchange 'x'"),
+        ({"policies": [limit | {"definition": {"max-length": 9}}]}, "policy 'theirs'"),
+        ({"policies": [{"name": "ours", "pattern": "", "priority": 1, "definition": {"max-length": 9}}]}, "queue 'theirs'"),
+    ):
+        assert f"{removed} in vhost '{site.vhost}' is outside the match pattern" in site.run("apply", file, *scope, status=65).stdout
+        assert site.refusal(file, "prune=true&match=%5Eours") == 409
+    site.run("apply", topology("ours") | {"exchanges": [exchange]}, *scope)
+    site.run("apply", topology("ours"), *scope, "--allow-loss")
+
+
+def test_plan_warns_of_declarations_and_arguments_that_have_no_effect(site):
+    for length in (1, 2):
+        site.post("apply", topology({"name": "q", "arguments": {"x-max-length": length}}))
+    text = site.run("plan", topology({"name": "q", "arguments": {"x-max-length": 3, "x-mesage-ttl": 1}})).stdout
+    assert 'stops accepting declarations with the arguments {"x-max-length":1}' in text
+    assert f"no effect: queue 'q' in vhost '{site.vhost}': x-mesage-ttl" in text
+
+
+def test_temporary_objects_are_spared_and_do_not_return_from_an_export(site):
+    site.post("apply", topology({"name": "delays", "arguments": {"x-expires": 3_600_000}}))
+    with site.connect() as connection:
+        channel = connection.channel()
+        channel.exchange_declare("own", "fanout", auto_delete=True)
+        channel.queue_declare("own", auto_delete=True)
+        channel.queue_bind("own", "own")
+        channel.exchange_bind("own", "x", "#")
+        text = site.run("plan", topology(), "--prune", "--exit-code").stdout
+        assert all(f"{kept} stays" in text for kept in ("queue 'own'", "exchange 'own'", "queue 'delays'"))
+        export = site.export()
+        channel.queue_delete("own")
+    assert "queue 'own'" in site.run("plan", export, "--prune", "--exit-code").stdout
+    assert "is temporary" in site.run("apply", topology({"name": "own", "auto_delete": True})).stdout
+    assert site.queues() == ["delays", "own"]
+
+
+def test_keep_spares_the_objects_of_a_framework(site):
+    site.post("apply", topology("tasks", "celery_delayed_0", bound=["tasks"], exchange="celery_delayed_delivery") | policy("celery.p"))
+    site.post("apply", topology("old"), "")
+    assert site.refusal(topology("tasks"), "keep=a") == site.refusal(topology("tasks"), "prune=true&keep=") == 400
+    text = site.run("apply", topology("tasks"), "--prune", "--keep", "^celery_delayed_", "--keep", r"\.p$").stdout
+    assert "binding 'celery_delayed_delivery -> tasks [#]' stays" in text
+    export = site.export()
+    assert (site.queues(), len(export["bindings"]), len(export["policies"])) == (["celery_delayed_0", "tasks"], 1, 1)
+
+
+def test_type_is_understood_and_a_misplaced_list_or_empty_name_is_refused(site):
+    file = topology({"name": "q", "type": "quorum"}, bound=["q"])
+    site.post("apply", file)
+    assert site.api.get("queues", site.vhost, "q")["type"] == "quorum"
+    test = {"routing_tests": [{"exchange": "amq.topic", "queues": []}]}
+    for bad, reason in (
+        (topology({"name": "q", "type": "quorum", "bindings": file["bindings"]}), "nested too deeply"),
+        (topology({"name": "q", "type": "qourum"}), "type must be"),
+        (topology(""), "name is empty"),
+        (topology(exchange=""), "name is empty"),
+    ):
+        assert reason in site.run("apply", bad, "--prune", status=65).stderr
+        assert reason in warrenctl(None, "routing", "test", "-", stdin=json.dumps(bad | test), status=65).stderr
+
+
+@pytest.mark.suite("scenarios")
+def test_interrupted_apply_names_the_change_to_undo(site, tmp_path):
+    site.post("apply", topology("q", bound=["q"]))
+    (tmp_path / "file.json").write_text(json.dumps(topology()))
+    command = [WARRENCTL, "--url", f"http://{HOST}:{site.node.http}", "definitions", "apply", tmp_path / "file.json", "--vhost", site.vhost, "--prune", "--yes"]
+    with subprocess.Popen(command, env=isolated({}), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as apply:
+        eventually(lambda: not site.export()["bindings"], 30)
+        apply.send_signal(signal.SIGINT)
+        text = apply.communicate(timeout=30)[1]
+    [change, *_] = site.api.request("GET", "routing", "history", query=f"vhost={site.vhost}")[1]["changes"]
+    assert apply.returncode == -signal.SIGINT and "continues on the node" in text
+    assert f"warrenctl routing undo {change['id']}" in text
 
 
 def test_undo_keeps_an_added_exchange_that_has_a_subscriber(site):

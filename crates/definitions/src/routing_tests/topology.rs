@@ -2,12 +2,11 @@
 
 use super::{entries, for_each_entry};
 use crate::objects::{
-    is_built_in, is_native_export, normalize_queue_type, parse_binding, parse_exchange,
-    parse_queue, translate,
+    is_built_in, is_native_export, parse_binding, parse_exchange, parse_queue, translate,
 };
 use crate::policies::{PolicyKind, PolicySource, parse_policy};
 use crate::scratch::{PLACEHOLDER_SESSION, cluster_commands};
-use crate::{Fields, Invalid};
+use crate::{Fields, Invalid, strict};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use warren_model::command::ReplayStep;
@@ -24,6 +23,7 @@ pub(super) struct Topology {
 
 impl Topology {
     pub(super) fn new(file: &Map<String, Value>, vhost: Option<&str>) -> Result<Self, Invalid> {
+        strict::check_layout(file)?;
         let mut named = BTreeSet::new();
         for list in ["exchanges", "queues", "bindings"] {
             named.extend(
@@ -109,14 +109,12 @@ impl Topology {
 }
 
 fn parse_entry(list: &str, vhost: String, fields: Fields<'_>) -> Result<Definition, Invalid> {
+    let mut entry = Value::Object(fields.0.clone());
+    strict::prepare_entry(list, &mut entry)?;
+    let fields = entry.as_object().map_or(fields, Fields);
     match list {
         "exchanges" => parse_exchange(vhost, fields).map(Definition::Exchange),
-        "queues" => {
-            let mut queue = Value::Object(fields.0.clone());
-            normalize_queue_type(&mut queue);
-            let fields = queue.as_object().map_or(fields, Fields);
-            parse_queue(PLACEHOLDER_SESSION, vhost, fields).map(Definition::Queue)
-        }
+        "queues" => parse_queue(PLACEHOLDER_SESSION, vhost, fields).map(Definition::Queue),
         "bindings" => parse_binding(PLACEHOLDER_SESSION, vhost, fields).map(Definition::Binding),
         _ => {
             let name = fields.name("name")?;

@@ -493,3 +493,27 @@ async fn bindings_can_be_created_listed_and_deleted() {
         400
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_without_a_name_is_listed_and_deleted_but_not_imported() {
+    let api = ready().await;
+    let file = json!({"queues": [{"name": "", "vhost": "/"}]});
+    assert_eq!(api.post("definitions", file).await.0, 400);
+    let queue = DeclareQueue {
+        vhost: "/".into(),
+        name: String::new(),
+        durable: true,
+        exclusive: false,
+        auto_delete: false,
+        server_named: false,
+        arguments: Vec::new(),
+        session: SessionId::default(),
+        location: QueueLocation::Shard(warren_model::ShardId(0)),
+    };
+    let metadata = api.node.metadata();
+    let declared = metadata.propose(Command::DeclareQueue(queue), 30 * SECOND);
+    declared.await.unwrap();
+    assert_eq!(names(&api.get("queues/%2F").await), [""]);
+    assert_eq!(api.delete("queues/%2F/amq.default").await, 204);
+    assert!(metadata.table().read().queue("/", "").is_none());
+}

@@ -5,7 +5,7 @@ import { path, post, savedStatus, search, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { openDialog } from "./dialog.js";
 import { changes, pairsField, readPairs, valuesOf } from "./fields.js";
-import { lossGuard, lostMessages } from "./losses.js";
+import { lossGuard, lostMessages, sideEffects } from "./losses.js";
 import { button, pairs } from "./widgets.js";
 
 export const QUEUE_ARGUMENTS = [
@@ -50,11 +50,9 @@ function edit(kind, { vhost, name, arguments: current }) {
     ],
     async preview(values, edited) {
       if (edited.arguments === undefined) return undefined;
-      const { queues, warnings = [] } = await dryRun(values.arguments);
-      return [
-        lostMessages(queues) ?? h("p", "", "No queue loses messages."),
-        ...warnings.map((warning) => h("p", "notice warn", warning)),
-      ];
+      const { queues, warnings } = await dryRun(values.arguments);
+      const losses = lostMessages(queues) ?? h("p", "", "No queue loses messages.");
+      return [losses, sideEffects(warnings)];
     },
     async act(values) {
       const effects = await dryRun(values.arguments);

@@ -1,4 +1,4 @@
-// Shows the lost messages and overwritten fields in the node's preview of a change.
+// Shows the lost messages, warnings and overwritten fields in the node's preview of a change.
 
 /** @import { ChangedObject, Preview, QueueLoss } from "../api.js" */
 import { h } from "../lib/dom.js";
@@ -15,19 +15,23 @@ export const lostMessages = (queues = []) =>
     queues.map(describeLoss),
   );
 
+/** Lists the effects that may be unintended. @param {string[]} [warnings] */
+export const sideEffects = (warnings = []) => listNotice("warn", "Side effects", warnings);
+
 /**
- * Returns a check that refuses a change once if it would lose messages, because the user may submit
- * it before its preview appears.
+ * Returns a check that refuses a change once if it would lose messages or has a warning, because
+ * the user may submit it before its preview appears.
  * @param {string} verb
  */
 export function lossGuard(verb) {
   let announced = "";
-  return (/** @type {Preview} */ { objects, queues }) => {
-    if (!queues.length || announced === JSON.stringify(objects)) return;
+  return (/** @type {Preview} */ { objects, queues, warnings = [] }) => {
+    if (queues.length + warnings.length === 0 || announced === JSON.stringify(objects)) return;
     announced = JSON.stringify(objects);
-    throw new Error(
-      `This can remove messages from ${pluralize(queues.length, "queue")}. Press ${verb} again to confirm.`,
-    );
+    const effect = queues.length
+      ? `This can remove messages from ${pluralize(queues.length, "queue")}`
+      : `Warning: ${warnings[0]}`;
+    throw new Error(`${effect}. Press ${verb} again to confirm.`);
   };
 }
 
@@ -67,6 +71,8 @@ function describeLoss(loss) {
     causes.length > 0 && `loses ${lost} of ${number(loss.messages)}: ${causes.join(", ")}`,
     loss.at_risk > 0 &&
       `may drop ${number(loss.at_risk)} at its length limit when requeued, delayed or dead-lettered messages arrive`,
+    loss.dropped_at_expiry > 0 &&
+      `drops up to ${number(loss.dropped_at_expiry)} waiting messages when they expire, instead of dead-lettering them`,
     loss.refuses_publishes && "is at its length limit, and refuses publishes",
     loss.deletes_queue && "is deleted with its bindings if it stays unused",
   ];

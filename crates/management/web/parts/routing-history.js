@@ -6,7 +6,7 @@ import { h } from "../lib/dom.js";
 import { number, reason } from "../lib/format.js";
 import { has } from "../lib/session.js";
 import { openDialog } from "./dialog.js";
-import { lostMessages, overwrittenFields } from "./losses.js";
+import { lostMessages, overwrittenFields, sideEffects } from "./losses.js";
 import { button, card, empty, pairs } from "./widgets.js";
 
 const PAGE_SIZE = 20;
@@ -124,7 +124,7 @@ function effect({ kind, name, before, after, cause }) {
 
 /** @param {RoutingUndo} plan */
 function planned(plan) {
-  const { objects, queues, skipped = [], more_skipped = 0 } = plan;
+  const { objects, queues, warnings, skipped = [], more_skipped = 0 } = plan;
   const more = skipped.slice(OBJECTS_MAX).length + more_skipped;
   return [
     objects.length ? effects(plan) : h("p", "", "Nothing is left to undo."),
@@ -134,6 +134,7 @@ function planned(plan) {
     more > 0 && h("small", "", `and skips ${number(more)} more`),
     overwrittenFields(objects),
     lostMessages(queues),
+    sideEffects(warnings),
   ];
 }
 

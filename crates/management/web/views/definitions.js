@@ -8,7 +8,7 @@ import { loadSession, scope, session } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { actionButton, openDialog } from "../parts/dialog.js";
 import { input } from "../parts/fields.js";
-import { lostMessages, overwrittenFields } from "../parts/losses.js";
+import { lostMessages, overwrittenFields, sideEffects } from "../parts/losses.js";
 import { table } from "../parts/table.js";
 import { button, card, heading, notice } from "../parts/widgets.js";
 
@@ -132,6 +132,7 @@ export class DefinitionsView extends View {
 /** @param {ImportReport} report */
 const losses = ({ preview }) => [
   lostMessages(preview?.queues),
+  sideEffects(preview?.warnings),
   overwrittenFields(preview?.objects),
 ];
 

@@ -18,7 +18,7 @@ import {
   vhostField,
 } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
-import { lossGuard, lostMessages } from "../parts/losses.js";
+import { lossGuard, lostMessages, sideEffects } from "../parts/losses.js";
 import { ensureNameUnused } from "../parts/name-check.js";
 import { vhostColumn } from "../parts/table.js";
 import { badge, button, card, code, heading, pairs } from "../parts/widgets.js";
@@ -118,7 +118,10 @@ function deleteButton({ route, noun }, { vhost, name }) {
       verb: "Delete",
       destroys: true,
       body: h("p", "", consequence),
-      preview: async () => lostMessages((await effects()).queues),
+      async preview() {
+        const { queues, warnings } = await effects();
+        return [lostMessages(queues), sideEffects(warnings)];
+      },
       async act() {
         confirmLosses(await effects());
         await send("DELETE", target());
@@ -165,11 +168,12 @@ function edit({ route, noun, keys }, policy) {
       const target = path`${route}/${vhost}/${form.name}`;
       try {
         /** @type {Preview} */
-        const { queues } = await post(
+        const { queues, warnings } = await post(
           `${target}/preview`,
           await toSave(target, form, edited, policy),
         );
-        return [lostMessages(queues) ?? h("p", "", "No queue loses messages."), ...matched];
+        const losses = lostMessages(queues) ?? h("p", "", "No queue loses messages.");
+        return [losses, sideEffects(warnings), ...matched];
       } catch (error) {
         return [...matched, h("p", "muted", `Losses are unknown: ${reason(error)}`)];
       }

@@ -49,7 +49,7 @@ pub struct RunSurvey {
 pub struct QueueSurvey {
     /// An upper bound for the body bytes of all ready messages.
     pub bytes_bound: u64,
-    /// Whether any ready message may have a deadline.
+    /// Whether any message may have a deadline.
     pub has_deadlines: bool,
     /// Whether the present TTL may be keeping messages beyond the TTL that they arrived with.
     pub extends_deadlines: bool,

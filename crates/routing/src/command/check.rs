@@ -223,8 +223,11 @@ impl Table {
     /// redeclared for as long as they exist.
     ///
     /// # Errors
-    /// 406 if the queue is new, is otherwise valid, and has an unsupported value.
+    /// 406 if the queue has no name, or is new, is otherwise valid, and has an unsupported value.
     pub fn check_supported_values(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
+        if declare.name.is_empty() {
+            return Err(Refusal::precondition_failed("a queue needs a name"));
+        }
         self.check_queue_grouping(declare)?;
         match queue_arguments::check_supported_values(
             &self.with_default_type(declare),

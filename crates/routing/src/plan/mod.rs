@@ -15,13 +15,14 @@
 
 mod additions;
 mod apply;
+mod clients;
 mod objects;
 mod references;
 mod removals;
 
 pub use apply::STALE_PLAN;
+pub use clients::{QueueLifetime, dependent_exchanges};
 pub use references::Reference;
-pub(crate) use removals::is_temporary;
 pub use removals::{KeepReason, Prune, is_link_internal};
 
 use crate::changes::{Change, LogLimits};
@@ -50,7 +51,7 @@ pub struct TopologyPlan {
     pub change: TopologyChange,
     /// A hash of the change, and of the present state of the objects that it concerns.
     pub id: String,
-    /// The objects that the file lacks and pruning keeps, other than built-in and temporary ones.
+    /// The objects that the file lacks and pruning keeps, other than built-in ones.
     pub kept: Vec<(Definition, KeepReason)>,
     /// For each pruned exchange that a remaining object names, one such reference.
     pub dangling: Vec<Reference>,

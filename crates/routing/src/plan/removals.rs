@@ -1,15 +1,16 @@
 //! Selects the objects that pruning removes.
 //!
 //! A binding belongs to its destination: it is pruned only if the destination's name matches, and it
-//! is spared with a spared destination. An object stays for as long as one of its bindings does.
+//! is spared with a spared destination. Only a `keep` pattern also applies to its source. An object stays for as long as one of its bindings does.
 
 use super::CHUNK_SIZE;
+use super::clients::{QueueLifetime, dependent_exchanges};
 use super::references::{Reference, References};
 use crate::policy::federates;
 use crate::{BindingCopy, Pattern, Table, arguments, check_exchange_deletion};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, Policy};
 use warren_model::topology::TopologyChange;
 use warren_model::{Definition, QueueId};
 
@@ -21,6 +22,8 @@ const LINK_MARKER: &str = "x-internal-purpose";
 pub struct Prune {
     /// The names that may be removed, or `None` for all.
     pub pattern: Option<Pattern>,
+    /// The names that are never removed, and neither are the bindings from or to them.
+    pub keep: Vec<Pattern>,
     /// The queues and exchanges that the definitions of shovels name.
     pub link_ends: BTreeSet<Destination>,
 }
@@ -28,6 +31,18 @@ pub struct Prune {
 /// Why pruning keeps an object that the file lacks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeepReason {
+    /// It belongs to a client.
+    #[error("it is temporary, and belongs to a client")]
+    Client,
+    /// It is a durable queue with `x-expires`, as frameworks declare for delayed messages.
+    #[error("it has x-expires, so it is deleted once it is unused")]
+    Expires,
+    /// It matches a `keep` pattern.
+    #[error("it matches a keep pattern")]
+    Pattern,
+    /// It is the destination of a binding from this source, which matches a `keep` pattern.
+    #[error("it is bound to '{0}', which matches a keep pattern")]
+    KeptSource(String),
     /// It belongs to a link.
     #[error("a shovel, a federation link or a migration uses it")]
     Link,
@@ -52,12 +67,9 @@ enum Owner {
     Operator,
     Broker,
     Client,
+    /// The queue's `x-expires`.
+    Expiry,
     Link,
-}
-
-/// Returns whether the broker deletes a queue by itself, once its clients have gone.
-pub(crate) fn is_temporary(queue: &DeclareQueue) -> bool {
-    queue.exclusive || queue.auto_delete || has_argument(&queue.arguments, "x-expires")
 }
 
 /// Returns whether a federation link has declared this queue or exchange for its own use.
@@ -66,6 +78,20 @@ pub fn is_link_internal(definition: &Definition) -> bool {
         Definition::Queue(DeclareQueue { arguments, .. })
         | Definition::Exchange(DeclareExchange { arguments, .. })
             if has_argument(arguments, LINK_MARKER))
+}
+
+/// The objects that pruning keeps although the file lacks them.
+type Kept = Vec<(Definition, KeepReason)>;
+type Objects = BTreeMap<Destination, Existing>;
+
+/// The fate of the bindings that the file lacks.
+#[derive(Default)]
+struct UnlistedBindings {
+    removed: Vec<Definition>,
+    /// Those that only a `keep` pattern saves.
+    kept: Kept,
+    /// The ends of all that stay.
+    needed: BTreeMap<Destination, KeepReason>,
 }
 
 impl Prune {
@@ -77,73 +103,114 @@ impl Prune {
         file: &[Definition],
         unlisted_bindings: Vec<BindingCopy>,
         change: &mut TopologyChange,
-    ) -> (Vec<(Definition, KeepReason)>, Vec<Reference>) {
-        // The pattern may be slow, so it runs on copies.
-        let mut in_scope = copy_objects(&lock_table, &change.vhost);
+    ) -> (Kept, Vec<Reference>) {
+        // The patterns may be slow, so they run on copies.
+        let mut objects = copy_objects(&lock_table, &change.vhost);
         let mut references = References::default();
-        references.add(in_scope.values().map(|object| &object.definition));
-        in_scope.retain(
-            |(Destination::Queue(name) | Destination::Exchange(name)), _| self.matches(name),
-        );
+        references.add(objects.values().map(|object| &object.definition));
         let listed: BTreeSet<_> = file.iter().filter_map(Definition::as_destination).collect();
-        for (name, object) in &mut in_scope {
-            if object.owner == Owner::Operator && self.link_ends.contains(name) {
-                object.owner = Owner::Link;
-            }
-        }
-        let is_managed = |name: &Destination| {
-            in_scope.get(name).is_some_and(|object| {
-                matches!(object.owner, Owner::Operator | Owner::Broker) || listed.contains(name)
+        self.assign_owners(&mut objects, &listed, file, &unlisted_bindings);
+        let protected = objects.keys().filter(|end| self.keeps(name_of(end)));
+        let protected: BTreeSet<_> = protected.cloned().collect();
+        objects.retain(|end, _| self.matches(name_of(end)));
+        let is_managed = |end: &Destination| {
+            objects.get(end).is_some_and(|object| {
+                listed.contains(end)
+                    || object.owner == Owner::Broker
+                    || (object.owner == Owner::Operator && !protected.contains(end))
             })
         };
-        let (bindings, mut needed) = split_bindings(unlisted_bindings, is_managed);
-        in_scope.retain(|name, _| !listed.contains(name));
-        for definition in file {
-            if let Definition::Binding(binding) = definition {
-                let unlisted = binding
-                    .ends()
-                    .into_iter()
-                    .filter(|end| in_scope.contains_key(end));
-                needed.extend(unlisted.map(|end| (end, KeepReason::ListedBinding)));
-            }
+        let mut bindings = UnlistedBindings::split(unlisted_bindings, is_managed, &protected);
+        objects.retain(|end, _| !listed.contains(end));
+        let listed_ends = bindings_of(file).flat_map(Binding::ends);
+        for end in listed_ends.filter(|end| objects.contains_key(end)) {
+            bindings.needed.insert(end, KeepReason::ListedBinding);
         }
         let mut kept = Vec::new();
-        for (name, object) in in_scope {
-            match (object.owner, needed.remove(&name)) {
-                (Owner::Broker | Owner::Client, _) => {}
-                (Owner::Link, _) => kept.push((object.definition, KeepReason::Link)),
-                (Owner::Operator, Some(reason)) => kept.push((object.definition, reason)),
-                (Owner::Operator, None) => {
+        for (end, object) in objects {
+            let reason = match object.owner {
+                Owner::Broker => continue,
+                _ if protected.contains(&end) => Some(KeepReason::Pattern),
+                Owner::Client => Some(KeepReason::Client),
+                Owner::Expiry => Some(KeepReason::Expires),
+                Owner::Link => Some(KeepReason::Link),
+                Owner::Operator => bindings.needed.remove(&end),
+            };
+            match reason {
+                Some(reason) => kept.push((object.definition, reason)),
+                None => {
                     change.remove.push(object.definition);
                     change.pruned_queues.extend(object.queue_id);
                 }
             }
         }
-        let mut policies: BTreeMap<_, _> = lock_table()
-            .policies(&change.vhost, false)
-            .map(|policy| (policy.name.clone(), policy.clone()))
-            .collect();
+        let policies = Vec::from_iter(lock_table().policies(&change.vhost, false).cloned());
         references.add(&Vec::from_iter(
-            policies.values().cloned().map(Definition::Policy),
+            policies.iter().cloned().map(Definition::Policy),
         ));
         references.add(file);
+        self.plan_policies(policies, file, change, &mut kept);
+        let dangling = references.dangling(&change.remove);
+        change.remove.append(&mut bindings.removed);
+        kept.append(&mut bindings.kept);
+        (kept, dangling)
+    }
+
+    /// Assigns the owners that depend on other objects: the ends of shovels, and the auto-delete
+    /// exchanges in front of temporary queues.
+    fn assign_owners(
+        &self,
+        objects: &mut Objects,
+        listed: &BTreeSet<Destination>,
+        file: &[Definition],
+        unlisted_bindings: &[BindingCopy],
+    ) {
+        let (mut temporary, mut auto_delete) = (BTreeSet::new(), BTreeSet::new());
+        for (end, object) in objects.iter().filter(|(end, _)| !listed.contains(*end)) {
+            if matches!(object.owner, Owner::Client | Owner::Expiry) {
+                temporary.insert(end.clone());
+            } else if matches!(&object.definition, Definition::Exchange(own) if own.auto_delete) {
+                auto_delete.insert(name_of(end));
+            }
+        }
+        let unlisted = unlisted_bindings
+            .iter()
+            .filter(|copy| auto_delete.contains(&*copy.source))
+            .map(|copy| Binding::from(copy).ends());
+        let in_file = bindings_of(file).filter(|new| auto_delete.contains(new.source.as_str()));
+        let dependent = dependent_exchanges(&temporary, unlisted.chain(in_file.map(Binding::ends)));
+        for (end, object) in objects {
+            if object.owner == Owner::Operator && self.link_ends.contains(end) {
+                object.owner = Owner::Link;
+            } else if object.owner == Owner::Operator && dependent.contains(end) {
+                object.owner = Owner::Client;
+            }
+        }
+    }
+
+    fn plan_policies(
+        &self,
+        mut existing: Vec<Policy>,
+        file: &[Definition],
+        change: &mut TopologyChange,
+        kept: &mut Kept,
+    ) {
+        let mut listed = BTreeSet::new();
         for definition in file {
             if let Definition::Policy(policy) = definition {
-                policies.remove(&policy.name);
+                listed.insert(&policy.name);
             }
         }
-        for policy in policies
-            .into_values()
-            .filter(|policy| self.matches(&policy.name))
-        {
-            match federates(&policy) {
-                true => kept.push((Definition::Policy(policy), KeepReason::Link)),
-                false => change.remove.push(Definition::Policy(policy)),
+        existing.retain(|policy| !listed.contains(&policy.name) && self.matches(&policy.name));
+        for policy in existing {
+            if self.keeps(&policy.name) {
+                kept.push((Definition::Policy(policy), KeepReason::Pattern));
+            } else if federates(&policy) {
+                kept.push((Definition::Policy(policy), KeepReason::Link));
+            } else {
+                change.remove.push(Definition::Policy(policy));
             }
         }
-        let dangling = references.dangling(&change.remove);
-        change.remove.extend(bindings);
-        (kept, dangling)
     }
 
     fn matches(&self, name: &str) -> bool {
@@ -151,56 +218,90 @@ impl Prune {
             .as_ref()
             .is_none_or(|pattern| pattern.is_match(name))
     }
-}
 
-/// Returns the bindings to remove, and the sources of the others.
-fn split_bindings(
-    mut unlisted: Vec<BindingCopy>,
-    is_managed: impl Fn(&Destination) -> bool,
-) -> (Vec<Definition>, BTreeMap<Destination, KeepReason>) {
-    let (mut removed, mut needed) = (Vec::new(), BTreeMap::new());
-    unlisted.sort_unstable();
-    unlisted.dedup();
-    for copy in unlisted {
-        let binding = Binding::from(&copy);
-        if is_managed(&binding.destination) {
-            removed.push(Definition::Binding(binding));
-        } else {
-            needed
-                .entry(Destination::Exchange(binding.source))
-                .or_insert_with(|| KeepReason::SparedBinding(copy.destination.to_string()));
-        }
+    fn keeps(&self, name: &str) -> bool {
+        self.keep.iter().any(|pattern| pattern.is_match(name))
     }
-    (removed, needed)
 }
 
-fn copy_objects<T: Deref<Target = Table>>(
-    lock_table: impl Fn() -> T,
-    vhost: &str,
-) -> BTreeMap<Destination, Existing> {
+impl UnlistedBindings {
+    /// Removes the bindings to managed destinations, unless one of their ends is `protected`.
+    fn split(
+        mut unlisted: Vec<BindingCopy>,
+        is_managed: impl Fn(&Destination) -> bool,
+        protected: &BTreeSet<Destination>,
+    ) -> Self {
+        let mut split = Self::default();
+        unlisted.sort_unstable();
+        unlisted.dedup();
+        for copy in unlisted {
+            let binding = Binding::from(&copy);
+            let [source, destination] = binding.ends();
+            if is_managed(&destination) {
+                if protected.contains(&source) {
+                    let reason = || KeepReason::KeptSource(binding.source.clone());
+                    split.needed.entry(destination).or_insert_with(reason);
+                } else if !protected.contains(&destination) {
+                    split.removed.push(Definition::Binding(binding));
+                    continue;
+                }
+                split
+                    .kept
+                    .push((Definition::Binding(binding), KeepReason::Pattern));
+            }
+            let reason = || KeepReason::SparedBinding(copy.destination.to_string());
+            split.needed.entry(source).or_insert_with(reason);
+        }
+        split
+    }
+}
+
+fn name_of(end: &Destination) -> &str {
+    let (Destination::Queue(name) | Destination::Exchange(name)) = end;
+    name
+}
+
+fn bindings_of(file: &[Definition]) -> impl Iterator<Item = &Binding> {
+    file.iter().filter_map(|definition| {
+        let Definition::Binding(binding) = definition else {
+            return None;
+        };
+        Some(binding)
+    })
+}
+
+fn copy_objects<T: Deref<Target = Table>>(lock_table: impl Fn() -> T, vhost: &str) -> Objects {
     let mut objects = BTreeMap::new();
     for copy_chunk in [copy_queues, copy_exchanges] {
-        let mut after = String::new();
+        let mut after: Option<String> = None;
         loop {
-            let chunk = copy_chunk(&lock_table(), vhost, &after);
+            let chunk = copy_chunk(&lock_table(), vhost, after.as_deref());
             let Some((Destination::Queue(last) | Destination::Exchange(last), _)) = chunk.last()
             else {
                 break;
             };
-            after.clone_from(last);
+            after = Some(last.clone());
             objects.extend(chunk);
         }
     }
     objects
 }
 
-fn copy_queues(table: &Table, vhost: &str, after: &str) -> Vec<(Destination, Existing)> {
-    let copies = table.queues_after(vhost, after).filter_map(|view| {
+fn copy_queues(table: &Table, vhost: &str, after: Option<&str>) -> Vec<(Destination, Existing)> {
+    // Release 1.0.0 accepted a queue without a name, which sorts before the first cursor.
+    let views = table.queue(vhost, "").filter(|_| after.is_none());
+    let views = views
+        .into_iter()
+        .chain(table.queues_after(vhost, after.unwrap_or_default()));
+    let copies = views.filter_map(|view| {
         let queue = table.queue_declaration(table.find_queue_id(view.id)?, view.arguments);
-        let owner = if queue.server_named || is_temporary(&queue) {
+        let lifetime = QueueLifetime::of(&queue);
+        let owner = if lifetime.belongs_to_client() {
             Owner::Client
         } else if has_argument(view.arguments, LINK_MARKER) || table.is_migrating(&view) {
             Owner::Link
+        } else if lifetime.expires {
+            Owner::Expiry
         } else {
             Owner::Operator
         };
@@ -214,8 +315,9 @@ fn copy_queues(table: &Table, vhost: &str, after: &str) -> Vec<(Destination, Exi
     copies.take(CHUNK_SIZE).collect()
 }
 
-fn copy_exchanges(table: &Table, vhost: &str, after: &str) -> Vec<(Destination, Existing)> {
-    let copies = table.exchanges_after(vhost, after).filter_map(|view| {
+fn copy_exchanges(table: &Table, vhost: &str, after: Option<&str>) -> Vec<(Destination, Existing)> {
+    let views = table.exchanges_after(vhost, after.unwrap_or_default());
+    let copies = views.filter_map(|view| {
         let name = Destination::Exchange(view.name.to_owned());
         let owner = if check_exchange_deletion(vhost, view.name).is_err() {
             Owner::Broker

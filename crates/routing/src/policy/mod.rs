@@ -16,6 +16,7 @@
 //! Cost: while any policy of a virtual host sets a cached key, each policy change visits all its
 //! exchanges or queues. A declaration scans the virtual host's policies.
 
+pub(crate) mod comparison;
 pub(crate) mod group_by;
 pub(crate) mod locator;
 pub(crate) mod matcher;

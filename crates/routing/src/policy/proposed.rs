@@ -1,6 +1,7 @@
-//! Computes queue settings under policies and arguments that have not been applied, for previews. It
+//! Computes effective settings under policies and arguments that have not been applied, for previews. It
 //! works on copies, because a proposed pattern may be slow and must not hold the table's lock.
 
+use super::comparison::{SettingChange, Side, compare};
 use super::queue_arguments::type_name;
 use super::queue_settings::settings_of;
 use super::{CompiledPolicy, Policies, PolicyTarget};
@@ -53,7 +54,7 @@ impl Table {
         settings_of(kind, arguments, &definition, level).priority_scale()
     }
 
-    /// Copies a queue for [`ProposedPolicies::settings`].
+    /// Copies a queue for [`ProposedPolicies::compare_queue`].
     pub fn copy_queue(&self, queue: &QueueView<'_>) -> QueueCopy {
         QueueCopy {
             reference: QueueRef {
@@ -88,19 +89,45 @@ impl ProposedPolicies {
         self.after.of_kind(policy.operator).remove(&policy.name);
     }
 
-    /// Returns a queue's settings before and after the change, which may give it `new_arguments`.
-    pub fn settings(&self, queue: &QueueCopy, new_arguments: Option<&[u8]>) -> [QueueSettings; 2] {
-        [(&self.before, None), (&self.after, new_arguments)].map(|(policies, arguments)| {
-            if let Some(settings) = &queue.fixed_settings {
-                return QueueSettings::clone(settings);
-            }
+    /// Returns a queue's settings before and after the change, which may give it `new_arguments`, and
+    /// their differences.
+    pub fn compare_queue(
+        &self,
+        queue: &QueueCopy,
+        new_arguments: Option<&[u8]>,
+    ) -> ([QueueSettings; 2], Vec<SettingChange>) {
+        if let Some(settings) = &queue.fixed_settings {
+            return ([(); 2].map(|()| QueueSettings::clone(settings)), Vec::new());
+        }
+        let sides = [(&self.before, None), (&self.after, new_arguments)];
+        let [before, after] = sides.map(|(policies, arguments)| {
             let arguments = arguments.unwrap_or(&queue.arguments);
             let kind = type_name(arguments);
-            let target = PolicyTarget::Queue(&queue.name, kind, self.level);
-            let definition = policies.effective(target).definition;
-            let mut settings = settings_of(kind, arguments, &definition, self.level);
+            let effective = policies.effective(PolicyTarget::Queue(&queue.name, kind, self.level));
+            let mut settings = settings_of(kind, arguments, &effective.definition, self.level);
             settings.expires_ms.take_if(|_| queue.is_migrating);
-            settings
-        })
+            let side = Side {
+                policies,
+                effective,
+                arguments,
+                queue_type: Some(kind),
+            };
+            (settings, side)
+        });
+        let changes = compare(&before.1, &after.1);
+        ([before.0, after.0], changes)
+    }
+
+    /// Returns the differences in the settings of an exchange, given its arguments before and after the
+    /// change.
+    pub fn compare_exchange(&self, name: &str, arguments: [&[u8]; 2]) -> Vec<SettingChange> {
+        let sides = [(&self.before, arguments[0]), (&self.after, arguments[1])];
+        let [before, after] = sides.map(|(policies, arguments)| Side {
+            policies,
+            effective: policies.effective(PolicyTarget::Exchange(name)),
+            arguments,
+            queue_type: None,
+        });
+        compare(&before, &after)
     }
 }

@@ -22,7 +22,7 @@ use warren_model::{FeatureLevel, QueueId, QueueSettings};
 use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 
 /// Default number of failed deliveries that a message in a quorum queue survives.
-const DEFAULT_DELIVERY_LIMIT: i128 = 20;
+pub(super) const DEFAULT_DELIVERY_LIMIT: i128 = 20;
 /// Default for the first retry delay when `delayed-retry-min` is not set.
 const DEFAULT_RETRY_MIN_MS: u64 = 1000;
 
@@ -196,6 +196,19 @@ pub(super) fn settings_of(
         return QueueSettings::default();
     }
     SettingInputs::new(kind, arguments, policies).to_settings(level)
+}
+
+/// Returns the policy key and the value of each configured setting, and whether it is an argument.
+pub(super) fn configured_settings<'a>(
+    kind: &str,
+    arguments: &'a [u8],
+    policies: &'a [u8],
+) -> impl Iterator<Item = (&'static str, Value<'a>, bool)> + use<'a> {
+    let inputs = SettingInputs::new(kind, arguments, policies);
+    KEYS.iter().filter_map(move |(key, _)| {
+        let (value, source) = inputs.resolve(key)?;
+        Some((*key, value, source == SettingSource::Argument))
+    })
 }
 
 impl<'a> SettingInputs<'a> {

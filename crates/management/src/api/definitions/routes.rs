@@ -16,6 +16,10 @@ const MATCH: Query = Query::text(
     "match",
     "Prune only names that match this regular expression",
 );
+const KEEP: Query = Query::text(
+    "keep",
+    "Prune no name that matches this regular expression, and no binding from or to one; may be repeated",
+);
 const IMPORT_OPTIONS: [Query; 5] = [
     Query::flag("dry_run", "Validate and report without applying any change"),
     Query::flag("report", "Return a report of the import"),
@@ -60,7 +64,7 @@ pub(crate) fn routes() -> Vec<Route> {
         post("/api/definitions/{vhost}/plan", plan::plan, Vhost, Linearizable)
             .describe("Compare a virtual host with a definitions file", One(typed::<DefinitionsPlan>))
             .body(schemas::definitions)
-            .query([PRUNE, MATCH])
+            .query([PRUNE, MATCH, KEEP])
             .budget(Budget::Definitions),
         post("/api/definitions/{vhost}/apply", plan::apply, Vhost, Linearizable)
             .describe("Make a virtual host match a definitions file atomically; an outdated plan or a loss returns 409", One(typed::<AppliedPlan>))
@@ -68,8 +72,9 @@ pub(crate) fn routes() -> Vec<Route> {
             .query([
                 PRUNE,
                 MATCH,
+                KEEP,
                 Query::text("plan", "Apply only the plan with this id"),
-                Query::flag("allow_loss", "Apply even if messages are lost, or queues with consumers are deleted"),
+                Query::flag("allow_loss", "Apply even if messages are lost, queues with consumers are deleted, or objects outside match lose settings"),
             ])
             .budget(Budget::Definitions),
     ]

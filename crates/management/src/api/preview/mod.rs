@@ -1,28 +1,37 @@
-//! Computes the effects of a set of changes: the objects that it adds, changes and removes, and the
-//! messages that each queue would lose. Policies, updates, imports, restores and undo use [`preview`].
+//! Computes the effects of a set of changes: the objects that it adds, changes and removes, the effective
+//! settings that differ afterwards, and the messages that each queue would lose. Policies, updates,
+//! plans, imports, restores and undo use [`preview`].
 //! [`restore`] adds the messages that a backup brings.
 //!
 //! A preview changes nothing and reserves nothing, so clients can make the outcome differ.
 //!
-//! Cost: one lookup per definition. If policies change, they are matched against every queue of their
-//! virtual host, and the leaders of the queues that they restrict are asked.
+//! Cost: one lookup per definition. If policies change, they are matched against every queue and
+//! exchange of their virtual host, and the leaders of the queues that they restrict are asked.
 
 mod dead_letters;
+mod displacement;
 mod losses;
 mod parameters;
 mod policies;
+mod proposal;
 mod restore;
 pub(super) mod routes;
+mod settings;
 
 use crate::api::links::backlogs;
 use crate::api::routing::history::describe_object;
 use crate::json::arguments;
-use crate::limits::CHUNK_SIZE;
-use warren_api_types::preview::Preview;
+use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
+use displacement::Displacement;
+use proposal::{Proposal, removed_keys};
+use settings::SettingsReport;
+use std::sync::Arc;
+use tokio::time::Instant;
+use warren_api_types::preview::{Preview, QueueLoss};
 use warren_model::Definition;
 use warren_node::Node;
 use warren_routing::changes::{ObjectChange, ObjectPage};
-use warren_routing::{ImportEffect, Table};
+use warren_routing::{ImportEffect, Pattern, Table};
 
 /// Changes that take effect together. The caller validates them.
 #[derive(Clone, Copy, Default)]
@@ -35,6 +44,16 @@ pub(crate) struct ChangeSet<'a> {
 
 /// Returns the effects that `changes` would have now.
 pub(crate) async fn preview(node: &Node, changes: ChangeSet<'_>) -> Preview {
+    preview_in_scope(node, changes, None).await.0
+}
+
+/// Like [`preview`], but also describes the settings that are removed from objects whose names do not
+/// match `scope`.
+pub(crate) async fn preview_in_scope(
+    node: &Node,
+    changes: ChangeSet<'_>,
+    scope: Option<&Pattern>,
+) -> (Preview, Vec<String>) {
     let mut preview = Preview {
         removed: changes.remove.len() as u64,
         ..Preview::default()
@@ -69,14 +88,73 @@ pub(crate) async fn preview(node: &Node, changes: ChangeSet<'_>) -> Preview {
     listed.append(&mut added);
     let page = ObjectPage::new(&listed, 0).objects;
     preview.objects = page.iter().filter_map(describe_object).collect();
-    preview.queues = losses::forecast(node, &settings, changes.remove).await;
+    let mut report = SettingsReport::default();
+    if let Some(scope) = scope {
+        add_foreign_policies(node, &settings, scope, &mut report).await;
+    }
+    let proposals = proposal::by_vhost(node, &settings, changes.remove, scope).await;
+    preview.queues = forecast(node, changes, &proposals, &mut report).await;
     preview
         .queues
         .extend(backlogs::forecast(node, changes.put, changes.remove).await);
     preview
         .queues
         .sort_by_key(|loss| std::cmp::Reverse(loss.total()));
-    preview
+    let outside_scope = report.finish(&mut preview);
+    (preview, outside_scope)
+}
+
+/// Adds the changed settings to `report`, and returns the losses.
+async fn forecast(
+    node: &Node,
+    changes: ChangeSet<'_>,
+    proposals: &[Arc<Proposal>],
+    report: &mut SettingsReport,
+) -> Vec<QueueLoss> {
+    let (mut candidates, mut queues_by_vhost) = (Vec::new(), Vec::new());
+    for proposal in proposals {
+        let found = proposal.compare(node, report).await;
+        queues_by_vhost.push(Vec::from_iter(found.iter().map(|one| one.queue.id)));
+        candidates.extend(found);
+    }
+    let mut losses = losses::ask_leaders(node, candidates).await;
+    let is_route = |definition: &Definition| {
+        matches!(
+            definition,
+            Definition::Binding(_) | Definition::Exchange(_) | Definition::Queue(_)
+        )
+    };
+    let reroutes =
+        report.changes_alternates() || changes.put.iter().chain(changes.remove).any(is_route);
+    let deadline = Instant::now() + 2 * PEER_TIMEOUT;
+    for (proposal, queues) in proposals.iter().zip(queues_by_vhost) {
+        if Instant::now() < deadline {
+            Displacement::new(node, proposal, deadline)
+                .follow(queues, reroutes.then_some(changes), &mut losses)
+                .await;
+        }
+    }
+    losses.into_values().filter_map(losses::to_row).collect()
+}
+
+/// Reports the keys that are removed from the policies whose names do not match `scope`.
+async fn add_foreign_policies(
+    node: &Node,
+    settings: &[&Definition],
+    scope: &Pattern,
+    report: &mut SettingsReport,
+) {
+    for definition in settings {
+        tokio::task::consume_budget().await;
+        if let Definition::Policy(new) = definition
+            && !scope.is_match(&new.name)
+        {
+            let table = node.metadata().table().read();
+            if let Some(old) = table.policy(&new.vhost, new.operator, &new.name) {
+                report.add_foreign_policy(new, &removed_keys(&old.definition, &new.definition));
+            }
+        }
+    }
 }
 
 /// Warns if an update replaces previous arguments, which applications may still declare.

@@ -53,6 +53,7 @@ async fn describe(node: &Node, mut plan: UndoPlan) -> RoutingUndo {
         .filter_map(|(object, reason)| {
             let cause = match reason {
                 SkipReason::Exists => "already-exists",
+                SkipReason::Removed => "already-removed",
                 SkipReason::Gone => "temporary-object-gone",
                 SkipReason::Added => "added-queue-stays",
                 SkipReason::AddedInUse => "added-exchange-in-use",
@@ -68,6 +69,9 @@ async fn describe(node: &Node, mut plan: UndoPlan) -> RoutingUndo {
         more_objects: preview.more_objects(),
         objects: preview.objects,
         queues: preview.queues,
+        settings: preview.settings,
+        more_settings: preview.more_settings,
+        warnings: preview.warnings,
         skipped: skipped.collect(),
         more_skipped: (page.remaining > 0).then_some(page.remaining as u64),
     }

@@ -124,6 +124,10 @@ pub(crate) async fn for_each(
     mut visit: impl FnMut(&QueueView<'_>) + Send,
 ) {
     let mut after = String::new();
+    // Release 1.0.0 accepted a queue without a name, which sorts before the first cursor.
+    if let Some(queue) = node.metadata().table().read().queue(vhost, "") {
+        visit(&queue);
+    }
     loop {
         let mut visited = 0;
         {
@@ -505,6 +509,8 @@ pub(crate) async fn delete(
     PathParams((vhost, name)): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<StatusCode, Error> {
+    // A path cannot have an empty name, so it has the same alias as for the default exchange.
+    let name = crate::names::exchange_name(&name).to_owned();
     let queue_id = {
         let table = node.metadata().table().read();
         let queue = find(&table, &vhost, &name)?;

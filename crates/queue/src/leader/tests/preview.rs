@@ -151,6 +151,36 @@ fn forecast_counts_dead_letters_that_would_lose_their_exchange() {
 }
 
 #[test]
+fn forecast_counts_waiting_messages_that_would_expire_without_a_dead_letter_exchange() {
+    for (before_ms, after_ms, own_ms, dropped) in [
+        (Some(1000), Some(1000), None, 5),
+        (None, None, Some(1000), 5),
+        (Some(1000), None, None, 0),
+        (None, Some(1000), None, 0),
+        (None, None, None, 0),
+    ] {
+        let mut rig = Rig::replicated(QueueSettings {
+            message_ttl_ms: before_ms,
+            dead_letters: Some(DeadLetterTarget::default()),
+            ..QueueSettings::default()
+        });
+        rig.publish((0..5).map(|number| TestMessage {
+            ttl_ms: own_ms,
+            ..plain(number)
+        }));
+        let after = QueueSettings {
+            message_ttl_ms: after_ms,
+            ..QueueSettings::default()
+        };
+        let loss = forecast(&mut rig, Some(&after));
+        assert_eq!((loss.dropped_at_expiry, loss.total()), (dropped, 0));
+        rig.set_settings(after);
+        rig.advance(2000);
+        assert_eq!(rig.stats().0.ready, 5 - dropped);
+    }
+}
+
+#[test]
 fn forecast_reports_a_queue_that_would_begin_to_refuse_publishes() {
     let rejecting = |length_max, bytes_max| QueueSettings {
         length_max,

@@ -28,7 +28,7 @@ impl Queue {
         let has_queue_ttl = request.ttl_ms.and(self.settings.message_ttl_ms).is_some();
         let mut survey = QueueSurvey {
             bytes_bound: self.ready.bytes.max(logged_bytes),
-            has_deadlines: has_queue_ttl || self.may_have_message_ttls(),
+            has_deadlines: has_queue_ttl || self.expiry.message_ttl_end > 0,
             extends_deadlines: self.extends_deadlines(),
             messages: Vec::new(),
             last: None,

@@ -150,7 +150,7 @@ impl UndoCheck<'_> {
         if matches!(definition, Definition::Queue(_)) && record.expected.is_some() {
             return Err(Conflict::DeletesQueue);
         }
-        match (&self.current_value(&definition), &record.expected) {
+        match (&current_value(self.table, &definition), &record.expected) {
             (Some(_), None) => return Err(Conflict::Recreated),
             (None, Some(_)) => return Err(Conflict::Deleted),
             (current, expected) if current != expected => return Err(Conflict::Changed),
@@ -160,32 +160,6 @@ impl UndoCheck<'_> {
             (Some(_), _) => self.restoration(&record.key, &definition),
             (None, Definition::Exchange(exchange)) => self.exchange_removal(&record.key, exchange),
             (None, _) => Ok(()),
-        }
-    }
-
-    fn current_value(&self, definition: &Definition) -> Option<Vec<u8>> {
-        let table = self.table;
-        match definition {
-            Definition::Exchange(exchange) => self.exchange(exchange).map(Exchange::to_value),
-            Definition::Queue(queue) => {
-                let slot =
-                    table.find_queue(table.find_vhost(&queue.vhost)?, queue.name.as_bytes())?;
-                Some(record::queue_value(&table.queues[slot].as_record()))
-            }
-            Definition::Binding(binding) => table
-                .find_binding(binding)
-                .ok()?
-                .map(|_| record::empty_value()),
-            Definition::Policy(policy) => table
-                .policy(&policy.vhost, policy.operator, &policy.name)
-                .map(record::policy_value),
-            Definition::Permission(granted) => table
-                .permission(&granted.user, &granted.vhost)
-                .map(record::permission_value),
-            Definition::TopicPermission(granted) => table
-                .topic_permission(&granted.user, &granted.vhost, &granted.exchange)
-                .map(record::topic_permission_value),
-            _ => None,
         }
     }
 
@@ -297,17 +271,12 @@ impl UndoCheck<'_> {
 
     fn exchange_removal(&self, key: &[u8], declare: &DeclareExchange) -> Result<(), Conflict> {
         check_exchange_deletion(&declare.vhost, &declare.name)?;
-        let exchange = self.exchange(declare).ok_or(Conflict::Deleted)?;
+        let exchange = find_exchange(self.table, declare).ok_or(Conflict::Deleted)?;
         let removed = self.removed_ends.get(key).copied().unwrap_or(0);
         if exchange.outgoing.len + exchange.incoming.len > removed {
             return Err(Conflict::HasBindings);
         }
         Ok(())
-    }
-
-    fn exchange(&self, declare: &DeclareExchange) -> Option<&Exchange> {
-        let vhost = self.table.find_vhost(&declare.vhost)?;
-        Some(&self.table.exchanges[self.table.find_exchange(vhost, declare.name.as_bytes())?])
     }
 
     fn reverts(&self, key: &[u8]) -> bool {
@@ -316,6 +285,40 @@ impl UndoCheck<'_> {
             .binary_search_by(|record| record.key.as_slice().cmp(key))
             .is_ok()
     }
+}
+
+/// Returns the value of an object's record, or `None` if the object does not exist.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "an undo covers no other definitions"
+)]
+pub(super) fn current_value(table: &Table, definition: &Definition) -> Option<Vec<u8>> {
+    match definition {
+        Definition::Exchange(exchange) => find_exchange(table, exchange).map(Exchange::to_value),
+        Definition::Queue(queue) => {
+            let slot = table.find_queue(table.find_vhost(&queue.vhost)?, queue.name.as_bytes())?;
+            Some(record::queue_value(&table.queues[slot].as_record()))
+        }
+        Definition::Binding(binding) => table
+            .find_binding(binding)
+            .ok()?
+            .map(|_| record::empty_value()),
+        Definition::Policy(policy) => table
+            .policy(&policy.vhost, policy.operator, &policy.name)
+            .map(record::policy_value),
+        Definition::Permission(granted) => table
+            .permission(&granted.user, &granted.vhost)
+            .map(record::permission_value),
+        Definition::TopicPermission(granted) => table
+            .topic_permission(&granted.user, &granted.vhost, &granted.exchange)
+            .map(record::topic_permission_value),
+        _ => None,
+    }
+}
+
+fn find_exchange<'a>(table: &'a Table, declare: &DeclareExchange) -> Option<&'a Exchange> {
+    let vhost = table.find_vhost(&declare.vhost)?;
+    Some(&table.exchanges[table.find_exchange(vhost, declare.name.as_bytes())?])
 }
 
 fn accepted(result: CheckResult) -> Result<(), Conflict> {

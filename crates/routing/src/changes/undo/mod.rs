@@ -128,6 +128,9 @@ impl Table {
                 && let Some(value) = &restored
                 && let Some(Definition::Queue(queue)) = to_definition(&object.key, value)
             {
+                if queue.name.is_empty() {
+                    return Err(refusal(id, "a queue without a name cannot return"));
+                }
                 let placed = self.returning_queue(queue, &locate);
                 restored =
                     Some(placed.ok_or_else(|| refusal(id, "no running node can host its queues"))?);

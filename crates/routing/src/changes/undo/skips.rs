@@ -1,9 +1,13 @@
 //! Finds the objects that an undo leaves out instead of reporting a conflict, because clients keep
-//! working after an accident: they declare their objects again, and subscribers leave.
+//! working after an accident: they declare their objects again, and subscribers leave. Operators
+//! also repair a part of it by hand.
 
+use super::conflicts::current_value;
 use super::{restored_definition, to_definition};
 use crate::changes::filter::KeyNames;
+use crate::changes::format::is_hidden;
 use crate::changes::{ChangeError, ChangeReader, ObjectChange};
+use crate::plan::QueueLifetime;
 use crate::record::{self, kind};
 use crate::update::previous::owner_key;
 use crate::{ImportEffect, Table};
@@ -28,6 +32,8 @@ const DEPARTURE_CAUSES: [Cause; 6] = [
 pub enum SkipReason {
     /// An equal object exists again.
     Exists,
+    /// The change created the object, and it has been removed since.
+    Removed,
     /// The object, or an end of the binding, was temporary and has gone.
     Gone,
     /// An apply has added the queue, which may have messages by now.
@@ -104,7 +110,8 @@ fn is_departure(object: &ObjectChange<'_>, cause: &str) -> bool {
     let Some(Definition::Queue(queue)) = to_definition(&object.key, before) else {
         return false;
     };
-    !queue.durable || crate::plan::is_temporary(&queue)
+    let lifetime = QueueLifetime::of(&queue);
+    lifetime.belongs_to_client() || lifetime.expires || !lifetime.is_durable
 }
 
 /// Removes the records that the undo leaves out, and returns them as the changes they would have been.
@@ -119,6 +126,10 @@ pub(super) fn extract(
     for record in records.iter().filter(|record| record.expected.is_none()) {
         gone.remove(&record.key);
     }
+    // If all of a change's objects have been removed, a conflict says that there is nothing to undo.
+    let skips_removed = records
+        .iter()
+        .any(|record| !is_hidden(&record.key) && already_removed(table, record).is_none());
     let (mut skipped, mut kept_authors) = (Vec::new(), BTreeSet::new());
     for record in std::mem::take(records) {
         // Previous arguments sort after their object, and return only with it.
@@ -130,14 +141,13 @@ pub(super) fn extract(
             continue;
         }
         let reason = if let Some(definition) = already_restored(table, &record) {
-            if let Definition::Policy(policy) = definition
-                && !policy.operator
-            {
-                kept_authors.insert(record::author_key(&policy_key(&policy.vhost, &policy.name)));
-            }
+            kept_authors.extend(author_key(&definition));
             SkipReason::Exists
         } else if ends(&record.key).iter().any(|end| gone.contains(end)) {
             SkipReason::Gone
+        } else if let Some(definition) = already_removed(table, &record).filter(|_| skips_removed) {
+            kept_authors.extend(author_key(&definition));
+            SkipReason::Removed
         } else if is_apply && record.restored.is_none() && record.key.first() == Some(&kind::QUEUE)
         {
             SkipReason::Added
@@ -157,6 +167,14 @@ pub(super) fn extract(
         skipped.extend(in_use.map(|record| (to_object(record), SkipReason::AddedInUse)));
     }
     skipped
+}
+
+/// Returns the key of the record that names a policy's author.
+fn author_key(definition: &Definition) -> Option<Vec<u8>> {
+    let Definition::Policy(policy) = definition else {
+        return None;
+    };
+    (!policy.operator).then(|| record::author_key(&policy_key(&policy.vhost, &policy.name)))
 }
 
 fn to_object(record: UndoRecord) -> ObjectChange<'static> {
@@ -189,4 +207,11 @@ pub(super) fn is_redeclared(table: &Table, record: &UndoRecord) -> bool {
 fn already_restored(table: &Table, record: &UndoRecord) -> Option<Definition> {
     restored_definition(record)
         .filter(|definition| table.import_effect(definition) == ImportEffect::Unchanged)
+}
+
+/// Returns the object that a record removes, if it no longer exists.
+fn already_removed(table: &Table, record: &UndoRecord) -> Option<Definition> {
+    let value = record.expected.as_ref();
+    to_definition(&record.key, value.filter(|_| record.restored.is_none())?)
+        .filter(|definition| current_value(table, definition).is_none())
 }

@@ -9,6 +9,7 @@ use crate::world::{
 };
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use std::collections::BTreeSet;
 use warren_model::command::{
     ApplyTo, Binding, DeclareExchange, DeclareQueue, Destination, Policy, VhostLimit,
 };
@@ -44,6 +45,10 @@ fn queue_names(definitions: &[Definition]) -> Vec<String> {
         Destination::Exchange(_) => None,
     });
     names.collect()
+}
+
+fn described(definitions: &[Definition]) -> BTreeSet<String> {
+    definitions.iter().map(ToString::to_string).collect()
 }
 
 fn q(name: &str) -> Definition {
@@ -286,11 +291,107 @@ fn pruning_spares_temporary_queues_links_and_other_teams() {
         Vec::from_iter(planned.change.remove.iter().map(ToString::to_string)),
         [q("a.old").to_string(), b("b.x", "a.old").to_string()]
     );
-    let bound = KeepReason::SparedBinding("a.auto".into());
     assert_eq!(
-        Vec::from_iter(planned.kept.into_iter().map(|(_, reason)| reason)),
-        [KeepReason::Link, KeepReason::Link, bound, KeepReason::Link]
+        planned
+            .kept
+            .into_iter()
+            .map(|(_, reason)| reason)
+            .collect::<Vec<_>>(),
+        [
+            KeepReason::Client,
+            KeepReason::Client,
+            KeepReason::Expires,
+            KeepReason::Link,
+            KeepReason::Link,
+            KeepReason::Client,
+            KeepReason::SparedBinding("a.auto".into()),
+            KeepReason::Link
+        ]
     );
+}
+
+#[test]
+fn pruning_spares_the_auto_delete_exchanges_in_front_of_a_temporary_queue() {
+    let own = |name: &str| {
+        Definition::Exchange(DeclareExchange {
+            auto_delete: true,
+            ..exchange(name, "topic")
+        })
+    };
+    let link =
+        |source, destination| Definition::Binding(exchange_binding(source, "#", destination));
+    let subscriber = Definition::Queue(DeclareQueue {
+        auto_delete: true,
+        ..queue("subscriber")
+    });
+    let retired = [
+        q("old"),
+        own("x.old"),
+        b("x.old", "old"),
+        link("x", "x.old"),
+    ];
+    let mut existing = vec![x("x"), own("x.1"), own("x.2"), subscriber];
+    existing.extend([link("x", "x.1"), link("x.1", "x.2"), b("x.2", "subscriber")]);
+    existing.extend(retired.clone());
+    let world = imported(existing);
+    for prune in [Prune::default(), matching("^x|old")] {
+        let removed = plan(&world, &[x("x")], Some(&prune)).change.remove;
+        assert_eq!(described(&removed), described(&retired));
+    }
+}
+
+#[test]
+fn keep_pattern_spares_objects_and_the_bindings_at_either_end() {
+    let file = [x("x"), q("listed"), q("f.listed")];
+    let retired = [b("x", "listed"), b("x", "needed")];
+    let mut existing = file.to_vec();
+    existing.extend([x("f.x"), x("source"), q("f.q"), q("needed")]);
+    existing.extend([b("f.x", "listed"), b("f.x", "needed"), b("source", "f.q")]);
+    existing.extend([
+        b("x", "f.listed"),
+        Definition::Policy(policy("f.p", "k", "v")),
+    ]);
+    existing.extend(retired.clone());
+    let prune = Prune {
+        keep: vec![Pattern::new("^none").unwrap(), Pattern::new("^f").unwrap()],
+        ..Prune::default()
+    };
+    let mut world = imported(existing);
+    let planned = plan(&world, &file, Some(&prune));
+    assert_eq!(described(&planned.change.remove), described(&retired));
+    assert_eq!(planned.kept.len(), 8, "{:?}", planned.kept);
+    assert_eq!(apply(&mut world, &planned.change), CommandOutcome::Done);
+}
+
+#[test]
+fn queue_without_a_name_is_pruned_and_cannot_be_planned() {
+    let removed = plan(&imported(vec![q("")]), &[], Some(&Prune::default()))
+        .change
+        .remove;
+    assert_eq!(queue_names(&removed), [""]);
+    let world = empty();
+    assert!(plan_topology(|| &world.table, "/", &[q("")], None).is_err());
+}
+
+#[test]
+fn undo_skips_the_objects_that_a_repair_has_removed() {
+    let mut world = imported(vec![x("x"), q("q"), b("x", "q")]);
+    let before = routing(&world);
+    let added = Definition::Policy(policy("p", "alternate-exchange", "y"));
+    let file = [x("x"), x("y"), q("q"), q("typo"), b("x", "typo"), added];
+    let change = plan(&world, &file, Some(&Prune::default())).change;
+    assert_eq!(apply(&mut world, &change), CommandOutcome::Done);
+    let id = world.log.newest();
+    let delete_policy = Command::DeletePolicy {
+        vhost: "/".into(),
+        operator: false,
+        name: "p".into(),
+    };
+    world.run(&[delete_exchange("y"), delete_policy]);
+    world.run(&[Command::Unbind(binding("x", "#", "typo"))]);
+    assert_eq!(world.undo(id), Ok(()));
+    world.run(&[delete_queue("typo")]);
+    assert_eq!(routing(&world), before);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! objects. Exported files are readable only by their owner, because they contain secrets.
 
 pub mod file;
+mod interrupt;
 mod plan;
 pub mod rabbitmq_export;
 
@@ -255,7 +256,7 @@ pub fn import(
 /// Reports the messages and rights that an import removes.
 pub(super) fn warn_about_losses(report: &ImportReport) {
     if let Some(effects) = &report.preview {
-        preview::warn(&effects.objects, &effects.queues);
+        preview::warn(&effects.objects, &effects.warnings, &effects.queues);
         let unlisted = effects.changed.saturating_sub(effects.objects.len() as u64);
         let ObjectCounts {
             users,

@@ -2,14 +2,14 @@
 //!
 //! `apply` shows the plan first and passes its id on, so the node makes no other change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
 use warren_api_types::plan::{AppliedPlan, DefinitionsPlan, KeptObject, PrunedStore};
 
-use super::DEFINITIONS_TIMEOUT;
 use super::file::DefinitionsFile;
+use super::{DEFINITIONS_TIMEOUT, interrupt};
 use crate::cli::Format;
 use crate::client::{Method, Request, Typed, segment};
 use crate::commands::routing::test::require_passing;
@@ -18,6 +18,8 @@ use crate::failure::Failure;
 use crate::output::{self, cell_of};
 
 const ALLOW_LOSS_HINT: &str = "to accept the losses of this plan, add --allow-loss";
+/// Maximum objects that are listed as staying for the same reason.
+const LISTED_KEPT_MAX: usize = 20;
 
 /// Arguments shared by `plan` and `apply`.
 #[derive(Debug, clap::Args)]
@@ -33,6 +35,9 @@ struct Scope {
     /// Prune only names that match this regular expression. A binding counts under its destination.
     #[arg(long = "match", value_name = "PATTERN", requires = "prune")]
     pattern: Option<String>,
+    /// Prune no name that matches this regular expression, and no binding from or to one; may be repeated.
+    #[arg(long, value_name = "PATTERN", requires = "prune")]
+    keep: Vec<String>,
 }
 
 /// Arguments of `definitions plan`.
@@ -50,7 +55,8 @@ pub struct PlanOptions {
 pub struct ApplyOptions {
     #[command(flatten)]
     scope: Scope,
-    /// Apply even if messages are lost, or queues with consumers are deleted.
+    /// Apply even if messages are lost, queues with consumers are deleted, or objects outside --match
+    /// lose settings.
     #[arg(long)]
     allow_loss: bool,
     /// Apply only the plan with this id, from an earlier `definitions plan`.
@@ -91,6 +97,8 @@ pub fn apply(context: &Context, options: &ApplyOptions) -> Result<(), Failure> {
         context.print_text(&plan.json, || describe(&plan, &options.scope))?;
     } else if !context.yes {
         output::write_status(describe(&plan, &options.scope).trim_end());
+    } else {
+        preview::warn(&[], &plan.warnings, &[]);
     }
     // The empty plan follows every successful apply, so a repeated job succeeds too.
     let id = options
@@ -120,7 +128,8 @@ pub fn apply(context: &Context, options: &ApplyOptions) -> Result<(), Failure> {
     };
     let allow_loss = options.allow_loss.to_string();
     let query = [("plan", id.as_str()), ("allow_loss", allow_loss.as_str())];
-    let mut done: Typed<AppliedPlan> = deployment.post("apply", activity, &query)?;
+    let send = || deployment.post("apply", activity, &query);
+    let mut done: Typed<AppliedPlan> = interrupt::explaining(&context.client, &plan, send)?;
     if prints_result {
         done.json["plan"]["routing_tests"] = plan.routing_tests.into();
         context.print_object(&done.json)?;
@@ -159,6 +168,12 @@ impl<'a> Deployment<'a> {
         });
         let passed = tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))? as u64;
         let mut plan: Typed<DefinitionsPlan> = plan?;
+        // A node that ignores the patterns would prune the objects that they protect.
+        if plan.keep != self.scope.keep {
+            return Err(Failure::Data(
+                "nothing was changed: --keep requires a newer release on the node".to_owned(),
+            ));
+        }
         plan.body.routing_tests = passed;
         plan.json["routing_tests"] = passed.into();
         Ok(plan)
@@ -177,6 +192,12 @@ impl<'a> Deployment<'a> {
                 .pattern
                 .as_deref()
                 .map(|pattern| ("match", pattern)),
+        );
+        query.extend(
+            self.scope
+                .keep
+                .iter()
+                .map(|pattern| ("keep", pattern.as_str())),
         );
         let path = format!("/api/definitions/{}/{verb}", segment(&self.vhost));
         let response = self.context.with_progress(activity, || {
@@ -224,8 +245,9 @@ fn describe(plan: &DefinitionsPlan, scope: &Scope) -> String {
         object.vhost = None;
     }
     let mut lines = Vec::from_iter(plan.pruned.iter().filter_map(PrunedStore::loss));
+    lines.extend(plan.outside_match.iter().cloned());
     lines.extend(plan.warnings.iter().map(|text| format!("warning: {text}")));
-    lines.extend(plan.kept.iter().map(describe_kept));
+    lines.extend(list_kept(&plan.kept));
     let notes = plan.without_effect.iter();
     lines.extend(notes.map(|note| format!("no effect: {}: {}", note.object, note.what)));
     if !plan.irreversible.is_empty() {
@@ -256,10 +278,25 @@ fn describe(plan: &DefinitionsPlan, scope: &Scope) -> String {
         .more_objects()
         .saturating_sub(plan.further_objects.len() as u64);
     text.extend((more > 0).then(|| format!("and {more} more to add\n")));
+    text += &preview::describe_settings(&effects.settings, effects.more_settings);
     text += &preview::describe_losses(&effects.queues);
-    text.extend(effects.warnings.iter().map(|line| cell_of(line) + "\n"));
     text.extend(lines.iter().map(|line| cell_of(line) + "\n"));
     text
+}
+
+/// Names the first objects that stay for each reason. A busy virtual host has many temporary queues.
+fn list_kept(kept: &[KeptObject]) -> Vec<String> {
+    let (mut lines, mut counts) = (Vec::new(), BTreeMap::<&str, usize>::new());
+    for object in kept {
+        let count = counts.entry(&object.reason).or_default();
+        *count += 1;
+        lines.extend((*count <= LISTED_KEPT_MAX).then(|| describe_kept(object)));
+    }
+    counts.retain(|_, count| *count > LISTED_KEPT_MAX);
+    lines.extend(counts.iter().map(|(reason, count)| {
+        format!("each of {} more stays: {reason}", count - LISTED_KEPT_MAX)
+    }));
+    lines
 }
 
 fn describe_kept(KeptObject { kind, name, reason }: &KeptObject) -> String {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use warren_definitions::dependent_exchanges;
 
 use super::source::Source;
 use super::{setting, text};
@@ -115,26 +116,12 @@ impl Topology {
             .exchanges
             .iter()
             .filter(|row| row["auto_delete"] == true);
-        let mut destinations: BTreeMap<_, Vec<_>> = auto_delete
-            .map(|row| (Object::exchange(row), Vec::new()))
-            .collect();
-        for [source, destination] in self.bindings.iter().map(Object::ends) {
-            destinations
-                .entry(source)
-                .and_modify(|all| all.push(destination));
-        }
-        destinations.retain(|_, all| !all.is_empty());
-        loop {
-            let before = destinations.len();
-            destinations.retain(|exchange, all| {
-                let is_temporary = all.iter().all(|object| temporary.contains(object));
-                temporary.extend(is_temporary.then_some(*exchange));
-                !is_temporary
-            });
-            if destinations.len() == before {
-                return temporary;
-            }
-        }
+        let auto_delete: BTreeSet<_> = auto_delete.map(Object::exchange).collect();
+        let bindings = self.bindings.iter().map(Object::ends);
+        let bindings = bindings.filter(|[source, _]| auto_delete.contains(source));
+        let dependent = dependent_exchanges(&temporary, bindings);
+        temporary.extend(dependent);
+        temporary
     }
 
     /// Returns the lasting objects that have a binding which is not among `copied`.

@@ -30,7 +30,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     // A script reads one document, which should be the result.
     let prints_result = !options.dry_run && matches!(context.format, Format::Json | Format::Csv);
     if prints_result {
-        preview::warn(&plan.objects, &plan.queues);
+        preview::warn(&plan.objects, &plan.warnings, &plan.queues);
     } else {
         context.print_text(&plan.json, || describe(&plan))?;
     }
@@ -73,6 +73,8 @@ fn describe(plan: &RoutingUndo) -> String {
         plan.more_skipped
             .map(|more| format!("skipped: {more} more\n")),
     );
+    text += &preview::describe_settings(&plan.settings, plan.more_settings);
+    text += &preview::describe_warnings(&plan.warnings);
     text += &preview::describe_losses(&plan.queues);
     if plan
         .objects

@@ -217,7 +217,7 @@ pub(super) fn warn_about_losses(
     body: Option<&Value>,
 ) -> Result<(), Failure> {
     match request_preview(context, path, body) {
-        Ok(effects) => preview::warn(&[], &effects.queues),
+        Ok(effects) => preview::warn(&[], &effects.warnings, &effects.queues),
         Err(failure @ Failure::Login { .. }) => return Err(failure),
         // The change must not depend on its preview, which earlier releases lack. If the request is at
         // fault, the change reports that itself.

@@ -11,7 +11,7 @@ use warren_api_types::ring::QuorumStatus;
 
 use super::await_settled::{self, AwaitSettled};
 use super::update::{self, QueueUpdate};
-use crate::client::{Method, Request};
+use crate::client::{Method, Request, exchange_segment, segment};
 use crate::commands::links::backlog::Links;
 use crate::commands::listing;
 use crate::commands::listing::{ListOptions, VhostResource};
@@ -307,7 +307,9 @@ fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
     if options.if_unused {
         query.push(("if-unused", "true"));
     }
-    let path = options.queue.path("queues");
+    // Release 1.0.0 accepted a queue without a name, which has the default exchange's alias.
+    let VhostResource { name, vhost } = &options.queue;
+    let path = format!("/api/queues/{}/{}", segment(vhost), exchange_segment(name));
     context.client.send_request(&Request {
         query: &query,
         ..Request::new(Method::Delete, &path)

@@ -8,7 +8,6 @@ use crate::client::{Method, Request, Typed};
 use crate::commands::listing::VhostResource;
 use crate::commands::{Context, arguments, preview};
 use crate::failure::Failure;
-use crate::output;
 
 /// Arguments of `exchange update`, which `queue update` has too.
 #[derive(Debug, clap::Args)]
@@ -105,14 +104,14 @@ impl Update {
             false if context.quiet => String::new(),
             false => preview::describe_objects(&effects.objects, 0),
         })?;
-        for warning in &effects.warnings {
-            output::write_status(&format!("warning: {}", output::cell_of(warning)));
+        // The text of a dry run includes the warnings.
+        if !self.dry_run {
+            preview::warn(&[], &effects.warnings, &effects.queues);
         }
         let name = &self.object.name;
         if effects.changed == 0 {
             context.print_status(&format!("{noun} '{name}' is unchanged"));
         } else if !self.dry_run {
-            preview::warn(&[], &effects.queues);
             context.print_status(&format!("{noun} '{name}' updated"));
         }
         if let Some(names) = without_effect {

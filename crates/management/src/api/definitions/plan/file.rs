@@ -2,10 +2,11 @@
 //!
 //! This is stricter than an import, because pruning would remove an object whose entry was skipped.
 
-use super::{UNCHANGED, fields};
+use super::UNCHANGED;
 use crate::api::definitions::authors::parse_author;
 use crate::api::definitions::parse::{describe_entry, is_known_list};
 use crate::api::definitions::refusals::Refusals;
+use crate::api::topology::effects::without_effect;
 use crate::api::topology::policies::{self, PolicyKind, PolicySource};
 use crate::error::Error;
 use crate::server::extract::JsonBody;
@@ -13,17 +14,16 @@ use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use warren_api_types::definitions::WithoutEffect;
 use warren_definitions::objects::{
-    is_built_in, is_native_export, normalize_queue_type, parse_binding, parse_exchange,
-    parse_queue, translate,
+    is_built_in, is_native_export, parse_binding, parse_exchange, parse_queue, translate,
 };
-use warren_definitions::routing_tests;
+use warren_definitions::strict::{self, LISTS};
+use warren_definitions::{QueueLifetime, dependent_exchanges, routing_tests};
 use warren_model::author::policy_key;
-use warren_model::command::{Binding, DeclareQueue, Destination};
+use warren_model::command::Destination;
 use warren_model::{Definition, Refusal, SessionId};
 use warren_node::Node;
 use warren_routing::plan::is_link_internal;
 
-const LISTS: [&str; 4] = ["exchanges", "queues", "bindings", "policies"];
 /// The lists in which RabbitMQ's export of a virtual host describes the virtual host itself.
 const VHOST_LISTS: [&str; 2] = ["limits", "tags"];
 
@@ -33,10 +33,13 @@ pub(super) struct TopologyFile {
     /// The list of each definition, and its position there.
     places: Vec<(&'static str, usize)>,
     pub(super) authors: Vec<Definition>,
-    pub(super) left_out: Vec<WithoutEffect>,
+    /// The parts of the file that are left out, or stored without effect.
+    pub(super) without_effect: Vec<WithoutEffect>,
+    /// The queues that belong to a client, but are applied because the file is not an export.
+    pub(super) temporary_queues: BTreeSet<String>,
     /// The queues and exchanges of federation links, which an export includes.
     link_objects: BTreeSet<Destination>,
-    /// The lists and names of the fields that `left_out` reports.
+    /// The lists and names of the fields that `without_effect` reports.
     ignored_fields: BTreeSet<(&'static str, String)>,
 }
 
@@ -90,7 +93,16 @@ impl TopologyFile {
                 "they belong to other virtual hosts",
             );
         }
-        file.adapt_to(node, is_native_export(&lists));
+        let is_export = is_native_export(&lists);
+        file.leave_out_client_objects(is_export);
+        file.adapt_to(node, is_export);
+        for definition in &file.definitions {
+            let notes = without_effect(definition).into_iter().map(|what| {
+                let object = definition.to_string();
+                WithoutEffect { object, what }
+            });
+            file.without_effect.extend(notes);
+        }
         Ok(file)
     }
 
@@ -108,6 +120,9 @@ impl TopologyFile {
         let expected = LISTS.join(", ");
         if !LISTS.iter().any(|list| lists.contains_key(*list)) {
             refusals.add(format!("the file has none of the lists {expected}"), None);
+        }
+        if let Err(error) = strict::check_layout(lists) {
+            refusals.add(error.to_string(), None);
         }
         for (name, value) in lists {
             let (name, len) = (name.as_str(), value.as_array().map(Vec::len));
@@ -141,9 +156,8 @@ impl TopologyFile {
         mut entry: Value,
     ) -> Result<(), String> {
         let (list, _) = place;
-        if list == "queues" && entry.is_object() {
-            normalize_queue_type(&mut entry);
-        }
+        let ignored =
+            strict::prepare_entry(list, &mut entry).map_err(|error| format!(": {error}"))?;
         let Value::Object(fields) = entry else {
             return Err(": must be an object".to_owned());
         };
@@ -151,8 +165,8 @@ impl TopologyFile {
         let definition = self
             .parse_entry(list, vhost.to_owned(), &body)
             .map_err(|error| format!("{}: {}", describe_entry(list, &body), error.into_reason()))?;
-        for name in fields::ignored(list, &body.0).map_err(|reason| format!(": {reason}"))? {
-            if self.ignored_fields.insert((list, name.to_owned())) {
+        for name in ignored {
+            if self.ignored_fields.insert((list, name.clone())) {
                 self.leave_out(format!("field '{name}' of {list}"), "it is not read");
             }
         }
@@ -171,14 +185,17 @@ impl TopologyFile {
                 definition.to_string(),
                 "a federation link manages it and its bindings",
             );
-        } else if is_of_server_named_queue(&definition) {
-            self.leave_out(
-                definition.to_string(),
-                "a server-named queue belongs to its client",
-            );
         } else if !is_built_in(&definition) {
             self.definitions.push(definition);
             self.places.push(place);
+        } else if matches!(&definition, Definition::Exchange(exchange) if exchange.name.is_empty())
+            || matches!(&definition, Definition::Binding(_))
+        {
+            // A template may have left the name or the source empty.
+            if self.ignored_fields.insert((list, String::new())) {
+                let object = format!("{list} with an empty exchange name");
+                self.leave_out(object, "the default exchange is built in");
+            }
         } else if let Definition::Exchange(exchange) = &definition
             && !warren_routing::is_predeclared(&exchange.name)
         {
@@ -216,6 +233,60 @@ impl TopologyFile {
         })
     }
 
+    /// Leaves out the objects that belong to a client, with their bindings. An export has those of the
+    /// subscribers that were connected at its time. In another file they may be intended, unless the
+    /// broker has named them.
+    fn leave_out_client_objects(&mut self, is_export: bool) {
+        let (mut temporary, mut auto_delete) = (BTreeSet::new(), BTreeSet::new());
+        let mut bindings = Vec::new();
+        for definition in &self.definitions {
+            if let Definition::Queue(queue) = definition
+                && QueueLifetime::of(queue).belongs_to_client()
+            {
+                if is_export || queue.server_named {
+                    temporary.extend(definition.as_destination());
+                } else {
+                    self.temporary_queues.insert(queue.name.clone());
+                }
+            } else if let Definition::Exchange(exchange) = definition
+                && exchange.auto_delete
+            {
+                auto_delete.insert(&exchange.name);
+            } else if let Definition::Binding(binding) = definition {
+                // The file may lack the queue itself, if that was exclusive.
+                if matches!(&binding.destination, Destination::Queue(name) if name.starts_with("amq.gen-"))
+                {
+                    temporary.insert(binding.destination.clone());
+                }
+                bindings.extend(
+                    auto_delete
+                        .contains(&binding.source)
+                        .then(|| binding.ends()),
+                );
+            }
+        }
+        let dependent = dependent_exchanges(&temporary, bindings);
+        temporary.extend(dependent);
+        let places = std::mem::take(&mut self.places);
+        for (definition, place) in std::mem::take(&mut self.definitions)
+            .into_iter()
+            .zip(places)
+        {
+            let is_temporary = |end: &Destination| temporary.contains(end);
+            if definition.as_destination().iter().any(is_temporary)
+                || matches!(&definition, Definition::Binding(new) if new.ends().iter().any(is_temporary))
+            {
+                self.leave_out(
+                    definition.to_string(),
+                    "it is temporary, and belongs to a client",
+                );
+            } else {
+                self.definitions.push(definition);
+                self.places.push(place);
+            }
+        }
+    }
+
     /// Translates aliases and adds the node's default queue type, as for an import.
     fn adapt_to(&mut self, node: &Node, is_native_export: bool) {
         for definition in &mut self.definitions {
@@ -230,7 +301,7 @@ impl TopologyFile {
 
     fn leave_out(&mut self, object: String, reason: &str) {
         let what = format!("not applied: {reason}");
-        self.left_out.push(WithoutEffect { object, what });
+        self.without_effect.push(WithoutEffect { object, what });
     }
 }
 
@@ -249,12 +320,4 @@ fn names_vhost(lists: &Map<String, Value>, vhost: &str) -> bool {
             .flatten();
         entries.any(|entry| entry[field] == vhost)
     })
-}
-
-/// An export includes the server-named queues that existed at its time.
-fn is_of_server_named_queue(definition: &Definition) -> bool {
-    matches!(definition,
-        Definition::Queue(DeclareQueue { name, .. })
-        | Definition::Binding(Binding { destination: Destination::Queue(name), .. })
-            if name.starts_with("amq.gen-"))
 }

@@ -6,7 +6,6 @@
 //! Once proposed, an apply continues even if the client disconnects.
 
 mod authorize;
-mod fields;
 mod file;
 mod link_ends;
 mod report;
@@ -30,12 +29,15 @@ use warren_model::topology::TopologyChange;
 use warren_model::{Definition, FeatureLevel};
 use warren_node::audit::{self, Actor};
 use warren_node::{ApplyError, Node};
+use warren_routing::Pattern;
 use warren_routing::plan::{POLICIES_MAX, PlanError, Prune, STALE_PLAN, plan_topology};
 
 /// The start of an error after which the cluster is as it was.
 const UNCHANGED: &str = "nothing was changed";
 /// The number of losses that a refusal names.
 const NAMED_LOSSES_MAX: usize = 5;
+/// Each pattern takes memory to compile, and is matched against all names.
+const KEEP_PATTERNS_MAX: usize = 16;
 
 /// A plan, in the forms for the log and for the caller.
 struct Planned {
@@ -116,30 +118,35 @@ async fn make_plan(
         }
         Some(_) | None => {}
     }
+    let keep = keep_patterns(parameters, is_pruning)?;
     check_policy_count(node, &body)?;
     // The thread keeps the permit, because it continues if the request ends.
     let permit = bounds.acquire_plan_permit().await?;
-    let (planner, vhost) = (node.clone(), vhost.to_owned());
-    let (plan, file, tests, permit) = run_blocking(move || {
+    let (planner, vhost, keep_texts) = (node.clone(), vhost.to_owned(), keep.clone());
+    let (plan, mut file, scope, tests, permit) = run_blocking(move || {
         let pattern = pattern
             .map(|text| parse_pattern("match", &text))
             .transpose()?;
+        let keep = keep_texts.iter().map(|text| parse_pattern("keep", text));
+        let keep: Vec<Pattern> = keep.collect::<Result<_, _>>()?;
         let tests = routing_tests::check(&body.0, Some(&vhost))?;
         let file = TopologyFile::parse(&planner, &vhost, body)?;
         let prune = is_pruning.then(|| Prune {
-            pattern,
+            pattern: pattern.clone(),
+            keep,
             link_ends: link_ends::find(&planner, &vhost),
         });
         let lock_table = || planner.metadata().table().read();
         match plan_topology(lock_table, &vhost, &file.definitions, prune.as_ref()) {
-            Ok(plan) => Ok((plan, file, tests, permit)),
+            Ok(plan) => Ok((plan, file, pattern, tests, permit)),
             Err(PlanError::Refused(refusals)) => Err(file.refuse(refusals)),
             Err(error @ PlanError::TooLarge) => Err(Error::bad_request(error.to_string())),
         }
     })
     .await?;
     node.admin().check_reordering(&plan.change.put).await?;
-    let mut report = report::describe(node, &plan, file.left_out).await;
+    let mut report = report::describe(node, &plan, &mut file, scope.as_ref()).await;
+    report.keep = keep;
     report.routing_tests = tests as u64;
     Ok(Planned {
         change: plan.change,
@@ -147,6 +154,20 @@ async fn make_plan(
         authors: file.authors,
         permit,
     })
+}
+
+fn keep_patterns(parameters: &QueryParams, is_pruning: bool) -> Result<Vec<String>, Error> {
+    let patterns = Vec::from_iter(parameters.all("keep").map(str::to_owned));
+    let mistake = if !is_pruning && !patterns.is_empty() {
+        "keep applies only with prune".to_owned()
+    } else if patterns.iter().any(String::is_empty) {
+        "keep is empty, and would match all names".to_owned()
+    } else if patterns.len() > KEEP_PATTERNS_MAX {
+        format!("keep is given more than {KEEP_PATTERNS_MAX} times; join the patterns with |")
+    } else {
+        return Ok(patterns);
+    };
+    Err(Error::bad_request(mistake))
 }
 
 /// Returns whether a pattern is written like `team-a*`, which also matches `team-b`.

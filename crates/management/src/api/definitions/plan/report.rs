@@ -1,22 +1,23 @@
 //! Describes a plan: its objects, its losses, and what an undo would not reverse.
 
-use crate::api::preview::{ChangeSet, preview};
+use super::file::TopologyFile;
+use crate::api::preview::{ChangeSet, preview_in_scope};
 use crate::api::routing::history::describe_object;
-use crate::api::topology::effects::without_effect;
 use std::collections::BTreeSet;
-use warren_api_types::definitions::WithoutEffect;
 use warren_api_types::plan::{DefinitionsPlan, KeptObject, PrunedStore};
 use warren_model::Definition;
+use warren_model::command::Destination;
 use warren_model::topology::TopologyChange;
 use warren_node::Node;
-use warren_routing::ImportEffect;
 use warren_routing::changes::ObjectChange;
 use warren_routing::plan::{Reference, TopologyPlan};
+use warren_routing::{ImportEffect, Pattern};
 
 pub(super) async fn describe(
     node: &Node,
     planned: &TopologyPlan,
-    left_out: Vec<WithoutEffect>,
+    file: &mut TopologyFile,
+    scope: Option<&Pattern>,
 ) -> DefinitionsPlan {
     let (put, remove) = (&planned.change.put, &planned.change.remove);
     let kept = Vec::from_iter(planned.kept.iter().map(|(definition, reason)| {
@@ -24,20 +25,26 @@ pub(super) async fn describe(
         let reason = reason.to_string();
         KeptObject { kind, name, reason }
     }));
+    let (mut preview, outside_match) =
+        preview_in_scope(node, ChangeSet { put, remove }, scope).await;
     let mut plan = DefinitionsPlan {
         id: planned.id.clone(),
         vhost: planned.change.vhost.clone(),
-        preview: preview(node, ChangeSet { put, remove }).await,
+        warnings: std::mem::take(&mut preview.warnings),
+        preview,
+        outside_match,
         pruned: pruned_stores(node, remove).await,
         kept,
-        without_effect: left_out,
+        without_effect: std::mem::take(&mut file.without_effect),
         ..DefinitionsPlan::default()
     };
     for definition in put {
         tokio::task::consume_budget().await;
-        for what in without_effect(definition) {
-            let object = definition.to_string();
-            plan.without_effect.push(WithoutEffect { object, what });
+        if matches!(definition, Definition::Queue(queue) if file.temporary_queues.contains(&queue.name))
+        {
+            plan.warnings.push(format!(
+                "{definition} is temporary: if its subscriber has gone, it collects messages without a consumer"
+            ));
         }
     }
     for Reference {
@@ -66,8 +73,8 @@ pub(super) async fn describe(
     plan.preview
         .queues
         .retain(|loss| !pruned.contains(&loss.name));
-    let has_losses = plan.losses().next().is_some();
-    plan.needs_allow_loss = has_losses;
+    let has_losses = plan.message_losses().next().is_some();
+    plan.needs_allow_loss = has_losses || !plan.outside_match.is_empty();
     plan.irreversible = irreversible(planned, has_losses);
     plan
 }
@@ -158,6 +165,11 @@ fn kind_and_name(definition: &Definition) -> (String, String) {
         Definition::Queue(queue) => ("queue", queue.name.clone()),
         Definition::Exchange(exchange) => ("exchange", exchange.name.clone()),
         Definition::Policy(policy) => ("policy", policy.name.clone()),
+        Definition::Binding(binding) => {
+            let (Destination::Queue(to) | Destination::Exchange(to)) = &binding.destination;
+            let key = String::from_utf8_lossy(&binding.key);
+            ("binding", format!("{} -> {to} [{key}]", binding.source))
+        }
         _ => ("object", definition.to_string()),
     };
     (kind.to_owned(), name)

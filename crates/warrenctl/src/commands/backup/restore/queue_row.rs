@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde::de::Error as _;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Error, Result};
+use warren_definitions::QueueLifetime;
 use warren_model::queue_settings::RESTORED_COPY;
 
 const TYPE: &str = "x-queue-type";
@@ -47,9 +48,14 @@ impl QueueRow {
     /// Whether the queue is meant to last only as long as its subscriber.
     pub(super) fn is_temporary(&self) -> bool {
         let text = |field| self.fields.get(field).map_or("", |text| text.get());
-        text("auto_delete") == "true"
-            || text("name").starts_with("\"amq.gen-")
-            || (text("durable") == "false" && self.arguments.contains_key("x-expires"))
+        let lifetime = QueueLifetime {
+            is_durable: text("durable") != "false",
+            is_exclusive: false,
+            is_auto_delete: text("auto_delete") == "true",
+            is_server_named: text("name").starts_with("\"amq.gen-"),
+            expires: self.arguments.contains_key("x-expires"),
+        };
+        lifetime.belongs_to_client()
     }
 
     pub(super) fn rename(&mut self, name: &str) -> Result<()> {

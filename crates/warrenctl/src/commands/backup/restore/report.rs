@@ -114,6 +114,8 @@ impl<'a> Report<'a> {
             .count();
         let more = (effects.changed + effects.removed).saturating_sub(listed_changes as u64);
         preview::describe_objects(&listed, more)
+            + &preview::describe_settings(&effects.settings, effects.more_settings)
+            + &preview::describe_warnings(&effects.warnings)
     }
 
     fn skipped(&self, heading: &str) -> String {

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use serde_json::json;
 use serde_json::value::to_raw_value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use warren_api_types::restore::{RestoreState, RestoreTarget};
 use warren_backup::{
     Backup, Frame, List, MessageFrame, Phase, QueueInfo, QueueKind, Row, Scope, StoredQueue,
 };
+use warren_definitions::dependent_exchanges;
 
 use super::Options;
 use super::object::Object;
@@ -99,7 +100,7 @@ impl Source {
         };
         source.check_selection()?;
         if source.scope.queue.is_none() && !options.include_temporary {
-            source.skip_temporary_queues()?;
+            source.skip_temporary_objects()?;
         }
         Ok(source)
     }
@@ -126,21 +127,37 @@ impl Source {
     }
 
     /// A temporary queue whose subscriber has gone would collect messages forever.
-    fn skip_temporary_queues(&mut self) -> Result<(), Failure> {
-        const REASON: &str = "the queue is temporary";
-        let mut skips = Vec::new();
+    fn skip_temporary_objects(&mut self) -> Result<(), Failure> {
+        let (mut queues, mut auto_delete) = (BTreeSet::new(), BTreeSet::new());
+        let mut bindings = Vec::new();
+        // A backup has the exchanges before their bindings.
         self.read_definitions(&mut |list, row| {
-            if list == List::Queues
-                && QueueRow::parse(&row.json)
-                    .map_err(invalid_row)?
-                    .is_temporary()
-                && let Some(queue) = Object::of_row(list, &row)
-            {
-                skips.push(Skip::of_object(queue, REASON));
+            if list == List::Queues {
+                let queue = QueueRow::parse(&row.json).map_err(invalid_row)?;
+                queues.extend(Object::of_row(list, &row).filter(|_| queue.is_temporary()));
+            } else if list == List::Exchanges {
+                let exchange: Value = serde_json::from_str(row.json.get()).map_err(invalid_row)?;
+                let object = Object::of_row(list, &row);
+                auto_delete.extend(object.filter(|_| exchange["auto_delete"] == true));
+            } else if list == List::Bindings {
+                let ends = Object::ends_of(&row);
+                bindings.extend(auto_delete.contains(&ends[0]).then_some(ends));
             }
             Ok(())
         })?;
-        self.skip(skips);
+        let exchanges = dependent_exchanges(&queues, bindings);
+        for (objects, reason) in [
+            (queues, "the queue is temporary"),
+            (
+                exchanges,
+                "the exchange is auto-delete, and leads only to temporary queues",
+            ),
+        ] {
+            let skips = objects
+                .into_iter()
+                .map(|object| Skip::of_object(object, reason));
+            self.skip(skips.collect());
+        }
         let messages: u64 = self.skipped.iter().map(|skip| skip.messages).sum();
         if messages > 0 {
             write_status(&format!(

@@ -1,0 +1,264 @@
+//! Applies a set of changes to copies of a virtual host's policies, queues and exchanges, and compares
+//! the effective settings of each object.
+//!
+//! Objects are matched one chunk at a time and without the table's lock, so that a slow pattern stops
+//! using a thread when its request ends.
+
+use super::losses::Candidate;
+use super::settings::{ObjectComparison, SettingsReport};
+use crate::json::arguments;
+use crate::limits::CHUNK_SIZE;
+use crate::server::listing::run_blocking;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use warren_model::command::{DeclareExchange, DeclareQueue, Destination};
+use warren_model::update::ArgumentUpdate;
+use warren_model::{Definition, FeatureLevel, QueueSettings};
+use warren_node::Node;
+use warren_queue::preview::Restriction;
+use warren_routing::{
+    Pattern, ProposedPolicies, QueueCopy, SettingChange, Table, changed_arguments,
+};
+
+/// The changes that concern the settings of one virtual host's queues and exchanges.
+pub(super) struct Proposal {
+    pub(super) vhost: String,
+    policies: ProposedPolicies,
+    changes_policies: bool,
+    deleted: BTreeSet<Destination>,
+    updates: BTreeMap<Destination, ArgumentUpdate>,
+    /// The names that the author of the change is responsible for, or `None` for all.
+    scope: Option<Pattern>,
+    level: FeatureLevel,
+}
+
+/// An existing queue or exchange.
+enum Object {
+    Queue(QueueCopy),
+    Exchange { name: String, arguments: Vec<u8> },
+}
+
+/// Groups the policies and arguments that are set, and the objects that are removed, by virtual host.
+pub(super) async fn by_vhost(
+    node: &Node,
+    settings: &[&Definition],
+    removed: &[Definition],
+    scope: Option<&Pattern>,
+) -> Vec<Arc<Proposal>> {
+    let mut all = BTreeMap::new();
+    for definition in removed {
+        if let Definition::Policy(policy) = definition {
+            let proposal = Proposal::of(&mut all, node, &policy.vhost, scope);
+            proposal.policies.remove(policy);
+            proposal.changes_policies = true;
+        } else if let Definition::Queue(DeclareQueue { vhost, .. })
+        | Definition::Exchange(DeclareExchange { vhost, .. }) = definition
+        {
+            let proposal = Proposal::of(&mut all, node, vhost, scope);
+            proposal.deleted.extend(definition.as_destination());
+        }
+    }
+    for definition in settings {
+        if let Definition::Policy(policy) = definition {
+            let proposal = Proposal::of(&mut all, node, &policy.vhost, scope);
+            // The table would refuse an invalid policy too, so it changes no setting.
+            proposal.changes_policies |= proposal.policies.put(policy).is_ok();
+            tokio::task::yield_now().await;
+        } else if let Definition::Arguments(update) = definition {
+            let updates = &mut Proposal::of(&mut all, node, &update.vhost, scope).updates;
+            updates.insert(update.target.clone(), ArgumentUpdate::clone(update));
+        }
+    }
+    all.into_values().map(Arc::new).collect()
+}
+
+impl Proposal {
+    fn of<'a>(
+        all: &'a mut BTreeMap<String, Self>,
+        node: &Node,
+        vhost: &str,
+        scope: Option<&Pattern>,
+    ) -> &'a mut Self {
+        all.entry(vhost.to_owned()).or_insert_with(|| {
+            let table = node.metadata().table().read();
+            Self {
+                vhost: vhost.to_owned(),
+                policies: table.propose_policies(vhost),
+                changes_policies: false,
+                deleted: BTreeSet::new(),
+                updates: BTreeMap::new(),
+                scope: scope.cloned(),
+                level: table.level(),
+            }
+        })
+    }
+
+    /// Adds the changed settings to `report`, and returns the queues that may lose messages.
+    pub(super) async fn compare(
+        self: &Arc<Self>,
+        node: &Node,
+        report: &mut SettingsReport,
+    ) -> Vec<Candidate> {
+        let (mut candidates, mut after) = (Vec::new(), None);
+        loop {
+            let (objects, last) = self.copy_chunk(&node.metadata().table().read(), after.as_ref());
+            if last.is_none() {
+                return candidates;
+            }
+            after = last;
+            let proposal = self.clone();
+            let compare_all =
+                move || Vec::from_iter(objects.into_iter().map(|object| proposal.examine(object)));
+            for (comparison, candidate) in run_blocking(compare_all).await {
+                if let Some(comparison) = comparison {
+                    report.add(&self.vhost, &comparison);
+                }
+                candidates.extend(candidate);
+            }
+        }
+    }
+
+    /// Returns the queue if `messages` dead letters with `bytes` body bytes can displace any of its own.
+    pub(super) fn receiver(
+        &self,
+        queue: QueueCopy,
+        messages: u64,
+        bytes: u64,
+    ) -> Option<Candidate> {
+        self.examine_queue(queue, Some((messages, bytes))).1
+    }
+
+    /// Copies the next objects that the change may affect, and returns the cursor that follows them.
+    /// Queues precede exchanges.
+    fn copy_chunk(
+        &self,
+        table: &Table,
+        after: Option<&Destination>,
+    ) -> (Vec<Object>, Option<Destination>) {
+        let vhost = &self.vhost;
+        let mut names: Vec<Destination> = if self.changes_policies {
+            let (queue, exchange) = match after {
+                None => (Some(""), ""),
+                Some(Destination::Queue(name)) => (Some(name.as_str()), ""),
+                Some(Destination::Exchange(name)) => (None, name.as_str()),
+            };
+            let queues = queue
+                .into_iter()
+                .flat_map(|after| table.queues_after(vhost, after))
+                .map(|view| Destination::Queue(view.name.to_owned()));
+            let exchanges = table
+                .exchanges_after(vhost, exchange)
+                .map(|view| Destination::Exchange(view.name.to_owned()));
+            queues.chain(exchanges).take(CHUNK_SIZE).collect()
+        } else {
+            let range = (after.map_or(Unbounded, Excluded), Unbounded);
+            let updated = self.updates.range::<Destination, _>(range);
+            let updated = updated.map(|(name, _)| name).take(CHUNK_SIZE);
+            let deleted = self.deleted.range::<Destination, _>(range).take(CHUNK_SIZE);
+            let named = BTreeSet::from_iter(updated.chain(deleted));
+            named.into_iter().take(CHUNK_SIZE).cloned().collect()
+        };
+        let objects = names.iter().filter_map(|name| match name {
+            Destination::Queue(name) => {
+                Some(Object::Queue(table.copy_queue(&table.queue(vhost, name)?)))
+            }
+            Destination::Exchange(name) => Some(Object::Exchange {
+                name: name.clone(),
+                arguments: table.exchange(vhost, name)?.arguments.to_vec(),
+            }),
+        });
+        let objects = objects.collect();
+        (objects, names.pop())
+    }
+
+    fn examine(&self, object: Object) -> (Option<ObjectComparison>, Option<Candidate>) {
+        match object {
+            Object::Queue(queue) => self.examine_queue(queue, None),
+            Object::Exchange { name, arguments } => {
+                let target = Destination::Exchange(name.clone());
+                let update = self.updates.get(&target);
+                let new_arguments = update.map_or(&arguments, |update| &update.arguments);
+                let changes = self
+                    .policies
+                    .compare_exchange(&name, [&arguments[..], &new_arguments[..]]);
+                (self.comparison(target, changes), None)
+            }
+        }
+    }
+
+    fn examine_queue(
+        &self,
+        queue: QueueCopy,
+        arrivals: Option<(u64, u64)>,
+    ) -> (Option<ObjectComparison>, Option<Candidate>) {
+        let target = Destination::Queue(queue.name.clone());
+        let arguments = self
+            .updates
+            .get(&target)
+            .map(|update| &update.arguments[..]);
+        let ([before, mut after], changes) = self.policies.compare_queue(&queue, arguments);
+        // Cycle detection drops the messages that expire or overflow into their own queue.
+        if !returns_dead_letters(&before, &queue.name) && returns_dead_letters(&after, &queue.name)
+        {
+            after.dead_letters = None;
+        }
+        let stays = !self.deleted.contains(&target);
+        let own = Restriction::of(&before, stays.then_some(&after), self.level);
+        let restriction = match arrivals {
+            Some((messages, bytes)) => own
+                .unwrap_or_default()
+                .with_arrivals(&after, messages, bytes),
+            None => own,
+        };
+        let candidate = restriction.map(|restriction| Candidate {
+            restriction,
+            vhost: self.vhost.clone(),
+            name: queue.name,
+            queue: queue.reference,
+            dead_letters: after.dead_letters,
+        });
+        (self.comparison(target, changes), candidate)
+    }
+
+    /// Returns `None` if the object is deleted, or if nothing about it changes.
+    fn comparison(
+        &self,
+        object: Destination,
+        changes: Vec<SettingChange>,
+    ) -> Option<ObjectComparison> {
+        let update = self.updates.get(&object);
+        if self.deleted.contains(&object) || (changes.is_empty() && update.is_none()) {
+            return None;
+        }
+        let (Destination::Queue(name) | Destination::Exchange(name)) = &object;
+        let is_outside_scope = self
+            .scope
+            .as_ref()
+            .is_some_and(|scope| !scope.is_match(name));
+        let removed = update.map(|update| removed_keys(&update.expected, &update.arguments));
+        Some(ObjectComparison {
+            object,
+            changes,
+            removed_arguments: removed.unwrap_or_default(),
+            is_outside_scope,
+        })
+    }
+}
+
+/// Whether the default exchange may route the dead letters of the queue `name` back to it.
+fn returns_dead_letters(settings: &QueueSettings, name: &str) -> bool {
+    settings.dead_letters.as_ref().is_some_and(|target| {
+        let key = target.routing_key.as_deref();
+        target.exchange.is_empty() && key.is_none_or(|key| key == name.as_bytes())
+    })
+}
+
+/// Returns the keys that only the first of two raw field tables has.
+pub(super) fn removed_keys(before: &[u8], after: &[u8]) -> Vec<String> {
+    let remaining = arguments::to_json(after);
+    let changed = changed_arguments(before, after).into_iter();
+    changed
+        .filter(|name| remaining.get(name.as_str()).is_none())
+        .collect()
+}
