@@ -10,7 +10,8 @@
 //! - Dead letters do not fill an in-memory queue on a node that has a memory alarm. They wait in
 //!   their source queue, unless that queue is itself using scarce memory. The target still gets as
 //!   many as its consumers take, because the waiting dead letters may themselves hold the alarm.
-//! - A deleted queue cannot park a dead letter, so one that has lost all its targets is routed again.
+//! - A dead letter's exchange and its route come from one version of the routing table.
+//! - A dead letter that has lost a target is routed again, except to the queues that have it.
 //! - A deleted queue's dead letters never reach a later virtual host with the same name.
 //! - The leader bounds the number of dead letters in flight.
 //! - The task ends with its leader. The next leader resends the messages that the log marks as
@@ -60,38 +61,39 @@ type ForwardTag = (QueueRef, u64);
 /// A routed dead letter that has not reached all of its targets.
 struct InFlightLetter {
     queue: QueueId,
-    position: u64,
+    /// The source queue, with the settings by which the dead letter was routed.
+    source: QueueDefinition,
+    dead: DeadLetter,
     record: Bytes,
     /// The routing keys that were used.
     keys: Vec<Vec<u8>>,
-    vhost: Arc<str>,
-    /// See [`DeadLetterPublish::excluded_queues`].
-    excluded_queues: Vec<Vec<u8>>,
     /// The record to send to targets behind a delayed-message exchange, and the sorted ids of those
     /// targets.
     delayed: Option<(Bytes, Vec<QueueId>)>,
     /// Number of targets that have not accepted the message yet.
     pending_targets: usize,
-    is_at_most_once: bool,
+    /// The targets that have accepted the message.
+    accepted_by: Vec<QueueId>,
+    /// Whether a target was deleted or unbound before it accepted the message.
+    has_lost_target: bool,
     /// The writes to history queues that have no outcome yet.
     history_writes: Vec<(QueueId, HistoryWrite)>,
-    result: DeadLetterOutcome,
 }
 
 impl InFlightLetter {
-    /// Returns whether a target that refused the message still exists and is still bound. Unbinding
+    /// Returns whether a target that refused the message still exists and is still on its route. Unbinding
     /// a full queue thus releases the dead letters that wait for it, and those behind them.
     fn still_routes_to(&self, target: QueueId, table: &Table) -> bool {
         let route = &mut Route::of_all_candidates();
-        let found = find_targets(table, &self.vhost, (&self.record, &self.keys), route);
-        found.is_ok() && route.queues.iter().any(|queue| queue.id == target)
+        let found = find_targets(table, &self.source.vhost, (&self.record, &self.keys), route);
+        let current = current_source(table, self.queue, &self.source);
+        found.is_ok()
+            && route.queues.iter().any(|queue| queue.id == target)
+            && current.settings.dead_letters == self.source.settings.dead_letters
     }
 
-    /// Routes the message into `route` again, and returns whether it has any targets.
-    fn find_new_targets(&mut self, table: &Table, route: &mut Route) -> Result<bool, NotSent> {
-        find_targets(table, &self.vhost, (&self.record, &self.keys), route)?;
-        exclude_queues(table, &self.vhost, &self.excluded_queues, route);
-        Ok(!route.queues.is_empty() && table.has_vhost_of(&self.vhost, self.queue))
+    fn is_at_most_once(&self) -> bool {
+        self.source.settings.strategy() == Some(DeadLetterStrategy::AtMostOnce)
     }
 
     fn record_for(&self, target: QueueId) -> &Bytes {
@@ -100,6 +102,20 @@ impl InFlightLetter {
             .as_ref()
             .filter(|(_, ids)| ids.binary_search(&target).is_ok());
         delayed.map_or(&self.record, |(record, _)| record)
+    }
+}
+
+/// Returns a source queue with the dead-letter settings that `table` has for it. Those of its leader may
+/// be older, and name an exchange that is gone. They still apply if the queue was deleted or no longer
+/// dead-letters, so that a message which is already dead is not dropped.
+fn current_source(table: &Table, queue: QueueId, known: &QueueDefinition) -> QueueDefinition {
+    let current = table
+        .queue_by_id(queue)
+        .map(|view| table.queue_settings(&view));
+    let current = current.filter(|current| current.dead_letters.is_some());
+    QueueDefinition {
+        settings: current.map_or_else(|| known.settings.clone(), Arc::new),
+        ..known.clone()
     }
 }
 
@@ -308,26 +324,23 @@ impl ForwarderTask {
                 letters.reverse();
             }
             let mut traffic = SessionTraffic::default();
+            let (mut source, mut version) = (definition.clone(), None);
             let mut letters = letters.into_iter();
             while let Some(letter) = letters.next() {
                 let table = handles.cluster.metadata().table().read();
-                let routed =
-                    self.route(&table, (queue, &definition), &letter, time_s, &mut traffic);
-                match routed {
-                    Ok(publish) => self.enqueue(InFlightLetter {
-                        queue,
-                        position: letter.position,
-                        record: publish.record.into(),
-                        keys: publish.keys,
-                        vhost: definition.vhost.clone(),
-                        excluded_queues: publish.excluded_queues,
-                        delayed: None,
-                        pending_targets: 0,
-                        history_writes: Vec::new(),
-                        is_at_most_once: definition.settings.strategy()
-                            == Some(DeadLetterStrategy::AtMostOnce),
-                        result: DeadLetterOutcome::Unroutable,
-                    }),
+                if version.replace(table.index()) != Some(table.index()) {
+                    source = current_source(&table, queue, &definition);
+                }
+                match self.route(
+                    &table,
+                    (queue, &source),
+                    &letter,
+                    time_s,
+                    Some(&mut traffic),
+                ) {
+                    Ok(publish) => {
+                        self.enqueue((queue, source.clone()), letter, publish, Vec::new());
+                    }
                     Err(NotSent::Later) => {
                         drop(table);
                         let letters = std::iter::once(letter).chain(letters).collect();
@@ -359,7 +372,7 @@ impl ForwarderTask {
         (queue, from): (QueueId, &QueueDefinition),
         dead: &DeadLetter,
         time_s: u64,
-        traffic: &mut SessionTraffic,
+        traffic: Option<&mut SessionTraffic>,
     ) -> Result<DeadLetterPublish, NotSent> {
         let to = from
             .settings
@@ -383,11 +396,13 @@ impl ForwarderTask {
         if !table.has_vhost_of(&from.vhost, queue) {
             return Err(DeadLetterOutcome::Unroutable.into());
         }
-        let meters = &self.handles.counters.traffic;
-        let exchange = traffic.exchange_index(meters, &from.vhost, &to.exchange);
-        traffic.count(exchange, self.route.queues.len());
-        let onward = traffic.onward_counts(meters, &from.vhost, table, &self.route);
-        traffic.count_onward(&onward);
+        if let Some(traffic) = traffic {
+            let meters = &self.handles.counters.traffic;
+            let exchange = traffic.exchange_index(meters, &from.vhost, &to.exchange);
+            traffic.count(exchange, self.route.queues.len());
+            let onward = traffic.onward_counts(meters, &from.vhost, table, &self.route);
+            traffic.count_onward(&onward);
+        }
         if self.route.queues.is_empty() {
             return Err(DeadLetterOutcome::Unroutable.into());
         }
@@ -419,11 +434,26 @@ impl ForwarderTask {
 
     /// Adds a dead letter to the backlogs of the targets in `self.route`. The routing table must
     /// still be locked, so that no replay starts before the writes to history queues have begun.
-    fn enqueue(&mut self, mut letter: InFlightLetter) {
+    fn enqueue(
+        &mut self,
+        (queue, source): (QueueId, QueueDefinition),
+        dead: DeadLetter,
+        publish: DeadLetterPublish,
+        accepted_by: Vec<QueueId>,
+    ) {
         let begin_write = |id: &QueueId| (*id, self.handles.publish.histories.begin_write(*id));
-        letter.history_writes = self.route.histories().iter().map(begin_write).collect();
-        letter.delayed = self.delayed(&letter.record);
-        letter.pending_targets = self.route.queues.len();
+        let letter = InFlightLetter {
+            queue,
+            source,
+            dead,
+            delayed: self.delayed(&publish.record),
+            record: publish.record.into(),
+            keys: publish.keys,
+            pending_targets: self.route.queues.len(),
+            accepted_by,
+            has_lost_target: false,
+            history_writes: self.route.histories().iter().map(begin_write).collect(),
+        };
         self.last_letter += 1;
         self.letters.insert(self.last_letter, letter);
         for target in &self.route.queues {
@@ -503,10 +533,13 @@ impl ForwarderTask {
             };
             let table = handles.cluster.metadata().table().read();
             if outcome == internal::PublishResult::Accepted {
-                letter.result = DeadLetterOutcome::Confirmed;
-            } else if !letter.is_at_most_once && letter.still_routes_to(target.id, &table) {
-                backlog.retry(number);
-                continue;
+                letter.accepted_by.push(target.id);
+            } else if !letter.is_at_most_once() {
+                if letter.still_routes_to(target.id, &table) {
+                    backlog.retry(number);
+                    continue;
+                }
+                letter.has_lost_target = true;
             }
             if let Some((window, _)) = &mut backlog.backoff {
                 *window += 1;
@@ -523,20 +556,32 @@ impl ForwarderTask {
 
     /// Handles a dead letter whose last target has finished.
     fn finish(&mut self, (target, number): ForwardTag, mut letter: InFlightLetter, table: &Table) {
-        let would_be_lost = letter.result == DeadLetterOutcome::Unroutable
-            && !letter.is_at_most_once
-            && table.queue_by_id(letter.queue).is_none();
-        match would_be_lost.then(|| letter.find_new_targets(table, &mut self.route)) {
-            Some(Ok(true)) => self.enqueue(letter),
-            Some(Err(NotSent::Later)) => {
-                letter.pending_targets = 1;
-                self.letters.insert(number, letter);
-                self.backlogs.entry(target).or_default().retry(number);
-            }
-            None | Some(Ok(false) | Err(NotSent::Finished(_))) => {
-                let results = self.results.entry(letter.queue).or_default();
-                results.push((letter.position, letter.result));
+        let mut result = DeadLetterOutcome::Unroutable;
+        if letter.has_lost_target {
+            let source = current_source(table, letter.queue, &letter.source);
+            let time_s = self.handles.cluster.clock.now_ms() / 1000;
+            // The exchanges have already counted the message.
+            let routed = self.route(table, (letter.queue, &source), &letter.dead, time_s, None);
+            let targets = &mut self.route.queues;
+            targets.retain(|queue| !letter.accepted_by.contains(&queue.id));
+            match routed {
+                Ok(_) if targets.is_empty() => {}
+                Ok(publish) => {
+                    let from = (letter.queue, source);
+                    return self.enqueue(from, letter.dead, publish, letter.accepted_by);
+                }
+                Err(NotSent::Later) => {
+                    letter.pending_targets = 1;
+                    self.letters.insert(number, letter);
+                    return self.backlogs.entry(target).or_default().retry(number);
+                }
+                Err(NotSent::Finished(finished)) => result = finished,
             }
         }
+        if !letter.accepted_by.is_empty() {
+            result = DeadLetterOutcome::Confirmed;
+        }
+        let results = self.results.entry(letter.queue).or_default();
+        results.push((letter.dead.position, result));
     }
 }
