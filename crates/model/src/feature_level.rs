@@ -230,6 +230,12 @@ impl FeatureLevel {
     /// A busy shard leader notifies sessions that it still holds their batches, and nodes report the age
     /// of such publishes to each other.
     pub const HELD_BATCHES: FeatureLevel = FeatureLevel(11);
+    /// Enables [`crate::ring::RingCommand::TakeOverQueue`].
+    pub const QUEUE_TAKEOVERS: FeatureLevel = FeatureLevel(11);
+    /// Nodes notify each other of routing changes that may commit late.
+    pub const PENDING_CHANGES: FeatureLevel = FeatureLevel(11);
+    /// Nodes count the direct replies between them, and compare the counts after a link has failed.
+    pub const REPLY_COUNTS: FeatureLevel = FeatureLevel(11);
     /// Enables [`VhostLimit::MaxBytes`], and requests for the bytes that count towards it.
     pub const VHOST_BYTE_LIMITS: FeatureLevel = FeatureLevel(11);
     /// A full disk blocks only the shards that lack a majority with room, and nodes report their room

@@ -101,24 +101,20 @@ def test_declare_and_confirm_wait_until_queues_and_connections_go_together(tmp_p
 
 
 @pytest.mark.suite("scenarios")
-@pytest.mark.parametrize("cause", ["exclusive", "auto_delete", "restart", "overflow"])
+@pytest.mark.parametrize("cause", ["restart", "overflow"])
 def test_grace_period_ends_early(tmp_path: Path, cause: str) -> None:
     with Cluster(tmp_path, 3, {**LONG_GRACE, "limits.memory_watermark": "48MiB"}, shards=1) as cluster:
         owner, other = channel(cluster, 3), channel(cluster, 1)
         subscribe(owner, "inbox", durable=False)
         subscribe(other, "latest", durable=False, arguments={"x-max-length": 1})
-        for flag in ("exclusive", "auto_delete"):
-            owner.queue_declare(flag, durable=False, **{flag: True})
         cluster.kill(3)
         if cause == "restart":
             await_log(cluster, "marking node as silent")
             cluster.start(3)
-        elif cause == "overflow":
+        else:
             assert all(other.routed("amq.fanout", "", bytes(500_000)) for _ in range(200))
             await_log(cluster, "too many messages wait")
             assert "memory alarm" not in cluster.nodes[0].log
-        else:
-            other.queue_declare(cause, durable=False, **{cause: True})
         eventually(lambda: "inbox" not in {queue["name"] for queue in cluster.api(1).get("queues")}, TIMEOUT, "the queue is deleted")
 
 

@@ -42,6 +42,10 @@ struct RecentChanges {
     untracked_through: u64,
     /// The index and key hash of each record changed since then.
     changes: VecDeque<(u64, u64)>,
+    /// The number of notices that a change may still commit late.
+    pending_notices: u64,
+    /// How many of these notices preceded an acknowledged proposal of this node.
+    passed_notices: u64,
 }
 
 impl RecentChanges {
@@ -70,6 +74,7 @@ impl RecentChanges {
     fn contains(&self, record: &[u8]) -> bool {
         let is_there = |record: u64| self.changes.iter().any(|(_, key)| *key == record);
         self.untracked_through > self.everywhere
+            || self.pending_notices > self.passed_notices
             || (!self.changes.is_empty() && is_there(hash(record)))
     }
 }
@@ -177,6 +182,25 @@ impl SharedTable {
         self.recent.lock().applied_everywhere(index);
     }
 
+    /// Records that a change, which any node may have proposed, can still commit after its client has
+    /// given up. No record [is known everywhere](Self::is_known_everywhere) until a later proposal has
+    /// [passed](Self::pass_pending_changes) it in the log.
+    pub fn note_pending_change(&self) {
+        self.recent.lock().pending_notices += 1;
+    }
+
+    /// Returns the value to pass to [`Self::pass_pending_changes`] for a proposal that begins now.
+    #[must_use]
+    pub fn pending_changes(&self) -> u64 {
+        self.recent.lock().pending_notices
+    }
+
+    /// Records that a proposal was acknowledged, which began at this count of pending changes.
+    pub fn pass_pending_changes(&self, count: u64) {
+        let mut recent = self.recent.lock();
+        recent.passed_notices = recent.passed_notices.max(count);
+    }
+
     /// Whether every routing node has this table's version of the record with the given key. If
     /// not, a client that was shown the record could publish through a node that lacks it. Call
     /// this while holding the read lock.
@@ -248,6 +272,20 @@ mod tests {
         assert!(
             shared.is_known_everywhere(&record("b")) && !shared.is_known_everywhere(&record("c"))
         );
+    }
+
+    #[test]
+    fn only_a_later_proposal_passes_a_pending_change() {
+        let (shared, record) = (
+            SharedTable::new(Table::new()),
+            exchange_record_key("/", "a"),
+        );
+        let earlier = shared.pending_changes();
+        shared.note_pending_change();
+        shared.pass_pending_changes(earlier);
+        assert!(!shared.is_known_everywhere(&record));
+        shared.pass_pending_changes(shared.pending_changes());
+        assert!(shared.is_known_everywhere(&record));
     }
 
     #[test]

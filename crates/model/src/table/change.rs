@@ -52,6 +52,8 @@ pub enum Cause {
     ForcedRecovery,
     /// An operator gave up the lost shard that stored a queue.
     ShardRetired,
+    /// A client declared a silent node's temporary queue on another node.
+    TakenOver,
 }
 
 impl Cause {
@@ -69,6 +71,7 @@ impl Cause {
             Self::VhostDeleted => "vhost-deleted",
             Self::ForcedRecovery => "forced-recovery",
             Self::ShardRetired => "shard-retired",
+            Self::TakenOver => "taken-over",
         }
     }
 }
@@ -160,6 +163,9 @@ impl Command {
             Self::Ring(command) if matches!(**command, RingCommand::Retire(_)) => "shard.retire",
             Self::Ring(command) if matches!(**command, RingCommand::EndGracePeriod { .. }) => {
                 "node.down"
+            }
+            Self::Ring(command) if matches!(**command, RingCommand::TakeOverQueue { .. }) => {
+                "queue.delete"
             }
             Self::PutVhost { .. } => "vhost.declare",
             Self::SetVhostDetails { .. } => "vhost.describe",

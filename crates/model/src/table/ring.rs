@@ -110,6 +110,14 @@ pub enum RingCommand {
         /// Its setting.
         keeps: bool,
     },
+    /// Deletes an exclusive or auto-delete queue of a member, so that a client of another node can
+    /// declare it again. Has no effect unless the member is still silent.
+    TakeOverQueue {
+        /// The node of the queue or of its owner.
+        node: NodeId,
+        /// The queue.
+        queue: crate::QueueId,
+    },
 }
 
 impl RingCommand {
@@ -124,6 +132,7 @@ impl RingCommand {
             | Self::Pin { .. }
             | Self::Retire(_) => FeatureLevel::BALANCED_PLACEMENT,
             Self::KeepExchanges { .. } => FeatureLevel::KEPT_EXCHANGES,
+            Self::TakeOverQueue { .. } => FeatureLevel::QUEUE_TAKEOVERS,
             Self::MarkAbsent { .. } => FeatureLevel::ABSENT_NODES,
             Self::SetLagging { .. } => FeatureLevel::LAGGING_NODES,
             Self::MarkSilent { .. } | Self::EndGracePeriod { .. } => FeatureLevel::GRACE_PERIODS,

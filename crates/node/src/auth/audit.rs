@@ -293,6 +293,7 @@ impl AuditAction {
             | RingCommand::KeepExchanges { .. }
             | RingCommand::MarkSilent { .. }
             | RingCommand::EndGracePeriod { .. }
+            | RingCommand::TakeOverQueue { .. }
             | RingCommand::FinishRecovery { .. } => None,
             RingCommand::BeginRecovery {
                 shard, survivor, ..

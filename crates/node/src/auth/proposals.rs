@@ -2,6 +2,7 @@
 
 use crate::auth::audit::{Actor, PendingAudit};
 use crate::cluster::Cluster;
+use crate::cluster::pending_changes::PendingChange;
 use crate::stats::Counters;
 use crate::stats::churn::ChurnEvent;
 use std::sync::Arc;
@@ -42,10 +43,11 @@ impl Proposer {
             .count(ChurnEvent::QueueDeclared, declared_queue_count(&command));
         let since = Instant::now();
         let (cluster, bindings) = (self.cluster.clone(), self.history_bindings(&command));
+        let pending = PendingChange::new(&self.cluster, &command);
         let proposed = metadata.propose_as(&actor.into_origin(None), command, timeout);
         let commits = counters.commits.clone();
         async move {
-            let result = proposed.await;
+            let result = pending.complete(proposed).await;
             if result.is_ok() {
                 commits.metadata.add(since.elapsed());
             }

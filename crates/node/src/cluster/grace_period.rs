@@ -3,7 +3,7 @@
 use super::Cluster;
 use std::time::Duration;
 use warren_model::ring::RingCommand;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
+use warren_model::{Command, FeatureLevel, Incarnation, NodeId, QueueId};
 
 /// Callers check their condition again after this time.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,6 +21,24 @@ impl Cluster {
     /// marked down, so a wait for either needs no timeout.
     pub(crate) fn is_in_grace_period(&self, peer: NodeId) -> bool {
         self.metadata().may_route() && self.metadata().table().read().is_silent(peer)
+    }
+
+    /// Tries once to delete a silent peer's temporary queue, which a client wants to declare here. A peer
+    /// that has returned meanwhile keeps it.
+    pub(crate) async fn take_over_queue(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+        queue: QueueId,
+    ) {
+        if self.level() < FeatureLevel::QUEUE_TAKEOVERS {
+            let reason = "a client has declared one of its queues on another node";
+            return self.end_grace_period(node, incarnation, reason).await;
+        }
+        let command = Command::Ring(Box::new(RingCommand::TakeOverQueue { node, queue }));
+        if let Err(error) = self.metadata().propose(command, PROPOSAL_TIMEOUT).await {
+            tracing::warn!(%node, %error, "failed to take over a queue of a silent node");
+        }
     }
 
     /// Tries once to mark a silent peer down. A peer that has returned meanwhile is not affected.

@@ -23,6 +23,8 @@ pub(crate) enum InboxMessage {
         reply: HostReply,
     },
     DirectReply(Box<DirectReply>),
+    /// A direct reply for this consumer was lost.
+    ReplyLost(u32),
     Stream(Box<StreamEvent>),
     /// One of the session's subscriptions may have gained or must give up its group's turn.
     ConsumerGroupChanged,

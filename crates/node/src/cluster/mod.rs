@@ -14,6 +14,7 @@ pub(crate) mod held_publishes;
 pub(crate) mod inbox;
 pub(crate) mod messaging;
 mod packet_loss;
+pub(crate) mod pending_changes;
 pub(crate) mod retained;
 pub(crate) mod round_trips;
 pub(crate) mod rpc;

@@ -68,6 +68,12 @@ pub(crate) enum NodeMessage {
     Resubscribed,
     /// What the sender's disk can store. Requires feature level 11.
     DiskRoom(Box<DiskRoom>),
+    /// The sender has proposed a [change that may commit late](super::pending_changes). Requires feature
+    /// level 11.
+    PendingChange,
+    /// The [counts](crate::publish::replies::counts) of the direct replies that the sender has sent to
+    /// the recipient. Requires feature level 11.
+    ReplyCounts(Vec<u32>),
 }
 
 /// The details from which a node's peers derive the [blocked shards](crate::alarms::majorities).

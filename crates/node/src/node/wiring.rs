@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{MetadataHooks, RollbackStatus};
 use warren_model::command::QueueLocation;
-use warren_model::{FeatureLevel, NodeId, QueueId};
+use warren_model::{FeatureLevel, NodeId, QueueId, SessionId};
 use warren_routing::{NodeRecord, RecordChange, TableEvent};
 use warren_transport::{
     AdmitError, Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState,
@@ -59,6 +59,16 @@ impl MetadataHooks for NodeCallbacks {
                 TableEvent::QueueDeleted { id, .. } => deleted.push(*id),
                 TableEvent::QueueLost { id, .. } => {
                     lost.insert(*id);
+                }
+                TableEvent::QueueTakenOver {
+                    id,
+                    name,
+                    node: from,
+                    owner,
+                } => {
+                    if *from == node.id() {
+                        node.close_users_of_taken_queue(*id, name, *owner);
+                    }
                 }
                 TableEvent::ExchangeDeleted { vhost, name } => {
                     node.counters.traffic.remove(vhost, name)
@@ -324,6 +334,9 @@ impl Handler for NodeCallbacks {
                 node.messenger
                     .broadcast_to_sessions(|| InboxMessage::NodeLinked(guard.clone()));
             }
+            if peer.level.min(node.config().max_feature_level) >= FeatureLevel::REPLY_COUNTS {
+                replies::send_counts(&node.publish, peer.node);
+            }
             // Resend state that may have been lost with an earlier link. Announcing the shards led
             // here also makes the peer's sessions resend their pending work.
             for (shard, term) in node.cluster.leaders().led_by(node.id()) {
@@ -374,7 +387,7 @@ impl Handler for NodeCallbacks {
                 Ok(())
             }
             TrafficClass::Publish if replies::is_reply_frame(&frame) => {
-                replies::receive(&node.publish, &frame)
+                replies::receive(&node.publish, from, &frame)
             }
             TrafficClass::Publish if BatchGroup::is_group_frame(&frame) => {
                 BatchGroup::decode(&frame).map(|group| node.messenger.receive_group(group))
@@ -494,6 +507,24 @@ impl Node {
         Registry::abort_after_grace(&self.registry.select(filter, 0, usize::MAX));
     }
 
+    /// Closes the connections of a queue's owner and consumers. A cancel would not make them declare
+    /// and bind the queue again, and the owner may have no consumer.
+    fn close_users_of_taken_queue(&self, queue: QueueId, name: &str, owner: Option<SessionId>) {
+        tracing::warn!(
+            queue = name,
+            "a client declared this node's queue on another node while this one was unresponsive; closing the connections that used it"
+        );
+        let reason = "a queue of this connection was declared on another node while this node was unresponsive";
+        let consumers = ConnectionFilter::using(&[queue]);
+        for connection in self.registry.select(&consumers, 0, usize::MAX) {
+            connection.close(reason);
+        }
+        if let Some(owner) = owner {
+            self.messenger
+                .notify_local_session(owner, InboxMessage::Close(reason.into()));
+        }
+    }
+
     /// Passes a node-level message to the subsystem that it concerns.
     fn handle_node_message(&self, from: NodeId, message: NodeMessage) {
         match message {
@@ -542,6 +573,8 @@ impl Node {
             NodeMessage::StreamSpace { is_short } => {
                 self.alarms.set_stream_space(from, is_short);
             }
+            NodeMessage::PendingChange => self.metadata().table().note_pending_change(),
+            NodeMessage::ReplyCounts(sent) => replies::compare_counts(&self.publish, from, &sent),
             NodeMessage::DiskRoom(room) => self.alarms.set_room(from, *room),
             NodeMessage::DiskExhausted { is_exhausted } => {
                 self.alarms.set_exhausted(from, is_exhausted)

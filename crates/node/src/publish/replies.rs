@@ -10,17 +10,22 @@
 //! frame checks whether the address exists. A message with a native part has [`RECORD_TAG`] instead,
 //! and its bulk is the whole record.
 //!
-//! Invariant: the replies waiting for a connection or a link are bounded, and excess replies are
-//! dropped.
+//! Invariants:
+//! - The replies waiting for a connection or a link are bounded, and excess replies are dropped.
+//! - A caller is cancelled if its node drops one of its replies, or [finds](counts) that one was lost.
+
+pub(crate) mod counts;
 
 use crate::cluster::inbox::{DirectReply, InboxMessage, ReplyHeader};
-use crate::cluster::wire::MalformedFrame;
+use crate::cluster::wire::{MalformedFrame, NodeMessage};
 use crate::publish::{OutgoingMessage, PublishHandles};
 use bytes::Bytes;
+use counts::ReplyCounts;
 use hashbrown::HashMap;
 use parking_lot::RwLock;
 use rkyv::rancor;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_host::BufferedTotal;
@@ -64,15 +69,28 @@ pub(crate) struct Recipient {
     pub(crate) inbox: mpsc::UnboundedSender<InboxMessage>,
     /// Total size of the replies waiting in `inbox`.
     pub(crate) waiting_bytes: Arc<BufferedTotal>,
+    pub(crate) has_lost_reply: AtomicBool,
+}
+
+impl Recipient {
+    fn report_loss(&self) {
+        if !self.has_lost_reply.swap(true, Ordering::Relaxed) {
+            // The session may have just ended.
+            let _ = self.inbox.send(InboxMessage::ReplyLost(self.consumer));
+        }
+    }
 }
 
 /// This node's reply addresses and their consumers.
 #[derive(Default)]
-pub(crate) struct Recipients(RwLock<HashMap<String, Arc<Recipient>>>);
+pub(crate) struct Recipients {
+    by_address: RwLock<HashMap<String, Arc<Recipient>>>,
+    counts: ReplyCounts,
+}
 
 impl Recipients {
     fn find(&self, vhost: &str, address: &str) -> Option<Arc<Recipient>> {
-        let all = self.0.read();
+        let all = self.by_address.read();
         all.get(address).filter(|r| r.vhost == vhost).cloned()
     }
 }
@@ -98,7 +116,7 @@ impl ReplyAddress {
             handles.cluster.id().0,
             handles.cluster.local.unique_name()
         );
-        let mut all = handles.recipients.0.write();
+        let mut all = handles.recipients.by_address.write();
         all.insert(name.clone(), Arc::new(recipient));
         Ok(Self {
             handles: handles.clone(),
@@ -109,7 +127,11 @@ impl ReplyAddress {
 
 impl Drop for ReplyAddress {
     fn drop(&mut self) {
-        self.handles.recipients.0.write().remove(&self.name);
+        self.handles
+            .recipients
+            .by_address
+            .write()
+            .remove(&self.name);
     }
 }
 
@@ -142,9 +164,34 @@ pub(crate) fn send(
     let Some(frame) = encode_frame(vhost, reply) else {
         return false;
     };
-    // If the node is not linked, its consumers cannot be reached, so the reply is discarded.
-    let _ = transport.send_striped(to, TrafficClass::Publish, frame, Affinity::Any);
+    let counts = &handles.recipients.counts;
+    counts.send_reply(to, reply.routing_key, || {
+        // Without a link the reply is lost, and its caller is cancelled once there is one.
+        let _ = transport.send_striped(to, TrafficClass::Publish, frame, Affinity::Any);
+    });
     true
+}
+
+/// Tells a newly linked peer how many replies it should have received.
+pub(crate) fn send_counts(handles: &PublishHandles, to: NodeId) {
+    handles.recipients.counts.report(to, |sent| {
+        let message = NodeMessage::ReplyCounts(sent);
+        handles.cluster.send_to_node(to, message);
+    });
+}
+
+/// Handles a peer's [`send_counts`].
+pub(crate) fn compare_counts(handles: &PublishHandles, from: NodeId, sent: &[u32]) {
+    let slots = handles.recipients.counts.compare(from, sent);
+    if slots.is_empty() {
+        return;
+    }
+    tracing::warn!(node = %from, "direct replies were lost with the link to a node; cancelling their callers");
+    for (address, recipient) in handles.recipients.by_address.read().iter() {
+        if slots.contains(&counts::slot_of(address.as_bytes())) {
+            recipient.report_loss();
+        }
+    }
 }
 
 fn encode_frame(vhost: &str, reply: &Message<'_>) -> Option<Frame> {
@@ -210,8 +257,14 @@ pub(crate) fn is_reply_frame(frame: &Frame) -> bool {
 }
 
 /// Handles a reply from a peer's [`send`].
-pub(crate) fn receive(handles: &Arc<PublishHandles>, frame: &Frame) -> Result<(), MalformedFrame> {
+pub(crate) fn receive(
+    handles: &Arc<PublishHandles>,
+    from: NodeId,
+    frame: &Frame,
+) -> Result<(), MalformedFrame> {
     let head = ReplyHeader::decode(&frame.head)?;
+    let counts = &handles.recipients.counts;
+    counts.record_received(from, head.address.as_bytes());
     let reply = decode_reply(&head, frame)?;
     deliver_locally(handles, &head.vhost, &reply);
     if mutant!(RepliesDoubled) {
@@ -238,6 +291,7 @@ fn deliver_locally(handles: &Arc<PublishHandles>, vhost: &str, reply: &Message<'
     };
     if recipient.waiting_bytes.get() >= WAITING_BYTES_MAX {
         tracing::debug!(vhost, "dropped a direct reply: the client is not reading");
+        recipient.report_loss();
         return false;
     }
     let bytes = reply.record_len() + REPLY_OVERHEAD;
@@ -298,6 +352,7 @@ mod tests {
             consumer: 1,
             inbox,
             waiting_bytes: Arc::default(),
+            has_lost_reply: AtomicBool::default(),
         };
         (recipient, mail)
     }
@@ -348,6 +403,9 @@ mod tests {
         assert!(node.alarms.memory.message_bytes() >= WAITING_BYTES_MAX);
         drop(mail.recv().await);
         assert!(reply());
+        let notices = std::iter::from_fn(|| mail.try_recv().ok())
+            .filter(|message| matches!(message, InboxMessage::ReplyLost(1)));
+        assert_eq!(notices.count(), 1);
         drop(mail);
         assert_eq!(node.alarms.memory.message_bytes(), 0);
     }

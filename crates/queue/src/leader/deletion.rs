@@ -5,12 +5,12 @@
 //! which the queue worker proposes to the metadata log. If it is applied, the leader learns of it
 //! from the routing table, as every node does ([`QueueLeader::queue_deleted`]).
 //!
-//! A proposal can commit after its timeout, or after a change of leader, and its conditions must
-//! still hold then. Every conditional deletion therefore first *seals* its queue: no leader reopens
+//! A proposal can commit after its timeout, or after a change of leader. Its conditions must still
+//! hold then, and no client may have declared the queue again. Every deletion therefore first *seals* its queue: no leader reopens
 //! it, and each proposes its deletion until it is applied. That costs one commit in a shard's log,
 //! and nothing for an unreplicated queue, which has no other leader.
 //!
-//! An unconditional deletion does not seal, nor does any below feature level 10. If it fails, the
+//! Below feature level 10, a deletion does not seal. If it fails, the
 //! queue is reopened ([`QueueLeader::deletion_failed`]).
 //!
 //! Invariant: a blocked queue always has a deletion in flight that will reopen or remove it, even if
@@ -75,18 +75,7 @@ pub enum DeletionReason {
         peer: String,
         /// The number of ready messages deleted with the queue.
         messages: u64,
-        /// Whether `if-unused` or `if-empty` was set.
-        is_conditional: bool,
     },
-}
-
-impl DeletionReason {
-    fn is_conditional(&self) -> bool {
-        match self {
-            Self::Expired | Self::Unused | Self::Pruned { .. } | Self::Inherited => true,
-            Self::Requested { is_conditional, .. } => *is_conditional,
-        }
-    }
 }
 
 impl QueueLeader {
@@ -201,18 +190,13 @@ impl QueueLeader {
         };
         // A sealed queue is deleted even if a change of leader has requeued its unacked messages.
         if !served.is_sealed
-            && let Some(refusal) = served.deletion_refusal(&kind)
+            && let Some(refusal) = served.deletion_refusal(&kind, self.is_in_use(queue))
         {
             step.out.outbox.respond(session, id, refusal);
             return self.reopen(queue, step);
         }
         let (user, peer) = (user.clone(), peer.clone());
-        let reason = if let QueueRequestKind::Delete {
-            if_unused,
-            if_empty,
-            ..
-        } = kind
-        {
+        let reason = if let QueueRequestKind::Delete { .. } = kind {
             // Send the counts now: if this node fails before the final response, no other node
             // knows them.
             step.out
@@ -222,7 +206,6 @@ impl QueueLeader {
                 user,
                 peer,
                 messages: served.queue.counts().ready,
-                is_conditional: if_unused || if_empty,
             }
         } else {
             DeletionReason::Pruned { user, peer }
@@ -236,7 +219,6 @@ impl QueueLeader {
     pub(super) fn delete_if_unused(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         if step.env.definition(id).is_some_and(|d| d.auto_delete)
             && self.open(id, step)
-            && !self.queues[&id].has_consumers()
             && !self.queues[&id].is_sealed
         {
             self.delete_unused(id, None, step);
@@ -254,7 +236,7 @@ impl QueueLeader {
             .queues
             .get(&id)
             .is_some_and(|served| served.definition.auto_delete)
-            && !self.absent_consumers.may_use(id)
+            && !self.is_in_use(id)
         {
             if self.can_deliver() {
                 step.out
@@ -273,7 +255,7 @@ impl QueueLeader {
         }
     }
 
-    /// Blocks a queue and emits its deletion, after sealing it if the deletion is conditional.
+    /// Blocks a queue and emits its deletion, after sealing it if the feature level allows that.
     pub(super) fn propose_deletion(
         &mut self,
         queue: QueueId,
@@ -291,7 +273,7 @@ impl QueueLeader {
         let deletion = QueueDeletion {
             queue,
             definition: served.definition.clone(),
-            is_sealed: served.is_sealed || (can_seal && reason.is_conditional()),
+            is_sealed: served.is_sealed || can_seal,
             reason,
             awaited,
         };
@@ -309,14 +291,14 @@ impl QueueLeader {
 
 impl ServedQueue {
     /// Returns the response to a deletion whose conditions do not hold.
-    fn deletion_refusal(&self, kind: &QueueRequestKind) -> Option<QueueResponse> {
+    fn deletion_refusal(&self, kind: &QueueRequestKind, is_in_use: bool) -> Option<QueueResponse> {
         if let QueueRequestKind::Delete {
             if_unused,
             if_empty,
             ..
         } = *kind
         {
-            if if_unused && self.has_consumers() {
+            if if_unused && is_in_use {
                 return Some(self.refusal(406, "in use"));
             }
             // Unacked messages and the contents of a stream do not count, as in RabbitMQ.
@@ -324,7 +306,7 @@ impl ServedQueue {
         }
         let counts = self.counts();
         let messages = counts.ready + counts.unacked + self.queue.undeliverable_count();
-        let consumers = counts.consumers;
+        let consumers = counts.consumers.max(is_in_use.into());
         (messages > 0 || consumers > 0).then_some(QueueResponse::Counts {
             messages,
             consumers,

@@ -86,6 +86,9 @@ fn header<'a>(command: &Command, attribution: &'a Attribution) -> Option<ChangeH
         Command::Ring(ring) if matches!(**ring, RingCommand::EndGracePeriod { .. }) => {
             (Some(Cause::NodeDown), None)
         }
+        Command::Ring(ring) if matches!(**ring, RingCommand::TakeOverQueue { .. }) => {
+            (Some(Cause::TakenOver), None)
+        }
         Command::Ring(_) => (Some(Cause::ShardRetired), None),
         Command::Undo(undo) => (None, Some(undo.change)),
         _ => (None, None),

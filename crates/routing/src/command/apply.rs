@@ -82,6 +82,17 @@ pub enum TableEvent {
         /// Whether it was the source of a binding to a durable queue or to another exchange.
         was_bound: bool,
     },
+    /// A client has declared a silent node's queue on another node. The queue's deletion follows.
+    QueueTakenOver {
+        /// The queue's id.
+        id: QueueId,
+        /// The queue's name.
+        name: String,
+        /// The silent node. If it returns, it must close the connections that used the queue.
+        node: NodeId,
+        /// The owner of an exclusive queue.
+        owner: Option<warren_model::SessionId>,
+    },
     /// An exchange was deleted.
     ExchangeDeleted {
         /// The exchange's virtual host.

@@ -16,7 +16,7 @@ use crate::table::slab::NONE;
 use crate::text;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use warren_model::{CommandOutcome, QueueId, Refusal, SessionId};
+use warren_model::{CommandOutcome, NodeId, QueueId, Refusal, SessionId};
 
 impl Table {
     pub(crate) fn delete_queue_command(
@@ -48,6 +48,20 @@ impl Table {
         };
         self.delete_queues(&[queue.id], applied);
         Ok(outcome)
+    }
+
+    pub(crate) fn take_over_queue(&mut self, node: NodeId, id: QueueId, applied: &mut ApplyOutput) {
+        if let Some(slot) = self.find_queue_id(id).filter(|_| self.is_silent(node)) {
+            let queue = &self.queues[slot];
+            let (name, owner) = (queue.name.to_string(), queue.exclusive);
+            applied.events.push(TableEvent::QueueTakenOver {
+                id,
+                name,
+                node,
+                owner,
+            });
+            self.delete_queues(&[id], applied);
+        }
     }
 
     pub(crate) fn delete_exchange_command(

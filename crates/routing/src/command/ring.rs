@@ -90,6 +90,10 @@ impl Table {
                     self.node_down(node, incarnation, applied)?;
                 }
             }
+            RingCommand::TakeOverQueue { node, queue } => {
+                self.take_over_queue(node, queue, applied);
+                return Ok(());
+            }
             RingCommand::BeginRecovery {
                 shard,
                 epoch,

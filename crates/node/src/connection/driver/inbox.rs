@@ -39,7 +39,8 @@ impl InboxMessage {
                 | ToSession::Link(_)
                 | ToSession::Cancelled { .. },
             )
-            | Self::DirectReply(_) => InboxPolicy::Defer,
+            | Self::DirectReply(_)
+            | Self::ReplyLost(_) => InboxPolicy::Defer,
             // The client may keep publishing, and may need to before it reads again.
             Self::Queue(
                 ToSession::Published { .. }

@@ -1,16 +1,25 @@
 //! The state of a consumer's registration with its queue leader.
 
+use super::PendingQueueRequest;
 use super::credit::CreditWindow;
 use super::link_credit::LinkCredit;
 use crate::cluster::directory::assignment::WorkerAddress;
+use crate::cluster::wire::QueueRequestKind;
 use crate::connection::registry::QueueUse;
+use std::collections::BTreeMap;
 use warren_host::QueueSession;
 use warren_model::command::QueueLocation;
-use warren_model::{ConsumerOptions, QueueRef, ShardId, Subscription};
+use warren_model::{ConsumerOptions, NodeId, QueueRef, ShardId, Subscription};
 
 /// Queue positions use 48 bits. The bits above hold the attachment epoch, which identifies
 /// settlements from an earlier attachment.
 pub(super) const ATTACHMENT_SHIFT: u32 = 48;
+
+/// Returns whether a delivery to a session on the node `local` can be lost although the queue and the
+/// session both survive, because a leader or a peer link fails.
+pub(super) fn may_be_lost_in_transit(queue: QueueRef, local: NodeId) -> bool {
+    !matches!(queue.location, QueueLocation::Node(node, _) if node == local)
+}
 
 /// A consumer's registration with its queue leader. A channel's gets from one queue share a
 /// pseudo-consumer, called a getter.
@@ -35,8 +44,8 @@ pub(super) struct Attachment {
     /// For a replicated queue, the term of the leader that the consumer is attached to. Late
     /// messages from earlier terms are ignored.
     pub(super) term: u64,
-    /// Set for a no-ack consumer of a replicated queue. The session acknowledges each message after
-    /// writing it to the client, so that the record of the delivery survives the leader's failure.
+    /// Set for a no-ack consumer whose deliveries can be [lost in transit](may_be_lost_in_transit). The
+    /// session acknowledges each message after writing it to the client.
     pub(super) auto_settle: bool,
     /// For a consumer that is cancelled on failover, the term of its first leader.
     pub(super) cancel_after_term: Option<u64>,
@@ -84,8 +93,9 @@ impl Attachment {
         queue: QueueRef,
         mut subscription: Subscription,
         window: CreditWindow,
+        local: NodeId,
     ) -> Self {
-        let auto_settle = subscription.no_ack && matches!(queue.location, QueueLocation::Shard(_));
+        let auto_settle = subscription.no_ack && may_be_lost_in_transit(queue, local);
         subscription.no_ack &= !auto_settle;
         Self {
             subscription,
@@ -109,6 +119,16 @@ impl Attachment {
             .map(|position| position | epoch_bits)
             .collect();
         session.mark_deliveries_lost(consumer, &lost);
+    }
+
+    /// Returns whether the leader has yet to answer a reattach request. It requeues every delivery that
+    /// the request does not claim, so those that arrive meanwhile would reach the client twice. A link
+    /// tells such deliveries apart by its generation.
+    pub(super) fn awaits_reattach(&self, pending: &BTreeMap<u64, PendingQueueRequest>) -> bool {
+        let is_reattach = |request: &PendingQueueRequest| {
+            matches!(request.kind, QueueRequestKind::Reattach { .. })
+        };
+        self.link.is_none() && pending.get(&self.reattach_request).is_some_and(is_reattach)
     }
 
     pub(super) fn shard(&self) -> Option<ShardId> {

@@ -146,6 +146,7 @@ impl Consuming for QueueClient {
             consumer,
             inbox: self.inbox.clone(),
             waiting_bytes: self.unread.reply_bytes.clone(),
+            has_lost_reply: false.into(),
         };
         let address = ReplyAddress::open(&self.handles.publish, recipient)?;
         let name = address.name.clone();
@@ -252,7 +253,7 @@ impl QueueClient {
                 let Some(attachment) = self
                     .attachments
                     .get_mut(&item.consumer)
-                    .filter(|a| term >= a.term)
+                    .filter(|a| term >= a.term && !a.awaits_reattach(&self.pending))
                 else {
                     attached = None;
                     continue;

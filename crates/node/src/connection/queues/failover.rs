@@ -358,3 +358,40 @@ impl QueueClient {
         unacked
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::directory::leaders;
+    use crate::testing::{TestClient, start};
+    use warren_client::request;
+    use warren_model::command::QueueLocation;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn repeated_announcements_repeat_no_delivery() {
+        const COUNT: u32 = 1000;
+        let node = start().await;
+        let mut consumer = TestClient::open(&node).await;
+        consumer.declare("q").await;
+        consumer.publish("q", COUNT).await;
+        let place = node
+            .metadata()
+            .table()
+            .read()
+            .queue("/", "q")
+            .unwrap()
+            .place;
+        let QueueLocation::Shard(shard) = place else {
+            panic!("{place:?}")
+        };
+        consumer.send(1, request::consume("q", "", true)).await;
+        let mut numbers = Vec::new();
+        for _ in 0..COUNT / 10 {
+            numbers.extend(consumer.delivered(10).await);
+            let leader = node.cluster.leaders().get(shard).unwrap();
+            for _ in 0..2 {
+                leaders::handle_announcement(&node.messenger, shard, leader);
+            }
+        }
+        assert_eq!(numbers, Vec::from_iter(0..COUNT));
+    }
+}

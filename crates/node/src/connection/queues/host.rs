@@ -1,6 +1,6 @@
 //! The queue client as a session's [`Host`]: starts each of the session's requests.
 
-use super::attachment::Attachment;
+use super::attachment::{Attachment, may_be_lost_in_transit};
 use super::{QueueClient, ResponseAction};
 use crate::auth::proposals::{COMMAND_TIMEOUT, refusal_for};
 use crate::cluster::inbox::InboxMessage;
@@ -106,7 +106,7 @@ impl Host for QueueClient {
                     tag,
                     link: link_credit.then(Box::default),
                     cancel_after_term: ends_with_leader.then_some(0),
-                    ..Attachment::consumer(queue, subscription, self.open_window())
+                    ..Attachment::consumer(queue, subscription, self.open_window(), self.id.node)
                 };
                 self.consume(channel, id, consumer, attachment);
             }
@@ -205,10 +205,15 @@ impl QueueClient {
 
     fn get(&mut self, channel: u16, id: u64, consumer: u32, queue: QueueRef, no_ack: bool) {
         let getter = Attachment::getter(queue, self.open_window());
-        self.attachments.entry(consumer).or_insert(getter);
-        let settles_first = no_ack && matches!(queue.location, QueueLocation::Shard(_));
-        // Leaders of older releases would not track a message held by a no-ack getter.
-        let no_ack = no_ack && (!settles_first || self.supports_queue_settings());
+        let settles_first = no_ack && may_be_lost_in_transit(queue, self.id.node);
+        // An in-memory queue removes the message of a no-ack get at once, as do the shards of older
+        // releases. They get an ordinary get, and count it according to the getter's options.
+        let keeps_message =
+            matches!(queue.location, QueueLocation::Shard(_)) && self.supports_queue_settings();
+        let is_ordinary = settles_first && !keeps_message;
+        let getter = self.attachments.entry(consumer).or_insert(getter);
+        getter.terms.no_ack = is_ordinary;
+        let no_ack = no_ack && !is_ordinary;
         let on_response = if settles_first {
             ResponseAction::SettleGet
         } else {

@@ -3,13 +3,12 @@
 
 use super::QueueClient;
 use crate::auth::tickets::Ticket;
-use crate::cluster::inbox::{DirectReply, InboxMessage};
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::ToSession;
 use crate::connection::driver::socket::ClientSocket;
-use crate::publish::{Publisher, replies};
+use crate::publish::Publisher;
 use tokio::time::Instant;
 use warren_host::{Consuming as _, QueueSession};
-use warren_model::message::Message;
 use warren_protocol::{Table, Value};
 
 impl QueueClient {
@@ -70,7 +69,8 @@ impl QueueClient {
         match message {
             InboxMessage::Queue(message) => self.handle_leader_message(session, message, socket),
             InboxMessage::Reply { channel, id, reply } => session.reply(channel, id, reply, self),
-            InboxMessage::DirectReply(reply) => deliver_reply(session, &reply, socket),
+            InboxMessage::DirectReply(reply) => self.deliver_reply(session, &reply, socket),
+            InboxMessage::ReplyLost(consumer) => self.cancel_caller(session, consumer),
             InboxMessage::Stream(event) => self.handle_stream_event(*event),
             InboxMessage::RetryRequest(id) => self.retry_request(session, id),
             InboxMessage::NodeLinked(guard) => self.node_linked(session, guard.peer),
@@ -197,20 +197,4 @@ impl QueueClient {
     pub(crate) fn into_unfinished_publisher(self) -> Option<Publisher> {
         Some(self.publisher).filter(Publisher::has_uncommitted_settlements)
     }
-}
-
-fn deliver_reply<S>(
-    session: &mut impl QueueSession,
-    reply: &DirectReply,
-    socket: &mut ClientSocket<S>,
-) {
-    let before = session.out().len();
-    // Other inbox messages flush waiting replies into the output, and unlike deliveries, replies
-    // are not bounded by credit.
-    if (socket.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX
-        && let Ok(message) = Message::read(&reply.record, 0)
-    {
-        session.deliver_reply(reply.consumer, &message);
-    }
-    socket.record_deliveries(session.out().len() - before);
 }

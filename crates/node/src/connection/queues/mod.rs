@@ -12,6 +12,7 @@
 mod attachment;
 mod consumers;
 mod credit;
+mod direct_replies;
 mod events;
 mod failover;
 mod fences;

@@ -187,7 +187,8 @@ impl QueueClient {
             return;
         };
         let (Some(shard), queue) = (attachment.shard(), attachment.queue.id) else {
-            return;
+            self.settle(consumer, get.position, Settlement::AutoAck);
+            return self.complete_get(session, &get, true);
         };
         let settled = |settlement| SettlementItem {
             queue,

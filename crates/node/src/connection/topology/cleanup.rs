@@ -8,7 +8,7 @@
 //! an exclusive queue of another node waits likewise, because many clients treat it as fatal.
 //!
 //! That takes the node's grace period, unless the declare *takes over* one of the node's exclusive or
-//! auto-delete queues. Its client has evidently moved, so the grace period ends once the node is silent.
+//! auto-delete queues. Its client has probably moved, so that one queue is deleted once the node is silent.
 //!
 //! Cost: one round trip to those nodes, in parallel. Other declares do not wait. A node that fails
 //! the check is asked again periodically, until it serves or is marked down.
@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_host::HostReply;
 use warren_model::command::Destination;
-use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId};
 use warren_routing::Dependencies;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -102,16 +102,18 @@ async fn wait_for_cleanup(
     may_take_over: bool,
 ) {
     let current = || dependencies(&handles.cluster, vhost, object);
-    let taken_from = match object {
-        Destination::Queue(name) if may_take_over => handles
-            .cluster
-            .metadata()
-            .table()
-            .read()
-            .temporary_queue_node(vhost, name),
+    let takeover = match object {
+        Destination::Queue(name) if may_take_over => {
+            let table = handles.cluster.metadata().table().read();
+            let id = table.queue(vhost, name).map(|queue| queue.id);
+            table.temporary_queue_node(vhost, name).zip(id)
+        }
         Destination::Queue(_) | Destination::Exchange(_) => None,
     };
-    let wait = |peer| wait_for_peer(handles, peer, taken_from == Some(peer));
+    let wait = |peer| {
+        let wanted = takeover.filter(|(from, _)| *from == peer);
+        wait_for_peer(handles, peer, wanted.map(|(_, queue)| queue))
+    };
     let waits = current().nodes.into_iter().map(wait);
     if !join_all(waits).await.contains(&PeerState::Ended) {
         return;
@@ -126,13 +128,19 @@ async fn wait_for_cleanup(
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum PeerState {
     Serving,
-    /// Its incarnation has ended, which deleted its exclusive and in-memory queues.
+    /// The wanted queue is deleted, or the peer's incarnation has ended, which deleted all its exclusive
+    /// and in-memory queues.
     Ended,
     /// It does not serve, but has not been marked silent in time.
     Unknown,
 }
 
-async fn wait_for_peer(handles: &ConnectionHandles, peer: NodeId, takes_over: bool) -> PeerState {
+/// Waits for a peer, and takes the `wanted` queue over from it if it is silent.
+async fn wait_for_peer(
+    handles: &ConnectionHandles,
+    peer: NodeId,
+    wanted: Option<QueueId>,
+) -> PeerState {
     let cluster = &handles.cluster;
     let Some(incarnation) = running_incarnation(cluster, peer) else {
         return PeerState::Ended;
@@ -149,9 +157,12 @@ async fn wait_for_peer(handles: &ConnectionHandles, peer: NodeId, takes_over: bo
         let resolved = recheck(Arc::downgrade(cluster), peer, incarnation);
         let failing = suspects.record_failure((peer, incarnation), resolved);
         if cluster.is_in_grace_period(peer) {
-            if takes_over {
-                let reason = "a client has declared one of its queues on another node";
-                cluster.end_grace_period(peer, incarnation, reason).await;
+            if let Some(queue) = wanted {
+                cluster.take_over_queue(peer, incarnation, queue).await;
+                let table = cluster.metadata().table().read();
+                if table.queue_by_id(queue).is_none() {
+                    return PeerState::Ended;
+                }
             }
         } else if failing.max(started.elapsed()) >= cluster.timing().mark_down_wait {
             return PeerState::Unknown;

@@ -138,7 +138,7 @@ impl QueueLeader {
             );
             return Some(next_ms.map_or(end_ms, |next_ms| next_ms.min(end_ms)));
         }
-        if !step.now.table_is_current || self.absent_consumers.may_use(id) {
+        if !step.now.table_is_current || self.is_in_use(id) {
             return Some(now_ms + STALE_SETTINGS_RETRY_MS);
         }
         // Restart the timer so that a failed deletion is not retried immediately.

@@ -340,7 +340,16 @@ impl ServedQueue {
                     return Disposition::Now(QueueResponse::NeedsReservation(bytes));
                 }
                 self.last_gets.insert(id(consumer), request.id);
-                Disposition::Now(self.get(id(consumer), *no_ack, context))
+                let options = self.consumer_options.remove(&id(consumer));
+                let response = self.get(id(consumer), *no_ack, context);
+                if options.is_some_and(|options| options.no_ack)
+                    && matches!(response, QueueResponse::GetOk { .. })
+                {
+                    // The session settles the message for its client.
+                    self.queue.flow.get -= u64::from(!*no_ack);
+                    self.queue.flow.get_no_ack += u64::from(!*no_ack);
+                }
+                Disposition::Now(response)
             }
             QueueRequestKind::Purge => {
                 Disposition::WhenApplied(QueueResponse::MessageCount(self.queue.purge()))

@@ -1,0 +1,43 @@
+//! Passes [direct replies](crate::publish::replies) to their callers, and cancels a caller that has
+//! missed one.
+
+use super::QueueClient;
+use crate::cluster::inbox::DirectReply;
+use crate::connection::driver::socket::ClientSocket;
+use crate::publish::replies::WAITING_BYTES_MAX;
+use warren_host::{CancelCause, QueueSession};
+use warren_model::message::Message;
+
+const REPLY_LOST: &str = "a direct reply to this connection was lost";
+
+impl QueueClient {
+    pub(super) fn deliver_reply<S>(
+        &mut self,
+        session: &mut impl QueueSession,
+        reply: &DirectReply,
+        socket: &mut ClientSocket<S>,
+    ) {
+        // Other inbox messages flush waiting replies into the output, and unlike deliveries, replies
+        // are not bounded by credit.
+        if socket.pending(session.out()) as u64 >= WAITING_BYTES_MAX {
+            return self.cancel_caller(session, reply.consumer);
+        }
+        if let Ok(message) = Message::read(&reply.record, 0) {
+            let before = session.out().len();
+            session.deliver_reply(reply.consumer, &message);
+            socket.record_deliveries(session.out().len() - before);
+        }
+    }
+
+    /// Ends a consumer of direct replies, which would otherwise wait for a lost one.
+    pub(super) fn cancel_caller(&mut self, session: &mut impl QueueSession, consumer: u32) {
+        if self.reply_addresses.remove(&consumer).is_none() {
+            return;
+        }
+        if session.supports_cancel_notify() {
+            session.cancel_with_cause(consumer, CancelCause::QueueUnavailable, self);
+        } else {
+            self.force_close(session, REPLY_LOST);
+        }
+    }
+}

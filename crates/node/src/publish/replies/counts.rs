@@ -1,0 +1,91 @@
+//! Detects direct replies that were lost with a peer link.
+//!
+//! Both nodes count the replies from one to the other, in a fixed number of slots that the address
+//! selects. The sender reports its counts on each new link, in order with its replies. If the recipient
+//! has counted fewer in a slot, a caller of that slot has missed a reply.
+//!
+//! Cost: 2 KiB per peer, and one uncontended lock per reply on each node.
+
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use warren_model::NodeId;
+
+const SLOTS: usize = 256;
+
+/// The replies that this node has exchanged with each peer since their first link. The counts wrap.
+#[derive(Default)]
+pub(super) struct ReplyCounts {
+    sent: Mutex<BTreeMap<NodeId, Vec<u32>>>,
+    received: Mutex<BTreeMap<NodeId, Vec<u32>>>,
+}
+
+/// Returns an address's slot. All releases must agree on this function.
+pub(super) fn slot_of(address: &[u8]) -> usize {
+    let mix = |hash: u8, byte: &u8| hash.wrapping_mul(31).wrapping_add(*byte);
+    address.iter().fold(0, mix).into()
+}
+
+fn count(counts: Option<&mut Vec<u32>>, address: &[u8]) {
+    if let Some(count) = counts.and_then(|counts| counts.get_mut(slot_of(address))) {
+        *count = count.wrapping_add(1);
+    }
+}
+
+impl ReplyCounts {
+    /// Counts a reply, and calls `send` so that no report can come between the two.
+    pub(super) fn send_reply(&self, to: NodeId, address: &[u8], send: impl FnOnce()) {
+        let mut sent = self.sent.lock();
+        count(sent.get_mut(&to), address);
+        send();
+    }
+
+    /// Passes the counts for a newly linked peer to `send`.
+    pub(super) fn report(&self, to: NodeId, send: impl FnOnce(Vec<u32>)) {
+        let mut sent = self.sent.lock();
+        send(sent.entry(to).or_insert_with(|| vec![0; SLOTS]).clone());
+    }
+
+    pub(super) fn record_received(&self, from: NodeId, address: &[u8]) {
+        count(self.received.lock().get_mut(&from), address);
+    }
+
+    /// Takes a peer's report, and returns the slots that lack a reply. The first report finds none,
+    /// because earlier replies were for another process.
+    pub(super) fn compare(&self, from: NodeId, sent: &[u32]) -> Vec<usize> {
+        let sent = &sent[..sent.len().min(SLOTS)];
+        let received = self.received.lock().insert(from, sent.to_vec());
+        // A peer that has restarted reports fewer.
+        let is_short =
+            |(sent, received): (&u32, u32)| sent.wrapping_sub(received).cast_signed() > 0;
+        let slots = sent.iter().zip(received.unwrap_or_default()).map(is_short);
+        let slots = slots.enumerate().filter(|(_, is_short)| *is_short);
+        slots.map(|(slot, _)| slot).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: NodeId = NodeId(1);
+
+    fn relink(sender: &ReplyCounts, recipient: &ReplyCounts) -> Vec<usize> {
+        let mut lost = Vec::new();
+        sender.report(PEER, |sent| lost = recipient.compare(PEER, &sent));
+        lost
+    }
+
+    #[test]
+    fn lost_reply_is_found_once_and_restarts_find_none() {
+        let (sender, recipient) = (ReplyCounts::default(), ReplyCounts::default());
+        relink(&sender, &recipient);
+        sender.send_reply(PEER, b"arrives", || {
+            recipient.record_received(PEER, b"arrives")
+        });
+        sender.send_reply(PEER, b"lost", || ());
+        assert_eq!(relink(&sender, &recipient), [slot_of(b"lost")]);
+        assert!(relink(&sender, &recipient).is_empty());
+        assert!(relink(&sender, &ReplyCounts::default()).is_empty());
+        assert!(relink(&ReplyCounts::default(), &recipient).is_empty());
+    }
+}

@@ -1,0 +1,81 @@
+"""A deletion that stalled disks delay beyond its timeout does not undo a later declare."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from amqp import Channel, Connection, ConnectionClosed
+from launcher import Cluster
+from targets import ApiError
+
+pytestmark = [pytest.mark.suite("scenarios"), pytest.mark.timeout(300)]
+
+#: No sync completes while the file `stalled` exists.
+INTERPOSER = r"""
+#define _GNU_SOURCE
+#include <sys/syscall.h>
+#include <unistd.h>
+
+int fdatasync(int fd) {
+    while (access("stalled", F_OK) == 0) usleep(10000);
+    return syscall(SYS_fdatasync, fd);
+}
+"""
+#: Long enough for a node to answer a redeclare that it takes for unchanged.
+ANSWER_TIME_S = 2
+
+
+def channel(cluster: Cluster, node: int) -> Channel:
+    opened = Connection(cluster.amqp(node), timeout=60).channel()
+    opened.confirm_select()
+    return opened
+
+
+def declare(on: Channel, name: str) -> None:
+    on.exchange_declare(name, "fanout")
+    on.queue_declare(name)
+    on.queue_bind(name, name)
+
+
+def test_declare_outlives_a_delete_that_timed_out(tmp_path: Path) -> None:
+    library = tmp_path / "disk.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=INTERPOSER, text=True, check=True, timeout=60)
+    cluster = Cluster(tmp_path, shards=3)
+    for node in cluster.nodes:
+        node.environment["LD_PRELOAD"] = str(library)
+    deletions = {
+        "queue": lambda on: on.queue_delete("queue"),
+        "exchange": lambda on: on.exchange_delete("exchange"),
+        "binding": lambda on: on.queue_unbind("binding", "binding"),
+        "http": lambda _: cluster.api(1).request("DELETE", "queues", "/", "http"),
+    }
+
+    def delete(name: str) -> None:
+        with pytest.raises((ConnectionClosed, ApiError)):
+            deletions[name](first[name])
+
+    with cluster, ThreadPoolExecutor(len(deletions)) as pool:
+        cluster.settle()
+        first, second = ({name: channel(cluster, node) for name in deletions} for node in (1, 2))
+        for name in deletions:
+            declare(second[name], name)
+        for node in cluster.nodes:
+            (node.folder / "stalled").touch()
+        list(pool.map(delete, deletions))
+        declares = [pool.submit(declare, second[name], name) for name in deletions]
+        with contextlib.suppress(TimeoutError):
+            declares[0].result(ANSWER_TIME_S)
+        for node in cluster.nodes:
+            (node.folder / "stalled").unlink()
+        for declared in declares:
+            declared.result()
+
+        # The node's proposals apply in order, so no deletion is pending after this one.
+        channel(cluster, 1).exchange_declare("last", "fanout")
+        for name, on in second.items():
+            assert on.routed(name, "", b"kept"), name
+            assert on.bodies(name) == [b"kept"]
