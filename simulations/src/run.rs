@@ -21,7 +21,7 @@ use crate::cluster::{Cluster, NodeCommand};
 use crate::faults::FaultDriver;
 use crate::invariants::{
     Availability, Balance, CommittedEntries, Digests, Exclusives, Fact, Growth, Leaders, Levels,
-    Memory, Overload, Space,
+    Memory, Overload, Space, discards,
 };
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase, Violation};
@@ -344,6 +344,10 @@ impl<'a> Run<'a> {
             self.await_on_all_nodes(Balance::NAME, Balance::check)?;
         }
         while !self.step()? {}
+        for (_, node) in self.oracle.running() {
+            let verdict = discards::check(node.counters().discarded(), self.options);
+            self.oracle.report_if_failed(discards::NAME, verdict);
+        }
         self.check_resource_usage()?;
         self.check_page_files()?;
         self.await_on_all_nodes(Memory::NAME, |node| {

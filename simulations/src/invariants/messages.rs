@@ -10,7 +10,7 @@
 //! A no-ack delivery counts as acked on arrival, and may be lost only if it was in flight when its
 //! connection ended. Order is checked per consumer and ignores redeliveries, because a queue may
 //! distribute messages among its consumers in any way. In-memory queues are lost with their node,
-//! so their order is checked only in steady state.
+//! so their order is checked only in steady state, and their messages only since the last loss of a node.
 
 use super::matches;
 use super::no_ack_losses::{NoAckLosses, NoAckRisk};
@@ -84,6 +84,8 @@ pub struct Messages {
     no_ack_losses: NoAckLosses,
     /// The publish times of the messages that a lossy operation may have cost each queue.
     losses: Vec<(String, Range<Duration>)>,
+    /// The duration of the first declare of the in-memory queue since the last loss of a node.
+    memory_declare: Option<Range<Duration>>,
     deliveries: u64,
     confirmed: u64,
     drained: u64,
@@ -260,6 +262,26 @@ impl Messages {
         }
     }
 
+    /// Records a successful declare of the in-memory queue. `last_end` is when a node was last lost.
+    pub(crate) fn memory_queue_declared(&mut self, during: Range<Duration>, last_end: Duration) {
+        self.memory_declare.take_if(|first| first.start <= last_end);
+        self.memory_declare.get_or_insert(during);
+    }
+
+    /// Like [`Self::check_drained`], for the messages that the in-memory queue got after `last_end`.
+    pub(crate) fn check_memory_queue(
+        &mut self,
+        queue: &str,
+        last_end: Duration,
+    ) -> Result<(), String> {
+        match self.memory_declare.clone() {
+            Some(declare) if declare.start > last_end && !self.has_losses() => {
+                self.check_drained_since(&[queue], declare.end)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Checks that every confirmed message was delivered from these queues and acked.
     ///
     /// The queues must be durable and drained, and their bindings must have existed since before
@@ -268,13 +290,17 @@ impl Messages {
     /// # Errors
     /// Describes the first message that is missing.
     pub(crate) fn check_drained(&mut self, queues: &[&str]) -> Result<(), String> {
+        self.check_drained_since(queues, Duration::ZERO)
+    }
+
+    fn check_drained_since(&mut self, queues: &[&str], since: Duration) -> Result<(), String> {
         let mut checked = 0;
         let (mut missing, mut first) = (0, None);
         let mut gets: BTreeMap<&str, usize> = BTreeMap::new();
         for (id, sent) in self
             .sent
             .iter()
-            .filter(|(_, sent)| sent.confirm == ConfirmState::Confirmed)
+            .filter(|(_, sent)| sent.confirm == ConfirmState::Confirmed && sent.at >= since)
         {
             for queue in queues {
                 if !self.could_reach(queue, sent) {

@@ -14,6 +14,7 @@ mod consumer_groups;
 mod deadlines;
 mod deduplication;
 mod deletions;
+pub(crate) mod discards;
 mod inspections;
 mod message_groups;
 mod messages;
@@ -77,7 +78,11 @@ pub(crate) const PAGE_FILES: &str = "page-files";
 pub(crate) const UPDATE: &str = "update";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 55] = [
+pub const ALL: [(&str, &str); 56] = [
+    (
+        discards::NAME,
+        "messages are counted as discarded only for reasons that the run's workloads and faults can cause",
+    ),
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",

@@ -212,6 +212,25 @@ pub const SCENARIOS: &[Scenario] = &[
         },
     },
     Scenario {
+        name: "paused-callers",
+        description: "nodes with callers and no-ack consumers pause for less than their grace period",
+        reaches: &[Subject::Case(Case::Silent)],
+        seconds: 26,
+        script: |options| {
+            subscribe(options);
+            options.workloads.truncate(2);
+            options
+                .workloads
+                .extend([Workload::Publish, Workload::Consume]);
+            options.workloads.extend([Workload::Rules; 6]);
+            options.habits.rules = vec![Rule::DirectReply];
+            options.habits.consume_modes = vec![ConsumeMode::NoAck, ConsumeMode::Get];
+            options.habits.think = Duration::from_millis(300);
+            add_fault(options, FaultKind::Pause, 0, 2..7);
+            add_fault(options, FaultKind::Pause, 1, 10..15);
+        },
+    },
+    Scenario {
         name: "full-allowance",
         description: "too many messages wait for a paused node, which ends its grace period",
         reaches: &[Subject::Case(Case::NewIncarnation)],

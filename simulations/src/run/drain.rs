@@ -4,7 +4,7 @@
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::Messages;
 use crate::oracle::{Oracle, Phase};
-use crate::workloads::traffic::QUEUES;
+use crate::workloads::traffic::{MEMORY_QUEUE, QUEUES};
 use std::time::Duration;
 
 /// This client's name in the timeline.
@@ -19,7 +19,7 @@ pub(crate) async fn run(oracle: Oracle) {
     while oracle.phase() < Phase::Checking {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    for queue in QUEUES {
+    for queue in QUEUES.into_iter().chain([MEMORY_QUEUE]) {
         let begun = oracle.now();
         while let Err(failure) = drain(&oracle, queue).await {
             // Retry, because the last faults may still break a connection.
@@ -37,13 +37,21 @@ pub(crate) async fn run(oracle: Oracle) {
     }
     let verdict = oracle.state().messages.check_drained(&QUEUES);
     oracle.report_if_failed(Messages::NAME, verdict);
+    let last_end = oracle.state().deletions.incarnations.last_end;
+    let verdict = oracle
+        .state()
+        .messages
+        .check_memory_queue(MEMORY_QUEUE, last_end);
+    oracle.report_if_failed(Messages::NAME, verdict);
     oracle.mark_drained();
 }
 
 async fn drain(oracle: &Oracle, queue: &str) -> Result<(), ClientError> {
     let node = oracle.running().first().map_or(0, |(node, _)| *node);
     let mut client = Client::connect(oracle, HOST, node, 0, None).await?;
-    client.declare_queue(queue, true, false).await?;
+    client
+        .declare_queue(queue, queue != MEMORY_QUEUE, false)
+        .await?;
     client.consume(queue, 100).await?;
     loop {
         match client.next_event(IDLE_TIMEOUT).await? {

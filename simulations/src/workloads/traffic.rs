@@ -55,7 +55,14 @@ pub(crate) async fn declare(oracle: &Oracle, client: &mut Client) -> Result<(), 
     for queue in QUEUES {
         client.declare_queue(queue, true, false).await?;
     }
+    let began = oracle.now();
     client.declare_queue(MEMORY_QUEUE, false, false).await?;
+    let during = began..oracle.now();
+    let last_end = oracle.state().deletions.incarnations.last_end;
+    oracle
+        .state()
+        .messages
+        .memory_queue_declared(during, last_end);
     for (queue, exchange, key) in BINDINGS {
         client.bind(queue, exchange, key).await?;
     }

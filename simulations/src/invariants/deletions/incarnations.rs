@@ -89,7 +89,8 @@ impl Incarnations {
         for (number, (id, _)) in Vec::from_iter(ended) {
             self.last_end = self.observed_at;
             let may_skip_grace = table.level() < FeatureLevel::GRACE_PERIODS
-                || self.takeover_until.get(&id) >= Some(&self.observed_at)
+                || (table.level() < FeatureLevel::QUEUE_TAKEOVERS
+                    && self.takeover_until.get(&id) >= Some(&self.observed_at))
                 || self.published_bytes > settings.retained_bytes_max;
             let timing = Timing::new(settings.round_trip_max);
             let grace = match may_skip_grace {

@@ -9,6 +9,7 @@ pub(super) mod dynamic_queue;
 pub(super) mod exclusive;
 pub(super) mod inspect;
 pub(super) mod message_groups;
+mod redeclare;
 pub(super) mod select;
 pub(super) mod subscribe;
 pub(super) mod update;

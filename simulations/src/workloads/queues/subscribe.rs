@@ -1,5 +1,8 @@
 //! The subscribe workload: consumes from an auto-delete queue, while a client of another node publishes
 //! to it. Unless a node restarts or is marked down, the queue stays and has each confirmed message once.
+//!
+//! That also holds for a no-ack consumer, and against deletes with `if-unused`. Some rounds
+//! [declare a queue again](super::redeclare) after its delete has failed.
 
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::Deletions;
@@ -7,15 +10,21 @@ use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::task::JoinHandle;
 use warren_model::FeatureLevel;
 
 const EXCHANGE: &str = "amq.direct";
 /// Longer than the grace period, so that a round can span a pause.
 const ROUND: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(40);
+const CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     while let Some(subscriber) = ctx.connect().await {
+        if ctx.oracle.level() >= FeatureLevel::PENDING_CHANGES && ctx.chance(0.15) {
+            let _ = super::redeclare::run(ctx, subscriber).await;
+            continue;
+        }
         let since = ctx.oracle.now();
         let durable = ctx.chance(0.2);
         let may_choose_stopping_node =
@@ -42,7 +51,12 @@ async fn subscribe(
 ) -> Result<Option<String>, ClientError> {
     let queue = format!("sub.{}", subscriber.publisher());
     subscriber.declare_auto_delete(&queue, durable).await?;
-    subscriber.consume(&queue, 0).await?;
+    let no_ack = ctx.chance(0.5);
+    if no_ack {
+        subscriber.consume_no_ack(&queue).await?;
+    } else {
+        subscriber.consume(&queue, 0).await?;
+    }
     subscriber.bind(&queue, EXCHANGE, &queue).await?;
     let node = ctx.node_other_than(subscriber.node());
     let mut publisher = ctx.connect_to(node).await?;
@@ -55,6 +69,10 @@ async fn subscribe(
     publisher.confirm().await?;
     let (mut received, mut missing) = (BTreeSet::new(), BTreeSet::new());
     let until = ctx.oracle.now() + ROUND;
+    let _cleanup = match ctx.chance(0.5) {
+        true => Some(Cleanup::start(ctx.connect_to(node).await?, queue.clone())),
+        false => None,
+    };
     while !ctx.oracle.is_stopping() && ctx.oracle.now() < until {
         publisher.publish(EXCHANGE, &queue, false).await?;
         while let Some(event) = publisher.next_event(PAUSE).await? {
@@ -77,8 +95,31 @@ async fn subscribe(
             if let Some(skipped) = missing.first().filter(|first| **first < id) {
                 return Ok(Some(format!("'{queue}' delivered {id} without {skipped}")));
             }
-            subscriber.ack(got.tag, false).await?;
+            if !no_ack {
+                subscriber.ack(got.tag, false).await?;
+            }
         }
     }
     Ok(None)
+}
+
+/// A client that keeps deleting a queue with `if-unused`, until this is dropped.
+struct Cleanup(JoinHandle<()>);
+
+impl Cleanup {
+    fn start(mut client: Client, queue: String) -> Self {
+        Self(tokio::task::spawn_local(async move {
+            while let Err(ClientError::ChannelClosed(..)) =
+                client.delete_queue_if(&queue, true, false).await
+            {
+                tokio::time::sleep(CLEANUP_INTERVAL).await;
+            }
+        }))
+    }
+}
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
