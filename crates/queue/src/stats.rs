@@ -314,8 +314,9 @@ impl QueueMaxima {
 pub struct IdleSummary {
     /// The sums of each virtual host.
     pub vhosts: BTreeMap<Arc<str>, QueueSums>,
-    /// The part of each virtual host's bytes that is in streams with a size limit.
-    pub bounded_stream_bytes: BTreeMap<Arc<str>, u64>,
+    /// The bytes that count towards the `max-bytes` of each virtual host. Unlike the other values, they
+    /// include the histories of exchanges.
+    pub limited_bytes: BTreeMap<Arc<str>, u64>,
     /// The greatest values in any virtual host.
     pub maxima: QueueMaxima,
     /// The queues with the most ready and unacked messages, longest first.

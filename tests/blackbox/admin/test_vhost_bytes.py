@@ -205,19 +205,37 @@ def test_block_outlasts_a_restart(cluster):
     assert other.log.count("unblocking the publishers of a virtual host") == unblocked
 
 
-def test_replay_of_a_long_history_waits_for_the_limit(cluster):
+def test_only_histories_without_a_size_limit_count(cluster):
+    with connect(cluster, 1) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        for exchange, kind, messages in ("recent", "x-recent-history", 12), ("last", "x-lvc", 3):
+            channel.exchange_declare(exchange, kind)
+            for key in range(messages):
+                channel.publish_confirmed(exchange, str(key), BODY)
+        await_state(cluster, is_blocked=False, messages=3)
+        channel.exchange_delete("last")
+        await_state(cluster, is_blocked=False, messages=0)
+
+
+@pytest.mark.parametrize("messages", [1, 20])
+def test_replay_of_a_history_waits_for_the_limit(cluster, messages):
+    def deferrals():
+        return sum(node.log.count("bindings wait for room") for node in cluster.nodes)
+
+    before = deferrals()
     with connect(cluster, 1) as connection, connect(cluster, 1) as binder:
         channel = connection.channel()
         channel.confirm_select()
         channel.exchange_declare("history", "x-recent-history")
-        for _ in range(20):
+        for _ in range(messages):
             channel.publish_confirmed("history", "", BODY)
         channel.queue_declare("copy")
         fill(cluster, 1, "q", 10)
         await_state(cluster, is_blocked=True)
         binder.channel().send("queue.bind", queue="copy", exchange="history")
-        eventually(lambda: any("bindings wait for room" in node.log for node in cluster.nodes), TIMEOUT_S, "the replay is deferred")
+        eventually(lambda: deferrals() > before, TIMEOUT_S, "the replay is deferred")
         assert length(cluster, "copy") == 0
         channel.queue_purge("q")
-        eventually(lambda: length(cluster, "copy") == 20, TIMEOUT_S, "the replay continues")
+        eventually(lambda: length(cluster, "copy") == messages, TIMEOUT_S, "the replay continues")
         binder.drop()

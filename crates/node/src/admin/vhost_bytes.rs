@@ -119,7 +119,7 @@ impl Admin {
         });
     }
 
-    /// Counts all messages of this node's queues, except those of streams that limit their own size.
+    /// Counts the messages of this node's queues, and of its streams and histories without a size limit.
     async fn count_local_bytes(&self, limits: &BytesByVhost) -> NodeCounts {
         let mut counts: BTreeMap<Option<u16>, BytesByVhost> = BTreeMap::new();
         for group in group_reports(&self.workers, QueueSelection::Active, 0).await {
@@ -127,25 +127,10 @@ impl Admin {
                 continue;
             }
             let of_group = counts.entry(group.shard.map(|s| s.0)).or_default();
-            let mut add = |vhost: &str, bytes: u64| {
-                if limits.contains_key(vhost) {
-                    *of_group.entry(vhost.to_owned()).or_default() += bytes;
-                }
-            };
-            for (vhost, sums) in &group.idle.vhosts {
-                let exempt = group.idle.bounded_stream_bytes.get(vhost);
-                add(vhost, sums.bytes - exempt.copied().unwrap_or(0));
-            }
-            for rows in group.rows.chunks(super::queues::queue_totals::CHUNK) {
-                tokio::task::yield_now().await;
-                let table = self.cluster.metadata().table().read();
-                for (id, counts, stats) in rows {
-                    if let Some(queue) = table.queue_by_id(*id)
-                        && !(stats.details().stream.is_some()
-                            && table.queue_settings(&queue).is_bounded_stream())
-                    {
-                        add(queue.vhost, counts.bytes);
-                    }
+            let idle = group.idle.limited_bytes.iter();
+            for (vhost, bytes) in idle.chain(&group.active_limited_bytes) {
+                if limits.contains_key(&**vhost) {
+                    *of_group.entry(vhost.to_string()).or_default() += bytes;
                 }
             }
         }

@@ -10,6 +10,8 @@ use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
@@ -41,6 +43,8 @@ pub(crate) struct GroupReport {
     /// Whether a quorum has acknowledged the leader recently.
     pub(crate) has_quorum: bool,
     pub(crate) idle: IdleSummary,
+    /// Like [`IdleSummary::limited_bytes`], for the active queues if those are selected.
+    pub(crate) active_limited_bytes: BTreeMap<Arc<str>, u64>,
     /// The selected queues.
     pub(crate) rows: Vec<QueueStatsEntry>,
 }

@@ -9,6 +9,7 @@
 
 use super::{QueueGroup, Worker};
 use crate::stats::queue_rows::{GroupReport, QueueStatsReport};
+use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 use warren_model::{QueueId, ShardId};
 use warren_queue::stats::QueueSelection;
@@ -108,6 +109,9 @@ impl Worker {
             }
             let ids: Vec<QueueId> = scan.unvisited.by_ref().take(budget).collect();
             budget -= ids.len();
+            if pending.request.selection == QueueSelection::Active {
+                self.add_limited_bytes(&mut scan, &ids);
+            }
             self.add_rows(&mut scan, ids, pending.request.selection);
             if scan.unvisited.len() > 0 {
                 pending.current = Some(scan);
@@ -130,9 +134,21 @@ impl Worker {
                 shard: group.shard(),
                 has_quorum: false,
                 idle: leader.idle_summary(request.longest_max, self.now.wall_ms),
+                active_limited_bytes: BTreeMap::new(),
                 rows: Vec::new(),
             },
         })
+    }
+
+    fn add_limited_bytes(&mut self, scan: &mut GroupScan, ids: &[QueueId]) {
+        let totals = &mut scan.report.active_limited_bytes;
+        self.with_leader(scan.group, |leader, context| {
+            for id in ids {
+                if let Some((vhost, bytes)) = leader.limited_bytes(*id, context) {
+                    *totals.entry(vhost.clone()).or_default() += bytes;
+                }
+            }
+        });
     }
 
     fn add_rows(&mut self, scan: &mut GroupScan, mut ids: Vec<QueueId>, selection: QueueSelection) {

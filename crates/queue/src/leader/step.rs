@@ -97,6 +97,15 @@ pub struct QueueDefinition {
     pub settings: Arc<QueueSettings>,
 }
 
+impl QueueDefinition {
+    /// Whether the queue's messages count towards the `max-bytes` of its virtual host. A stream or a
+    /// history with a size limit does not, because it stays full without growing.
+    pub(super) fn counts_towards_vhost_limit(&self) -> bool {
+        let is_bounded_history = self.is_history && self.settings.bytes_max.is_some();
+        !is_bounded_history && !self.settings.is_bounded_stream()
+    }
+}
+
 /// Work that leaders produce for the queue worker.
 #[derive(Debug, Default)]
 pub struct LeaderOutput {

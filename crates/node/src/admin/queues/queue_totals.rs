@@ -13,7 +13,7 @@ use warren_queue::stats::{QueueMaxima, QueueSelection, QueueSums};
 use warren_routing::QueueView;
 
 /// Number of queues looked up per acquisition of the routing table lock.
-pub(in crate::admin) const CHUNK: usize = 512;
+const CHUNK: usize = 512;
 
 impl Admin {
     /// Returns the totals of the queues that this node leads.

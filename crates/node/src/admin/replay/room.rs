@@ -3,7 +3,8 @@
 //! A replay that raised an alarm could neither finish nor be consumed, because its bind has not
 //! completed. It therefore starts only if it stays within the disk budget and the memory watermark.
 //! A small replay may go a little beyond both, so that the consumers that would clear an alarm can
-//! still bind.
+//! still bind. No replay may add to a virtual host that has reached its `max-bytes`, because a client
+//! could otherwise fill the cluster through small ones.
 //!
 //! All rounds run on the metadata leader. Its [`RoomLedger`] keeps concurrent rounds from counting
 //! on the same room.
@@ -161,7 +162,7 @@ impl<'a> Admissions<'a> {
         vhost: &str,
         cost: Amount,
     ) -> bool {
-        if !SMALL.covers(cost) && handles.alarms.is_vhost_blocked(vhost) {
+        if cost != Amount::default() && handles.alarms.is_vhost_blocked(vhost) {
             return false;
         }
         if self.measured.is_none() && cost != Amount::default() {

@@ -3,7 +3,8 @@
 //!
 //! Cost: O(log queues) to add or remove a queue.
 
-use crate::leader::{QueueDefinition, QueueLeader};
+use crate::leader::{QueueDefinition, QueueLeader, StepContext};
+use crate::replica::index::QueueIndex;
 use crate::stats::{IdleSummary, MessageCounts, QueueMaxima, QueueSelection, QueueSums};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +25,8 @@ pub(in crate::leader) struct IdleStats {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::leader) struct IdleTotals {
     vhosts: BTreeMap<Arc<str>, QueueSums>,
-    /// Has no zero values.
-    bounded_stream_bytes: BTreeMap<Arc<str>, u64>,
+    /// See [`IdleSummary::limited_bytes`]. Has no zero values.
+    limited_bytes: BTreeMap<Arc<str>, u64>,
     /// The queues that have ready or unacked messages, by their number.
     by_length: BTreeSet<(u64, QueueId)>,
     paused: BTreeSet<QueueId>,
@@ -47,16 +48,18 @@ impl IdleTotals {
         definition: &mut QueueDefinition,
         stats: &IdleStats,
     ) {
+        if definition.counts_towards_vhost_limit() && stats.sums.bytes > 0 {
+            *self
+                .limited_bytes
+                .entry(definition.vhost.clone())
+                .or_default() += stats.sums.bytes;
+        }
         if definition.is_history {
             return;
         }
         let entry = self.vhosts.entry(definition.vhost.clone());
         definition.vhost = entry.key().clone();
         *entry.or_default() += stats.sums;
-        if definition.settings.is_bounded_stream() && stats.sums.bytes > 0 {
-            let bytes = self.bounded_stream_bytes.entry(definition.vhost.clone());
-            *bytes.or_default() += stats.sums.bytes;
-        }
         self.update_sets(id, stats, true);
     }
 
@@ -66,6 +69,14 @@ impl IdleTotals {
         definition: &QueueDefinition,
         stats: &IdleStats,
     ) {
+        if definition.counts_towards_vhost_limit()
+            && let Entry::Occupied(mut bytes) = self.limited_bytes.entry(definition.vhost.clone())
+        {
+            *bytes.get_mut() -= stats.sums.bytes;
+            if *bytes.get() == 0 {
+                bytes.remove();
+            }
+        }
         if definition.is_history {
             return;
         }
@@ -73,15 +84,6 @@ impl IdleTotals {
             *sums.get_mut() -= stats.sums;
             if sums.get().queues == 0 {
                 sums.remove();
-            }
-        }
-        if definition.settings.is_bounded_stream()
-            && let Entry::Occupied(mut bytes) =
-                self.bounded_stream_bytes.entry(definition.vhost.clone())
-        {
-            *bytes.get_mut() -= stats.sums.bytes;
-            if *bytes.get() == 0 {
-                bytes.remove();
             }
         }
         self.update_sets(id, stats, false);
@@ -152,7 +154,7 @@ impl QueueLeader {
         let oldest_ms = totals.oldest_ms.0.keys().next();
         IdleSummary {
             vhosts: totals.vhosts.clone(),
-            bounded_stream_bytes: totals.bounded_stream_bytes.clone(),
+            limited_bytes: totals.limited_bytes.clone(),
             maxima: QueueMaxima {
                 oldest_age_ms: oldest_ms.map_or(0, |since_ms| now_ms.saturating_sub(*since_ms)),
                 consumer_lag: totals.stream_lags[0].max(),
@@ -160,6 +162,24 @@ impl QueueLeader {
             },
             longest: longest.filter_map(counts).collect(),
         }
+    }
+
+    /// Returns a queue's virtual host, and its bytes if they count towards that virtual host's limit.
+    pub fn limited_bytes(&self, id: QueueId, step: &StepContext<'_>) -> Option<(&Arc<str>, u64)> {
+        let (definition, unlogged_bytes) = match self.queues.get(&id) {
+            Some(served) => (&served.definition, served.queue.counts().bytes),
+            None => {
+                let closed = self.closed.get(&id)?;
+                (&closed.definition, closed.stats().sums.bytes)
+            }
+        };
+        let bytes = step
+            .state
+            .queue(id)
+            .map_or(unlogged_bytes, QueueIndex::bytes);
+        definition
+            .counts_towards_vhost_limit()
+            .then_some((&definition.vhost, bytes))
     }
 
     /// Returns at least the selected queues, each once.
