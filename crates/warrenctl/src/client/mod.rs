@@ -153,6 +153,14 @@ pub struct ApiResponse {
     pub without_effect: Option<String>,
 }
 
+impl ApiResponse {
+    /// Whether the node has refused the request with this value in its `error` field.
+    pub fn is_error(&self, error: &str) -> bool {
+        self.status >= 400
+            && serde_json::from_str::<Value>(&self.text).is_ok_and(|body| body["error"] == error)
+    }
+}
+
 /// Prefix of the error reason for a missing object.
 const NOT_FOUND: &str = "Object Not Found: ";
 /// Ends the message about a route that the node lacks.

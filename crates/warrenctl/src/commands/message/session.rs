@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::client::{Client, Method, Request};
+use crate::client::{Client, Method, Request, Typed};
 use crate::commands::follow::{POLL_INTERVAL, Stop};
 use crate::commands::listing::VhostResource;
 use crate::failure::Failure;
@@ -18,6 +18,9 @@ use crate::output::{self, handoff};
 
 /// The longest time between two requests. The node ends a session after 30 s.
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a request is sent before its session counts as ended. A load balancer that picks one of
+/// nine nodes at random misses the session's node this often in less than one of a billion cases.
+const ATTEMPTS_MAX: usize = 200;
 
 /// The thread that writes the output.
 pub(super) struct Writer<T> {
@@ -125,9 +128,22 @@ impl Session {
             body: Some(&body),
             ..Request::new(Method::Post, &self.path)
         };
-        let response = self.client.send_typed::<Response>(&request)?.body;
+        let response = self.send_to_session(&request)?;
         (self.receipt, self.acknowledged) = (response.receipt, self.printed);
         self.requested_at = Instant::now();
         Ok(response.messages)
+    }
+
+    /// Sends a request until it reaches the node that has the session. Any other node behind a load
+    /// balancer refuses it without effect, and the client then opens a new connection.
+    fn send_to_session(&self, request: &Request<'_>) -> Result<Response, Failure> {
+        let mut response = self.client.send_raw(request)?;
+        for _ in 1..ATTEMPTS_MAX {
+            if !response.is_error("unknown_receipt") {
+                break;
+            }
+            response = self.client.send_raw(request)?;
+        }
+        Ok(Typed::parse(self.client.parse_response(response)?, request.path)?.body)
     }
 }
