@@ -27,6 +27,43 @@ pub struct BulkResult {
     /// The number of dead letters that stay because their queue no longer exists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<BTreeMap<String, u64>>,
+    /// In a dry run, the target queues that drop their oldest messages when they are full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bounded_targets: Option<BTreeMap<String, BoundedTarget>>,
+    /// The number of unacknowledged, delayed and parked messages, which no condition selects. Only
+    /// the last response of a request with conditions has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unsearched: Option<u64>,
+}
+
+/// How the messages of a dry run would fit into a queue with a length limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BoundedTarget {
+    /// The number of messages that the queue would get.
+    pub messages: u64,
+    /// Their size, if the queue has a size limit.
+    pub bytes: u64,
+    /// The number of messages for which it has room, if it limits their number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub room_messages: Option<u64>,
+    /// The bytes for which it has room, if it limits their size.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub room_bytes: Option<u64>,
+    /// The number of messages that do not fit. Under a size limit, it assumes equal sizes.
+    pub excess: u64,
+}
+
+impl BoundedTarget {
+    /// Counts further messages, and updates `excess`.
+    pub fn add(&mut self, messages: u64, bytes: u64) {
+        self.messages = self.messages.saturating_add(messages);
+        self.bytes = self.bytes.saturating_add(bytes);
+        let beyond =
+            |amount: u64, room: Option<u64>| amount.saturating_sub(room.unwrap_or(u64::MAX));
+        let average = self.bytes.div_ceil(self.messages.max(1)).max(1);
+        let by_size = beyond(self.bytes, self.room_bytes).div_ceil(average);
+        self.excess = beyond(self.messages, self.room_messages).max(by_size);
+    }
 }
 
 /// A message group whose first message is not finished and cannot be delivered now.

@@ -141,6 +141,7 @@ export type SearchPage = {
   total: number;
   more: boolean;
   from?: string;
+  unsearched?: number;
 };
 export type StreamPage = {
   messages: StreamMessage[];
@@ -286,6 +287,13 @@ export type BlockedGroup = {
   age_ms: number;
   count: number;
 };
+export type BoundedTarget = {
+  messages: number;
+  bytes: number;
+  room_messages?: number;
+  room_bytes?: number;
+  excess: number;
+};
 export type BulkResult = {
   messages: number;
   more: boolean;
@@ -294,6 +302,8 @@ export type BulkResult = {
   total?: number;
   queues?: Record<string, number>;
   missing?: Record<string, number>;
+  bounded_targets?: Record<string, BoundedTarget>;
+  unsearched?: number;
 };
 export type BusyQueue = {
   publish: number;

@@ -235,5 +235,5 @@ def test_undocumented_field_is_a_mismatch(broker):
 def test_changes_match_the_document(broker):
     changes = {(method, path) for method, path in operations_with_json(broker.document) if method != "get"}
     assert changes - NOT_REQUESTED == set(CHANGES)
-    found = [mismatch for (method, path), body in CHANGES.items() for mismatch in broker.mismatches(method, path, "report=true", body)]
+    found = [mismatch for (method, path), body in CHANGES.items() for mismatch in broker.mismatches(method, path, "report=true" * ("/queues/" not in path), body)]
     assert not found, "\n".join(found)

@@ -176,6 +176,31 @@ def test_search_pages_and_one_result_is_deleted_or_moved(api: Api, vhost: str, t
     expect(results).to_have_count(9)
 
 
+def test_move_above_a_search_takes_only_its_matches(api: Api, vhost: str, tab: Tab) -> None:
+    api.put("queues", vhost, "q", body={"durable": False})
+    api.put("queues", vhost, "short", body={"durable": False, "arguments": {"x-max-length": 2}})
+    for payload in ["good", "bad 1", "bad 2", "bad 3"]:
+        publish(api, vhost, "q", payload)
+
+    def payloads(queue: str) -> list[str]:
+        return [message["payload"] for message in api.get("queues", vhost, queue, "messages")]
+
+    tab.go("queues", vhost, "q")
+    card = tab.card("Messages")
+    tab.press("Search", card)
+    tab.fill(card, Body_contains="bad")
+    tab.press("Find")
+    expect(card.locator("article")).to_have_count(3)
+    expect(card.get_by_role("button", name=re.compile("Move messages|Return dead letters|Purge"))).to_have_count(0)
+    tab.press("Move matches")
+    tab.fill(tab.dialog, Destination_queue="short")
+    tab.dialog.get_by_label("Allow loss").check()
+    tab.submit()
+    assert (payloads("q"), payloads("short")) == (["good"], ["bad 2", "bad 3"])
+    tab.go("queues", vhost, "short")
+    expect(tab.card("Details")).to_contain_text("maxlen: 1")
+
+
 def test_queue_list_uses_rabbitmq_labels(api: Api, vhost: str, tab: Tab) -> None:
     arguments = {"x-queue-type": "quorum", "x-message-ttl": 60_000, "x-dead-letter-exchange": "amq.fanout"}
     api.put("queues", vhost, "labelled", body={"durable": True, "arguments": arguments})

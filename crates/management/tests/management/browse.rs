@@ -37,7 +37,6 @@ async fn each_route_requires_exactly_its_permissions() {
     let guest = start_with_dead_letters().await;
     let user = json!({"password": "p", "tags": "management"});
     assert_eq!(guest.put("users/u", user).await, 201);
-    let body = json!({"queue": "to", "count": 0, "foreign": true, "dry_run": true});
     let (read, write) = (("read", "^from$"), ("write", "^amq.default$"));
     let configure = ("configure", "^from$");
     for (method, route, needed) in [
@@ -51,6 +50,11 @@ async fn each_route_requires_exactly_its_permissions() {
         (Method::PUT, "pause", vec![configure]),
         (Method::DELETE, "pause", vec![configure]),
     ] {
+        let body = match route {
+            "move" | "parked/move" => json!({"queue": "to", "count": 0, "dry_run": true}),
+            "return" => json!({"foreign": true, "dry_run": true}),
+            _ => json!({}),
+        };
         let only = |others: &str, patterns: &[(&str, &str)]| {
             let mut permission = json!({"configure": others, "write": others, "read": others});
             for (kind, pattern) in patterns {

@@ -5,7 +5,7 @@ import { path, post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { openDialog } from "../parts/dialog.js";
 import { input } from "../parts/fields.js";
-import { bulkOutcome } from "../parts/queue-actions.js";
+import { allowLossField, bulkOutcome } from "../parts/queue-actions.js";
 import { button } from "../parts/widgets.js";
 
 const EXCERPT_CHARS = 200;
@@ -16,10 +16,10 @@ const EXCERPT_CHARS = 200;
  */
 export function singleMessageActions({ vhost, name }, allowed, { id, payload }) {
   if (!id) return false;
-  /** @type {(verb: string, route: string, queue?: string) => Promise<string>} */
-  const apply = async (verb, route, queue) => {
+  /** @type {(verb: string, route: string, fields?: object) => Promise<string>} */
+  const apply = async (verb, route, fields) => {
     /** @type {BulkResult} */
-    const result = await post(path`queues/${vhost}/${name}/` + route, { id, queue });
+    const result = await post(path`queues/${vhost}/${name}/` + route, { id, ...fields });
     if (!result.messages)
       throw new Error("The message is no longer ready: it has been delivered or removed.");
     return bulkOutcome(verb, result);
@@ -28,9 +28,9 @@ export function singleMessageActions({ vhost, name }, allowed, { id, payload }) 
   const move = () =>
     openDialog({
       title: `Move this message out of queue “${name}” in ${vhost}`,
-      body: [excerpt(), input("Destination queue", "queue", { required: true })],
+      body: [excerpt(), input("Destination queue", "queue", { required: true }), allowLossField()],
       verb: "Move message",
-      act: (form) => apply("Moved", "move", form.queue),
+      act: (form) => apply("Moved", "move", { queue: form.queue, allow_loss: !!form.allow_loss }),
     });
   const remove = () =>
     openDialog({

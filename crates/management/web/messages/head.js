@@ -28,10 +28,13 @@ export class Messages {
   }
 
   /**
-   * @param {string} title @param {Content} actions
+   * @param {string} title
+   * @param {Content} actions The buttons that act on all messages. A search hides them.
    * @param {(item: Message) => Content} actionsFor Returns the buttons of one message.
+   * @param {(conditions: object) => Content} matchActions Returns those for the matches of a search.
    */
-  card(title, actions, actionsFor = () => false) {
+  card(title, actions, actionsFor = () => false, matchActions = () => false) {
+    const conditions = this.search.matchedConditions();
     const showHead = () => {
       this.#isSearching = false;
       this.search.clear();
@@ -47,7 +50,7 @@ export class Messages {
       this.#isSearching ? this.search.render(actionsFor) : this.#body(actionsFor),
       actionButton("Get messages", showHead),
       this.route === "messages" && !this.#isSearching && button("Search", showSearch),
-      actions,
+      this.#isSearching ? !!conditions && matchActions(conditions) : actions,
     );
   }
 

@@ -21,6 +21,7 @@ const WORK_MS = 500;
  * @property {number} total
  * @property {boolean} more
  * @property {string} [from]
+ * @property {number} [unsearched]
  * @property {boolean} [isRunning]
  * @property {string} [failure]
  */
@@ -45,6 +46,11 @@ export class MessageSearch {
         ? h("div", "", this.#results(scan, actionsFor))
         : empty("A message must match all filled fields. Searching does not consume it."),
     ];
+  }
+
+  /** Returns the conditions of the search, if it shows any matches. */
+  matchedConditions() {
+    return this.#scan?.messages.length ? conditions(this.#scan.values) : undefined;
   }
 
   /** Searches again after a change that may have removed the results. */
@@ -78,7 +84,10 @@ export class MessageSearch {
   #results(scan, actionsFor) {
     const { messages, skipped, examined, total, more, isRunning } = scan;
     const found = skipped + messages.length;
-    const status = `Examined ${number(examined)} of ${pluralize(Math.max(total, examined), "message")}, found ${number(found)}`;
+    const others = scan.unsearched
+      ? `. Not searched: ${pluralize(scan.unsearched, "unacked, delayed or parked message")}`
+      : "";
+    const status = `Examined ${number(examined)} of ${pluralize(Math.max(total, examined), "message")}, found ${number(found)}${others}`;
     const stop = () => {
       this.#scan = { ...scan, isRunning: false };
       this.view.draw();
@@ -108,9 +117,9 @@ export class MessageSearch {
     try {
       while (scan.more && scan.messages.length < PAGE_SIZE) {
         this.view.draw();
-        const { messages, examined, total, more, from } = await this.#fetch(scan);
+        const { messages, examined, total, more, from, unsearched } = await this.#fetch(scan);
         if (this.#scan !== scan) return;
-        Object.assign(scan, { more, from, messages: [...scan.messages, ...messages] });
+        Object.assign(scan, { more, from, unsearched, messages: [...scan.messages, ...messages] });
         scan.examined += examined;
         scan.total ||= total;
       }

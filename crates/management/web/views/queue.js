@@ -16,7 +16,12 @@ import { previousArguments } from "../parts/arguments.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { consumersCard } from "../parts/consumers.js";
 import { Findings } from "../parts/findings.js";
-import { messageActions, parkedActions, queueActions } from "../parts/queue-actions.js";
+import {
+  matchActions,
+  messageActions,
+  parkedActions,
+  queueActions,
+} from "../parts/queue-actions.js";
 import {
   deadLetterSetting,
   deadLetters,
@@ -141,8 +146,11 @@ export class QueueView extends View {
       stream && streamCards(stream, allowed),
       !stream &&
         reads &&
-        this.#ready.card("Messages", messageActions(queue, allowed), (message) =>
-          singleMessageActions(queue, allowed, message),
+        this.#ready.card(
+          "Messages",
+          messageActions(queue, allowed),
+          (message) => singleMessageActions(queue, allowed, message),
+          (conditions) => matchActions(queue, allowed, conditions),
         ),
       !reads && unreadableCard(queue),
       reads && !!queue.messages_delayed && this.#delayed.card(queue),

@@ -7,6 +7,7 @@
 //! exchange.
 
 use super::page::MessagePage;
+use super::room::{self, ALLOW_LOSS, LossGuard, Rooms};
 use super::scan::{QueueScan, find_queue};
 use super::{optional_u64, selection, stream};
 use crate::api::topology::queues;
@@ -18,6 +19,7 @@ use axum::http::{Method, StatusCode};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use warren_api_types::queues::BulkResult;
 use warren_model::QueueRef;
@@ -88,13 +90,16 @@ pub(crate) async fn search(
     if !scan.browser.supports_selection() {
         return Err(QueueOperationError::Unsupported.into());
     }
-    scan.selection = selection::parse_strictly(&body, &[])?;
+    scan.selection = selection::parse(&body, &[])?;
     scan.fill(&mut page).await?;
     let from = scan.rest();
     let mut response =
         json!({"examined": scan.examined, "total": scan.total, "more": from.is_some()});
     if let Some(from) = from {
         response["from"] = from.into();
+    }
+    if let Some(unsearched) = scan.unsearched().await {
+        response["unsearched"] = unsearched.into();
     }
     response["messages"] = page.rows.into();
     Ok(Json(response))
@@ -110,7 +115,7 @@ pub(crate) async fn delete(
 ) -> Result<Json<BulkResult>, Error> {
     let mut scan = QueueScan::start(node, login, names, MessageSet::Ready, &parameters).await?;
     selection::check_query(&parameters)?;
-    scan.selection = selection::parse_strictly(&body, &["count", "dry_run"])?;
+    scan.selection = selection::parse(&body, &["count", "dry_run"])?;
     scan.limit = optional_u64(&body, "count")?;
     if scan.selection == Selection::default() {
         return Err(Error::bad_request(
@@ -118,20 +123,26 @@ pub(crate) async fn delete(
         ));
     }
     if body.flag("dry_run")? {
-        return count_selected(scan).await;
+        return count_selected(scan, None, SearchPurpose::Delete).await;
     }
     scan.action = Some("message.delete");
     while let Some(found) = scan.next_batch(SearchPurpose::Delete).await? {
         scan = scan.delete_batch(positions_of(&found)).await?;
     }
-    Ok(scan.finish())
+    Ok(scan.finish().await)
 }
 
-async fn count_selected(mut scan: QueueScan) -> Result<Json<BulkResult>, Error> {
-    while let Some(found) = scan.next_batch(SearchPurpose::Delete).await? {
+/// Performs the dry run of a deletion, or of a move to `target`.
+async fn count_selected(
+    mut scan: QueueScan,
+    target: Option<QueueRef>,
+    purpose: SearchPurpose,
+) -> Result<Json<BulkResult>, Error> {
+    while let Some(mut found) = scan.next_batch(purpose).await? {
+        scan.fit(&mut found, |_| target).await?;
         scan.messages += found.len() as u64;
     }
-    Ok(scan.finish())
+    Ok(scan.finish().await)
 }
 
 fn positions_of(messages: &[BrowsedMessage]) -> Vec<u64> {
@@ -142,7 +153,6 @@ fn positions_of(messages: &[BrowsedMessage]) -> Vec<u64> {
 #[derive(Clone, Copy)]
 pub(crate) enum SetAction {
     DeleteParked,
-    ReturnParked,
     CancelDelayed,
 }
 
@@ -153,24 +163,42 @@ pub(crate) async fn empty_set(
     Extension(login): Extension<HttpLogin>,
     PathParams(names): PathParams<(String, String)>,
     parameters: QueryParams,
+    body: JsonBody,
 ) -> Result<Json<BulkResult>, Error> {
     let (set, audited) = match action {
         SetAction::DeleteParked => (MessageSet::Parked, "parked.delete"),
-        SetAction::ReturnParked => (MessageSet::Parked, "parked.return"),
         SetAction::CancelDelayed => (MessageSet::Delayed, "delayed.purge"),
     };
     let mut scan = QueueScan::start(node, login, names, set, &parameters).await?;
+    selection::check_query(&parameters)?;
+    selection::check_fields(&body, &[])?;
     scan.action = Some(audited);
     while let Some(found) = scan.next_batch(SearchPurpose::Delete).await? {
-        let positions = positions_of(&found);
-        match action {
-            SetAction::DeleteParked | SetAction::CancelDelayed => {
-                scan = scan.delete_batch(positions).await?;
-            }
-            SetAction::ReturnParked => scan.messages += scan.browser.unpark(positions).await?,
-        }
+        scan = scan.delete_batch(positions_of(&found)).await?;
     }
-    Ok(scan.finish())
+    Ok(scan.finish().await)
+}
+
+/// Makes all parked messages ready again.
+pub(crate) async fn return_parked(
+    State(node): NodeState,
+    Extension(login): Extension<HttpLogin>,
+    PathParams(names): PathParams<(String, String)>,
+    parameters: QueryParams,
+    body: JsonBody,
+) -> Result<Json<BulkResult>, Error> {
+    let mut scan =
+        QueueScan::start(node.clone(), login, names, MessageSet::Parked, &parameters).await?;
+    selection::check_query(&parameters)?;
+    selection::check_fields(&body, &[ALLOW_LOSS])?;
+    scan.guard = LossGuard::parse(&parameters, &body)?;
+    scan.action = Some("parked.return");
+    let queue = scan.queue;
+    while let Some(mut found) = scan.next_batch(room::purpose_for(&node, queue)).await? {
+        scan.fit(&mut found, |_| Some(queue)).await?;
+        scan.messages += scan.browser.unpark(positions_of(&found)).await?;
+    }
+    Ok(scan.finish().await)
 }
 
 /// Moves the selected messages to another queue.
@@ -183,20 +211,23 @@ pub(crate) async fn move_to(
     body: JsonBody,
 ) -> Result<Json<BulkResult>, Error> {
     let set = message_set.map_or(MessageSet::Ready, |set| set.0);
-    let mut scan = QueueScan::start(node, login, names, set, &parameters).await?;
+    let mut scan = QueueScan::start(node.clone(), login, names, set, &parameters).await?;
     let name = body.required_str("queue")?;
     selection::check_query(&parameters)?;
-    scan.selection = selection::parse(&body)?;
+    scan.selection = selection::parse(&body, &["queue", "count", "dry_run", ALLOW_LOSS])?;
+    scan.guard = LossGuard::parse(&parameters, &body)?;
     scan.limit = optional_u64(&body, "count")?;
     let target = scan
         .resolve_destination(name)
         .await?
         .ok_or_else(|| queues::queue_not_found(&scan.vhost, name))?;
     if body.flag("dry_run")? {
-        return count_selected(scan).await;
+        scan.guard = LossGuard::Forecast(Rooms::default());
+        return count_selected(scan, Some(target), room::purpose_for(&node, target)).await;
     }
     scan.action = Some("message.move");
-    while let Some(found) = scan.next_batch(SearchPurpose::Move).await? {
+    while let Some(mut found) = scan.next_batch(SearchPurpose::Move).await? {
+        scan.fit(&mut found, |_| Some(target)).await?;
         let outgoing = Vec::from_iter(found.into_iter().filter_map(|found| {
             let record = record_for_resend(&found.record, None)?;
             Some((found.cursor.position, record, target))
@@ -207,7 +238,7 @@ pub(crate) async fn move_to(
             return Err(queues::queue_not_found(&scan.vhost, name));
         }
     }
-    Ok(scan.finish())
+    Ok(scan.finish().await)
 }
 
 /// Prepares a record for another queue. It takes the form that a consumer would receive, so that it
@@ -253,6 +284,11 @@ impl DeadLetterFilter {
             reason: reason.map(str::to_owned),
             foreign: body.flag("foreign")?,
         })
+    }
+
+    /// Returns the name of the queue to which a message returns, if it matches the filter.
+    fn source_queue<'a>(&self, found: &'a BrowsedMessage) -> Option<Cow<'a, str>> {
+        Some(String::from_utf8_lossy(self.matching_origin(found)?.queue))
     }
 
     /// Returns the origin of a message if it is a dead letter that matches the filter.
@@ -303,23 +339,34 @@ pub(crate) async fn return_dead_letters(
 ) -> Result<Json<BulkResult>, Error> {
     let mut scan = QueueScan::start(node, login, names, MessageSet::Ready, &parameters).await?;
     selection::check_query(&parameters)?;
-    scan.selection = selection::parse(&body)?;
+    scan.selection = selection::parse(&body, &["reason", "foreign", "dry_run", ALLOW_LOSS])?;
     let (filter, is_dry_run) = (DeadLetterFilter::parse(&body)?, body.flag("dry_run")?);
+    scan.guard = match is_dry_run {
+        true => LossGuard::Forecast(Rooms::default()),
+        false => LossGuard::parse(&parameters, &body)?,
+    };
     scan.action = (!is_dry_run).then_some("message.return");
     let mut source_queues: BTreeMap<String, ReturnTarget> = BTreeMap::new();
-    while let Some(batch) = scan.next_batch(SearchPurpose::Move).await? {
+    while let Some(mut batch) = scan.next_batch(SearchPurpose::Move).await? {
+        for found in &batch {
+            if let Some(name) = filter.source_queue(found)
+                && !source_queues.contains_key(&*name)
+            {
+                let queue = scan.resolve_destination(&name).await?;
+                source_queues.entry(name.into()).or_default().queue = queue;
+            }
+        }
+        let target_of =
+            |found: &BrowsedMessage| source_queues.get(&*filter.source_queue(found)?)?.queue;
+        scan.fit(&mut batch, target_of).await?;
         let mut outgoing = Vec::new();
         for found in batch {
             let Some(origin) = filter.matching_origin(&found) else {
                 continue;
             };
             let name = String::from_utf8_lossy(origin.queue);
-            let source_queue = match source_queues.get(&*name) {
-                Some(target) => target.queue,
-                None => scan.resolve_destination(&name).await?,
-            };
             let target = source_queues.entry(name.into()).or_default();
-            target.queue = source_queue;
+            let source_queue = target.queue;
             target.returned += u64::from(source_queue.is_some());
             target.left += u64::from(source_queue.is_none());
             outgoing.extend(source_queue.and_then(|source_queue| {
@@ -342,7 +389,7 @@ pub(crate) async fn return_dead_letters(
             }
         }
     }
-    let mut response = scan.finish();
+    let mut response = scan.finish().await;
     let counts = |count: fn(&ReturnTarget) -> u64| {
         let all = source_queues
             .iter()

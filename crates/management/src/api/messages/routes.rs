@@ -1,7 +1,7 @@
 //! The routes that operate on messages as the calling user.
 
 use super::browse::SetAction;
-use super::{browse, consume, delayed, groups, scan, schemas, settled, stream, transfer};
+use super::{browse, consume, delayed, groups, room, scan, schemas, settled, stream, transfer};
 use crate::auth::rights::AccessRule::{Administrator, Vhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Array, Done, One};
@@ -24,6 +24,10 @@ const COUNT: Query = Query::new(
     "count",
     || range(0, 1000),
     "Maximum number of messages; default 10",
+);
+const ALLOW_LOSS: Query = Query::flag(
+    room::ALLOW_LOSS,
+    "Add the messages even if a full queue then drops its oldest; otherwise the request stops with 409",
 );
 const TRUNCATE: Query = Query::new("truncate", count, "Maximum number of bytes of each body");
 
@@ -64,16 +68,17 @@ pub(crate) fn routes() -> Vec<Route> {
         post("/api/queues/{vhost}/{queue}/move", browse::move_to, Vhost, Linearizable)
             .describe("Move ready messages to another queue", One(typed::<BulkResult>))
             .body(schemas::new_move)
-            .query([FROM, WORK_MS])
+            .query([FROM, WORK_MS, ALLOW_LOSS])
             .budget(Budget::Session),
         post("/api/queues/{vhost}/{queue}/import", transfer::import, Administrator, Linearizable)
             .describe("Append the messages of an offline export to a queue, without routing them", Done)
             .body(schemas::new_messages)
+            .query([ALLOW_LOSS])
             .budget(Budget::Publish),
         post("/api/queues/{vhost}/{queue}/return", browse::return_dead_letters, Vhost, Linearizable)
             .describe("Return dead letters to the queues from which they were last dead-lettered", One(typed::<BulkResult>))
             .body(schemas::new_return)
-            .query([FROM, WORK_MS])
+            .query([FROM, WORK_MS, ALLOW_LOSS])
             .budget(Budget::Session),
         get("/api/queues/{vhost}/{queue}/parked", browse::browse, Vhost, Linearizable)
             .describe("Browse the first `count` parked messages, with the reason for each", Array(schemas::peeked))
@@ -85,15 +90,14 @@ pub(crate) fn routes() -> Vec<Route> {
             .query([FROM, WORK_MS])
             .budget(Budget::Session)
             .with(SetAction::DeleteParked),
-        post("/api/queues/{vhost}/{queue}/parked/return", browse::empty_set, Vhost, Linearizable)
+        post("/api/queues/{vhost}/{queue}/parked/return", browse::return_parked, Vhost, Linearizable)
             .describe("Make the parked messages ready again", One(typed::<BulkResult>))
-            .query([FROM, WORK_MS])
-            .budget(Budget::Session)
-            .with(SetAction::ReturnParked),
+            .query([FROM, WORK_MS, ALLOW_LOSS])
+            .budget(Budget::Session),
         post("/api/queues/{vhost}/{queue}/parked/move", browse::move_to, Vhost, Linearizable)
             .describe("Move parked messages to another queue", One(typed::<BulkResult>))
             .body(schemas::new_move)
-            .query([FROM, WORK_MS])
+            .query([FROM, WORK_MS, ALLOW_LOSS])
             .budget(Budget::Session)
             .with(MessageSet::Parked),
         get("/api/queues/{vhost}/{queue}/delayed", delayed::list, Vhost, Linearizable)

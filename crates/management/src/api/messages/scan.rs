@@ -5,6 +5,7 @@
 //! client cancels a scan by not resuming it. A scan holds one batch of messages at a time.
 
 use super::page::MessagePage;
+use super::room::{self, Arrival, LossGuard};
 use super::selection;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
@@ -69,6 +70,7 @@ pub(super) struct QueueScan {
     login: HttpLogin,
     pub(super) vhost: String,
     name: String,
+    pub(super) queue: QueueRef,
     set: MessageSet,
     pub(super) browser: QueueBrowser,
     pub(super) selection: Selection,
@@ -80,6 +82,11 @@ pub(super) struct QueueScan {
     pub(super) examined: u64,
     /// The size of the set at the first batch, or 0 if the leader cannot report it.
     pub(super) total: u64,
+    pub(super) guard: LossGuard,
+    /// The most messages to request at once. It follows the room of a bounded target.
+    batch_max: u64,
+    /// Whether an earlier request has begun the scan.
+    is_resumed: bool,
     is_complete: bool,
     deadline: Instant,
     batch_memory: Charge,
@@ -129,6 +136,7 @@ impl QueueScan {
             login,
             vhost,
             name,
+            queue,
             set,
             selection: Selection::default(),
             messages: 0,
@@ -136,6 +144,9 @@ impl QueueScan {
             action: None,
             examined: 0,
             total: 0,
+            guard: LossGuard::Protect,
+            batch_max: u64::MAX,
+            is_resumed: from != Bookmark::START,
             is_complete: false,
             deadline: Instant::now() + Duration::from_millis(work_ms),
         })
@@ -153,7 +164,7 @@ impl QueueScan {
             && self.remaining() > 0
             && (self.examined == 0 || Instant::now() < self.deadline)
         {
-            let count = u32::try_from(self.remaining()).unwrap_or(u32::MAX);
+            let count = u32::try_from(self.remaining().min(self.batch_max)).unwrap_or(u32::MAX);
             let step = self.browser.search(&self.selection, purpose, count).await?;
             if self.examined == 0 {
                 self.total = step.total;
@@ -175,6 +186,39 @@ impl QueueScan {
 
     fn remaining(&self) -> u64 {
         self.limit.unwrap_or(u64::MAX).saturating_sub(self.messages)
+    }
+
+    /// Shortens a batch to the messages that its targets may get, and makes the next batch start after
+    /// them. `target_of` returns `None` for a message that stays where it is.
+    pub(super) async fn fit(
+        &mut self,
+        batch: &mut Vec<BrowsedMessage>,
+        target_of: impl Fn(&BrowsedMessage) -> Option<QueueRef>,
+    ) -> Result<(), Error> {
+        let arrival =
+            |found: &BrowsedMessage| Some(Arrival::of_record(target_of(found)?, &found.record));
+        let arrivals = Vec::from_iter(batch.iter().map(arrival));
+        let admitted = self.guard.admit(&self.node, &arrivals, 1).await;
+        let count = admitted.map_err(|error| {
+            let noun = if self.is_resumed {
+                "further message"
+            } else {
+                "message"
+            };
+            error.with_context(&format!(
+                "stopped after {}",
+                audit::count(self.messages, noun)
+            ))
+        })?;
+        let is_shortened = count < batch.len();
+        batch.truncate(count);
+        if let Some(last) = batch.last().filter(|_| is_shortened) {
+            self.browser.resume_after(last);
+            self.is_complete = false;
+            self.batch_max = count as u64;
+        }
+        self.batch_max = self.batch_max.saturating_mul(2);
+        Ok(())
     }
 
     /// Adds the selected messages to a page, until it is full.
@@ -272,7 +316,20 @@ impl QueueScan {
             .filter(|_| !self.is_complete)
     }
 
-    pub(super) fn finish(self) -> Json<BulkResult> {
+    /// Returns the number of messages that the conditions could not reach, if the scan has examined
+    /// all others.
+    pub(super) async fn unsearched(&self) -> Option<u64> {
+        if !self.is_complete
+            || self.set != MessageSet::Ready
+            || self.selection == Selection::default()
+        {
+            return None;
+        }
+        let (counts, gauges) = room::counts_of(&self.node, self.queue).await?;
+        Some(counts.unacked + gauges.delayed + gauges.parked).filter(|count| *count > 0)
+    }
+
+    pub(super) async fn finish(self) -> Json<BulkResult> {
         let from = self.rest().filter(|_| self.remaining() > 0);
         let more = from.is_some();
         Json(BulkResult {
@@ -281,6 +338,8 @@ impl QueueScan {
             from,
             examined: more.then_some(self.examined),
             total: (more && self.total > 0).then_some(self.total),
+            bounded_targets: self.guard.forecast(),
+            unsearched: self.unsearched().await,
             ..BulkResult::default()
         })
     }

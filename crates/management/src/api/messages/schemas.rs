@@ -115,6 +115,7 @@ pub(crate) fn new_message() -> Schema {
 pub(crate) fn new_messages() -> Schema {
     object()
         .field("messages", array(object()))
+        .field("allow_loss", boolean())
         .required("messages")
         .named("NewMessages")
 }
@@ -156,6 +157,7 @@ pub(crate) fn search_page() -> Schema {
         .explained("total", count(), "The number of ready messages when it examined the first")
         .explained("more", boolean(), "Whether messages remain to be examined")
         .explained("from", text(), "The bookmark at which the next request resumes")
+        .explained("unsearched", count(), "On the last page, the number of unacknowledged, delayed and parked messages")
         .required("messages examined total more")
         .named("SearchPage")
 }
@@ -169,7 +171,7 @@ pub(crate) fn new_deletion() -> Schema {
 
 pub(crate) fn new_move() -> Schema {
     selection()
-        .field("dry_run", boolean())
+        .field("dry_run allow_loss", boolean())
         .field("queue", text())
         .field("count", count())
         .required("queue")
@@ -180,6 +182,6 @@ pub(crate) fn new_return() -> Schema {
     let reasons = ["rejected", "expired", "maxlen", "delivery_limit"];
     selection()
         .field("reason", choice(&reasons))
-        .field("dry_run foreign", boolean())
+        .field("dry_run foreign allow_loss", boolean())
         .named("NewReturn")
 }

@@ -1,6 +1,7 @@
 //! Parses the fields of a request body that select messages, and describes them for the audit log.
 
 use super::optional_u64;
+use super::room::ALLOW_LOSS;
 use crate::error::Error;
 use crate::json::arguments;
 use crate::server::extract::{JsonBody, QueryParams};
@@ -20,7 +21,9 @@ const FIELDS: [&str; 7] = [
 /// Maximum size of each text, and of all headers together.
 const CONDITION_BYTES_MAX: usize = 4096;
 
-pub(super) fn parse(body: &JsonBody) -> Result<Selection, Error> {
+/// Parses the conditions in a body, which may also have the fields `others`.
+pub(super) fn parse(body: &JsonBody, others: &[&str]) -> Result<Selection, Error> {
+    check_fields(body, &[&FIELDS[..], others].concat())?;
     let text = |name: &str| match body.optional_str(name)? {
         // An unset variable in a script must not select every message.
         Some("") if name != "routing_key" => {
@@ -53,29 +56,32 @@ pub(super) fn parse(body: &JsonBody) -> Result<Selection, Error> {
     })
 }
 
-/// Like [`parse`], but refuses fields besides the conditions and `others`, because a misspelt
-/// condition would select too much.
-pub(super) fn parse_strictly(body: &JsonBody, others: &[&str]) -> Result<Selection, Error> {
-    let known = [&FIELDS[..], others].concat();
-    match body.0.keys().find(|name| !known.contains(&name.as_str())) {
-        Some(name) => Err(Error::bad_request(format!(
-            "unknown field '{name}'; use {}",
-            known.join(", ")
-        ))),
-        None => parse(body),
-    }
+/// Refuses a body with fields besides `known`, because ignoring a condition would select too much.
+pub(super) fn check_fields(body: &JsonBody, known: &[&str]) -> Result<(), Error> {
+    let Some(name) = body.0.keys().find(|name| !known.contains(&name.as_str())) else {
+        return Ok(());
+    };
+    Err(Error::bad_request(match known {
+        [] => format!("unknown field '{name}'; this request takes none"),
+        _ => format!("unknown field '{name}'; use {}", known.join(", ")),
+    }))
 }
 
-/// Refuses query parameters that belong in the body. Other routes take `count` and `dry_run` in the
-/// query, and ignoring them here would remove messages that were meant to stay.
+/// Like [`check_fields`], for the query of a request that changes the queue. Other routes take `count`
+/// and `dry_run` in the query.
 pub(super) fn check_query(parameters: &QueryParams) -> Result<(), Error> {
-    let mut fields = FIELDS.into_iter().chain(["count", "dry_run"]);
-    match fields.find(|name| parameters.get(name).is_some()) {
-        Some(name) => Err(Error::bad_request(format!(
-            "{name} belongs in the request body, not in the query"
-        ))),
-        None => Ok(()),
-    }
+    let known = ["from", "work_ms", ALLOW_LOSS];
+    let Some(name) = parameters.names().find(|name| !known.contains(name)) else {
+        return Ok(());
+    };
+    Err(Error::bad_request(
+        match FIELDS.contains(&name) || ["count", "dry_run"].contains(&name) {
+            true => format!("{name} belongs in the request body, not in the query"),
+            false => {
+                format!("unknown query parameter '{name}'; conditions belong in the request body")
+            }
+        },
+    ))
 }
 
 /// Lists the conditions. It omits the values of headers and bodies, which may be the very data that

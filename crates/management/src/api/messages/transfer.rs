@@ -5,13 +5,14 @@
 //! the import prefers, except for [edited properties](property_edits). `native_base64` holds the
 //! native part of a message from an AMQP 1.0 sender.
 
+use super::room::{Arrival, LossGuard};
 use super::{optional_u64, parse_properties, publish_error, take_payload};
 use crate::api::topology::queues;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
 use crate::json::{properties, property_edits};
 use crate::names::NAME_BYTES_MAX;
-use crate::server::extract::{JsonBody, NodeState, PathParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -19,7 +20,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use warren_model::QueueRef;
-use warren_model::message::{MalformedRecord, Message, Native};
+use warren_model::message::{MalformedRecord, Message, Native, RECORD_HEADER};
 use warren_node::{OutgoingMessage, StoredMessage, audit};
 use warren_queue::headers::rewrite_for_delivery;
 
@@ -89,11 +90,13 @@ pub(super) fn exact_fields(
         .collect()
 }
 
-/// Appends exported messages to a queue. Responds once the queue has accepted all of them.
+/// Appends exported messages to a queue. Responds once the queue has accepted all of them. If they
+/// would displace others, none is added.
 pub(crate) async fn import(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
     PathParams((vhost, name)): PathParams<(String, String)>,
+    parameters: QueryParams,
     mut body: JsonBody,
 ) -> Result<StatusCode, Error> {
     let queue = {
@@ -109,6 +112,10 @@ pub(crate) async fn import(
     };
     let rows = rows.into_iter().map(ImportedMessage::parse);
     let rows = rows.collect::<Result<Vec<_>, _>>()?;
+    let now_ms = node.now_ms();
+    let arrivals = Vec::from_iter(rows.iter().map(|row| Some(row.arrival(queue, now_ms))));
+    let mut guard = LossGuard::parse(&parameters, &body)?;
+    guard.admit(&node, &arrivals, arrivals.len()).await?;
     let messages: Vec<_> = rows.iter().map(ImportedMessage::borrow).collect();
     let imported = node.admin().import_messages(queue, &messages).await;
     imported.map_err(publish_error)?;
@@ -143,6 +150,22 @@ impl ImportedMessage {
             due_ms: optional_u64(&row, "deliver_at_ms")?.unwrap_or(0),
             body: take_payload(&mut row)?,
         })
+    }
+
+    fn arrival(&self, target: QueueRef, now_ms: u64) -> Arrival {
+        let parts = [
+            &self.exchange,
+            &self.routing_key,
+            &self.properties,
+            &self.body,
+            &self.native,
+        ];
+        Arrival {
+            target,
+            body_bytes: self.body.len() as u64,
+            record_bytes: (RECORD_HEADER + parts.into_iter().map(Vec::len).sum::<usize>()) as u64,
+            is_delayed: self.due_ms > now_ms,
+        }
     }
 
     fn borrow(&self) -> (OutgoingMessage<'_>, u64) {

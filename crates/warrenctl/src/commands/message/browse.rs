@@ -5,6 +5,7 @@
 
 use serde_json::{Value, json};
 
+use super::consent::LossConsent;
 use super::selection::MessageSelection;
 use super::{amqp10, scan};
 use crate::client::{Method, Request};
@@ -63,6 +64,8 @@ pub struct Parked {
     /// Delete the parked messages.
     #[arg(long, group = "action")]
     delete: bool,
+    #[command(flatten)]
+    consent: LossConsent,
 }
 
 impl Parked {
@@ -85,6 +88,8 @@ pub struct Move {
     /// Show how many messages would be moved, without moving any.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    consent: LossConsent,
     #[command(flatten)]
     selection: MessageSelection,
 }
@@ -119,6 +124,8 @@ pub struct Return {
     /// Show how many messages would go to each queue, without moving any.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    consent: LossConsent,
     #[command(flatten)]
     selection: MessageSelection,
 }
@@ -191,14 +198,14 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
         post(
             context,
             &path(queue, "parked/move"),
-            json!({"queue": target}),
+            options.consent.add_to(json!({"queue": target})),
             "moved",
         )
     } else if options.back {
         post(
             context,
             &path(queue, "parked/return"),
-            json!({}),
+            options.consent.add_to(json!({})),
             "returned",
         )
     } else if options.delete {
@@ -220,7 +227,7 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
 /// Moves ready messages.
 pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
     let body = json!({"queue": options.target, "count": options.count, "dry_run": options.dry_run});
-    let body = options.selection.add_to(body)?;
+    let body = options.selection.add_to(options.consent.add_to(body))?;
     if options.dry_run || !options.selection.is_empty() {
         require_selection_support(context, &options.queue)?;
     }
@@ -235,6 +242,7 @@ pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Fa
         "foreign": options.foreign,
         "dry_run": options.dry_run,
     }))?;
+    let body = options.consent.add_to(body);
     if !options.selection.has_only_headers_and_age() {
         require_selection_support(context, &options.queue)?;
     }

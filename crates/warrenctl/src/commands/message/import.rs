@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::client::{Method, segment};
+use super::consent::LossConsent;
+use crate::client::{Method, Request, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
 use crate::output;
@@ -32,6 +33,8 @@ pub struct Import {
     /// Skip this many lines, to resume an import that failed.
     #[arg(long, value_name = "LINES", default_value_t = 0)]
     skip: usize,
+    #[command(flatten)]
+    consent: LossConsent,
 }
 
 /// Consecutive messages for one queue.
@@ -40,8 +43,22 @@ struct Batch {
     /// The API path of the queue.
     queue: String,
     rows: Vec<Value>,
+    /// The number of each row's last line.
+    last_lines: Vec<usize>,
     bytes: usize,
-    last_line: usize,
+}
+
+impl Batch {
+    /// Removes and returns the second half of the messages.
+    fn split(&mut self) -> Self {
+        let half = self.rows.len() / 2;
+        Self {
+            queue: self.queue.clone(),
+            rows: self.rows.split_off(half),
+            last_lines: self.last_lines.split_off(half),
+            bytes: 0,
+        }
+    }
 }
 
 /// The progress of an import.
@@ -96,14 +113,19 @@ fn import_lines(
             ))
         })?;
         if batch.queue != queue || batch.bytes + line.len() > BATCH_BYTES_MAX {
-            send(context, std::mem::take(&mut batch), imported)?;
+            send(
+                context,
+                &options.consent,
+                std::mem::take(&mut batch),
+                imported,
+            )?;
         }
         batch.queue = queue;
         batch.bytes += line.len();
-        batch.last_line = number + line.matches('\n').count();
+        batch.last_lines.push(number + line.matches('\n').count());
         batch.rows.push(row);
     }
-    send(context, batch, imported)
+    send(context, &options.consent, batch, imported)
 }
 
 fn open(file: &Path) -> io::Result<Box<dyn BufRead>> {
@@ -180,17 +202,30 @@ fn payload_len(row: &Value) -> usize {
     }
 }
 
-fn send(context: &Context, batch: Batch, imported: &mut Imported) -> Result<(), Failure> {
-    let count = batch.rows.len();
-    if count > 0 {
-        let (path, body) = (
-            format!("{}/import", batch.queue),
-            json!({"messages": batch.rows}),
-        );
-        context.client.send(Method::Post, &path, Some(&body))?;
-        imported.messages += count;
-        imported.last_line = batch.last_line;
-        imported.queues.insert(batch.queue);
+fn send(
+    context: &Context,
+    consent: &LossConsent,
+    mut batch: Batch,
+    imported: &mut Imported,
+) -> Result<(), Failure> {
+    let Some(&last_line) = batch.last_lines.last() else {
+        return Ok(());
+    };
+    let path = format!("{}/import", batch.queue);
+    let body = consent.add_to(json!({"messages": batch.rows}));
+    let response = context.client.send_raw(&Request {
+        body: Some(&body),
+        ..Request::new(Method::Post, &path)
+    })?;
+    // A bounded queue takes all of a batch or nothing, and may have room for a part of it.
+    if response.is_error("target_full") && batch.rows.len() > 1 {
+        let rest = batch.split();
+        send(context, consent, batch, imported)?;
+        return send(context, consent, rest, imported);
     }
+    context.client.parse_response(response)?;
+    imported.messages += batch.rows.len();
+    imported.last_line = last_line;
+    imported.queues.insert(batch.queue);
     Ok(())
 }

@@ -3,6 +3,7 @@
 
 pub mod amqp10;
 pub mod browse;
+mod consent;
 mod consume;
 pub mod delayed;
 mod get;

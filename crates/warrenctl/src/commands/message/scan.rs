@@ -46,6 +46,7 @@ pub(super) fn search(
         let page = uninterrupted(|| context.client.send_request(&request))?;
         found.extend_from_slice(listing::rows(&page["messages"], path)?);
         from = page["from"].as_str().map(str::to_owned);
+        report_unsearched(context, page["unsearched"].as_u64());
         if from.is_none() || found.len() >= count as usize {
             return Ok(());
         }
@@ -88,6 +89,7 @@ pub(super) fn change(
             Err(failure) => break failure,
         };
         let (examined, total) = (part.examined, part.total);
+        report_unsearched(context, part.unsearched);
         add(&mut sum, part);
         if sum.from.is_none() {
             return print_counts(context, &sum, done);
@@ -125,6 +127,12 @@ fn uninterrupted<T: Send>(send: impl FnOnce() -> T + Send) -> T {
 fn add(sum: &mut BulkResult, part: BulkResult) {
     sum.messages += part.messages;
     (sum.more, sum.from) = (part.more, part.from);
+    for (name, target) in part.bounded_targets.into_iter().flatten() {
+        let targets = sum.bounded_targets.get_or_insert_default().entry(name);
+        targets
+            .and_modify(|total| total.add(target.messages, target.bytes))
+            .or_insert(target);
+    }
     for (totals, counts) in [
         (&mut sum.queues, part.queues),
         (&mut sum.missing, part.missing),
@@ -149,8 +157,26 @@ fn print_counts(context: &Context, result: &BulkResult, done: &str) -> Result<()
                 text += &format!("  {count} {label} '{}'\n", output::cell_of(name));
             }
         }
+        let targets = result.bounded_targets.iter().flatten();
+        for (name, target) in targets.filter(|(_, target)| target.excess > 0) {
+            text += &format!(
+                "  {} beyond the length limit of queue '{}'; without --allow-loss, the command stops when that queue is full\n",
+                target.excess,
+                output::cell_of(name)
+            );
+        }
         text
     })
+}
+
+fn report_unsearched(context: &Context, count: Option<u64>) {
+    if let Some(count) = count {
+        let noun = "unacknowledged, delayed or parked message";
+        context.print_status(&format!(
+            "not searched: {}",
+            output::count(count as usize, noun)
+        ));
+    }
 }
 
 struct Progress<'a> {

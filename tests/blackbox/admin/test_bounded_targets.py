@@ -1,0 +1,146 @@
+"""Commands that add stored messages to a queue with a length limit, and conditions that must not be ignored."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+from pika.adapters.blocking_connection import BlockingChannel
+
+from launcher import TIMEOUT_S, Node
+from programs import warrenctl
+from targets import ApiError, eventually
+
+#: Each admits five of the bodies that `publish` sends.
+LIMITS = {"length": {"x-max-length": 5}, "bytes": {"x-max-length-bytes": 22}}
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with Node(tmp_path_factory.mktemp("bounded")) as node:
+        yield node
+
+
+@pytest.fixture
+def channel(node: Node) -> Iterator[BlockingChannel]:
+    with node.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        yield channel
+
+
+def declare(channel: BlockingChannel, arguments: dict[str, Any] | None = None) -> str:
+    return channel.queue_declare(secrets.token_hex(4), durable=True, arguments=arguments).method.queue
+
+
+def publish(channel: BlockingChannel, queue: str, prefix: str, count: int, *, rejects: bool = False) -> None:
+    for number in range(count):
+        channel.basic_publish("", queue, f"{prefix}{number}")
+        if rejects:
+            channel.basic_reject(channel.basic_get(queue)[0].delivery_tag, requeue=False)
+
+
+def bodies(node: Node, queue: str) -> list[str]:
+    return sorted(message["payload"] for message in node.api().get("queues", "/", queue, "messages"))
+
+
+def await_field(node: Node, queue: str, field: str, value: int) -> None:
+    eventually(lambda: node.api().get("queues", "/", queue).get(field) == value, TIMEOUT_S, f"{field} is {value}")
+
+
+def export(queue: str, count: int) -> str:
+    row = {"vhost": "/", "queue": queue, "exchange": "", "routing_key": "", "properties": {}, "payload_encoding": "string"}
+    return "".join(json.dumps(row | {"payload": f"new{number}"}) + "\n" for number in range(count))
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+@pytest.mark.parametrize("way", ["move", "return", "import", "return parked", "move parked"])
+def test_command_stops_before_it_displaces(node: Node, channel: BlockingChannel, way: str, limit: str) -> None:
+    parks = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "nowhere"}
+    source = declare(channel, parks)
+    target = declare(channel, LIMITS[limit] | parks | ({"x-dead-letter-routing-key": source} if way == "return" else {}))
+    words, rejected_in, (holder, field) = {
+        "move": (["message", "move", source, target], None, (source, "messages_ready")),
+        "return": (["message", "return", source], target, (source, "messages_ready")),
+        "import": (["message", "import", "-"], None, (source, "messages_ready")),
+        "return parked": (["queue", "parked", target, "--return"], target, (target, "messages_parked")),
+        "move parked": (["queue", "parked", source, "--move-to", target], source, (source, "messages_parked")),
+    }[way]
+    publish(channel, rejected_in or source, "new", 7, rejects=bool(rejected_in))
+    await_field(node, holder, field, 7)
+    publish(channel, target, "old", 2)
+
+    refusal = warrenctl(node, *words, stdin=export(target, 7), status=65).stderr
+    assert "--allow-loss" in refusal and ("resume with --skip 3\n" if way == "import" else "3 messages") in refusal
+    assert bodies(node, target) == ["new0", "new1", "new2", "old0", "old1"]
+    await_field(node, holder, field, 7 if way == "import" else 4)
+
+    resume = ["--skip", "3"] if way == "import" else []
+    assert warrenctl(node, *words, *resume, "--allow-loss", stdin=export(target, 7)).stdout.startswith("4 messages ")
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_dry_run_reports_the_excess(node: Node, channel: BlockingChannel, limit: str) -> None:
+    source, target = declare(channel), declare(channel, LIMITS[limit])
+    publish(channel, source, "new", 7)
+    publish(channel, target, "old", 2)
+    assert f"4 beyond the length limit of queue '{target}'" in warrenctl(node, "message", "move", source, target, "--dry-run").stdout
+    assert warrenctl(node, "message", "move", source, target, "--dry-run", "--count", "3").stdout == "3 messages would be moved\n"
+    warrenctl(node, "message", "move", source, target, "--count", "3")
+
+
+def test_move_into_a_stream_stops_at_its_size_limit(node: Node, channel: BlockingChannel) -> None:
+    source, target = declare(channel), declare(channel, {"x-queue-type": "stream", "x-max-length-bytes": 2500})
+    publish(channel, source, "x" * 1000, 3)
+    with pytest.raises(ApiError, match="409.*stopped after 2 messages"):
+        node.api().post("queues", "/", source, "move", body={"queue": target})
+    assert node.api().request("POST", "queues", "/", source, "move", query="allow_loss=true", body={"queue": target})[1]["messages"] == 1
+
+
+@pytest.mark.suite("scenarios")
+def test_move_follows_the_consumer_of_a_bounded_queue(node: Node, channel: BlockingChannel) -> None:
+    source, target = declare(channel), declare(channel, LIMITS["length"])
+    publish(channel, source, "", 100)
+    channel.basic_qos(prefetch_count=1)
+    deliveries = channel.consume(target, inactivity_timeout=TIMEOUT_S)
+    publish(channel, target, "first", 1)
+    channel.basic_ack(next(deliveries)[0].delivery_tag)
+    with ThreadPoolExecutor() as pool:
+        move = pool.submit(warrenctl, node, "message", "move", source, target)
+        for number in range(100):
+            method, _, body = next(deliveries)
+            assert body == b"%d" % number
+            channel.basic_ack(method.delivery_tag)
+        assert move.result().stdout == "100 messages moved\n"
+
+
+def test_unknown_condition_changes_nothing(node: Node, channel: BlockingChannel) -> None:
+    source, target = declare(channel, {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "nowhere"}), declare(channel)
+    publish(channel, source, "parked", 1, rejects=True)
+    await_field(node, source, "messages_parked", 1)
+    publish(channel, source, "ready", 1)
+    for method, route, fields in [
+        ("POST", "move", {"queue": target}),
+        ("POST", "parked/move", {"queue": target}),
+        ("POST", "return", {}),
+        ("POST", "messages/delete", {"body_contains": "ready"}),
+        ("POST", "parked/return", {}),
+        ("DELETE", "parked", {}),
+        ("POST", "delayed/purge", {}),
+    ]:
+        for query, body in ("", fields | {"message-id": "m"}), ("message-id=m", fields):
+            with pytest.raises(ApiError, match="400.*unknown .*message-id"):
+                node.api().request(method, "queues", "/", source, *route.split("/"), query=query, body=body)
+    assert (bodies(node, source), len(node.api().get("queues", "/", source, "parked"))) == (["ready0"], 1)
+
+
+def test_selection_reports_the_messages_that_it_cannot_reach(node: Node, channel: BlockingChannel) -> None:
+    queue = declare(channel)
+    publish(channel, queue, "held", 1)
+    channel.basic_get(queue)
+    for words in ["peek", queue], ["delete", queue, "--yes"], ["move", queue, declare(channel)], ["return", queue]:
+        assert "not searched: 1 unacknowledged" in warrenctl(node, "message", *words, "--body-contains", "held").stderr
