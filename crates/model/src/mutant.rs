@@ -136,6 +136,10 @@ mutants! {
     LinkCreditExceeded "link-credit-exceeded" "a queue delivers one message beyond a link's credit",
     LinkCreditForgotten "link-credit-forgotten" "a link loses its credit when it reattaches",
     DrainUnanswered "drain-unanswered" "an empty queue does not answer a drain",
+
+    NoAckUnsettled "no-ack-unsettled" "an in-memory queue removes a no-ack delivery before another node has written it",
+    ReplyLossIgnored "reply-loss-ignored" "a caller is not cancelled when its reply was lost with a link",
+    AbsentConsumersIgnored "absent-consumers-ignored" "a delete with if-unused ignores the consumers of a silent node",
 }
 
 #[cfg(feature = "mutants")]

@@ -28,13 +28,13 @@ fn may_occur(reason: DiscardReason, options: &Options) -> bool {
         DiscardReason::NodeLost | DiscardReason::Damaged => {
             !options.faults.is_empty() || options.operator.is_some()
         }
-        DiscardReason::Expired => runs(&[Rules, Update, MessageGroups]),
+        DiscardReason::Expired => runs(&[Rules, MessageGroups]),
         DiscardReason::Rejected => runs(&[AwaitSettled, MessageGroups]),
-        DiscardReason::DeadLetterFailed => runs(&[Rules, Update, MessageGroups, DeadLetter]),
+        DiscardReason::DeadLetterFailed => runs(&[Rules, MessageGroups, DeadLetter]),
         DiscardReason::Duplicate => runs(&[Deduplicate, Stream, Backup]),
         DiscardReason::Retention => runs(&[Stream]),
         DiscardReason::Purged => runs(&[Inspect, Stream, Backup]),
-        DiscardReason::Deleted => runs(&[Cancel, Select]),
+        DiscardReason::Deleted => runs(&[Cancel, Select, Update]),
         // No workload builds a cycle, or parks more messages than a queue keeps.
         DiscardReason::Cycle | DiscardReason::DeliveryLimit => false,
     }

@@ -49,6 +49,7 @@ def test_declare_outlives_a_delete_that_timed_out(tmp_path: Path) -> None:
         node.environment["LD_PRELOAD"] = str(library)
     deletions = {
         "queue": lambda on: on.queue_delete("queue"),
+        "put": lambda on: on.queue_delete("put"),
         "exchange": lambda on: on.exchange_delete("exchange"),
         "binding": lambda on: on.queue_unbind("binding", "binding"),
         "http": lambda _: cluster.api(1).request("DELETE", "queues", "/", "http"),
@@ -58,6 +59,13 @@ def test_declare_outlives_a_delete_that_timed_out(tmp_path: Path) -> None:
         with pytest.raises((ConnectionClosed, ApiError)):
             deletions[name](first[name])
 
+    def declare_again(name: str) -> None:
+        if name == "put":
+            cluster.api(2).put("queues", "/", name, body={"durable": True})
+            second[name].queue_bind(name, name)
+        else:
+            declare(second[name], name)
+
     with cluster, ThreadPoolExecutor(len(deletions)) as pool:
         cluster.settle()
         first, second = ({name: channel(cluster, node) for name in deletions} for node in (1, 2))
@@ -66,7 +74,7 @@ def test_declare_outlives_a_delete_that_timed_out(tmp_path: Path) -> None:
         for node in cluster.nodes:
             (node.folder / "stalled").touch()
         list(pool.map(delete, deletions))
-        declares = [pool.submit(declare, second[name], name) for name in deletions]
+        declares = [pool.submit(declare_again, name) for name in deletions]
         with contextlib.suppress(TimeoutError):
             declares[0].result(ANSWER_TIME_S)
         for node in cluster.nodes:

@@ -183,7 +183,7 @@ pub(crate) fn send_counts(handles: &PublishHandles, to: NodeId) {
 /// Handles a peer's [`send_counts`].
 pub(crate) fn compare_counts(handles: &PublishHandles, from: NodeId, sent: &[u32]) {
     let slots = handles.recipients.counts.compare(from, sent);
-    if slots.is_empty() {
+    if slots.is_empty() || mutant!(ReplyLossIgnored) {
         return;
     }
     tracing::warn!(node = %from, "direct replies were lost with the link to a node; cancelling their callers");

@@ -25,7 +25,7 @@ use super::proposals::DeferredAction;
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
 use crate::types::discard::DiscardReason;
-use warren_model::{FeatureLevel, QueueId, SessionId};
+use warren_model::{FeatureLevel, QueueId, SessionId, mutant};
 
 /// A queue deletion to propose to the metadata log.
 #[derive(Debug)]
@@ -298,7 +298,8 @@ impl ServedQueue {
             ..
         } = *kind
         {
-            if if_unused && is_in_use {
+            if if_unused && is_in_use && (self.has_consumers() || !mutant!(AbsentConsumersIgnored))
+            {
                 return Some(self.refusal(406, "in use"));
             }
             // Unacked messages and the contents of a stream do not count, as in RabbitMQ.

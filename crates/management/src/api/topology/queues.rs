@@ -482,13 +482,20 @@ async fn declare_queue(
     access: &Access,
     mut declare: DeclareQueue,
 ) -> Result<bool, Error> {
-    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let (deadline, mut last_found) = (Instant::now() + CHANGE_TIMEOUT, None);
     while Instant::now() < deadline {
         let place = node.locate_new_queue(&node.metadata().table().read(), &declare);
         let Some(place) = place else { break };
         declare.location = place;
         match propose_if_permitted(node, access, Command::DeclareQueue(declare.clone())).await? {
-            CommandOutcome::Queue { created, .. } => return Ok(created),
+            CommandOutcome::Queue { created: true, .. } => return Ok(true),
+            CommandOutcome::Queue { id, location, .. } => {
+                let queue = warren_model::QueueRef { id, location };
+                let is_repeat = last_found.replace(id) == Some(id);
+                if is_repeat || !node.admin().await_pending_deletion(queue).await {
+                    return Ok(false);
+                }
+            }
             CommandOutcome::Done | CommandOutcome::Refused(_) => return Ok(false),
             // The chosen node has gone down. The table now reflects that, so choose again.
             CommandOutcome::Retry => {}

@@ -9,7 +9,7 @@ use crate::connection::registry::QueueUse;
 use std::collections::BTreeMap;
 use warren_host::QueueSession;
 use warren_model::command::QueueLocation;
-use warren_model::{ConsumerOptions, NodeId, QueueRef, ShardId, Subscription};
+use warren_model::{ConsumerOptions, NodeId, QueueRef, ShardId, Subscription, mutant};
 
 /// Queue positions use 48 bits. The bits above hold the attachment epoch, which identifies
 /// settlements from an earlier attachment.
@@ -18,7 +18,10 @@ pub(super) const ATTACHMENT_SHIFT: u32 = 48;
 /// Returns whether a delivery to a session on the node `local` can be lost although the queue and the
 /// session both survive, because a leader or a peer link fails.
 pub(super) fn may_be_lost_in_transit(queue: QueueRef, local: NodeId) -> bool {
-    !matches!(queue.location, QueueLocation::Node(node, _) if node == local)
+    match queue.location {
+        QueueLocation::Shard(_) => true,
+        QueueLocation::Node(node, _) => node != local && !mutant!(NoAckUnsettled),
+    }
 }
 
 /// A consumer's registration with its queue leader. A channel's gets from one queue share a
