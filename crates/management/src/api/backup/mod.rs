@@ -74,7 +74,9 @@ impl From<BackupError> for Error {
         let reason = error.to_string();
         match error {
             BackupError::NoVhost(_) | BackupError::NoQueue(..) => Self::not_found(reason),
-            BackupError::Level { .. } | BackupError::NotDurable(_) => Self::bad_request(reason),
+            BackupError::Level { .. }
+            | BackupError::NotDurable(_)
+            | BackupError::NamelessQueue(_) => Self::bad_request(reason),
             BackupError::Busy(_)
             | BackupError::Definitions(_)
             | BackupError::NoQuorum(_)

@@ -24,6 +24,11 @@ pub enum BackupError {
     /// A backup would omit the selected queue's messages.
     #[error("queue '{0}' is not durable or is exclusive, so a backup cannot hold its messages")]
     NotDurable(String),
+    /// This virtual host has a queue with an empty name, which release 1.0.0 accepted.
+    #[error(
+        "vhost '{0}' has a queue with an empty name, which could not be restored; delete it with `warrenctl queue delete ''` and that --vhost"
+    )]
+    NamelessQueue(String),
     /// This node is sending as many backups as it may.
     #[error("this node is already sending {0} backups; retry when one has finished")]
     Busy(usize),

@@ -69,9 +69,18 @@ impl BackupScope {
 impl BackupPlan {
     /// Visits all queues of the scope, so no node may be using `table`.
     pub(crate) fn new(table: &Table, scope: &BackupScope) -> Result<Self, BackupError> {
-        let (mut plan, (only, _)) = (Self::default(), scope.names());
+        let (mut plan, (only, queue_name)) = (Self::default(), scope.names());
         if let Some(vhost) = only.filter(|vhost| !table.vhost_exists(vhost)) {
             return Err(BackupError::NoVhost(vhost.to_owned()));
+        }
+        let is_selected = |vhost: &str| only.is_none_or(|only| only == vhost);
+        let has_nameless = |vhost: &&str| {
+            is_selected(vhost)
+                && queue_name.is_none_or(str::is_empty)
+                && table.queue(vhost, "").is_some_and(|queue| queue.durable)
+        };
+        if let Some(vhost) = table.vhosts().find(has_nameless) {
+            return Err(BackupError::NamelessQueue(vhost.to_owned()));
         }
         if let BackupScope::Queue { vhost, name } = scope {
             let missing = || BackupError::NoQueue(name.clone(), vhost.clone());
@@ -81,7 +90,6 @@ impl BackupPlan {
                 false => Ok(plan),
             };
         }
-        let is_selected = |vhost: &str| only.is_none_or(|only| only == vhost);
         let vhosts = table.vhosts().filter(|vhost| is_selected(vhost));
         let histories = table
             .history_queues()
