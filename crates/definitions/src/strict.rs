@@ -16,14 +16,30 @@ const CLASSIC: &str = "classic";
 
 /// Refuses a list of definitions that is nested in another top-level field.
 pub fn check_layout(file: &Map<String, Value>) -> Result<(), Invalid> {
-    for (name, value) in file.iter().filter(|(_, value)| value.is_object()) {
+    // `prepare_entry` and the routing tests check their own entries, and can name the place.
+    let is_read = |name: &str| LISTS.contains(&name) || name == crate::routing_tests::LIST;
+    for (name, value) in file {
         // A YAML anchor may define a list that the top level then refers to.
         let is_misplaced = |list: &str, nested: &Value| file.get(list) != Some(nested);
-        if let Some(list) = find_list(name, value, &is_misplaced) {
+        let parts = match value {
+            Value::Array(_) if is_read(name) => continue,
+            Value::Array(entries) => entries.as_slice(),
+            Value::Object(_) => std::slice::from_ref(value),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => continue,
+        };
+        let mut parts = parts.iter();
+        if let Some(list) = parts.find_map(|part| find_list(name, part, &is_misplaced)) {
             return Err(misplaced(list));
         }
     }
     Ok(())
+}
+
+/// Refuses a list of definitions that is nested in an entry.
+pub fn check_entry_layout(entry: &Value) -> Result<(), Invalid> {
+    let mut fields = entry.as_object().into_iter().flatten();
+    let nested = fields.find_map(|(name, value)| find_list(name, value, &|_, _| true));
+    nested.map_or(Ok(()), |list| Err(misplaced(list)))
 }
 
 /// Checks an entry of `list`, and turns a queue's `type` into its argument. Returns the fields that have
@@ -32,13 +48,10 @@ pub fn check_layout(file: &Map<String, Value>) -> Result<(), Invalid> {
 /// # Errors
 /// If the entry is not an object, or a field looks like a mistake.
 pub fn prepare_entry(list: &str, entry: &mut Value) -> Result<Vec<String>, Invalid> {
+    check_entry_layout(entry)?;
     let Value::Object(fields) = entry else {
         return Err(Invalid::new("must be an object"));
     };
-    let mut nested = fields.iter();
-    if let Some(list) = nested.find_map(|(name, value)| find_list(name, value, &|_, _| true)) {
-        return Err(misplaced(list));
-    }
     let is = |field: &str, text: &str| fields.get(field).is_some_and(|value| *value == text);
     // Some exports list the default exchange.
     if is("name", "") && !(list == "exchanges" && is("type", "direct")) {
@@ -64,6 +77,12 @@ fn find_list<'a>(
     };
     if let Value::Array(entries) = value {
         return (entries.iter().any(is_definition) && is_misplaced(key, value)).then_some(key);
+    }
+    // A missing dash turns a list with one entry into a mapping.
+    let is_entry = |field: &str| value.get(field).is_some_and(Value::is_string);
+    if LISTS.contains(&key) && (is_entry("source") || is_entry("name")) && is_misplaced(key, value)
+    {
+        return Some(key);
     }
     let mut fields = value.as_object()?.iter();
     fields.find_map(|(key, value)| find_list(key, value, is_misplaced))
@@ -220,6 +239,7 @@ mod tests {
         for mut entry in [
             json!({"bindings": [binding()]}),
             json!({"binds": [binding()]}),
+            json!({"arguments": {}, "bindings": binding()}),
             json!({"arguments": {"policies": [{"name": "p"}]}}),
         ] {
             let error = prepare_entry("queues", &mut entry).unwrap_err();
@@ -227,6 +247,9 @@ mod tests {
         }
         let mut comment = json!({"owners": [{"name": "ann"}], "arguments": {"queues": ["a"]}});
         assert_eq!(prepare_entry("queues", &mut comment).unwrap(), ["owners"]);
+
+        let in_unread_list = json!({"vhosts": [{"name": "/", "bindings": [binding()]}]});
+        assert!(check_layout(in_unread_list.as_object().unwrap()).is_err());
 
         let mut file = json!({"shared": {"bindings": [binding()]}});
         assert!(check_layout(file.as_object().unwrap()).is_err());

@@ -229,6 +229,32 @@ def test_keep_spares_the_objects_of_a_framework(site):
     assert (site.queues(), len(export["bindings"]), len(export["policies"])) == (["celery_delayed_0", "tasks"], 1, 1)
 
 
+def test_keep_spares_the_whole_route_of_delayed_celery_tasks(site):
+    file = topology("tasks", bound=["tasks"])
+    site.post("apply", file)
+    with site.connect() as connection:
+        channel = connection.channel()
+        channel.exchange_declare("celery_delayed_delivery", "topic", durable=True)
+        channel.exchange_bind("x", "celery_delayed_delivery", "#.tasks")
+        channel.queue_bind("tasks", "x", "#.tasks")
+        channel.queue_bind("tasks", "x", "obsolete")
+    site.run("apply", file, "--prune", "--keep", "^celery_delayed_")
+    assert sorted(row["routing_key"] for row in site.export()["bindings"]) == ["#", "#.tasks", "#.tasks"]
+
+
+def test_list_under_an_entry_that_a_plan_does_not_read_is_refused(site):
+    file = topology("q", bound=["q"])
+    site.post("apply", file)
+    nested = {"bindings": file.pop("bindings")}
+    vhosts = [{"name": site.vhost}, {"name": "other"}]
+    for bad in (
+        file | {"vhosts": [vhosts[0] | nested]},
+        file | {"vhosts": vhosts, "queues": [{"name": "q", "vhost": site.vhost}, {"name": "q", "vhost": "other"} | nested]},
+        file | {"queues": [{"name": "q", "arguments": {}, "bindings": nested["bindings"][0]}]},
+    ):
+        assert "nested too deeply" in site.run("apply", bad, "--prune", status=65).stderr
+
+
 def test_type_is_understood_and_a_misplaced_list_or_empty_name_is_refused(site):
     file = topology({"name": "q", "type": "quorum"}, bound=["q"])
     site.post("apply", file)

@@ -1,7 +1,8 @@
 //! Selects the objects that pruning removes.
 //!
 //! A binding belongs to its destination: it is pruned only if the destination's name matches, and it
-//! is spared with a spared destination. Only a `keep` pattern also applies to its source. An object stays for as long as one of its bindings does.
+//! is spared with a spared destination. Only a `keep` pattern also applies to its source.
+//! An object stays for as long as one of its bindings does.
 
 use super::CHUNK_SIZE;
 use super::clients::{QueueLifetime, dependent_exchanges};
@@ -43,6 +44,10 @@ pub enum KeepReason {
     /// It is the destination of a binding from this source, which matches a `keep` pattern.
     #[error("it is bound to '{0}', which matches a keep pattern")]
     KeptSource(String),
+    /// It is a binding that passes on the messages of a binding from this source, which matches a `keep`
+    /// pattern.
+    #[error("it continues a binding from '{0}', which matches a keep pattern")]
+    Continuation(String),
     /// It belongs to a link.
     #[error("a shovel, a federation link or a migration uses it")]
     Link,
@@ -120,7 +125,8 @@ impl Prune {
                     || (object.owner == Owner::Operator && !protected.contains(end))
             })
         };
-        let mut bindings = UnlistedBindings::split(unlisted_bindings, is_managed, &protected);
+        let mut bindings =
+            UnlistedBindings::split(unlisted_bindings, is_managed, &listed, &protected);
         objects.retain(|end, _| !listed.contains(end));
         let listed_ends = bindings_of(file).flat_map(Binding::ends);
         for end in listed_ends.filter(|end| objects.contains_key(end)) {
@@ -225,29 +231,43 @@ impl Prune {
 }
 
 impl UnlistedBindings {
-    /// Removes the bindings to managed destinations, unless one of their ends is `protected`.
+    /// Removes the bindings to managed destinations, unless one of their ends is `protected`, or they
+    /// continue such a binding to a `listed` object.
     fn split(
         mut unlisted: Vec<BindingCopy>,
         is_managed: impl Fn(&Destination) -> bool,
+        listed: &BTreeSet<Destination>,
         protected: &BTreeSet<Destination>,
     ) -> Self {
         let mut split = Self::default();
         unlisted.sort_unstable();
         unlisted.dedup();
+        // Celery binds its delay exchange to an application's exchange, and that exchange to the
+        // application's queue with the same key. Delayed tasks need both bindings.
+        let mut continued = BTreeMap::new();
+        for binding in unlisted.iter().map(Binding::from) {
+            let [source, destination] = binding.ends();
+            if protected.contains(&source) && !binding.key.is_empty() {
+                continued.insert((destination, binding.key), binding.source);
+            }
+        }
         for copy in unlisted {
             let binding = Binding::from(&copy);
             let [source, destination] = binding.ends();
             if is_managed(&destination) {
+                let mut reason = KeepReason::Pattern;
                 if protected.contains(&source) {
-                    let reason = || KeepReason::KeptSource(binding.source.clone());
-                    split.needed.entry(destination).or_insert_with(reason);
+                    let bound = || KeepReason::KeptSource(binding.source.clone());
+                    split.needed.entry(destination).or_insert_with(bound);
+                } else if listed.contains(&destination)
+                    && let Some(start) = continued.get(&(source.clone(), binding.key.clone()))
+                {
+                    reason = KeepReason::Continuation(start.clone());
                 } else if !protected.contains(&destination) {
                     split.removed.push(Definition::Binding(binding));
                     continue;
                 }
-                split
-                    .kept
-                    .push((Definition::Binding(binding), KeepReason::Pattern));
+                split.kept.push((Definition::Binding(binding), reason));
             }
             let reason = || KeepReason::SparedBinding(copy.destination.to_string());
             split.needed.entry(source).or_insert_with(reason);

@@ -71,7 +71,7 @@ impl TopologyFile {
                     // Any other name may be a typo, whose object would be pruned.
                     Some(Value::String(other)) if selects && declared.contains(other) => {
                         foreign += 1;
-                        continue;
+                        strict::check_entry_layout(&entry).map_err(|error| format!(": {error}"))
                     }
                     // RabbitMQ's export of one virtual host still names it in policies.
                     Some(other) if selects || list != "policies" => {
