@@ -112,6 +112,72 @@ def test_dead_letters_are_followed_over_new_routes_and_through_full_queues(node)
     assert {row["name"]: (row["overflowed"], row["at_risk"]) for row in rows} == {"hop1": (3, 0), "hop2": (0, 3), "hop3": (0, 3)}
 
 
+def test_waiting_dead_letters_are_announced_if_a_change_releases_them(node):
+    api, vhost = node.api(), "waiting"
+    api.put("vhosts", vhost)
+
+    def file(target="full", exchange="failed", overflow="reject-publish", **more_queues):
+        queues = {
+            "source": {"x-max-length": 0, "x-dead-letter-exchange": exchange},
+            "full": {"x-max-length": 2, "x-overflow": overflow},
+            "ring": {"x-max-length": 4},
+            "bytes": {"x-max-length-bytes": 16},
+        }
+        routes = {"failed": target, "other": "ring"}
+        return {
+            "exchanges": [{"name": name, "type": "fanout"} for name in routes],
+            "queues": [{"name": name, "arguments": arguments} for name, arguments in (queues | more_queues).items()],
+            "bindings": [{"source": source, "destination": queue, "destination_type": "queue", "routing_key": ""} for source, queue in routes.items()],
+        }
+
+    def at_risk(changed):
+        plan = api.request("POST", "definitions", vhost, "plan", body=changed, query="prune=true")[1]
+        assert plan["needs_allow_loss"] == bool(plan["queues"])
+        return {row["name"]: row["at_risk"] for row in plan["queues"]}
+
+    def bodies(queue):
+        return [message["payload"] for message in api.request("GET", "queues", vhost, queue, "messages", query="count=100")[1]]
+
+    api.post("definitions", vhost, "apply", body=file())
+    with node.connect(vhost=vhost) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for queue, count in (("full", 2), ("ring", 3), ("bytes", 4), ("source", 5)):
+            for number in range(count):
+                channel.basic_publish("", queue, b"%s%03d" % (queue[:1].encode(), number))
+    eventually(lambda: api.get("queues", vhost, "source").get("messages_dead_lettering") == 5, 30)
+
+    assert at_risk(file(overflow="drop-head")) == {"full": 5}
+    assert at_risk(file(target="ring")) == at_risk(file(exchange="other")) == {"ring": 4}
+    assert at_risk(file(target="bytes"))["bytes"] >= 5
+    assert at_risk(file(target="new", new={"x-max-length": 2})) == {"new": 3}
+    unrelated = file()
+    unrelated["bindings"][1]["destination"] = "bytes"
+    assert at_risk(unrelated) == {}
+    update = ("queue", "update", "full", "--vhost", vhost, "--argument", "x-overflow=drop-head")
+    assert "--allow-loss" in warrenctl(node, *update, status=None).stderr
+
+    # The old target would accept them now, but is no longer on their route.
+    api.request("POST", "definitions", vhost, "apply", body=file(exchange="other", overflow="drop-head"), query="allow_loss=true")
+    eventually(lambda: api.get("queues", vhost, "source").get("messages_dead_lettering") == 0, 30)
+    assert bodies("full") == ["f000", "f001"]
+
+
+def test_dead_letters_are_followed_through_a_new_default_exchange_route(node):
+    fill(node, "retried", 3)
+    with node.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("retry", durable=True)
+        channel.exchange_declare("retry", "fanout")
+        channel.queue_bind("retry", "retry")
+        for _ in range(2):
+            channel.basic_publish("retry", "retried", b"m")
+    queues = [{"name": "retry", "arguments": {"x-max-length": 0, "x-dead-letter-exchange": ""}}, {"name": "retried", "arguments": {"x-max-length": 3}}]
+    rows = node.api().post("definitions", "/", "plan", body={"queues": queues})["queues"]
+    assert {row["name"]: (row["overflowed"], row["at_risk"]) for row in rows} == {"retry": (2, 0), "retried": (0, 2)}
+
+
 @pytest.mark.suite("scenarios")
 def test_every_node_previews_a_backlog_that_outlives_a_ttl_policy_and_its_leader(tmp_path):
     with Cluster(tmp_path, 3, shards=1) as cluster:

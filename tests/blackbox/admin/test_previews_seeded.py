@@ -4,6 +4,7 @@
 """
 
 import itertools
+import math
 import os
 import random
 from typing import NamedTuple
@@ -40,6 +41,8 @@ class Queue(NamedTuple):
     bodies: set
     #: The bodies of the messages that have a TTL of their own.
     expiring: set
+    #: The number of dead letters that wait for a full queue.
+    waiting: int
 
 
 class Operator:
@@ -48,6 +51,10 @@ class Operator:
     def __init__(self, seed, node, vhost, channel):
         self.random, self.node, self.api, self.vhost, self.channel = random.Random(seed), node, node.api(), vhost, channel
         self.numbers = itertools.count()
+        #: The queue behind each exchange.
+        self.targets = {}
+        #: The exchanges for which each queue's dead letters may wait. They keep theirs if the queue loses it.
+        self.exchanges = {}
 
     def post(self, *path, body, query=""):
         return self.api.request("POST", *path, body=body, query=query, timeout=TIMEOUT_S)[1]
@@ -60,8 +67,7 @@ class Operator:
         settings = self.limit() | {"queue-type": self.random.choice(["classic", "quorum"])}
         if name in CHAIN[:-1] and self.random.random() < 0.6:
             settings[DEAD_LETTER_EXCHANGE] = name
-        # Dead letters would wait for any other queue that refuses them.
-        if name in (CHAIN[0], SPARE) and self.random.random() < 0.3:
+        if self.random.random() < 0.3:
             settings["overflow"] = "reject-publish"
         return {f"x-{key}": value for key, value in settings.items()}
 
@@ -78,7 +84,7 @@ class Operator:
 
     def plan(self):
         names = CHAIN + [SPARE] * self.random.randrange(2)
-        targets = {name: self.random.choice(CHAIN[number + 1 :]) for number, name in enumerate(CHAIN[:-1])}
+        targets = self.targets = {name: self.random.choice(CHAIN[number + 1 :]) for number, name in enumerate(CHAIN[:-1])}
         file = {
             "exchanges": [{"name": name, "type": "fanout"} for name in targets],
             "queues": [{"name": name, "arguments": self.arguments(name)} for name in names],
@@ -123,18 +129,27 @@ class Operator:
         """Waits for each queue before those that receive its dead letters."""
         return {name: eventually(lambda name=name: self.settled(name), TIMEOUT_S) for name in self.names()}
 
-    def settled(self, name):
+    def show(self, name):
         shown = self.api.get("queues", self.vhost, name)
-        settings = {rule["key"]: rule["value"] for rule in shown["rules"]}
-        ready = shown.get("messages_ready")
-        if ready is None or shown.get("messages_dead_lettering"):
+        return {rule["key"]: rule["value"] for rule in shown["rules"]}, shown.get("messages_ready"), shown.get("messages_dead_lettering")
+
+    def refuses(self, name):
+        settings, ready, _ = self.show(name)
+        limit = min(settings.get("max-length", math.inf), settings.get("max-length-bytes", math.inf) / BODY_BYTES)
+        return "overflow" in settings and ready is not None and ready >= limit
+
+    def settled(self, name):
+        settings, ready, waiting = self.show(name)
+        current = {settings[DEAD_LETTER_EXCHANGE]} if DEAD_LETTER_EXCHANGE in settings else set()
+        self.exchanges[name] = current | self.exchanges.get(name, set()) if waiting else current
+        if ready is None or (waiting and not any(self.refuses(self.targets[exchange]) for exchange in current or self.exchanges[name])):
             return None
         is_over = ready > settings.get("max-length", ready) or ready * BODY_BYTES > settings.get("max-length-bytes", ready * BODY_BYTES)
         if is_over and "overflow" not in settings:
             return None
         messages = self.api.request("GET", "queues", self.vhost, name, "messages", query="count=1000")[1]
         expiring = {message["payload"] for message in messages if "expiration" in message["properties"]}
-        return Queue(settings, {message["payload"] for message in messages}, expiring)
+        return Queue(settings, {message["payload"] for message in messages}, expiring, waiting)
 
 
 def all_bodies(queues):
@@ -154,6 +169,7 @@ def check_settings(preview, before, after):
 def check_messages(preview, before, after):
     losses = {row["name"]: row for row in preview["queues"]}
     dropped_max = pruned = sum(row["messages"] for row in preview.get("pruned", []))
+    unread_max, arrivals_max = 0, sum(row["overflowed"] + row["at_risk"] for row in losses.values())
     assert pruned == sum(len(before[name].bodies) for name in before.keys() - after.keys())
     for name in before.keys() & after.keys():
         loss = losses.get(name, {})
@@ -163,8 +179,11 @@ def check_messages(preview, before, after):
             dropped_max += certain + at_risk
             if DEAD_LETTER_EXCHANGE in before[name].settings:
                 assert len(after[name].expiring) <= loss.get("dropped_at_expiry", 0) + at_risk, name
+        else:
+            # Dead letters that wait cannot be read, so they look dropped.
+            unread_max += min(arrivals_max, after[name].waiting)
     dropped = all_bodies(before) - all_bodies(after)
-    assert len(dropped) <= dropped_max
+    assert len(dropped) <= dropped_max + unread_max
     assert preview.get("needs_allow_loss", True) or not dropped
     return len(dropped)
 
@@ -183,7 +202,7 @@ def test_every_discard_was_announced(node, seed):
             if action == "move":
                 # Without --allow-loss, a move stops before it displaces a message.
                 warrenctl(node, "message", "move", *operator.random.sample(CHAIN, 2), "--vhost", vhost, "--yes", status=None)
-                assert all_bodies(operator.snapshot()) == all_bodies(before)
+                assert all_bodies(operator.snapshot()) >= all_bodies(before)
                 continue
             preview, after = getattr(operator, action)(), operator.snapshot()
             check_settings(preview, before, after)

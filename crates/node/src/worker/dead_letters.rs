@@ -497,11 +497,13 @@ impl ForwarderTask {
         let now = Instant::now();
         self.backlogs
             .retain(|_, backlog| backlog.sent + backlog.unsent.len() > 0);
+        let mut misrouted = Vec::new();
         for (target, backlog) in &mut self.backlogs {
             let mut bytes_left = match limiting_node(&self.handles, self.source, target.location) {
                 Some(_) => room.get(&target.id).copied().unwrap_or(0),
                 None => u64::MAX,
             };
+            let earlier = misrouted.len();
             while bytes_left > 0
                 && backlog
                     .backoff
@@ -509,6 +511,15 @@ impl ForwarderTask {
                 && let Some(number) = backlog.unsent.pop_first()
                 && let Some(letter) = self.letters.get(&number)
             {
+                // The change that has taken a full queue off the route may also have made it accept messages.
+                let table = self.handles.cluster.metadata().table();
+                if backlog.backoff.is_some()
+                    && !letter.is_at_most_once()
+                    && !letter.still_routes_to(target.id, &table.read())
+                {
+                    misrouted.push(((*target, number), internal::PublishResult::Refused));
+                    continue;
+                }
                 backlog.sent += 1;
                 backlog.measure_at = None;
                 bytes_left = bytes_left.saturating_sub(letter.record.len() as u64);
@@ -518,7 +529,9 @@ impl ForwarderTask {
                     to: *target,
                 });
             }
+            backlog.sent += misrouted.len() - earlier;
         }
+        self.handle_outcomes(misrouted);
     }
 
     fn handle_outcomes(&mut self, outcomes: Vec<(ForwardTag, internal::PublishResult)>) {

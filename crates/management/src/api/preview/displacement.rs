@@ -1,16 +1,19 @@
 //! Follows the dead letters of a change through bounded queues, whose own messages they displace.
 //!
 //! Dead letters take the routes that exist after the change. The first messages of a queue stand for all
-//! that it dead-letters.
+//! that it dead-letters. Those that cannot be read count for every queue that they may reach.
 
 use super::losses::{Losses, ask_leaders};
 use super::proposal::Proposal;
+use super::reach::Reach;
+use super::waiting::Waiting;
 use super::{ChangeSet, dead_letters};
 use crate::api::definitions::proposed::ProposedTopology;
 use crate::server::listing::run_blocking;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
+use warren_api_types::preview::{Accuracy, QueueLoss};
 use warren_api_types::restore_preview::EnvelopeDetail;
 use warren_model::command::Destination;
 use warren_model::message::Message;
@@ -20,7 +23,7 @@ use warren_node::Node;
 use warren_node::browse::{Bookmark, QueueBrowser};
 use warren_queue::death::DeadLetterPublish;
 use warren_queue::delivery_state::DeathReason;
-use warren_queue::protocol::MessageSet;
+use warren_queue::protocol::{BrowsedMessage, MessageSet};
 use warren_routing::Table;
 
 /// Maximum messages of one source that are routed.
@@ -29,16 +32,23 @@ const SAMPLE_MAX: u64 = 100;
 const HOPS_MAX: usize = 8;
 /// An upper bound for the counts, which a cycle of fanout exchanges multiplies at each hop.
 const ARRIVALS_MAX: u64 = 1 << 48;
+/// The body size that is assumed if nothing is known of a dead letter.
+const UNKNOWN_BODY_BYTES: u64 = 1 << 20;
 
 /// The dead letters of one virtual host, as far as they have been followed.
 pub(super) struct Displacement<'a> {
     node: &'a Node,
     proposal: &'a Arc<Proposal>,
+    changes: ChangeSet<'a>,
     /// The time after which no further message is read.
     deadline: Instant,
     /// The routes after the change, unless they are the cluster's present ones.
     topology: Option<ProposedTopology<'a>>,
+    /// The routes of unread dead letters, once there are any.
+    reach: Option<Reach<'a>>,
     arrivals: BTreeMap<String, Arrivals>,
+    /// The losses of the queues that the change creates.
+    new_queues: BTreeMap<String, QueueLoss>,
     /// The number of each queue's dead letters that have been followed.
     followed: BTreeMap<String, u64>,
 }
@@ -47,41 +57,59 @@ pub(super) struct Displacement<'a> {
 struct Arrivals {
     messages: u64,
     bytes: u64,
-    /// A queue that has some of them now, and the routing key that replaces theirs.
-    origin: (QueueRef, Option<Vec<u8>>),
+    /// A queue in which some of them can be read, and the routing key that replaces theirs.
+    origin: (Option<QueueRef>, Option<Vec<u8>>),
 }
 
 /// `count` dead letters of the queue `name`, which resemble the first messages of `sample`.
 struct Source {
     name: String,
-    sample: QueueRef,
+    sample: Option<QueueRef>,
     target: DeadLetterTarget,
     count: u64,
+    /// Their average body size, if it is known without a sample.
+    body_bytes: Option<u64>,
 }
 
 impl<'a> Displacement<'a> {
-    pub(super) fn new(node: &'a Node, proposal: &'a Arc<Proposal>, deadline: Instant) -> Self {
+    pub(super) fn new(
+        node: &'a Node,
+        proposal: &'a Arc<Proposal>,
+        changes: ChangeSet<'a>,
+        deadline: Instant,
+    ) -> Self {
         Self {
             node,
             proposal,
+            changes,
             deadline,
             topology: None,
+            reach: None,
+            new_queues: BTreeMap::new(),
             arrivals: BTreeMap::new(),
             followed: BTreeMap::new(),
         }
     }
 
-    /// Adds the receivers of the dead letters of `queues` to `losses`. `rerouting` has the changes, if they
-    /// affect any route.
+    /// Adds the receivers of the dead letters of `queues`, and of the `waiting` ones, to `losses`. Returns
+    /// the losses of the queues that do not exist yet. `reroutes` says whether any route changes.
     pub(super) async fn follow(
         mut self,
         queues: Vec<QueueId>,
-        rerouting: Option<ChangeSet<'_>>,
+        waiting: Vec<Waiting>,
+        reroutes: bool,
         losses: &mut Losses,
-    ) {
+    ) -> Vec<QueueLoss> {
         let mut sources = self.sources_among(&queues, losses);
-        if let Some(changes) = rerouting.filter(|_| !sources.is_empty()) {
-            let vhost = &self.proposal.vhost;
+        sources.extend(waiting.into_iter().map(|waiting| Source {
+            name: waiting.queue,
+            sample: None,
+            target: waiting.target,
+            count: waiting.count,
+            body_bytes: waiting.body_bytes,
+        }));
+        if reroutes && !sources.is_empty() {
+            let (vhost, changes) = (&self.proposal.vhost, self.changes);
             let topology = ProposedTopology::after(self.node, vhost, changes.put, changes.remove);
             self.topology = Some(topology.await);
         }
@@ -108,6 +136,7 @@ impl<'a> Displacement<'a> {
             losses.extend(forecasts);
             sources.extend(self.sources_among(&queues, losses));
         }
+        self.new_queues.into_values().collect()
     }
 
     fn sources_among(&mut self, queues: &[QueueId], losses: &Losses) -> Vec<Source> {
@@ -135,12 +164,24 @@ impl<'a> Displacement<'a> {
         let average = bytes.div_ceil(messages.max(1));
         let fitting = settings.bytes_max.and_then(|max| max.checked_div(average));
         let capacity = fitting.into_iter().chain(settings.length_max).min();
-        match (&settings.dead_letters, capacity) {
-            (Some(target), Some(capacity)) if settings.overflow == Overflow::DropHead => {
-                self.new_sources(name, None, target, messages.saturating_sub(capacity))
-            }
-            (_, _) => Vec::new(),
+        let at_risk = messages.saturating_sub(capacity.unwrap_or(u64::MAX));
+        if at_risk == 0 || settings.overflow != Overflow::DropHead {
+            return Vec::new();
         }
+        let target = settings.dead_letters.as_ref();
+        let loss = QueueLoss {
+            vhost: self.proposal.vhost.clone(),
+            name: name.to_owned(),
+            at_risk,
+            dead_letter_exchange: target
+                .map(|to| String::from_utf8_lossy(&to.exchange).into_owned()),
+            accuracy: Accuracy::Estimated,
+            ..QueueLoss::default()
+        };
+        self.new_queues.insert(name.to_owned(), loss);
+        target.map_or_else(Vec::new, |target| {
+            self.new_sources(name, None, target, at_risk)
+        })
     }
 
     /// Returns those of a queue's `total` dead letters that have not been followed. Its `own` messages
@@ -156,7 +197,7 @@ impl<'a> Displacement<'a> {
         let (first, end) = (*followed, total.max(*followed));
         *followed = end;
         let own_end = own.map_or(0, |(_, messages)| messages).clamp(first, end);
-        let source = |sample, routing_key: &Option<Vec<u8>>, count| Source {
+        let source = |sample, routing_key: &Option<Vec<u8>>, count, body_bytes| Source {
             name: name.to_owned(),
             sample,
             target: DeadLetterTarget {
@@ -164,10 +205,14 @@ impl<'a> Displacement<'a> {
                 ..target.clone()
             },
             count,
+            body_bytes,
         };
-        let own = own.map(|(queue, _)| source(queue, &None, own_end - first));
-        let origin = self.arrivals.get(name).map(|arrivals| &arrivals.origin);
-        let passed = origin.map(|(queue, key)| source(*queue, key, end - own_end));
+        let own = own.map(|(queue, _)| source(Some(queue), &None, own_end - first, None));
+        let passed = self.arrivals.get(name).map(|arrivals| {
+            let (queue, key) = &arrivals.origin;
+            let average = arrivals.bytes.div_ceil(arrivals.messages.max(1));
+            source(*queue, key, end - own_end, Some(average))
+        });
         let sources = own.into_iter().chain(passed);
         sources.filter(|source| source.count > 0).collect()
     }
@@ -177,35 +222,71 @@ impl<'a> Displacement<'a> {
         let mut reached = BTreeSet::new();
         sources.sort_by_key(|source| source.count);
         while let Some(source) = sources.pop().filter(|_| Instant::now() < self.deadline) {
-            let admin = self.node.admin();
-            let mut browser =
-                QueueBrowser::new(admin, source.sample, MessageSet::Ready, Bookmark::START);
-            let count = source.count.min(SAMPLE_MAX) as u32;
-            let Ok(Ok(sample)) = timeout_at(self.deadline, browser.next(count)).await else {
-                continue;
-            };
+            let sample = self.read_sample(&source).await;
+            if sample.is_empty() {
+                let body_bytes = source.body_bytes.unwrap_or(UNKNOWN_BODY_BYTES);
+                let queues = self.possible_queues(&source.target).await;
+                for name in queues.iter() {
+                    tokio::task::consume_budget().await;
+                    let arrivals = self.add_arrivals(name, &source, source.count, body_bytes);
+                    // No sample of earlier arrivals stands for these.
+                    let (sample, key) = &mut arrivals.origin;
+                    *sample = None;
+                    key.take_if(|key| source.target.routing_key.as_ref() != Some(&*key));
+                    reached.insert(name.clone());
+                }
+            }
             for (number, found) in (0..).zip(&sample) {
                 // The shares add up to the count.
                 let share = (source.count + number) / sample.len() as u64;
                 let routed = self.route(&source, &found.record).await;
                 let (queues, body_bytes) = routed.unwrap_or_default();
                 for name in queues {
-                    let arrivals = self
-                        .arrivals
-                        .entry(name.clone())
-                        .or_insert_with(|| Arrivals {
-                            messages: 0,
-                            bytes: 0,
-                            origin: (source.sample, source.target.routing_key.clone()),
-                        });
-                    arrivals.messages = arrivals.messages.saturating_add(share).min(ARRIVALS_MAX);
-                    let bytes = share.saturating_mul(body_bytes);
-                    arrivals.bytes = arrivals.bytes.saturating_add(bytes).min(ARRIVALS_MAX);
+                    self.add_arrivals(&name, &source, share, body_bytes);
                     reached.insert(name);
                 }
             }
         }
         reached
+    }
+
+    /// Returns nothing if the source has no ready messages, or they cannot be read in time.
+    async fn read_sample(&self, source: &Source) -> Vec<BrowsedMessage> {
+        let Some(queue) = source.sample else {
+            return Vec::new();
+        };
+        let admin = self.node.admin();
+        let mut browser = QueueBrowser::new(admin, queue, MessageSet::Ready, Bookmark::START);
+        let count = source.count.min(SAMPLE_MAX) as u32;
+        let sample = timeout_at(self.deadline, browser.next(count)).await;
+        sample.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    async fn possible_queues(&mut self, target: &DeadLetterTarget) -> Arc<BTreeSet<String>> {
+        let reach = match self.reach.take() {
+            Some(reach) => reach,
+            None => Reach::after(self.node, &self.proposal.vhost, self.changes).await,
+        };
+        self.reach.insert(reach).of(target).await.queues
+    }
+
+    fn add_arrivals(
+        &mut self,
+        queue: &str,
+        source: &Source,
+        count: u64,
+        body_bytes: u64,
+    ) -> &mut Arrivals {
+        let arrivals = self.arrivals.entry(queue.to_owned());
+        let arrivals = arrivals.or_insert_with(|| Arrivals {
+            messages: 0,
+            bytes: 0,
+            origin: (source.sample, source.target.routing_key.clone()),
+        });
+        arrivals.messages = arrivals.messages.saturating_add(count).min(ARRIVALS_MAX);
+        let bytes = count.saturating_mul(body_bytes);
+        arrivals.bytes = arrivals.bytes.saturating_add(bytes).min(ARRIVALS_MAX);
+        arrivals
     }
 
     /// Returns the queues that a dead letter reaches, and its body bytes.

@@ -18,6 +18,8 @@ pub(super) struct Candidate {
     pub(super) queue: QueueRef,
     pub(super) restriction: Restriction,
     pub(super) dead_letters: Option<DeadLetterTarget>,
+    /// Whether cycle detection may drop them instead.
+    pub(super) may_cycle: bool,
 }
 
 pub(super) async fn ask_leaders(node: &Node, candidates: Vec<Candidate>) -> Losses {
@@ -54,7 +56,7 @@ pub(super) fn to_row((candidate, loss): (Candidate, Option<Loss>)) -> Option<Que
         refuses_publishes: loss.refuses_publishes,
         dead_letter_exchange: candidate
             .dead_letters
-            .filter(|_| loss.total() + loss.at_risk > loss.deleted)
+            .filter(|_| !candidate.may_cycle && loss.total() + loss.at_risk > loss.deleted)
             .map(|target| String::from_utf8_lossy(&target.exchange).into_owned()),
         accuracy,
     })

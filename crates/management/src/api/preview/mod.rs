@@ -6,7 +6,8 @@
 //! A preview changes nothing and reserves nothing, so clients can make the outcome differ.
 //!
 //! Cost: one lookup per definition. If policies change, they are matched against every queue and
-//! exchange of their virtual host, and the leaders of the queues that they restrict are asked.
+//! exchange of their virtual host, and the leaders of the queues that they restrict are asked. A change of
+//! bindings, dead-letter routes or full queues also visits every queue, to find [`waiting`] dead letters.
 
 mod dead_letters;
 mod displacement;
@@ -14,9 +15,11 @@ mod losses;
 mod parameters;
 mod policies;
 mod proposal;
+mod reach;
 mod restore;
 pub(super) mod routes;
 mod settings;
+mod waiting;
 
 use crate::api::links::backlogs;
 use crate::api::routing::history::describe_object;
@@ -80,7 +83,9 @@ pub(crate) async fn preview_in_scope(
                     .warnings
                     .extend(ended_declaration(&table, definition));
             }
-            if let Definition::Policy(_) | Definition::Arguments(_) = definition {
+            if let Definition::Policy(_) | Definition::Arguments(_) | Definition::Binding(_) =
+                definition
+            {
                 settings.push(definition);
             }
         }
@@ -111,10 +116,15 @@ async fn forecast(
     proposals: &[Arc<Proposal>],
     report: &mut SettingsReport,
 ) -> Vec<QueueLoss> {
-    let (mut candidates, mut queues_by_vhost) = (Vec::new(), Vec::new());
+    let (mut candidates, mut by_vhost) = (Vec::new(), Vec::new());
     for proposal in proposals {
-        let found = proposal.compare(node, report).await;
-        queues_by_vhost.push(Vec::from_iter(found.iter().map(|one| one.queue.id)));
+        let (found, may_release) = proposal.compare(node, report).await;
+        let waiting = match may_release {
+            true => waiting::released(node, proposal, changes, report).await,
+            false => Vec::new(),
+        };
+        let queues = Vec::from_iter(found.iter().map(|one| one.queue.id));
+        by_vhost.push((queues, waiting));
         candidates.extend(found);
     }
     let mut losses = losses::ask_leaders(node, candidates).await;
@@ -127,14 +137,19 @@ async fn forecast(
     let reroutes =
         report.changes_alternates() || changes.put.iter().chain(changes.remove).any(is_route);
     let deadline = Instant::now() + 2 * PEER_TIMEOUT;
-    for (proposal, queues) in proposals.iter().zip(queues_by_vhost) {
+    let mut rows = Vec::new();
+    for (proposal, (queues, waiting)) in proposals.iter().zip(by_vhost) {
         if Instant::now() < deadline {
-            Displacement::new(node, proposal, deadline)
-                .follow(queues, reroutes.then_some(changes), &mut losses)
-                .await;
+            let displacement = Displacement::new(node, proposal, changes, deadline);
+            rows.extend(
+                displacement
+                    .follow(queues, waiting, reroutes, &mut losses)
+                    .await,
+            );
         }
     }
-    losses.into_values().filter_map(losses::to_row).collect()
+    rows.extend(losses.into_values().filter_map(losses::to_row));
+    rows
 }
 
 /// Reports the keys that are removed from the policies whose names do not match `scope`.

@@ -5,7 +5,8 @@
 //! using a thread when its request ends.
 
 use super::losses::Candidate;
-use super::settings::{ObjectComparison, SettingsReport};
+use super::reach::Reached;
+use super::settings::{ALTERNATE_EXCHANGE, ObjectComparison, SettingsReport};
 use crate::json::arguments;
 use crate::limits::CHUNK_SIZE;
 use crate::server::listing::run_blocking;
@@ -28,6 +29,10 @@ pub(super) struct Proposal {
     changes_policies: bool,
     deleted: BTreeSet<Destination>,
     updates: BTreeMap<Destination, ArgumentUpdate>,
+    /// The objects that are deleted, or are the destination of a removed binding.
+    cut_off: BTreeSet<Destination>,
+    /// The sources of the added bindings.
+    extended: BTreeSet<String>,
     /// The names that the author of the change is responsible for, or `None` for all.
     scope: Option<Pattern>,
     level: FeatureLevel,
@@ -39,7 +44,7 @@ enum Object {
     Exchange { name: String, arguments: Vec<u8> },
 }
 
-/// Groups the policies and arguments that are set, and the objects that are removed, by virtual host.
+/// Groups the policies, arguments and bindings that are set, and the objects that are removed, by virtual host.
 pub(super) async fn by_vhost(
     node: &Node,
     settings: &[&Definition],
@@ -57,6 +62,10 @@ pub(super) async fn by_vhost(
         {
             let proposal = Proposal::of(&mut all, node, vhost, scope);
             proposal.deleted.extend(definition.as_destination());
+            proposal.cut_off.extend(definition.as_destination());
+        } else if let Definition::Binding(binding) = definition {
+            let proposal = Proposal::of(&mut all, node, &binding.vhost, scope);
+            proposal.cut_off.insert(binding.destination.clone());
         }
     }
     for definition in settings {
@@ -68,6 +77,9 @@ pub(super) async fn by_vhost(
         } else if let Definition::Arguments(update) = definition {
             let updates = &mut Proposal::of(&mut all, node, &update.vhost, scope).updates;
             updates.insert(update.target.clone(), ArgumentUpdate::clone(update));
+        } else if let Definition::Binding(binding) = definition {
+            let proposal = Proposal::of(&mut all, node, &binding.vhost, scope);
+            proposal.extended.insert(binding.source.clone());
         }
     }
     all.into_values().map(Arc::new).collect()
@@ -88,23 +100,27 @@ impl Proposal {
                 changes_policies: false,
                 deleted: BTreeSet::new(),
                 updates: BTreeMap::new(),
+                cut_off: BTreeSet::new(),
+                extended: BTreeSet::new(),
                 scope: scope.cloned(),
                 level: table.level(),
             }
         })
     }
 
-    /// Adds the changed settings to `report`, and returns the queues that may lose messages.
+    /// Adds the changed settings to `report`, and returns the queues that may lose messages. Also returns
+    /// whether the change may release dead letters that wait for a full queue.
     pub(super) async fn compare(
         self: &Arc<Self>,
         node: &Node,
         report: &mut SettingsReport,
-    ) -> Vec<Candidate> {
+    ) -> (Vec<Candidate>, bool) {
         let (mut candidates, mut after) = (Vec::new(), None);
+        let mut may_release = !self.cut_off.is_empty() || !self.extended.is_empty();
         loop {
             let (objects, last) = self.copy_chunk(&node.metadata().table().read(), after.as_ref());
             if last.is_none() {
-                return candidates;
+                return (candidates, may_release);
             }
             after = last;
             let proposal = self.clone();
@@ -112,11 +128,33 @@ impl Proposal {
                 move || Vec::from_iter(objects.into_iter().map(|object| proposal.examine(object)));
             for (comparison, candidate) in run_blocking(compare_all).await {
                 if let Some(comparison) = comparison {
+                    may_release |= comparison.may_release;
                     report.add(&self.vhost, &comparison);
                 }
                 candidates.extend(candidate);
             }
         }
+    }
+
+    /// Returns a queue's settings before and after the change.
+    pub(super) fn settings(&self, queue: &QueueCopy) -> [QueueSettings; 2] {
+        let update = self.updates.get(&Destination::Queue(queue.name.clone()));
+        let arguments = update.map(|update| &update.arguments[..]);
+        self.policies.compare_queue(queue, arguments).0
+    }
+
+    /// Whether the change unbinds or deletes an object on a route.
+    pub(super) fn cuts(&self, route: &Reached) -> bool {
+        let queues = route.queues.iter().cloned().map(Destination::Queue);
+        let exchanges = route.exchanges.iter().cloned().map(Destination::Exchange);
+        queues
+            .chain(exchanges)
+            .any(|object| self.cut_off.contains(&object))
+    }
+
+    /// Whether the change adds a binding to an exchange on a route.
+    pub(super) fn extends(&self, route: &Reached) -> bool {
+        !route.exchanges.is_disjoint(&self.extended)
     }
 
     /// Returns the queue if `messages` dead letters with `bytes` body bytes can displace any of its own.
@@ -138,14 +176,19 @@ impl Proposal {
     ) -> (Vec<Object>, Option<Destination>) {
         let vhost = &self.vhost;
         let mut names: Vec<Destination> = if self.changes_policies {
+            // Release 1.0.0 accepted a queue without a name, which sorts before the first cursor.
+            let nameless = table.queue(vhost, "").filter(|_| after.is_none());
             let (queue, exchange) = match after {
                 None => (Some(""), ""),
                 Some(Destination::Queue(name)) => (Some(name.as_str()), ""),
                 Some(Destination::Exchange(name)) => (None, name.as_str()),
             };
-            let queues = queue
+            let named = queue
                 .into_iter()
-                .flat_map(|after| table.queues_after(vhost, after))
+                .flat_map(|after| table.queues_after(vhost, after));
+            let queues = nameless
+                .into_iter()
+                .chain(named)
                 .map(|view| Destination::Queue(view.name.to_owned()));
             let exchanges = table
                 .exchanges_after(vhost, exchange)
@@ -182,7 +225,8 @@ impl Proposal {
                 let changes = self
                     .policies
                     .compare_exchange(&name, [&arguments[..], &new_arguments[..]]);
-                (self.comparison(target, changes), None)
+                let may_release = changes.iter().any(|one| one.key == ALTERNATE_EXCHANGE);
+                (self.comparison(target, changes, may_release), None)
             }
         }
     }
@@ -198,11 +242,16 @@ impl Proposal {
             .get(&target)
             .map(|update| &update.arguments[..]);
         let ([before, mut after], changes) = self.policies.compare_queue(&queue, arguments);
-        // Cycle detection drops the messages that expire or overflow into their own queue.
-        if !returns_dead_letters(&before, &queue.name) && returns_dead_letters(&after, &queue.name)
-        {
-            after.dead_letters = None;
-        }
+        let is_bounded = before.length_max.or(before.bytes_max).is_some();
+        let may_release = before.rejects_publishes()
+            || (before.dead_letters.is_some()
+                && (is_bounded || before.dead_letters != after.dead_letters));
+        let dead_letters = after.dead_letters.clone();
+        // Cycle detection drops the messages that expire or overflow into their own queue. Those with
+        // another routing key still reach another queue.
+        let may_cycle = !returns_dead_letters(&before, &queue.name)
+            && returns_dead_letters(&after, &queue.name);
+        after.dead_letters.take_if(|_| may_cycle);
         let stays = !self.deleted.contains(&target);
         let own = Restriction::of(&before, stays.then_some(&after), self.level);
         let restriction = match arrivals {
@@ -216,9 +265,10 @@ impl Proposal {
             vhost: self.vhost.clone(),
             name: queue.name,
             queue: queue.reference,
-            dead_letters: after.dead_letters,
+            dead_letters,
+            may_cycle,
         });
-        (self.comparison(target, changes), candidate)
+        (self.comparison(target, changes, may_release), candidate)
     }
 
     /// Returns `None` if the object is deleted, or if nothing about it changes.
@@ -226,6 +276,7 @@ impl Proposal {
         &self,
         object: Destination,
         changes: Vec<SettingChange>,
+        may_release: bool,
     ) -> Option<ObjectComparison> {
         let update = self.updates.get(&object);
         if self.deleted.contains(&object) || (changes.is_empty() && update.is_none()) {
@@ -242,6 +293,7 @@ impl Proposal {
             changes,
             removed_arguments: removed.unwrap_or_default(),
             is_outside_scope,
+            may_release,
         })
     }
 }

@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 10;
 /// Maximum characters of a value. Any exchange name or routing key fits.
 const VALUE_CHARS_MAX: usize = 512;
 const DEAD_LETTER_EXCHANGE: &str = "dead-letter-exchange";
-const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
+pub(super) const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
 /// The settings that decide where messages go, so that another value is as surprising as none.
 const ROUTE_KEYS: [&str; 3] = [
     DEAD_LETTER_EXCHANGE,
@@ -30,6 +30,8 @@ pub(super) struct ObjectComparison {
     pub(super) removed_arguments: Vec<String>,
     /// Whether someone other than the author of the change is responsible for the object.
     pub(super) is_outside_scope: bool,
+    /// Whether the changes may let waiting dead letters leave or enter the object.
+    pub(super) may_release: bool,
 }
 
 /// The changed settings of all objects that have been compared.
@@ -40,7 +42,8 @@ pub(super) struct SettingsReport {
     ungrouped: u64,
     warnings: Notices,
     outside_scope: Notices,
-    changes_alternates: bool,
+    /// The exchanges that get another alternate exchange, or none, by virtual host.
+    new_alternates: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// For each virtual host, kind of object and effect, the first affected name and the number of names.
@@ -54,7 +57,10 @@ impl SettingsReport {
             Destination::Exchange(name) => ("exchange", name),
         };
         let changes = &comparison.changes;
-        self.changes_alternates |= changes.iter().any(|one| one.key == ALTERNATE_EXCHANGE);
+        if changes.iter().any(|one| one.key == ALTERNATE_EXCHANGE) {
+            let names = self.new_alternates.entry(vhost.to_owned()).or_default();
+            names.insert(name.clone());
+        }
         for effect in overlooked_effects(changes) {
             self.warnings.add(vhost, kind, name, effect);
         }
@@ -78,7 +84,13 @@ impl SettingsReport {
 
     /// Whether some exchange gets another alternate exchange, or none.
     pub(super) fn changes_alternates(&self) -> bool {
-        self.changes_alternates
+        !self.new_alternates.is_empty()
+    }
+
+    /// Whether one of these exchanges gets another alternate exchange, or none.
+    pub(super) fn changes_alternate_of(&self, vhost: &str, exchanges: &BTreeSet<String>) -> bool {
+        let changed = self.new_alternates.get(vhost);
+        changed.is_some_and(|changed| !changed.is_disjoint(exchanges))
     }
 
     /// Adds the groups and the warnings to `preview`, and returns the removals outside the scope.

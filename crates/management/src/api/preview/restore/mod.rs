@@ -108,6 +108,7 @@ async fn add_displaced(
                 },
                 restriction,
                 dead_letters: model.settings.dead_letters.clone(),
+                may_cycle: false,
             });
         }
     }
