@@ -14,7 +14,7 @@ use warren_model::author::{Author, Authored, AuthoredChange};
 use warren_model::command::{ApplyTo, PasswordHashing, Permission, Policy, User};
 use warren_model::link::{LinkAction, LinkChange, RestoredLink};
 use warren_model::{Command, FeatureLevel, QueueRef, QueueSettings};
-use warren_node::browse::{self, Bookmark, QueueBrowser};
+use warren_node::browse::{self, Bookmark, Displacement, QueueBrowser};
 use warren_node::{Node, Principal};
 use warren_protocol::OwnedTable;
 use warren_queue::preview::Restriction;
@@ -89,8 +89,10 @@ impl OperatorRequest {
                 let mut walk =
                     QueueBrowser::new(node.admin(), queue, MessageSet::Parked, Bookmark::START);
                 let parked = walk.next(u32::MAX).await.ok()?;
-                let positions = parked.iter().map(|found| found.cursor.position);
-                walk.unpark(positions.collect()).await.ok().map(drop)
+                walk.unpark(&parked, Displacement::Allowed)
+                    .await
+                    .ok()
+                    .map(drop)
             }
             OperatorAction::SetTtl => self.set_limit(node, "message-ttl", 1).await,
             OperatorAction::DropAll => {

@@ -76,6 +76,9 @@ impl FeatureLevel {
     /// Adds the discarded messages to the statistics of a peer's queues, and enables the request that
     /// deletes messages instead of moving them.
     pub const DISCARD_COUNTS: FeatureLevel = FeatureLevel(11);
+    /// A full queue refuses the records marked by
+    /// [`crate::metadata::forbid_displacement`], and can refuse to unpark messages.
+    pub const DISPLACEMENT_CHECKS: FeatureLevel = FeatureLevel(11);
     /// Enables the forwarded batches and appends that share the bodies of a fanout.
     pub const SHARED_BODIES: FeatureLevel = FeatureLevel(9);
     /// A node that supports this level accepts striped messages, whatever the cluster's level.

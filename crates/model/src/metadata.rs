@@ -8,14 +8,17 @@
 //! parsed instead.
 //!
 //! From feature level 9, a fourth field holds the [`DeliveryCounts`]: `failures (4) returns (4)`.
+//! From level 11, the highest bit of `present` has no field; see [`forbid_displacement`].
 
-use crate::message::{FLAGS_AT, Message, extension, insert_extension};
+use crate::message::{FLAGS_AT, Message, RECORD_HEADER, extension, insert_extension};
 use warren_protocol::{Properties, Table, Value, priority_and_expiration};
 
 /// The header that delays a message published to an `x-delayed-message` exchange.
 pub const EXCHANGE_DELAY: &str = "x-delay";
 /// The header that delays any publish.
 pub const DELIVERY_DELAY: &str = "x-delivery-delay";
+/// The bit of `present` that [`forbid_displacement`] sets.
+const NO_DISPLACEMENT: u8 = 1 << 7;
 
 /// The flags of a record. Releases before feature level 3 ignore them and never set them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -239,6 +242,21 @@ impl RecordMetadata {
         bytes[0] = end as u8 - 1;
         insert_extension(block, start, &bytes[..end]);
     }
+}
+
+/// Marks a record so that a full queue refuses it instead of dropping or dead-lettering a message.
+/// Dead letters and other rebuilt copies do not inherit the mark.
+pub fn forbid_displacement(record: &mut Vec<u8>) {
+    RecordMetadata::of(record).write(record, 0);
+    if extension(record).len() > 1 {
+        record[RECORD_HEADER + 1] |= NO_DISPLACEMENT;
+    }
+}
+
+/// Whether [`forbid_displacement`] has marked the record at the start of `record`.
+#[inline]
+pub fn forbids_displacement(record: &[u8]) -> bool {
+    matches!(extension(record), [_, present, ..] if present & NO_DISPLACEMENT != 0)
 }
 
 /// Parses a delay header, which may be an integer, a float or a numeric string. Invalid and

@@ -282,7 +282,10 @@ impl QueueRequestKind {
         // Unparking counts as use. Otherwise the queue could expire before a consumer has had a
         // chance to take the messages.
         if let QueueRequestKind::Admin(operation) = self {
-            return matches!(**operation, QueueOperation::Unpark { .. });
+            return matches!(
+                **operation,
+                QueueOperation::Unpark { .. } | QueueOperation::UnparkIfRoom { .. }
+            );
         }
         matches!(
             self,
@@ -596,6 +599,13 @@ pub enum QueueOperation {
     Delete {
         set: MessageSet,
         positions: Vec<u64>,
+    },
+    /// Like `Unpark`, but changes nothing and responds with [`QueueResponse::Empty`] if the queue would
+    /// drop messages. The caller supplies the total size, which the leader could only estimate.
+    /// Requires feature level 11.
+    UnparkIfRoom {
+        positions: Vec<u64>,
+        body_bytes: u64,
     },
 }
 

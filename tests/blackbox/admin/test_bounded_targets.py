@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import secrets
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from pika import BasicProperties
 from pika.adapters.blocking_connection import BlockingChannel
 
 from launcher import TIMEOUT_S, Node
@@ -84,6 +86,52 @@ def test_command_stops_before_it_displaces(node: Node, channel: BlockingChannel,
 
 
 @pytest.mark.parametrize("limit", LIMITS)
+@pytest.mark.parametrize("durable", [True, False])
+def test_concurrent_commands_displace_nothing(node: Node, channel: BlockingChannel, limit: str, durable: bool) -> None:
+    def run(request: tuple[str, str, dict[str, Any]]) -> None:
+        queue, route, body = request
+        start.wait(TIMEOUT_S)
+        try:
+            node.api().request("POST", "queues", "/", queue, *route.split("/"), body=body)
+        except ApiError as error:
+            assert "409" in str(error) or route == "import"
+
+    for _ in range(3):
+        parks = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "nowhere"}
+        target = channel.queue_declare(secrets.token_hex(4), durable=durable, arguments=LIMITS[limit] | parks).method.queue
+        publish(channel, target, "new", 3, rejects=True)
+        await_field(node, target, "messages_parked", 3)
+        publish(channel, target, "old", 2)
+        sources = [declare(channel) for _ in range(3)]
+        for source in sources:
+            publish(channel, source, "new", 3)
+        rows = [json.loads(line) for line in export(target, 3).splitlines()]
+        requests = [(source, "move", {"queue": target}) for source in sources]
+        requests += [(target, "import", {"messages": rows}), (target, "parked/return", {})]
+        start = threading.Barrier(len(requests))
+        with ThreadPoolExecutor(len(requests)) as pool:
+            list(pool.map(run, requests))
+        assert [body[:3] for body in bodies(node, target)] == ["new"] * 3 + ["old"] * 2
+        assert sum(len(bodies(node, source)) for source in sources) >= 6
+
+
+def test_moved_message_keeps_its_priority_and_dead_letter_route(node: Node, channel: BlockingChannel) -> None:
+    source, dead = declare(channel), declare(channel, {"x-max-length": 1})
+    target = declare(channel, {"x-max-length": 2, "x-max-priority": 5, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead})
+    for queue, body, priority in (dead, "old", 0), (target, "low", 1), (source, "high", 5):
+        channel.basic_publish("", queue, body, BasicProperties(priority=priority))
+    warrenctl(node, "message", "move", source, target)
+    channel.basic_reject(channel.basic_get(target)[0].delivery_tag, requeue=False)
+    eventually(lambda: bodies(node, dead) == ["high"], TIMEOUT_S, "the dead letter displaces like any other")
+
+
+def test_unset_unknown_field_is_ignored(node: Node, channel: BlockingChannel) -> None:
+    queue = declare(channel)
+    for route in "return", "parked/return", "delayed/purge":
+        assert node.api().request("POST", "queues", "/", queue, *route.split("/"), body={"count": None, "dry_run": False})[1]["messages"] == 0
+
+
+@pytest.mark.parametrize("limit", LIMITS)
 def test_dry_run_reports_the_excess(node: Node, channel: BlockingChannel, limit: str) -> None:
     source, target = declare(channel), declare(channel, LIMITS[limit])
     publish(channel, source, "new", 7)
@@ -144,3 +192,23 @@ def test_selection_reports_the_messages_that_it_cannot_reach(node: Node, channel
     channel.basic_get(queue)
     for words in ["peek", queue], ["delete", queue, "--yes"], ["move", queue, declare(channel)], ["return", queue]:
         assert "not searched: 1 unacknowledged" in warrenctl(node, "message", *words, "--body-contains", "held").stderr
+
+
+@pytest.mark.parametrize("way", ["return", "move"])
+def test_full_queue_does_not_dead_letter_a_returning_message(node: Node, channel: BlockingChannel, way: str) -> None:
+    dead = declare(channel, {"x-max-length": 2})
+    route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead}
+    target = declare(channel, {"x-max-length": 1, "x-overflow": "reject-publish-dlx"} | route)
+    publish(channel, target, "new", 2, rejects=True)
+    await_field(node, dead, "messages_ready", 2)
+    publish(channel, target, "old", 1)
+    words = [dead, target] if way == "move" else [dead]
+    assert "stopped after 0 messages" in warrenctl(node, "message", way, *words, "--body-contains", "new1", status=69).stderr
+    assert (bodies(node, dead), bodies(node, target)) == (["new0", "new1"], ["old0"])
+
+
+def test_progress_omits_the_messages_that_did_not_fit(node: Node, channel: BlockingChannel) -> None:
+    source, target = declare(channel), declare(channel, LIMITS["length"])
+    publish(channel, source, "new", 7)
+    result = node.api().request("POST", "queues", "/", source, "move", query="work_ms=0", body={"queue": target})[1]
+    assert result["examined"] == result["messages"] < result["total"]

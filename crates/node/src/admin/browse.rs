@@ -33,6 +33,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use warren_model::command::QueueLocation;
+use warren_model::metadata::{RecordMetadata, forbid_displacement};
+use warren_model::queue_settings::Overflow;
 use warren_model::{FeatureLevel, QueueRef, Refusal, SessionId};
 use warren_queue::protocol::search::ScanOrder;
 
@@ -66,11 +68,45 @@ pub enum QueueOperationError {
         "a target queue is full or unreachable; the messages that it did not accept remain in the source queue"
     )]
     TargetRefused,
+    /// A `drop-head` queue did not accept a message that must displace no other.
+    #[error(
+        "a target queue has become full or unreachable; the messages that it did not accept stay where they were"
+    )]
+    TargetFull,
     /// A target queue could drop the messages as duplicates.
     #[error(
         "the target queue could drop these messages as duplicates; finish the upgrade of all nodes first"
     )]
     TargetDeduplicates,
+}
+
+/// Whether added messages may make a full queue drop or dead-letter any.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Displacement {
+    /// The queue treats them like publishes.
+    Allowed,
+    /// The queue's leader refuses them. Before feature level 11 it cannot, and accepts them.
+    Forbidden,
+}
+
+impl Displacement {
+    /// Returns the overflow mode of `target` if its leader must check that each message fits. With
+    /// `reject-publish-dlx`, it would otherwise confirm a moved dead letter and dead-letter it again.
+    pub(super) fn checked_overflow(
+        self,
+        handles: &PublishHandles,
+        target: QueueRef,
+    ) -> Option<Overflow> {
+        let table = handles.cluster.metadata().table().read();
+        let queue = table.queue_by_id(target.id)?;
+        let settings = table.queue_settings(&queue);
+        let needs_check = self == Self::Forbidden
+            && table.level() >= FeatureLevel::DISPLACEMENT_CHECKS
+            && settings.stream.is_none()
+            && settings.overflow != Overflow::RejectPublish
+            && settings.length_max.or(settings.bytes_max).is_some();
+        needs_check.then_some(settings.overflow)
+    }
 }
 
 /// Looks up a queue for a user, who needs configure permission if `configures` is set and read
@@ -250,13 +286,33 @@ impl QueueBrowser {
         self.execute_counted(operation).await
     }
 
-    /// Makes parked messages ready and returns their number.
+    /// Makes parked messages ready and returns their number. If the queue limits its size, they need
+    /// their records.
     ///
     /// # Errors
     /// See [`QueueOperationError`].
-    pub async fn unpark(&self, positions: Vec<u64>) -> Result<u64, QueueOperationError> {
-        self.execute_counted(QueueOperation::Unpark { positions })
-            .await
+    pub async fn unpark(
+        &self,
+        messages: &[BrowsedMessage],
+        displacement: Displacement,
+    ) -> Result<u64, QueueOperationError> {
+        let positions = messages.iter().map(|found| found.cursor.position).collect();
+        let body_bytes = messages
+            .iter()
+            .map(|found| u64::from(RecordMetadata::of(&found.record).body_bytes))
+            .sum();
+        let operation = match displacement.checked_overflow(&self.handles, self.queue) {
+            Some(_) => QueueOperation::UnparkIfRoom {
+                positions,
+                body_bytes,
+            },
+            None => QueueOperation::Unpark { positions },
+        };
+        match execute_since(&self.handles, self.queue, operation, self.recoveries).await? {
+            QueueResponse::MessageCount(count) => Ok(count),
+            QueueResponse::Empty => Err(QueueOperationError::TargetFull),
+            _ => Err(QueueOperationError::TimedOut),
+        }
     }
 
     /// Moves messages, each given as position, record and target queue. Adds the number that the
@@ -268,8 +324,10 @@ impl QueueBrowser {
     pub async fn move_messages(
         &self,
         messages: Vec<(u64, Bytes, QueueRef)>,
+        displacement: Displacement,
         moved: &mut u64,
     ) -> Result<BTreeMap<QueueRef, u64>, QueueOperationError> {
+        let mut checked: BTreeMap<QueueRef, Overflow> = BTreeMap::new();
         let targets: BTreeSet<QueueRef> = messages.iter().map(|(.., target)| *target).collect();
         for target in targets {
             check_keeps_moved_messages(&self.handles, target)?;
@@ -278,13 +336,21 @@ impl QueueBrowser {
             {
                 return Err(QueueOperationError::TargetRefused);
             }
+            if let Some(overflow) = displacement.checked_overflow(&self.handles, target) {
+                checked.insert(target, overflow);
+            }
         }
         let (report, mut results) = mpsc::unbounded_channel();
         let publisher = InternalPublisher::start(self.handles.clone(), move |results| {
             drop(report.send(results))
         });
         let count = messages.len();
-        for (position, record, target) in messages {
+        for (position, mut record, target) in messages {
+            if checked.contains_key(&target) {
+                let mut marked = Vec::from(record);
+                forbid_displacement(&mut marked);
+                record = marked.into();
+            }
             publisher.send(InternalMessage {
                 tag: (position, target),
                 record,
@@ -295,21 +361,22 @@ impl QueueBrowser {
         while all.len() < count {
             all.extend(results.recv().await.ok_or(QueueOperationError::TimedOut)?);
         }
-        let (mut taken, mut deleted, mut was_refused) = (Vec::new(), BTreeMap::new(), false);
+        let (mut taken, mut deleted, mut failure) = (Vec::new(), BTreeMap::new(), None);
         for ((position, target), result) in all {
             match result {
                 PublishResult::Accepted => taken.push(position),
                 PublishResult::QueueDeleted => *deleted.entry(target).or_default() += 1,
-                PublishResult::Refused => was_refused = true,
+                PublishResult::Refused if checked.get(&target) == Some(&Overflow::DropHead) => {
+                    failure = Some(QueueOperationError::TargetFull);
+                }
+                PublishResult::Refused => failure = Some(QueueOperationError::TargetRefused),
             }
         }
         *moved += taken.len() as u64;
         let (set, positions) = (self.set, taken);
         self.execute_counted(QueueOperation::Remove { set, positions })
             .await?;
-        (!was_refused)
-            .then_some(deleted)
-            .ok_or(QueueOperationError::TargetRefused)
+        failure.map_or(Ok(deleted), Err)
     }
 
     async fn execute_counted(&self, operation: QueueOperation) -> Result<u64, QueueOperationError> {
@@ -399,6 +466,7 @@ fn required_level(operation: &QueueOperation) -> FeatureLevel {
         QueueOperation::Survey(_) => FeatureLevel::PREVIEWS,
         QueueOperation::Search(_) => FeatureLevel::MESSAGE_SEARCH,
         QueueOperation::Delete { .. } => FeatureLevel::DISCARD_COUNTS,
+        QueueOperation::UnparkIfRoom { .. } => FeatureLevel::DISPLACEMENT_CHECKS,
         QueueOperation::Load(_) => FeatureLevel::BACKUPS,
     }
 }

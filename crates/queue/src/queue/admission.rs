@@ -9,7 +9,7 @@ use crate::message::death::has_died_in;
 use crate::types::delivery_state::{DeathReason, DeliveryState};
 use bytes::Bytes;
 use std::sync::Arc;
-use warren_model::metadata::{RecordFlags, RecordMetadata};
+use warren_model::metadata::{RecordFlags, RecordMetadata, forbids_displacement};
 use warren_model::mutant;
 use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
 
@@ -56,7 +56,8 @@ impl Queue {
         if self.is_full_of_dead_letters(now_ms) && !has_died_in(record, &self.name) {
             return Admission::Refused;
         }
-        if self.replicated.is_none() && !self.settings.rejects_publishes() {
+        let needs_room = self.settings.rejects_publishes() || forbids_displacement(record);
+        if self.replicated.is_none() && !needs_room {
             return Admission::Accepted;
         }
         let metadata = RecordMetadata::of(record);
@@ -66,13 +67,11 @@ impl Queue {
         {
             replicated.zero_ttl_end = self.next + replicated.in_flight + 1;
         }
-        if mutant!(BytesUncounted) && self.has_room(record.len() as u32, 0, is_delayed) {
+        if mutant!(BytesUncounted) && self.has_room(1, record.len() as u32, 0, is_delayed) {
             self.reserve(bytes, is_delayed);
             return Admission::Accepted;
         }
-        if !self.settings.rejects_publishes()
-            || self.has_room(record.len() as u32, bytes, is_delayed)
-        {
+        if !needs_room || self.has_room(1, record.len() as u32, bytes, is_delayed) {
             self.reserve(bytes, is_delayed);
             return Admission::Accepted;
         }
@@ -81,6 +80,7 @@ impl Queue {
         if self.settings.overflow != Overflow::RejectPublishDlx
             || self.settings.dead_letters.is_none()
             || (flags.has(RecordFlags::MOVED) && !flags.has(RecordFlags::DEAD_LETTER))
+            || forbids_displacement(record)
         {
             return Admission::Refused;
         }
@@ -148,17 +148,33 @@ impl Queue {
         self.replicated.as_ref().is_some_and(|r| r.in_flight > 0)
     }
 
-    fn has_room(&self, record_bytes: u32, body_bytes: u64, is_delayed: bool) -> bool {
+    /// Whether the queue would drop messages if those of `positions` that are parked became ready.
+    pub(crate) fn would_unpark_displace(&mut self, positions: &[u64], body_bytes: u64) -> bool {
+        let parked = &self.dead_letter_state().parked;
+        let count = positions.iter().filter(|p| parked.contains_key(*p)).count() as u64;
+        count > 0
+            && self.settings.overflow == Overflow::DropHead
+            && !self.has_room(count, (body_bytes / count) as u32, body_bytes, false)
+    }
+
+    /// Whether `count` more messages stay within the limits. `record_bytes` is the size of one, and
+    /// `body_bytes` that of all.
+    fn has_room(&self, count: u64, record_bytes: u32, body_bytes: u64, is_delayed: bool) -> bool {
         let in_flight = self.replicated.as_ref();
-        let incoming = 1 + in_flight.map_or(0, |r| r.in_flight - r.rejected.len() as u64);
+        let incoming = count + in_flight.map_or(0, |r| r.in_flight - r.rejected.len() as u64);
         let incoming_bytes = body_bytes + in_flight.map_or(0, |r| r.in_flight_bytes);
         let counts_dead_letters = self.settings.strategy() == Some(DeadLetterStrategy::AtLeastOnce);
         let queued = self.ready.len()
             + self.delayed.len() as u64
             + u64::from(counts_dead_letters) * self.dead_lettering();
+        // Only ready messages make a `drop-head` queue drop any.
+        let (length, stored_bytes) = match self.settings.rejects_publishes() || is_delayed {
+            true => (queued, self.ready.bytes + self.delayed_bytes),
+            false => (self.ready.len(), self.ready.bytes),
+        };
         let fits = |staying: u64| {
-            let bytes = self.ready.bytes + self.delayed_bytes + incoming_bytes * staying / incoming;
-            !self.settings.exceeds_limits(queued + staying, bytes)
+            let bytes = stored_bytes + incoming_bytes * staying / incoming;
+            !self.settings.exceeds_limits(length + staying, bytes)
         };
         // Messages that consumers take on arrival never become ready, but delayed ones always stay.
         let delayed = u64::from(is_delayed) + in_flight.map_or(0, |r| r.in_flight_delayed);

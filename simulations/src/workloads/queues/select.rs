@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_model::message::Message;
 use warren_node::Node;
-use warren_node::browse::{Bookmark, QueueBrowser, ReadyId, Selection};
+use warren_node::browse::{Bookmark, Displacement, QueueBrowser, ReadyId, Selection};
 use warren_protocol::{OwnedTable, Properties, Table};
 use warren_queue::protocol::MessageSet;
 use warren_queue::protocol::search::SearchPurpose;
@@ -196,7 +196,10 @@ async fn remove_on(
             let batch = found
                 .map(|m| (m.cursor.position, m.record.into(), target))
                 .collect();
-            browser.move_messages(batch, &mut 0).await.ok()?;
+            browser
+                .move_messages(batch, Displacement::Allowed, &mut 0)
+                .await
+                .ok()?;
         } else {
             let positions = found.map(|m| m.cursor.position).collect();
             browser.remove(positions).await.ok()?;

@@ -196,7 +196,8 @@ pub(crate) async fn return_parked(
     let queue = scan.queue;
     while let Some(mut found) = scan.next_batch(room::purpose_for(&node, queue)).await? {
         scan.fit(&mut found, |_| Some(queue)).await?;
-        scan.messages += scan.browser.unpark(positions_of(&found)).await?;
+        let unparked = scan.browser.unpark(&found, scan.guard.displacement()).await;
+        scan.messages += unparked.map_err(|error| scan.stopped(error.into()))?;
     }
     Ok(scan.finish().await)
 }

@@ -4,6 +4,10 @@
 //! drop their oldest. A request therefore measures such a target before each batch, and sends only the
 //! messages that fit. Queues in the other modes refuse a message themselves.
 //!
+//! Another request or a publisher can take the measured room, so a queue's leader has the last word; see
+//! [`Displacement`]. The measurement keeps the messages in order, paces a request to the target's
+//! consumers, and is the only check for streams and before feature level 11.
+//!
 //! Cost: nothing for other targets. Otherwise one request to the target's leader for each batch.
 
 use crate::error::Error;
@@ -18,6 +22,7 @@ use warren_api_types::queues::BoundedTarget;
 use warren_model::QueueRef;
 use warren_model::metadata::RecordMetadata;
 use warren_model::queue_settings::Overflow;
+use warren_node::browse::Displacement;
 use warren_node::{MessageCounts, Node};
 use warren_queue::protocol::search::SearchPurpose;
 use warren_queue::stats::QueueGauges;
@@ -88,6 +93,13 @@ impl LossGuard {
             }
         }
         Ok(arrivals.len())
+    }
+
+    pub(super) fn displacement(&self) -> Displacement {
+        match self {
+            Self::Protect | Self::Forecast(_) => Displacement::Forbidden,
+            Self::AllowLoss => Displacement::Allowed,
+        }
     }
 
     /// Returns the result of a dry run, if any of its targets is bounded.
@@ -278,10 +290,17 @@ impl Room {
     }
 
     fn refusal(&self) -> Error {
-        let reason = format!(
-            "queue '{}' would exceed its length limit and drop its oldest messages; make room in it, or accept that with --allow-loss or ?allow_loss=true",
+        target_full(&format!(
+            "queue '{}' would exceed its length limit and drop its oldest messages",
             self.limits.name
-        );
-        Error::new(StatusCode::CONFLICT, "target_full", reason)
+        ))
     }
+}
+
+/// Returns the error of a request that stops at a full target.
+pub(super) fn target_full(cause: &str) -> Error {
+    let reason = format!(
+        "{cause}; make room in the queue, or let it drop messages with --allow-loss or ?allow_loss=true"
+    );
+    Error::new(StatusCode::CONFLICT, "target_full", reason)
 }

@@ -38,6 +38,7 @@ impl From<QueueOperationError> for Error {
             QueueOperationError::Reordered => {
                 Self::new(StatusCode::CONFLICT, "conflict", error.to_string())
             }
+            QueueOperationError::TargetFull => room::target_full(&error.to_string()),
             // Not 503, because a retry through a node of an earlier release would lose the messages.
             QueueOperationError::TargetDeduplicates => Self::bad_request(error.to_string()),
             QueueOperationError::Unsupported
@@ -199,18 +200,10 @@ impl QueueScan {
             |found: &BrowsedMessage| Some(Arrival::of_record(target_of(found)?, &found.record));
         let arrivals = Vec::from_iter(batch.iter().map(arrival));
         let admitted = self.guard.admit(&self.node, &arrivals, 1).await;
-        let count = admitted.map_err(|error| {
-            let noun = if self.is_resumed {
-                "further message"
-            } else {
-                "message"
-            };
-            error.with_context(&format!(
-                "stopped after {}",
-                audit::count(self.messages, noun)
-            ))
-        })?;
+        let count = admitted.map_err(|error| self.stopped(error))?;
         let is_shortened = count < batch.len();
+        // The next batch examines the others again.
+        self.examined = self.examined.saturating_sub((batch.len() - count) as u64);
         batch.truncate(count);
         if let Some(last) = batch.last().filter(|_| is_shortened) {
             self.browser.resume_after(last);
@@ -219,6 +212,18 @@ impl QueueScan {
         }
         self.batch_max = self.batch_max.saturating_mul(2);
         Ok(())
+    }
+
+    /// Adds the number of messages that this request has processed to an error.
+    pub(super) fn stopped(&self, error: Error) -> Error {
+        let noun = match self.is_resumed {
+            true => "further message",
+            false => "message",
+        };
+        error.with_context(&format!(
+            "stopped after {}",
+            audit::count(self.messages, noun)
+        ))
     }
 
     /// Adds the selected messages to a page, until it is full.
@@ -258,10 +263,17 @@ impl QueueScan {
         batch: Vec<(u64, Bytes, QueueRef)>,
     ) -> Result<(Self, BTreeMap<QueueRef, u64>), Error> {
         complete_despite_disconnect(async move {
-            let left = self
+            let displacement = self.guard.displacement();
+            let moved = self
                 .browser
-                .move_messages(batch, &mut self.messages)
-                .await?;
+                .move_messages(batch, displacement, &mut self.messages)
+                .await;
+            let left = moved.map_err(|error| match error {
+                QueueOperationError::TargetFull | QueueOperationError::TargetRefused => {
+                    self.stopped(error.into())
+                }
+                _ => error.into(),
+            })?;
             Ok((self, left))
         })
         .await
@@ -348,10 +360,10 @@ impl QueueScan {
 /// Runs the change of one batch as a task. A disconnect drops the handler, which would leave moved
 /// messages in both queues, and the audit record without them.
 async fn complete_despite_disconnect<T: Send + 'static>(
-    change: impl Future<Output = Result<T, QueueOperationError>> + Send + 'static,
+    change: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
     match tokio::spawn(timeout(BATCH_TIMEOUT, change)).await {
-        Ok(Ok(result)) => Ok(result?),
+        Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(QueueOperationError::TimedOut.into()),
         Err(error) => Err(Error::unavailable(error.to_string())),
     }

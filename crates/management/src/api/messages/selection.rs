@@ -58,13 +58,19 @@ pub(super) fn parse(body: &JsonBody, others: &[&str]) -> Result<Selection, Error
 
 /// Refuses a body with fields besides `known`, because ignoring a condition would select too much.
 pub(super) fn check_fields(body: &JsonBody, known: &[&str]) -> Result<(), Error> {
-    let Some(name) = body.0.keys().find(|name| !known.contains(&name.as_str())) else {
+    let mut set = body.0.iter().filter(|(name, value)| !is_unset(name, value));
+    let Some((name, _)) = set.find(|(name, _)| !known.contains(&name.as_str())) else {
         return Ok(());
     };
     Err(Error::bad_request(match known {
         [] => format!("unknown field '{name}'; this request takes none"),
         _ => format!("unknown field '{name}'; use {}", known.join(", ")),
     }))
+}
+
+/// Whether a field asks for nothing, so that a request can safely ignore it.
+fn is_unset(name: &str, value: &Value) -> bool {
+    value.is_null() || (name == "dry_run" && value.as_bool() == Some(false))
 }
 
 /// Like [`check_fields`], for the query of a request that changes the queue. Other routes take `count`

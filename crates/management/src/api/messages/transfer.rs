@@ -117,7 +117,10 @@ pub(crate) async fn import(
     let mut guard = LossGuard::parse(&parameters, &body)?;
     guard.admit(&node, &arrivals, arrivals.len()).await?;
     let messages: Vec<_> = rows.iter().map(ImportedMessage::borrow).collect();
-    let imported = node.admin().import_messages(queue, &messages).await;
+    let imported = node
+        .admin()
+        .import_messages(queue, &messages, guard.displacement())
+        .await;
     imported.map_err(publish_error)?;
     let (actor, detail) = (
         login.audit_actor(),

@@ -1,12 +1,13 @@
 //! Adds messages to a queue without routing them, for the import of an offline export.
 
 use crate::admin::Admin;
+use crate::admin::browse::Displacement;
 use crate::publish::OutgoingMessage;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use crate::publish::single::{PublishError, check_sizes};
 use tokio::sync::mpsc;
 use warren_model::message::Message;
-use warren_model::metadata::{RecordFlags, RecordMetadata};
+use warren_model::metadata::{RecordFlags, RecordMetadata, forbid_displacement};
 use warren_model::{FeatureLevel, QueueRef, Refusal};
 use warren_session::check_properties;
 
@@ -21,6 +22,7 @@ impl Admin {
         &self,
         to: QueueRef,
         messages: &[(OutgoingMessage<'_>, u64)],
+        displacement: Displacement,
     ) -> Result<(), PublishError> {
         if self.alarms.blocks_publish(|| [to.location]) {
             return Err(PublishError::Blocked);
@@ -45,7 +47,11 @@ impl Admin {
         let publisher = InternalPublisher::start(self.publish.clone(), move |results| {
             drop(report.send(results))
         });
-        for record in records {
+        let needs_check = displacement.checked_overflow(&self.publish, to).is_some();
+        for mut record in records {
+            if needs_check {
+                forbid_displacement(&mut record);
+            }
             let (tag, record) = ((), record.into());
             publisher.send(InternalMessage { tag, record, to });
         }

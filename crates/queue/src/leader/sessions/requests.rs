@@ -549,6 +549,13 @@ impl ServedQueue {
             QueueOperation::Unpark { positions } => {
                 QueueResponse::MessageCount(queue.unpark(positions, context))
             }
+            QueueOperation::UnparkIfRoom {
+                positions,
+                body_bytes,
+            } => match queue.would_unpark_displace(positions, *body_bytes) {
+                true => QueueResponse::Empty,
+                false => QueueResponse::MessageCount(queue.unpark(positions, context)),
+            },
         })
     }
 
