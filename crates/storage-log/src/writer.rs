@@ -3,7 +3,8 @@
 //!
 //! Each iteration takes up to `batch_bytes` of queued writes, writes and syncs them as one frame,
 //! advances the sync watermark, applies the frame to the index, lets the tail cache evict its
-//! entries, and runs the callbacks. Writes that arrive meanwhile make up the next batch.
+//! entries, and runs the callbacks. Writes that arrive meanwhile make up the next batch. A slow disk
+//! gets [smaller frames](pace).
 //!
 //! A frame that does not fit into the active segment starts a new segment. That first frame repeats
 //! the bounds of all groups and all named records, so that no older segment is needed for them. It
@@ -11,6 +12,7 @@
 //! is kept as a spare or removed, once the frame that makes it obsolete is synced.
 
 mod compaction;
+mod pace;
 mod zeroing;
 
 use std::collections::VecDeque;
@@ -18,12 +20,14 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 use bytes::Bytes;
 use warren_storage::record::{self, Address};
 use warren_storage::{DiskSpace, LogBounds, LogEntry, StorageError, WriteCallback};
 
 use self::compaction::Compaction;
+use self::pace::Pace;
 use self::zeroing::Zeroing;
 use crate::disk::FileKind;
 use crate::engine::{Counters, SharedLog};
@@ -97,6 +101,7 @@ pub(crate) struct LogWriter {
     builder: FrameBuilder,
     compaction: Compaction,
     zeroing: Zeroing,
+    pace: Pace,
 }
 
 impl LogWriter {
@@ -120,6 +125,7 @@ impl LogWriter {
             builder: FrameBuilder::default(),
             compaction: Compaction::default(),
             zeroing: Zeroing::default(),
+            pace: Pace::default(),
         }
     }
 
@@ -132,7 +138,7 @@ impl LogWriter {
 
     fn run(&mut self) {
         while let Some((calls, compaction_due)) =
-            next_batch(&self.shared, self.compaction.is_running())
+            next_batch(&self.shared, &self.pace, self.compaction.is_running())
         {
             let last_number = self.last_number;
             let written = self.stop_on_failure(|writer| writer.write(&calls));
@@ -219,7 +225,10 @@ impl LogWriter {
         seal: bool,
         fill: impl FnOnce(&mut FrameBuilder),
     ) -> Result<(), StorageError> {
+        let began = Instant::now();
         let (header, started_segment) = self.write_frame(bytes, seal, fill)?;
+        self.pace
+            .record_frame(header.frame_bytes(), began.elapsed());
         self.commit_frame(&header)?;
         self.last_number = header.number;
         self.zeroing.record_frame(header.frame_bytes());
@@ -318,7 +327,7 @@ impl LogWriter {
         if self.last_number == 0 {
             usual = usual.min(FIRST_SEGMENT_BYTES);
         }
-        let moved = self.add_preamble(usual / COMPACTION_DIVISOR)?;
+        let moved = self.add_preamble(self.pace.limit().min(usual / COMPACTION_DIVISOR))?;
         let beginning = SEGMENT_HEADER_BYTES as u64 + needed + moved;
         let segment = self.next_segment;
         self.next_segment += 1;
@@ -518,7 +527,11 @@ fn write_segment_index(shared: &SharedLog, active: &mut ActiveSegment) {
 /// Waits for the next batch of writes, and returns it with whether a compaction pass is due. The
 /// batch may be empty if there is compaction to do. Returns `None` once the log is closing and the
 /// queue is empty.
-fn next_batch(shared: &SharedLog, is_compacting: bool) -> Option<(VecDeque<QueuedWrite>, bool)> {
+fn next_batch(
+    shared: &SharedLog,
+    pace: &Pace,
+    is_compacting: bool,
+) -> Option<(VecDeque<QueuedWrite>, bool)> {
     let mut state = shared.state.lock();
     while state.queue.is_empty() {
         if state.closing {
@@ -532,7 +545,7 @@ fn next_batch(shared: &SharedLog, is_compacting: bool) -> Option<(VecDeque<Queue
     let (mut bytes, mut count) = (0usize, 0usize);
     for call in &state.queue {
         bytes = bytes.saturating_add(call.change.bytes());
-        if count > 0 && bytes > shared.batch_bytes {
+        if count > 0 && (bytes > shared.batch_bytes || bytes as u64 > pace.limit()) {
             break;
         }
         count += 1;
