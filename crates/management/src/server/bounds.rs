@@ -6,17 +6,20 @@
 
 use crate::error::Error;
 use axum::body::HttpBody;
-use axum::extract::{Request, State};
+use axum::extract::{RawPathParams, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warren_memory::{Charge, Ledger, Pool, round_down};
 
-/// Maximum number of concurrent AMQP sessions opened by the API.
-const SESSIONS_MAX: usize = 64;
+/// Maximum number of concurrent AMQP sessions that the API opens in one virtual host, and in all. A
+/// saturated shard holds publishes for a long time, which must not lock out other tenants.
+const VHOST_SESSIONS_MAX: usize = 64;
+const SESSIONS_MAX: usize = 4 * VHOST_SESSIONS_MAX;
 /// Maximum size of one request body, well below the total so that several fit at once.
 pub(crate) const BODY_BYTES_MAX: usize = 32 << 20;
 /// Parsed JSON may take this many times the size of its text. Compact definitions need about 12.
@@ -28,7 +31,8 @@ const PARSED_BYTES_ANY_RATIO: usize = 32 << 20;
 /// The remaining capacity under each limit.
 #[derive(Clone)]
 pub(crate) struct ResourceLimits {
-    sessions: Arc<Semaphore>,
+    /// The open sessions of each virtual host that has any.
+    sessions: Arc<Mutex<BTreeMap<String, usize>>>,
     memory: Arc<Ledger>,
     imports: Arc<Semaphore>,
     plans: Arc<Semaphore>,
@@ -37,7 +41,7 @@ pub(crate) struct ResourceLimits {
 impl ResourceLimits {
     pub(crate) fn new(memory: Arc<Ledger>) -> Self {
         Self {
-            sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
+            sessions: Arc::default(),
             memory,
             imports: Arc::new(Semaphore::new(1)),
             plans: Arc::new(Semaphore::new(1)),
@@ -133,17 +137,48 @@ pub(crate) fn frames_body_max(message_max: u64) -> (usize, usize) {
     (body_max, body_max.min(3 * BODY_BYTES_MAX))
 }
 
+/// Counts as one session of a virtual host until it is dropped.
+struct SessionSlot {
+    sessions: Arc<Mutex<BTreeMap<String, usize>>>,
+    vhost: String,
+}
+
+impl SessionSlot {
+    fn take(bounds: &ResourceLimits, vhost: &str) -> Result<Self, Error> {
+        let mut sessions = bounds.sessions.lock();
+        if sessions.get(vhost) >= Some(&VHOST_SESSIONS_MAX)
+            || sessions.values().sum::<usize>() >= SESSIONS_MAX
+        {
+            return Err(Error::unavailable(format!(
+                "the HTTP API has reached its limit of {VHOST_SESSIONS_MAX} sessions per virtual host, or {SESSIONS_MAX} in total; retry later, or use AMQP"
+            )));
+        }
+        *sessions.entry(vhost.to_owned()).or_default() += 1;
+        Ok(Self {
+            sessions: bounds.sessions.clone(),
+            vhost: vhost.to_owned(),
+        })
+    }
+}
+
+impl Drop for SessionSlot {
+    fn drop(&mut self) {
+        let mut sessions = self.sessions.lock();
+        if let Some(count @ 2..) = sessions.remove(&self.vhost) {
+            sessions.insert(std::mem::take(&mut self.vhost), count - 1);
+        }
+    }
+}
+
 /// Middleware that reserves a session slot and memory for the request body.
 pub(crate) async fn limit_sessions(
     State((bounds, body_max)): State<(ResourceLimits, usize)>,
+    path: Result<RawPathParams, axum::extract::rejection::RawPathParamsRejection>,
     request: Request,
     next: Next,
 ) -> Result<Response, Error> {
-    let _session = bounds.sessions.clone().try_acquire_owned().map_err(|_| {
-        Error::unavailable(format!(
-            "the HTTP API has reached its limit of {SESSIONS_MAX} sessions; retry later, or use AMQP"
-        ))
-    })?;
+    let vhost = path.iter().flatten().find(|(name, _)| *name == "vhost");
+    let _session = SessionSlot::take(&bounds, vhost.map_or("", |(_, vhost)| vhost))?;
     limit_body_memory(State((bounds, body_max)), request, next).await
 }
 
