@@ -82,7 +82,8 @@ async fn publish(node: &Node, shard: ShardId) -> bool {
     };
     let (user, actor) = (Principal::internal("guest"), Actor::default());
     let published = warren_node::publish(node, &user, &actor, "/", &message, PUBLISH_INTERVAL);
-    matches!(published.await, Ok(true))
+    let published = tokio::time::timeout(PUBLISH_INTERVAL, published).await;
+    matches!(published, Ok(Ok(true)))
 }
 
 /// Tries once to declare a durable queue in a given shard, which no client can choose.

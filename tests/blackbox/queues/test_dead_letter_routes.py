@@ -63,3 +63,18 @@ def test_waiting_dead_letters_take_the_new_route(cluster: Cluster, channel: Chan
     apply(cluster, new_exchange, ["work", *others])
     await_count(channel, "work", 40)
     assert channel.exists("audit").message_count == 50 * len(others)
+
+
+def test_waiting_dead_letters_outlast_a_misspelled_exchange(cluster: Cluster, channel: Channel) -> None:
+    def set_exchange(name: str) -> None:
+        cluster.api(1).put("policies", "/", "dead", body={"pattern": "^source$", "definition": {"dead-letter-exchange": name, "message-ttl": 1}})
+
+    apply(cluster, "failed", ["small", "audit"])
+    set_exchange("failed")
+    channel.queue_declare("source")
+    assert set(channel.confirms([channel.publish("", "source") for _ in range(30)]).values()) == {"ack"}
+    await_count(channel, "audit", 30)
+    set_exchange("faild")
+    for _ in range(3):
+        await_count(channel, "small", 10)
+        channel.queue_purge("small")

@@ -331,8 +331,8 @@ impl QueueBrowser {
         let targets: BTreeSet<QueueRef> = messages.iter().map(|(.., target)| *target).collect();
         for target in targets {
             check_keeps_moved_messages(&self.handles, target)?;
-            if matches!(target.location, QueueLocation::Shard(_))
-                && self.handles.alarms.is_disk_exhausted()
+            if let QueueLocation::Shard(shard) = target.location
+                && self.handles.alarms.is_disk_exhausted_in(shard)
             {
                 return Err(QueueOperationError::TargetRefused);
             }

@@ -10,7 +10,7 @@ use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::wire::NodeMessage;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_storage::BudgetStatus;
 
 #[derive(Debug, Default)]
@@ -23,8 +23,21 @@ pub(super) struct Exhaustion {
 impl Alarms {
     /// Returns whether disk alarms block any shard, and the disk of this node or of a linked peer is
     /// exhausted. One such disk suffices, because the quorum may need it while another replica is behind.
-    pub(crate) fn is_disk_exhausted(&self) -> bool {
+    fn is_disk_exhausted(&self) -> bool {
         self.is_active() && self.low_on_any_node().disk && !self.exhaustion.nodes.read().is_empty()
+    }
+
+    /// Like [`Self::is_disk_exhausted`], but only for the disks of a shard's replicas.
+    pub(crate) fn is_disk_exhausted_in(&self, shard: ShardId) -> bool {
+        if !self.is_disk_exhausted() {
+            return false;
+        }
+        let exhausted = self.exhaustion.nodes.read().clone();
+        self.raised
+            .state
+            .lock()
+            .majorities
+            .may_store_on(shard, &exhausted)
     }
 
     /// Updates this node's state. Returns the bytes that are left, unless the disk is exhausted.

@@ -98,6 +98,12 @@ impl Majorities {
         }
     }
 
+    /// Returns whether one of `nodes` has a replica of a shard, or the placement is unknown.
+    pub(super) fn may_store_on(&self, shard: ShardId, nodes: &BTreeSet<NodeId>) -> bool {
+        let placed = self.placements.iter().find(|(id, _)| *id == shard);
+        placed.is_none_or(|(_, replicas)| replicas.iter().any(|node| nodes.contains(node)))
+    }
+
     /// Forgets a peer whose link was lost.
     pub(super) fn remove_peer(&mut self, peer: NodeId) {
         self.usable.remove(&peer);

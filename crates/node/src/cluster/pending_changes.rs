@@ -16,7 +16,7 @@ use warren_consensus::{ProposeError, Proposed};
 use warren_model::{Command, FeatureLevel};
 
 /// A client may give up on a change long before its proposal times out.
-const SLOW_CHANGE: Duration = Duration::from_millis(500);
+const SLOW_CHANGE: Duration = Duration::from_millis(100);
 
 /// A proposal that has no result yet. Dropping it unfinished notifies the nodes.
 pub(crate) struct PendingChange {

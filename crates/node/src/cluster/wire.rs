@@ -74,6 +74,9 @@ pub(crate) enum NodeMessage {
     /// The [counts](crate::publish::replies::counts) of the direct replies that the sender has sent to
     /// the recipient. Requires feature level 11.
     ReplyCounts(Vec<u32>),
+    /// The slots of the replies that the sender dropped before its first link to the recipient. Requires
+    /// feature level 11.
+    RepliesLost(Vec<u8>),
 }
 
 /// The details from which a node's peers derive the [blocked shards](crate::alarms::majorities).

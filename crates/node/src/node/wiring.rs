@@ -357,6 +357,8 @@ impl Handler for NodeCallbacks {
     fn link_down(&self, peer: &Hello, _: LinkId) {
         let Some(node) = self.0.upgrade() else { return };
         node.cluster.metadata().on_link_down(peer);
+        // The peer can no longer report a change of its own that commits late.
+        node.metadata().table().note_pending_change();
         node.cluster.linked_peers.write().remove(&peer.node);
         node.cluster.queue_hosts.link_down(peer.node);
         node.alarms.set_peer_alarms(peer.node, None);
@@ -575,6 +577,10 @@ impl Node {
             }
             NodeMessage::PendingChange => self.metadata().table().note_pending_change(),
             NodeMessage::ReplyCounts(sent) => replies::compare_counts(&self.publish, from, &sent),
+            NodeMessage::RepliesLost(slots) => {
+                let slots = BTreeSet::from_iter(slots).into_iter().map(usize::from);
+                replies::cancel_callers(&self.publish, from, &Vec::from_iter(slots));
+            }
             NodeMessage::DiskRoom(room) => self.alarms.set_room(from, *room),
             NodeMessage::DiskExhausted { is_exhausted } => {
                 self.alarms.set_exhausted(from, is_exhausted)

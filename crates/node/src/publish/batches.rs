@@ -12,6 +12,7 @@ use super::history::HistoryWrite;
 use super::outcomes::ItemOutcome;
 use super::routing::routes::Hop;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
+use crate::cluster::Cluster;
 use crate::cluster::held_publishes::HeldBatch;
 use crate::cluster::wire::{
     DELETED_QUEUE_FLAG, PublishItem, SettlementItem, ShardBatch, ToQueueLeader,
@@ -34,6 +35,22 @@ const SLOW_OUTCOME: Duration = Duration::from_secs(2);
 /// again whenever that leader reports that it holds the batch, and commits.
 pub(crate) fn outcome_timeout(settings: &Settings) -> Duration {
     OUTCOME_TIMEOUT_MIN.max(settings.grace_period + RECONNECT_TIME)
+}
+
+/// Returns how long a batch that no leader has received waits for one. An election takes seconds on
+/// saturated disks, so it waits longer while this node routes and the shard has a majority.
+fn leader_wait(cluster: &Cluster, shard: ShardId, to: &ShardBatches, waited: Duration) -> Duration {
+    let wait = cluster.settings().unroutable_wait;
+    let expects_leader = || {
+        !to.is_abandoned
+            && !to.has_timed_out
+            && cluster.metadata().may_route()
+            && !cluster.is_shard_unavailable(shard)
+    };
+    match waited >= wait && expects_leader() {
+        true => wait.max((2 * wait).min(OUTCOME_TIMEOUT_MIN - RECONNECT_TIME)),
+        false => wait,
+    }
 }
 
 /// Why the session cannot report the outcome of a batch for this shard.
@@ -408,12 +425,6 @@ impl Publisher {
         }
     }
 
-    /// Returns whether a busy leader has reported that it holds a publish that is still in flight.
-    pub(super) fn has_held_batches(&self) -> bool {
-        let mut batches = self.to_shards.values().flat_map(|to| to.in_flight.values());
-        batches.any(|sent| sent.held.is_some())
-    }
-
     /// Refuses batches that timed out waiting for a leader. Returns an error if a leader may have
     /// received an overdue batch: its outcome is then unknown, and the session must end. The same
     /// applies to overdue settlements that the session confirms to its client.
@@ -422,10 +433,7 @@ impl Publisher {
             debug_assert!(self.to_workers.has_in_flight() || self.in_flight_bytes == 0);
             return Ok(());
         }
-        let (now, leader_wait) = (
-            Instant::now(),
-            self.handles.cluster.settings().unroutable_wait,
-        );
+        let (now, cluster) = (Instant::now(), &self.handles.cluster);
         let timeout = outcome_timeout(self.handles.cluster.settings());
         for (shard, to) in &mut self.to_shards {
             let Some(first) = to.in_flight.values().next() else {
@@ -434,6 +442,7 @@ impl Publisher {
             if first.sent && now >= first.held_at + timeout {
                 return Err(OutcomeUnknown::NoResponse(*shard, timeout));
             }
+            let leader_wait = leader_wait(cluster, *shard, to, now - first.since);
             // The retries of many publishers would otherwise keep the memory alarm raised for all queues.
             let is_urgent = to.has_timed_out && self.is_memory_scarce && self.excess.bytes() > 0;
             let unsent = to
@@ -468,14 +477,14 @@ impl Publisher {
 
     /// Returns when [`Self::expire_batches`] must next be called.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let leader_wait = self.handles.cluster.settings().unroutable_wait;
+        let cluster = &self.handles.cluster;
+        let wait_min = cluster.settings().unroutable_wait;
         // Hundreds of settlements may be in flight. Those behind a recent batch are not due before it.
-        let may_expire = |b: &&ShardInFlight| !b.sent || b.since.elapsed() < leader_wait;
-        let first = self
-            .to_shards
-            .values()
-            .filter_map(|to| to.in_flight.values().find(may_expire))
-            .map(|b| b.since + leader_wait);
+        let may_expire = |b: &&ShardInFlight| !b.sent || b.since.elapsed() < wait_min;
+        let first = self.to_shards.iter().filter_map(|(shard, to)| {
+            let since = to.in_flight.values().find(may_expire)?.since;
+            Some(since + leader_wait(cluster, *shard, to, since.elapsed()))
+        });
         let oldest = self
             .to_shards
             .values()

@@ -71,7 +71,7 @@ impl<T: Send + 'static> InternalPublisher<T> {
             messages,
             report: Box::new(report),
             waiting: VecDeque::new(),
-            held: VecDeque::new(),
+            held: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             last_sequence: 0,
             results: Vec::new(),
@@ -96,7 +96,7 @@ struct PublisherTask<T> {
     report: Report<T>,
     waiting: VecDeque<InternalMessage<T>>,
     /// Messages that wait for disk space. They precede those in `waiting`.
-    held: VecDeque<InternalMessage<T>>,
+    held: BTreeMap<warren_model::ShardId, VecDeque<InternalMessage<T>>>,
     in_flight: BTreeMap<u64, T>,
     last_sequence: u64,
     /// Results not yet reported.
@@ -195,14 +195,25 @@ impl<T> PublisherTask<T> {
         let is_paced = || {
             publisher.in_flight_bytes >= DISK_ALARM_WINDOW_BYTES && alarms.low_on_any_node().disk
         };
-        if !alarms.is_active() || !(alarms.is_disk_exhausted() || is_paced()) {
-            return self.held.pop_front().or_else(|| self.waiting.pop_front());
+        let is_paced = alarms.is_active() && is_paced();
+        let must_wait = |shard| is_paced || alarms.is_disk_exhausted_in(shard);
+        let mut held = self.held.iter_mut();
+        if let Some((&shard, messages)) = held.find(|(shard, _)| !must_wait(**shard)) {
+            let message = messages.pop_front();
+            if messages.is_empty() {
+                self.held.remove(&shard);
+            }
+            return message;
         }
         loop {
             let message = self.waiting.pop_front()?;
             match message.to.location {
-                QueueLocation::Node(..) => return Some(message),
-                QueueLocation::Shard(_) => self.held.push_back(message),
+                QueueLocation::Shard(shard)
+                    if self.held.contains_key(&shard) || must_wait(shard) =>
+                {
+                    self.held.entry(shard).or_default().push_back(message);
+                }
+                QueueLocation::Node(..) | QueueLocation::Shard(_) => return Some(message),
             }
         }
     }
@@ -221,9 +232,9 @@ impl<T> PublisherTask<T> {
 
     fn refuse_waiting(&mut self) {
         self.unroutable_since = None;
-        let refused = self
-            .held
-            .drain(..)
+        let refused = std::mem::take(&mut self.held)
+            .into_values()
+            .flatten()
             .chain(self.waiting.drain(..))
             .map(|p| (p.tag, PublishResult::Refused));
         self.results.extend(refused);

@@ -167,13 +167,21 @@ pub(crate) fn send(
     let counts = &handles.recipients.counts;
     counts.send_reply(to, reply.routing_key, || {
         // Without a link the reply is lost, and its caller is cancelled once there is one.
-        let _ = transport.send_striped(to, TrafficClass::Publish, frame, Affinity::Any);
+        transport
+            .send_striped(to, TrafficClass::Publish, frame, Affinity::Any)
+            .is_ok()
     });
     true
 }
 
 /// Tells a newly linked peer how many replies it should have received.
 pub(crate) fn send_counts(handles: &PublishHandles, to: NodeId) {
+    let slots = handles.recipients.counts.lost_before_first_link(to);
+    if !slots.is_empty() {
+        handles
+            .cluster
+            .send_to_node(to, NodeMessage::RepliesLost(slots));
+    }
     handles.recipients.counts.report(to, |sent| {
         let message = NodeMessage::ReplyCounts(sent);
         handles.cluster.send_to_node(to, message);
@@ -182,7 +190,15 @@ pub(crate) fn send_counts(handles: &PublishHandles, to: NodeId) {
 
 /// Handles a peer's [`send_counts`].
 pub(crate) fn compare_counts(handles: &PublishHandles, from: NodeId, sent: &[u32]) {
-    let slots = handles.recipients.counts.compare(from, sent);
+    cancel_callers(
+        handles,
+        from,
+        &handles.recipients.counts.compare(from, sent),
+    );
+}
+
+/// Cancels the callers whose addresses have one of these slots.
+pub(crate) fn cancel_callers(handles: &PublishHandles, from: NodeId, slots: &[usize]) {
     if slots.is_empty() || mutant!(ReplyLossIgnored) {
         return;
     }

@@ -46,7 +46,7 @@ pub enum PublishError {
 }
 
 /// Publishes a message for an authenticated user and waits up to `timeout` for its queues to accept
-/// it, or longer while a busy leader holds it. Returns false if the message was unroutable.
+/// it, or as long as an AMQP publish if they are replicated. Returns false if the message was unroutable.
 ///
 /// # Errors
 /// See [`PublishError`].
@@ -171,8 +171,8 @@ fn start_publish(
     Ok(queues)
 }
 
-/// Returns whether all queues accepted the message, or `None` after `until`. While a busy leader holds
-/// the message, the publisher's own deadline applies instead.
+/// Returns whether all queues accepted the message, or `None` after `until`. For replicated queues, the
+/// publisher's own deadlines apply instead, which a busy leader extends.
 async fn wait_for_outcomes(
     session: &mut StandalonePublisher,
     mut outstanding: u32,
@@ -180,7 +180,7 @@ async fn wait_for_outcomes(
 ) -> Result<Option<bool>, SessionInterrupted> {
     let mut combined = CombinedOutcome::default();
     while outstanding > 0 {
-        if session.publisher.has_held_batches() {
+        if session.publisher.has_uncommitted_publishes() {
             session.drive().await?;
         } else if let Ok(driven) = timeout_at(until, session.drive()).await {
             driven?;

@@ -42,6 +42,8 @@ use warren_routing::{Publish, Route, RouteError, Table};
 
 /// Delay before retrying a target that refused a message, or routing while the node has no lease.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A target that has accepted this many dead letters since its last refusal counts as working again.
+const RECOVERED_WINDOW: usize = 100;
 /// The record bytes up to which dead letters fill an in-memory queue during a memory alarm.
 const ALARM_TARGET_BYTES: u64 = 256 << 10;
 /// How long the size of such a queue is awaited. Dead letters for other targets wait meanwhile.
@@ -86,10 +88,29 @@ impl InFlightLetter {
     fn still_routes_to(&self, target: QueueId, table: &Table) -> bool {
         let route = &mut Route::of_all_candidates();
         let found = find_targets(table, &self.source.vhost, (&self.record, &self.keys), route);
-        let current = current_source(table, self.queue, &self.source);
         found.is_ok()
             && route.queues.iter().any(|queue| queue.id == target)
-            && current.settings.dead_letters == self.source.settings.dead_letters
+            && !self.has_new_route(table)
+    }
+
+    /// Returns whether the source has another dead-letter exchange or key by now, which leads to a queue.
+    /// After a typo, the message thus keeps waiting for its old targets.
+    fn has_new_route(&self, table: &Table) -> bool {
+        let source = current_source(table, self.queue, &self.source);
+        let to = source.settings.dead_letters.as_ref();
+        let to = to.filter(|to| self.source.settings.dead_letters.as_ref() != Some(*to));
+        let death = Death {
+            queue: &source.name,
+            reason: self.dead.reason,
+            time_s: 0,
+        };
+        let Some(letter) = to.and_then(|to| death.dead_letter(&self.dead.record, to)) else {
+            return false;
+        };
+        let route = &mut Route::of_all_candidates();
+        let found = find_targets(table, &source.vhost, (&letter.record, &letter.keys), route);
+        exclude_queues(table, &source.vhost, &letter.excluded_queues, route);
+        found.is_ok() && !route.queues.is_empty()
     }
 
     fn is_at_most_once(&self) -> bool {
@@ -254,9 +275,11 @@ impl DeadLetterForwarder {
             results: BTreeMap::new(),
         };
         tasks::spawn(async move {
+            let mut reported_at = Instant::now();
             loop {
-                let waits =
-                    !task.unrouted.is_empty() || task.backlogs.values().any(|l| l.sent == 0);
+                let waits = !task.unrouted.is_empty()
+                    || !task.letters.is_empty()
+                    || task.backlogs.values().any(|l| l.sent == 0);
                 tokio::select! {
                     biased;
                     more = letters.recv() => match more {
@@ -270,6 +293,11 @@ impl DeadLetterForwarder {
                 task.route_all();
                 let room = task.measure_limited_targets().await;
                 task.send(&room);
+                if reported_at.elapsed() >= RETRY_DELAY && !task.letters.is_empty() {
+                    reported_at = Instant::now();
+                    let busy = WorkerMessage::TargetsBusy(group, task.sources_of_busy_targets());
+                    let _ = task.handles.workers.send(worker, busy);
+                }
                 for (queue, results) in std::mem::take(&mut task.results) {
                     // Workers live as long as the node.
                     let _ = task.handles.workers.send(
@@ -307,6 +335,23 @@ impl ForwarderTask {
                 .unsent
                 .retain(|number| self.letters.contains_key(number));
         }
+    }
+
+    /// Returns the queues whose dead letters wait for no target that has refused one or lacks memory.
+    fn sources_of_busy_targets(&self) -> Vec<QueueId> {
+        let mut sources = BTreeSet::from_iter(self.letters.values().map(|letter| letter.queue));
+        let refusing = self.backlogs.values().filter(|backlog| {
+            backlog.measure_at.is_some()
+                || backlog
+                    .backoff
+                    .is_some_and(|(window, _)| window < RECOVERED_WINDOW)
+        });
+        for number in refusing.flat_map(|backlog| &backlog.unsent) {
+            if let Some(letter) = self.letters.get(number) {
+                sources.remove(&letter.queue);
+            }
+        }
+        sources.into_iter().collect()
     }
 
     fn route_all(&mut self) {

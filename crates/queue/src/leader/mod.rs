@@ -302,6 +302,14 @@ impl QueueLeader {
         }
     }
 
+    /// Reports that a queue's dead letters only wait for slow targets. While that is repeated more than
+    /// once per second, they do not make the queue refuse publishes.
+    pub fn dead_letter_targets_busy(&mut self, queue: QueueId, step: &StepContext<'_>) {
+        if let Some(served) = self.queues.get_mut(&queue) {
+            served.queue.record_busy_targets(step.now.wall_ms);
+        }
+    }
+
     /// Reports the outcomes of a queue's dead letters, by position.
     pub fn complete_dead_letters(
         &mut self,

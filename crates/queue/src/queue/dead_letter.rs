@@ -39,7 +39,8 @@ const FAILURE_ENTRY_BYTES: u64 = 32;
 /// Set in the sequence number of a run that waits for the end of a restore, so that it sorts last.
 const HELD: u64 = 1 << 63;
 
-/// How long a dead letter may be in flight before its target counts as not accepting it.
+/// How long a dead letter may be in flight before its target counts as not accepting it, unless that
+/// target [is only slow](Queue::record_busy_targets).
 const STUCK_MS: u64 = 1000;
 /// The number of stuck dead letters that a queue holds even if its length limit is lower.
 const STUCK_LETTERS_MIN: u64 = 1000;
@@ -92,6 +93,8 @@ pub(super) struct ParkedMessage {
 pub(super) struct DeadLetterState {
     /// The number of dead-lettering messages, including those not yet logged as such.
     dead_lettering: u64,
+    /// When the targets were last reported to be only slow, and to have refused nothing.
+    targets_busy_ms: u64,
     /// Sequence number and position of the latest dead letter. Consecutive positions share a
     /// number, so that one log operation covers them.
     latest: (u64, u64),
@@ -254,6 +257,13 @@ impl Queue {
             .map_or(0, |dead| dead.dead_lettering)
     }
 
+    /// Records that no target has refused any of the dead letters in flight.
+    pub(crate) fn record_busy_targets(&mut self, now_ms: u64) {
+        if let Some(dead) = &mut self.dead_letters {
+            dead.targets_busy_ms = now_ms;
+        }
+    }
+
     /// Whether a target is not accepting dead letters, and as many are waiting as the queue's
     /// length limits allow. Dropping them would break the at-least-once guarantee, so the queue
     /// must refuse publishes instead.
@@ -267,7 +277,7 @@ impl Queue {
         };
         let (count, settings) = (dead.dead_lettering, &self.settings);
         let bytes = || count * (dead.in_flight_bytes / dead.in_flight.len() as u64);
-        now_ms >= sent_ms + STUCK_MS
+        now_ms >= dead.targets_busy_ms.max(*sent_ms) + STUCK_MS
             && settings.strategy() != Some(DeadLetterStrategy::AtMostOnce)
             && (settings
                 .length_max

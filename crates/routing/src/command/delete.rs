@@ -60,8 +60,19 @@ impl Table {
                 node,
                 owner,
             });
-            self.delete_queues(&[id], applied);
+            self.delete_lost_queues(&[id], applied);
         }
+    }
+
+    /// Deletes queues because their node is silent or down, and reports them as lost.
+    pub(crate) fn delete_lost_queues(&mut self, ids: &[QueueId], applied: &mut ApplyOutput) {
+        for slot in ids.iter().filter_map(|id| self.find_queue_id(*id)) {
+            let queue = &self.queues[slot];
+            if let Some(node) = self.absent_node_of(queue) {
+                applied.events.push(self.loss_of(queue, Some(node)));
+            }
+        }
+        self.delete_queues(ids, applied);
     }
 
     pub(crate) fn delete_exchange_command(
@@ -144,9 +155,6 @@ impl Table {
             let key = record::queue_key(&vhost, &name);
             self.set_previous_arguments(&key, None, applied);
             self.erase(applied, key, &record::queue_value(&queue.as_record()));
-            if let Some(node) = self.absent_node_of(&queue) {
-                applied.events.push(self.loss_of(&queue, Some(node)));
-            }
             applied.events.push(TableEvent::QueueDeleted {
                 id: queue.id,
                 vhost,

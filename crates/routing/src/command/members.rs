@@ -456,7 +456,7 @@ impl Table {
         let mut queues: Vec<QueueId> = exclusive.chain(in_memory).copied().collect();
         queues.sort_unstable();
         queues.dedup();
-        self.delete_queues(&queues, applied);
+        self.delete_lost_queues(&queues, applied);
     }
 
     /// Returns the node that has a queue's messages or its owner, if that node is silent or down.

@@ -143,12 +143,13 @@ impl Availability {
         }
     }
 
-    /// Returns whether a shard's quorum needs a replica that has no room to catch up. Its leader keeps
-    /// its lease, but commits nothing.
+    /// Returns whether a shard's quorum needs a replica that has no room to catch up. No leader then commits
+    /// anything.
     pub(crate) fn waits_for_room(&self, shard: &ShardHealth) -> bool {
         let lacks_room = |node: NodeId| {
             let report = self.reports.get(node);
-            shard.replica(node) == Some(ReplicaState::CatchingUp)
+            // Without a leader, no replica is known to be behind.
+            (shard.leader.is_none() || shard.replica(node) == Some(ReplicaState::CatchingUp))
                 && report.is_some_and(|report| report.shards_without_room.contains(&shard.id.0))
         };
         let stores =

@@ -179,7 +179,7 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Verdict {
             node.name()
         );
         ("unavailable", summary)
-    } else if leaderless > 0 {
+    } else if leaderless > without_room {
         let summary =
             format!("The durable queues in {leaderless} of {shards} shards are unavailable.");
         ("unavailable", summary)

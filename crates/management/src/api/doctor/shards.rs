@@ -118,7 +118,16 @@ pub(super) fn awaited_nodes(shard: &ShardHealth) -> Vec<NodeId> {
 }
 
 fn check_leaders(me: &str, cluster: &Availability, findings: &mut Findings) {
-    if let shards @ 1.. = cluster.shards_in(ShardState::NoLeader).count() {
+    let leaderless = cluster.shards_in(ShardState::NoLeader);
+    let (without_room, electing): (Vec<_>, Vec<_>) =
+        leaderless.partition(|shard| cluster.waits_for_room(shard));
+    if let shards @ 1.. = without_room.len() {
+        let cause = "their quorum needs a replica that has no disk space to catch up";
+        let remedy = "Free disk space on the nodes that log `no disk space to catch up`, or start \
+             the nodes that are down.";
+        findings.add(unavailable(cluster, shards, cause, remedy.to_owned()));
+    }
+    if let shards @ 1.. = electing.len() {
         let cause = "enough replicas are up, but they have not elected a leader";
         let remedy = "An election takes about a second. If this persists, find the shards with \
              `warrenctl ring show` and read the logs of their nodes.";

@@ -6,6 +6,7 @@ use crate::publish::OutgoingMessage;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use crate::publish::single::{PublishError, check_sizes};
 use tokio::sync::mpsc;
+use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata, forbid_displacement};
 use warren_model::{FeatureLevel, QueueRef, Refusal};
@@ -24,7 +25,8 @@ impl Admin {
         messages: &[(OutgoingMessage<'_>, u64)],
         displacement: Displacement,
     ) -> Result<(), PublishError> {
-        if self.alarms.blocks_publish(|| [to.location]) {
+        let would_wait = matches!(to.location, QueueLocation::Shard(shard) if self.alarms.is_disk_exhausted_in(shard));
+        if would_wait || self.alarms.blocks_publish(|| [to.location]) {
             return Err(PublishError::Blocked);
         }
         let is_over_limit = {

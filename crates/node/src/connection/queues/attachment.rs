@@ -3,6 +3,7 @@
 use super::PendingQueueRequest;
 use super::credit::CreditWindow;
 use super::link_credit::LinkCredit;
+use super::written::WrittenPositions;
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::QueueRequestKind;
 use crate::connection::registry::QueueUse;
@@ -50,6 +51,8 @@ pub(super) struct Attachment {
     /// Set for a no-ack consumer whose deliveries can be [lost in transit](may_be_lost_in_transit). The
     /// session acknowledges each message after writing it to the client.
     pub(super) auto_settle: bool,
+    /// The messages that the session has settled in that way.
+    pub(super) written: WrittenPositions,
     /// For a consumer that is cancelled on failover, the term of its first leader.
     pub(super) cancel_after_term: Option<u64>,
     /// For a replicated queue, whether the link to the leader was lost and no leader has been
@@ -84,6 +87,7 @@ impl Attachment {
             is_consuming: false,
             term: 0,
             auto_settle: false,
+            written: WrittenPositions::default(),
             cancel_after_term: None,
             is_disconnected: false,
             reattach_request: 0,

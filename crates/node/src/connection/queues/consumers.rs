@@ -276,6 +276,16 @@ impl QueueClient {
             {
                 continue;
             }
+            if auto_settle && item.redelivered && self.was_written(item.consumer, item.position) {
+                self.settle(
+                    item.consumer,
+                    item.position | epoch_bits,
+                    Settlement::AutoAck,
+                );
+                let cost = warren_model::Credit::cost(item.len);
+                self.credit(item.consumer, u32::try_from(cost).unwrap_or(u32::MAX));
+                continue;
+            }
             let Some(block) = deliveries.blocks.get(item.block as usize) else {
                 continue;
             };
@@ -294,6 +304,9 @@ impl QueueClient {
                     };
                     if session.deliver(&delivered, self) && auto_settle {
                         self.settle(item.consumer, delivered.position, Settlement::AutoAck);
+                        if let Some(attachment) = self.attachments.get_mut(&item.consumer) {
+                            attachment.written.record(item.position);
+                        }
                     }
                 }
                 Err(error) => {
@@ -301,6 +314,16 @@ impl QueueClient {
                 }
             }
         }
+    }
+
+    /// Returns whether a no-ack consumer has had a message. Only the session can return a permit or a
+    /// link's credit, so such a consumer gets the repeat.
+    fn was_written(&self, consumer: u32, position: u64) -> bool {
+        self.attachments.get(&consumer).is_some_and(|attachment| {
+            attachment.link.is_none()
+                && !attachment.subscription.needs_permits
+                && attachment.written.contains(position)
+        })
     }
 
     /// Lists the session's consumers for the admin API.

@@ -29,6 +29,7 @@ mod retries;
 mod streams;
 mod transactions;
 mod watches;
+mod written;
 
 use super::ConnectionHandles;
 use super::events::ConnectionEvents;

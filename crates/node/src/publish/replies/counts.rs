@@ -4,10 +4,10 @@
 //! selects. The sender reports its counts on each new link, in order with its replies. If the recipient
 //! has counted fewer in a slot, a caller of that slot has missed a reply.
 //!
-//! Cost: 2 KiB per peer, and one uncontended lock per reply on each node.
+//! Cost: 2 KiB per peer, and one lock per reply on each node.
 
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_model::NodeId;
 
 const SLOTS: usize = 256;
@@ -17,6 +17,9 @@ const SLOTS: usize = 256;
 pub(super) struct ReplyCounts {
     sent: Mutex<BTreeMap<NodeId, Vec<u32>>>,
     received: Mutex<BTreeMap<NodeId, Vec<u32>>>,
+    /// The slots of replies to nodes that this process has never been linked to. Clients choose those
+    /// nodes, so they share one set.
+    unsent: Mutex<BTreeSet<u8>>,
 }
 
 /// Returns an address's slot. All releases must agree on this function.
@@ -32,11 +35,23 @@ fn count(counts: Option<&mut Vec<u32>>, address: &[u8]) {
 }
 
 impl ReplyCounts {
-    /// Counts a reply, and calls `send` so that no report can come between the two.
-    pub(super) fn send_reply(&self, to: NodeId, address: &[u8], send: impl FnOnce()) {
+    /// Counts a reply, and calls `send` so that no report can come between the two. `send` returns
+    /// whether there is a link.
+    pub(super) fn send_reply(&self, to: NodeId, address: &[u8], send: impl FnOnce() -> bool) {
         let mut sent = self.sent.lock();
         count(sent.get_mut(&to), address);
-        send();
+        if !send() && !sent.contains_key(&to) {
+            self.unsent.lock().insert(slot_of(address) as u8);
+        }
+    }
+
+    /// Returns the slots in which a peer may have missed replies before its first link. Call this before
+    /// [`Self::report`].
+    pub(super) fn lost_before_first_link(&self, peer: NodeId) -> Vec<u8> {
+        match self.sent.lock().contains_key(&peer) {
+            true => Vec::new(),
+            false => self.unsent.lock().iter().copied().collect(),
+        }
     }
 
     /// Passes the counts for a newly linked peer to `send`.
@@ -78,11 +93,18 @@ mod tests {
     #[test]
     fn lost_reply_is_found_once_and_restarts_find_none() {
         let (sender, recipient) = (ReplyCounts::default(), ReplyCounts::default());
+        sender.send_reply(PEER, b"early", || false);
+        assert_eq!(
+            sender.lost_before_first_link(PEER),
+            [slot_of(b"early") as u8]
+        );
         relink(&sender, &recipient);
+        assert!(sender.lost_before_first_link(PEER).is_empty());
         sender.send_reply(PEER, b"arrives", || {
-            recipient.record_received(PEER, b"arrives")
+            recipient.record_received(PEER, b"arrives");
+            true
         });
-        sender.send_reply(PEER, b"lost", || ());
+        sender.send_reply(PEER, b"lost", || true);
         assert_eq!(relink(&sender, &recipient), [slot_of(b"lost")]);
         assert!(relink(&sender, &recipient).is_empty());
         assert!(relink(&sender, &ReplyCounts::default()).is_empty());
