@@ -1,7 +1,7 @@
 //! The greedy workload: a tenant floods a queue without waiting for confirms, forgets it for a
 //! while, and then consumes it. Each round has its own virtual host.
 //!
-//! A flood exceeds what saturated disks write in several seconds. While the disks are fast, the
+//! Saturated disks take several seconds to write a flood. While the disks are fast, the
 //! flood is small, which keeps the run short. It then goes to a virtual host with a low `max-bytes`,
 //! or to an in-memory queue that may be paged. The queue must deliver every confirmed message in order.
 

@@ -122,6 +122,20 @@ def test_http_publish_waits_for_saturated_disks(cluster):
     assert max(waits) > 5, "the disks were not saturated"
 
 
+@pytest.mark.suite("scenarios")
+def test_slow_dead_letter_target_causes_no_nack(cluster):
+    with Connection(cluster.amqp(1), timeout=120) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.queue_declare("dead")
+        channel.queue_declare("latest", arguments={"x-max-length": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+        for node in cluster.nodes:
+            (node.folder / "throttled").touch()
+        tags = [channel.publish("", "latest", bytes(4000)) for _ in range(3000)]
+        assert set(channel.confirms(tags, timeout=120).values()) == {"ack"}
+        eventually(lambda: channel.exists("dead").message_count >= len(tags) - 1, 120, "the dead letters arrive")
+
+
 @pytest.mark.timed("the stalls must be shorter than the longest election delay")
 def test_repeated_stalls_cause_no_further_elections(cluster):
     def stall_each_node(rounds):

@@ -110,6 +110,20 @@ def test_only_publishers_to_the_full_nodes_shards_are_blocked(tmp_path: Path) ->
         blocked.connection.wait(0, "connection.unblocked")
 
 
+@pytest.mark.suite("scenarios")
+def test_exhausted_disk_holds_back_no_dead_letter_of_other_shards(tmp_path: Path) -> None:
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISKS, {"cluster.replicas": 1}) as cluster:
+        cluster.settle(replicas=1)
+        channel, local = open_channel(cluster, 2), {"x-queue-leader-locator": "client-local"}
+        channel.queue_declare("dead", arguments=local)
+        channel.queue_declare("q", arguments={**local, "x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+        leave_free(cluster, 3, 2 * MIB)
+        eventually(lambda: "dead letters for durable queues wait" in cluster.nodes[2].log, TIMEOUT_S, "the disk is exhausted")
+        await_blocking(cluster, True)
+        assert channel.routed("", "q")
+        eventually(lambda: channel.exists("dead").message_count == 1, TIMEOUT_S, "the dead letter arrives")
+
+
 def test_alarm_lasts_while_a_replica_has_no_room_to_catch_up(tmp_path: Path) -> None:
     with cluster_on_small_disks(tmp_path / "cluster", 3, DISKS) as cluster:
         cluster.settle()

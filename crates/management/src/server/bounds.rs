@@ -208,6 +208,17 @@ mod tests {
     use axum::body::{Body, Bytes};
 
     #[test]
+    fn virtual_host_at_its_session_limit_locks_out_no_other() {
+        let bounds = ResourceLimits::new(Arc::default());
+        let take = |vhost| SessionSlot::take(&bounds, vhost).ok();
+        let slots = Vec::from_iter(std::iter::from_fn(|| take("busy")));
+        assert_eq!(slots.len(), VHOST_SESSIONS_MAX);
+        assert!(take("other").is_some());
+        drop(slots);
+        assert!(bounds.sessions.lock().is_empty());
+    }
+
+    #[test]
     fn dropped_charge_releases_memory() {
         let memory = Arc::<Ledger>::default();
         let reserve = |bytes| {

@@ -66,7 +66,7 @@ pub(crate) enum NodeMessage {
     /// All of the sender's sessions have attached their consumers to the recipient's non-replicated
     /// queues again, over a new link. Requires feature level 10.
     Resubscribed,
-    /// What the sender's disk can store. Requires feature level 11.
+    /// The room on the sender's disk. Requires feature level 11.
     DiskRoom(Box<DiskRoom>),
     /// The sender has proposed a [change that may commit late](super::pending_changes). Requires feature
     /// level 11.

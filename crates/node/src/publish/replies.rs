@@ -174,7 +174,7 @@ pub(crate) fn send(
     true
 }
 
-/// Tells a newly linked peer how many replies it should have received.
+/// Reports to a newly linked peer how many replies it should have received.
 pub(crate) fn send_counts(handles: &PublishHandles, to: NodeId) {
     let slots = handles.recipients.counts.lost_before_first_link(to);
     if !slots.is_empty() {

@@ -1,4 +1,4 @@
-//! Limits a frame to what the disk writes in about a second.
+//! Limits a frame to the bytes that the disk writes in about a second.
 //!
 //! Callers see progress only when a frame is durable. On a saturated disk, a frame of the usual size takes
 //! so long that the node would count the disk as hung.

@@ -130,7 +130,7 @@ impl Attachment {
 
     /// Returns whether the leader has yet to answer a reattach request. It requeues every delivery that
     /// the request does not claim, so those that arrive meanwhile would reach the client twice. A link
-    /// tells such deliveries apart by its generation.
+    /// recognizes such deliveries by its generation.
     pub(super) fn awaits_reattach(&self, pending: &BTreeMap<u64, PendingQueueRequest>) -> bool {
         let is_reattach = |request: &PendingQueueRequest| {
             matches!(request.kind, QueueRequestKind::Reattach { .. })
