@@ -12,8 +12,8 @@
 //! Cost: one pass over the placements for each decision, but only while some disk is full.
 
 use super::Alarms;
+use crate::cluster::quorum::has_majority;
 use crate::cluster::wire::{DiskRoom, NodeMessage};
-use crate::placement::status::report::has_majority;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::command::QueueLocation;

@@ -15,6 +15,7 @@ pub(crate) mod inbox;
 pub(crate) mod messaging;
 mod packet_loss;
 pub(crate) mod pending_changes;
+pub(crate) mod quorum;
 pub(crate) mod retained;
 pub(crate) mod round_trips;
 pub(crate) mod rpc;

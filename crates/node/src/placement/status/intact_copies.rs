@@ -7,7 +7,8 @@
 //!
 //! A node of an older release reports neither, and counts as intact.
 
-use super::report::{Condition, NodeReport, ReplicaReport, has_majority};
+use super::report::{Condition, NodeReport, ReplicaReport};
+use crate::cluster::quorum::has_majority;
 use crate::cluster::rpc::AdminRequest;
 use crate::placement::PlacementView;
 use futures::future::join_all;

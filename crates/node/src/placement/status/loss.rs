@@ -4,9 +4,9 @@
 //! A node that is down may return with its data, so only the operator can declare it lost, by
 //! forgetting or replacing it.
 
-use super::report::has_majority;
 use super::shard::{ReplicaHealth, ReplicaState, ShardView};
 use super::survey::PeerReport;
+use crate::cluster::quorum::has_majority;
 use std::cmp::Reverse;
 use warren_consensus::LogPosition;
 use warren_model::NodeId;

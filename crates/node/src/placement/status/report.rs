@@ -1,6 +1,7 @@
 //! [`NodeReport`]: a node's description of its own shard replicas. It travels as JSON, so field and
 //! variant names are part of the wire format.
 
+use crate::cluster::quorum::has_majority;
 use crate::placement::PlacementView;
 use crate::placement::stop_turn::StopIntent;
 use serde::{Deserialize, Serialize};
@@ -120,13 +121,6 @@ impl LeaderReport {
             responding: responding.map(|node| node.0).collect(),
         }
     }
-}
-
-/// Returns whether there are voters, and `counts` holds for a majority of each set.
-pub(crate) fn has_majority(sets: &[Vec<NodeId>], counts: impl Fn(NodeId) -> bool) -> bool {
-    let is_met =
-        |set: &Vec<NodeId>| set.iter().filter(|node| counts(**node)).count() > set.len() / 2;
-    !sets.is_empty() && sets.iter().all(is_met)
 }
 
 impl PlacementView {

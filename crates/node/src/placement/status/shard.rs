@@ -1,8 +1,9 @@
 //! Derives one shard's state from the nodes' reports. The module does no I/O.
 
 use super::loss::{self, NotLost, Remains};
-use super::report::{Condition, LeaderReport, NodeReport, ReplicaReport, has_majority};
+use super::report::{Condition, LeaderReport, NodeReport, ReplicaReport};
 use super::survey::PeerReport;
+use crate::cluster::quorum::has_majority;
 use crate::placement::stop_turn::StopIntent;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_consensus::LogPosition;
