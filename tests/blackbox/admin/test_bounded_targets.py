@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import secrets
 import threading
@@ -147,6 +148,28 @@ def test_move_into_a_stream_stops_at_its_size_limit(node: Node, channel: Blockin
     with pytest.raises(ApiError, match="409.*stopped after 2 messages"):
         node.api().post("queues", "/", source, "move", body={"queue": target})
     assert node.api().request("POST", "queues", "/", source, "move", query="allow_loss=true", body={"queue": target})[1]["messages"] == 1
+
+
+def test_concurrent_moves_do_not_overfill_a_stream(node: Node, channel: BlockingChannel) -> None:
+    def move(source: str) -> None:
+        start.wait(TIMEOUT_S)
+        with contextlib.suppress(ApiError):
+            node.api().post("queues", "/", source, "move", body={"queue": target})
+
+    for _ in range(3):
+        target = declare(channel, {"x-queue-type": "stream", "x-max-length-bytes": 2500})
+        sources = [declare(channel) for _ in range(4)]
+        for source in sources:
+            publish(channel, source, "x" * 1000, 2)
+        start = threading.Barrier(len(sources))
+        with ThreadPoolExecutor(len(sources)) as pool:
+            list(pool.map(move, sources))
+        assert sum(len(bodies(node, source)) for source in sources) == 6
+        channel.basic_qos(prefetch_count=2)
+        method, _, body = next(channel.consume(target, arguments={"x-stream-offset": "first"}, inactivity_timeout=TIMEOUT_S))
+        assert body == b"x" * 1000 + b"0"
+        channel.basic_ack(method.delivery_tag)
+        channel.cancel()
 
 
 @pytest.mark.suite("scenarios")

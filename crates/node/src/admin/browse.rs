@@ -92,6 +92,7 @@ pub enum Displacement {
 impl Displacement {
     /// Returns the overflow mode of `target` if its leader must check that each message fits. With
     /// `reject-publish-dlx`, it would otherwise confirm a moved dead letter and dead-letter it again.
+    /// A stream counts as `drop-head`.
     pub(super) fn checked_overflow(
         self,
         handles: &PublishHandles,
@@ -100,10 +101,13 @@ impl Displacement {
         let table = handles.cluster.metadata().table().read();
         let queue = table.queue_by_id(target.id)?;
         let settings = table.queue_settings(&queue);
-        let needs_check = self == Self::Forbidden
-            && table.level() >= FeatureLevel::DISPLACEMENT_CHECKS
-            && settings.stream.is_none()
-            && settings.overflow != Overflow::RejectPublish
+        if self == Self::Allowed || table.level() < FeatureLevel::DISPLACEMENT_CHECKS {
+            return None;
+        }
+        if let Some(stream) = settings.stream {
+            return stream.bytes_max.map(|_| Overflow::DropHead);
+        }
+        let needs_check = settings.overflow != Overflow::RejectPublish
             && settings.length_max.or(settings.bytes_max).is_some();
         needs_check.then_some(settings.overflow)
     }

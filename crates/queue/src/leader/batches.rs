@@ -268,19 +268,27 @@ impl QueueLeader {
                 continue;
             };
             if let Some(stream) = &mut served.stream {
-                let omitted_if_all = admitted.omitted.len() + run.clone().count();
-                if !(has_space && step.env.streams_may_grow()) {
-                    // The retry of a refused publishing id would count as a duplicate once a later one
-                    // is stored. Named publishers therefore wait in their connections instead.
-                    let all_wait = step.now.level >= FeatureLevel::WAITING_STREAM_PUBLISHERS;
-                    let refused =
-                        run.filter(|(_, item)| !(all_wait && is_deduplicated(batch, item)));
-                    for (n, _) in refused {
+                let may_grow = has_space && step.env.streams_may_grow();
+                // The retry of a refused publishing id would count as a duplicate once a later one
+                // is stored. Named publishers therefore wait in their connections instead.
+                let all_wait = step.now.level >= FeatureLevel::WAITING_STREAM_PUBLISHERS;
+                let bytes_max = served.definition.settings.stream.and_then(|s| s.bytes_max);
+                let stored = || step.state.stream(id).map_or(0, |index| index.stats().bytes);
+                let free_bytes = bytes_max.map(|max| max.saturating_sub(stored()));
+                let limit = free_bytes.zip(self.term.as_ref());
+                for (n, item) in run {
+                    let record = || &batch.block[item.offset as usize..][..item.len as usize];
+                    if (may_grow || (all_wait && is_deduplicated(batch, item)))
+                        && limit.is_none_or(|(free_bytes, term)| {
+                            stream.room.admit(record(), free_bytes, &term.proposals)
+                        })
+                    {
+                        stream.was_written = true;
+                    } else {
                         admitted.refused.push(n);
                         admitted.omitted.push(n);
                     }
                 }
-                stream.was_written |= admitted.omitted.len() < omitted_if_all;
                 continue;
             }
             served

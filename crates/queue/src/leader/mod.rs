@@ -40,6 +40,7 @@ mod reads;
 mod retained;
 mod sessions;
 mod step;
+mod stream_room;
 mod streams;
 mod term;
 #[cfg(test)]

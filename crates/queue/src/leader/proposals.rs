@@ -92,6 +92,11 @@ impl EntryPipeline {
         self.closed_count + u64::from(!self.pending.is_empty())
     }
 
+    /// Returns the number of the entry that gets the next change.
+    pub(super) fn pending_entry(&self) -> u64 {
+        self.closed_count + 1
+    }
+
     /// Returns the number of entries that have been applied.
     pub(super) fn applied_count(&self) -> u64 {
         self.closed_count - self.sizes.len() as u64

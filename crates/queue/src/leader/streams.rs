@@ -9,6 +9,7 @@
 
 use super::context::QueueContext;
 use super::proposals::DeferredAction;
+use super::stream_room::StreamRoom;
 use super::{QueueLeader, StepContext};
 use crate::protocol::survey::{Survey, SurveyRequest};
 use crate::protocol::{QueueOperation, QueueRequest, QueueRequestKind, QueueResponse};
@@ -37,6 +38,7 @@ pub(super) struct ServedStream {
     pub(super) messages: u64,
     /// Whether this leader has accepted an entry, which may still be in flight.
     pub(super) was_written: bool,
+    pub(super) room: StreamRoom,
     pub(super) readers: BTreeMap<ConsumerId, (ReaderProgress, ReaderLabel)>,
     /// The reads of offsets that the stream has not reached, with their request ids and their
     /// limits on the size of an entry.

@@ -6,7 +6,7 @@
 //!
 //! Another request or a publisher can take the measured room, so a queue's leader has the last word; see
 //! [`Displacement`]. The measurement keeps the messages in order, paces a request to the target's
-//! consumers, and is the only check for streams and before feature level 11.
+//! consumers, and is the only check before feature level 11.
 //!
 //! Cost: nothing for other targets. Otherwise one request to the target's leader for each batch.
 

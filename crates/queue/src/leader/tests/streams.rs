@@ -11,6 +11,8 @@ use crate::stream_read::{StoredValues, StreamStorage};
 use bytes::Bytes;
 use std::num::NonZeroU64;
 use std::ops::Range;
+use warren_model::message::Message;
+use warren_model::metadata::forbid_displacement;
 use warren_model::stream::{
     Amqp10Entry, StreamFilter, StreamPayload, StreamSettings, StreamStart, SubBatch,
 };
@@ -452,4 +454,37 @@ fn readers_skip_lost_entries_and_other_offsets_stay() {
             assert!(rig.resolve(StreamStart::Timestamp(arrived_ms)) <= *offset);
         }
     }
+}
+
+#[test]
+fn marked_record_is_refused_if_stored_and_uncommitted_ones_fill_the_stream() {
+    let mut record = Message {
+        exchange: b"",
+        routing_key: b"",
+        properties: &[0, 0],
+        body: DATA,
+        persistent: true,
+        native: warren_model::message::Native::NONE,
+    }
+    .to_record();
+    forbid_displacement(&mut record);
+    let len = record.len() as u32;
+    let mut rig = stream(StreamSettings {
+        bytes_max: Some(100 + 3 * u64::from(len)),
+        ..UNLIMITED
+    });
+    let send = |rig: &mut Rig, count| {
+        let (queue, offset) = (QUEUE, 0);
+        let items = vec![PublishItem { queue, offset, len }; count];
+        rig.batch(items, record.clone().into(), Vec::new())
+    };
+    assert_eq!(send(&mut rig, 1), Some(Vec::new()));
+    rig.is_stalled = true;
+    assert_eq!(rig.try_append(&[entry(DATA)]), None);
+    assert_eq!((send(&mut rig, 1), send(&mut rig, 2)), (None, None));
+    rig.is_stalled = false;
+    rig.commit_all();
+    assert_eq!((rig.send(3), rig.send(4)), (Some(vec![]), Some(vec![1])));
+    rig.append(&[entry(DATA)]);
+    assert_eq!(rig.stream_stats().next_offset, 5);
 }
