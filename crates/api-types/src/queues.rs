@@ -51,6 +51,9 @@ pub struct BoundedTarget {
     pub room_bytes: Option<u64>,
     /// The number of messages that do not fit. Under a size limit, it assumes equal sizes.
     pub excess: u64,
+    /// Whether the messages would expire on arrival, because the queue's message TTL is 0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expires: bool,
 }
 
 impl BoundedTarget {

@@ -293,6 +293,7 @@ export type BoundedTarget = {
   room_messages?: number;
   room_bytes?: number;
   excess: number;
+  expires?: boolean;
 };
 export type BulkResult = {
   messages: number;

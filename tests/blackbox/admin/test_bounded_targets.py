@@ -142,6 +142,23 @@ def test_dry_run_reports_the_excess(node: Node, channel: BlockingChannel, limit:
     warrenctl(node, "message", "move", source, target, "--count", "3")
 
 
+@pytest.mark.parametrize("durable", [True, False])
+def test_move_stops_before_messages_expire_on_arrival(node: Node, channel: BlockingChannel, durable: bool) -> None:
+    source, target = declare(channel), channel.queue_declare(secrets.token_hex(4), durable=durable, arguments={"x-message-ttl": 0}).method.queue
+    publish(channel, source, "new", 3)
+    assert "3 would expire at once" in warrenctl(node, "message", "move", source, target, "--dry-run").stdout
+    assert "TTL is 0" in warrenctl(node, "message", "move", source, target, status=65).stderr
+    assert "TTL is 0" in warrenctl(node, "message", "import", "-", stdin=export(target, 1), status=65).stderr
+
+    received: list[bytes] = []
+    channel.basic_qos(prefetch_count=2)
+    channel.basic_consume(target, lambda *delivery: received.append(delivery[3]))
+    assert "stopped after 2 messages" in warrenctl(node, "message", "move", source, target, status=65).stderr
+    eventually(lambda: channel.connection.process_data_events() or len(received) == 2, TIMEOUT_S, "the consumer has two")
+    assert (received, bodies(node, source)) == ([b"new0", b"new1"], ["new2"])
+    assert warrenctl(node, "message", "move", source, target, "--allow-loss").stdout == "1 message moved\n"
+
+
 def test_move_into_a_stream_stops_at_its_size_limit(node: Node, channel: BlockingChannel) -> None:
     source, target = declare(channel), declare(channel, {"x-queue-type": "stream", "x-max-length-bytes": 2500})
     publish(channel, source, "x" * 1000, 3)

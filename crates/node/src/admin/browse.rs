@@ -92,7 +92,7 @@ pub enum Displacement {
 impl Displacement {
     /// Returns the overflow mode of `target` if its leader must check that each message fits. With
     /// `reject-publish-dlx`, it would otherwise confirm a moved dead letter and dead-letter it again.
-    /// A stream counts as `drop-head`.
+    /// A stream, and a queue whose messages expire on arrival, count as `drop-head`.
     pub(super) fn checked_overflow(
         self,
         handles: &PublishHandles,
@@ -106,6 +106,9 @@ impl Displacement {
         }
         if let Some(stream) = settings.stream {
             return stream.bytes_max.map(|_| Overflow::DropHead);
+        }
+        if settings.message_ttl_ms == Some(0) {
+            return Some(Overflow::DropHead);
         }
         let needs_check = settings.overflow != Overflow::RejectPublish
             && settings.length_max.or(settings.bytes_max).is_some();

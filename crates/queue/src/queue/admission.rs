@@ -62,6 +62,12 @@ impl Queue {
         }
         let metadata = RecordMetadata::of(record);
         let (bytes, is_delayed) = (u64::from(metadata.body_bytes), metadata.delay_ms > 0);
+        if needs_room
+            && forbids_displacement(record)
+            && self.would_expire(1, record.len() as u32, is_delayed)
+        {
+            return Admission::Refused;
+        }
         if metadata.ttl_ms == Some(0)
             && let Some(replicated) = &mut self.replicated
         {
@@ -152,39 +158,65 @@ impl Queue {
     pub(crate) fn would_unpark_displace(&mut self, positions: &[u64], body_bytes: u64) -> bool {
         let parked = &self.dead_letter_state().parked;
         let count = positions.iter().filter(|p| parked.contains_key(*p)).count() as u64;
-        count > 0
-            && self.settings.overflow == Overflow::DropHead
-            && !self.has_room(count, (body_bytes / count) as u32, body_bytes, false)
+        let Some(record_bytes) = body_bytes.checked_div(count).map(|bytes| bytes as u32) else {
+            return false;
+        };
+        self.would_expire(count, record_bytes, false)
+            || (self.settings.overflow == Overflow::DropHead
+                && !self.has_room(count, record_bytes, body_bytes, false))
     }
 
     /// Whether `count` more messages stay within the limits. `record_bytes` is the size of one, and
     /// `body_bytes` that of all.
     fn has_room(&self, count: u64, record_bytes: u32, body_bytes: u64, is_delayed: bool) -> bool {
         let in_flight = self.replicated.as_ref();
-        let incoming = count + in_flight.map_or(0, |r| r.in_flight - r.rejected.len() as u64);
+        let incoming = self.incoming(count);
         let incoming_bytes = body_bytes + in_flight.map_or(0, |r| r.in_flight_bytes);
-        let counts_dead_letters = self.settings.strategy() == Some(DeadLetterStrategy::AtLeastOnce);
-        let queued = self.ready.len()
-            + self.delayed.len() as u64
-            + u64::from(counts_dead_letters) * self.dead_lettering();
         // Only ready messages make a `drop-head` queue drop any.
         let (length, stored_bytes) = match self.settings.rejects_publishes() || is_delayed {
-            true => (queued, self.ready.bytes + self.delayed_bytes),
+            true => (self.queued(), self.ready.bytes + self.delayed_bytes),
             false => (self.ready.len(), self.ready.bytes),
         };
         let fits = |staying: u64| {
             let bytes = stored_bytes + incoming_bytes * staying / incoming;
             !self.settings.exceeds_limits(length + staying, bytes)
         };
-        // Messages that consumers take on arrival never become ready, but delayed ones always stay.
+        fits(incoming) || fits(self.staying(count, record_bytes, is_delayed))
+    }
+
+    /// Whether any of `count` more messages would expire on arrival, because no consumer takes it.
+    fn would_expire(&self, count: u64, record_bytes: u32, is_delayed: bool) -> bool {
+        self.settings.message_ttl_ms == Some(0) && self.staying(count, record_bytes, is_delayed) > 0
+    }
+
+    /// Returns how many of `count` more messages, and of those in flight, no consumer takes on arrival.
+    fn staying(&self, count: u64, record_bytes: u32, is_delayed: bool) -> u64 {
+        let incoming = self.incoming(count);
+        if !self.can_deliver() {
+            return incoming;
+        }
+        let in_flight = self.replicated.as_ref();
         let delayed = u64::from(is_delayed) + in_flight.map_or(0, |r| r.in_flight_delayed);
         // A grouped message is sure to be deliverable only if the queue has no other.
         let deliverable = match self.is_grouped() {
-            true => u64::from(queued + self.unacked + delayed == 0),
+            true => u64::from(self.queued() + self.unacked + delayed == 0),
             false => incoming,
         };
-        let staying = || incoming - self.consumers.capacity(record_bytes, deliverable);
-        fits(incoming) || (self.can_deliver() && fits(staying().max(delayed)))
+        (incoming - self.consumers.capacity(record_bytes, deliverable)).max(delayed)
+    }
+
+    /// Adds the messages in flight to `count`.
+    fn incoming(&self, count: u64) -> u64 {
+        let in_flight = self.replicated.as_ref();
+        count + in_flight.map_or(0, |r| r.in_flight - r.rejected.len() as u64)
+    }
+
+    /// Returns the number of messages that count towards the limit of a queue that rejects publishes.
+    fn queued(&self) -> u64 {
+        let counts_dead_letters = self.settings.strategy() == Some(DeadLetterStrategy::AtLeastOnce);
+        self.ready.len()
+            + self.delayed.len() as u64
+            + u64::from(counts_dead_letters) * self.dead_lettering()
     }
 
     /// Publishes to an unreplicated queue. Returns false if the message is refused.

@@ -2,7 +2,8 @@
 //!
 //! A queue whose overflow mode is `drop-head`, and a stream with a size limit, accept any message and
 //! drop their oldest. A request therefore measures such a target before each batch, and sends only the
-//! messages that fit. Queues in the other modes refuse a message themselves.
+//! messages that fit. Queues in the other modes refuse a message themselves. A queue with a message TTL of
+//! 0 has no room unless it has consumers.
 //!
 //! Another request or a publisher can take the measured room, so a queue's leader has the last word; see
 //! [`Displacement`]. The measurement keeps the messages in order, paces a request to the target's
@@ -189,6 +190,7 @@ struct Limits {
     /// A queue counts the bytes of bodies, and a stream those of whole records.
     bytes_max: Option<u64>,
     is_stream: bool,
+    has_zero_ttl: bool,
 }
 
 impl Limits {
@@ -203,11 +205,13 @@ impl Limits {
             }
             None => (None, None),
         };
-        length_max.or(bytes_max).map(|_| Self {
+        let has_zero_ttl = settings.stream.is_none() && settings.message_ttl_ms == Some(0);
+        (has_zero_ttl || length_max.or(bytes_max).is_some()).then(|| Self {
             name: view.name.to_owned(),
             length_max,
             bytes_max,
             is_stream: settings.stream.is_some(),
+            has_zero_ttl,
         })
     }
 }
@@ -245,16 +249,18 @@ impl Room {
             true => counts.bytes,
             false => gauges.ready_bytes,
         };
+        let is_draining = counts.consumers > 0 && !gauges.paused && !limits.is_stream;
+        let expires = limits.has_zero_ttl && !is_draining;
+        let length_max = expires.then_some(0).or(limits.length_max);
         Self {
             target: BoundedTarget {
-                room_messages: limits
-                    .length_max
-                    .map(|max| max.saturating_sub(counts.ready)),
+                expires,
+                room_messages: length_max.map(|max| max.saturating_sub(counts.ready)),
                 room_bytes: limits.bytes_max.map(|max| max.saturating_sub(bytes)),
                 ..BoundedTarget::default()
             },
             delayed: gauges.delayed,
-            is_draining: counts.consumers > 0 && !gauges.paused && !limits.is_stream,
+            is_draining,
             limits,
         }
     }
@@ -290,10 +296,11 @@ impl Room {
     }
 
     fn refusal(&self) -> Error {
-        target_full(&format!(
-            "queue '{}' would exceed its length limit and drop its oldest messages",
-            self.limits.name
-        ))
+        let cause = match self.target.expires {
+            true => "has no room, because its message TTL is 0 and no consumer is receiving",
+            false => "would exceed its length limit and drop its oldest messages",
+        };
+        target_full(&format!("queue '{}' {cause}", self.limits.name))
     }
 }
 

@@ -159,8 +159,12 @@ fn print_counts(context: &Context, result: &BulkResult, done: &str) -> Result<()
         }
         let targets = result.bounded_targets.iter().flatten();
         for (name, target) in targets.filter(|(_, target)| target.excess > 0) {
+            let (fate, when) = match target.expires {
+                true => ("would expire at once in", "at the first of them"),
+                false => ("beyond the length limit of", "when that queue is full"),
+            };
             text += &format!(
-                "  {} beyond the length limit of queue '{}'; without --allow-loss, the command stops when that queue is full\n",
+                "  {} {fate} queue '{}'; without --allow-loss, the command stops {when}\n",
                 target.excess,
                 output::cell_of(name)
             );
