@@ -3,7 +3,7 @@
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use serde_json::json;
+use serde_json::{Value, json};
 use warren_model::Refusal;
 use warren_model::update::ArgumentUpdate;
 
@@ -16,6 +16,8 @@ pub(crate) struct Error {
     /// The real cause, if the response conceals it from an unauthorized user. It goes to the audit
     /// log.
     hidden_reason: Option<String>,
+    /// A further field of the response.
+    detail: Option<Box<(&'static str, Value)>>,
 }
 
 impl Error {
@@ -25,6 +27,7 @@ impl Error {
             error,
             reason: reason.into(),
             hidden_reason: None,
+            detail: None,
         }
     }
 
@@ -36,6 +39,12 @@ impl Error {
     /// Prefixes the reason with `context`.
     pub(crate) fn with_context(mut self, context: &str) -> Self {
         self.reason = format!("{context}: {}", self.reason);
+        self
+    }
+
+    /// Adds a field to the response.
+    pub(crate) fn with_detail(mut self, name: &'static str, value: Value) -> Self {
+        self.detail = Some(Box::new((name, value)));
         self
     }
 
@@ -132,7 +141,10 @@ pub(crate) struct NotAuthorised(pub(crate) String);
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let body = Json(json!({"error": self.error, "reason": self.reason}));
+        let mut body = Json(json!({"error": self.error, "reason": self.reason}));
+        if let Some((name, value)) = self.detail.map(|detail| *detail) {
+            body.0[name] = value;
+        }
         if self.status == StatusCode::UNAUTHORIZED {
             let challenge = [(
                 header::WWW_AUTHENTICATE,

@@ -159,6 +159,13 @@ def test_move_stops_before_messages_expire_on_arrival(node: Node, channel: Block
     assert warrenctl(node, "message", "move", source, target, "--allow-loss").stdout == "1 message moved\n"
 
 
+def test_import_reports_exactly_what_a_full_queue_has_accepted(node: Node, channel: BlockingChannel) -> None:
+    target = declare(channel, LIMITS["bytes"] | {"x-overflow": "reject-publish"})
+    report = warrenctl(node, "message", "import", "-", stdin=export(target, 5).replace("new2", "x" * 30), status=69).stderr
+    assert bodies(node, target) == ["new0", "new1", "new3", "new4"]
+    assert "imported 4 messages; resume with --skip 2\n" in report and "before you resume: 4, 5\n" in report
+
+
 def test_move_into_a_stream_stops_at_its_size_limit(node: Node, channel: BlockingChannel) -> None:
     source, target = declare(channel), declare(channel, {"x-queue-type": "stream", "x-max-length-bytes": 2500})
     publish(channel, source, "x" * 1000, 3)

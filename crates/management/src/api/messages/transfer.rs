@@ -91,7 +91,8 @@ pub(super) fn exact_fields(
 }
 
 /// Appends exported messages to a queue. Responds once the queue has accepted all of them. If they
-/// would displace others, none is added.
+/// would displace others, none is added. If the queue itself refuses any, the error's field `imported`
+/// has the indexes of the others.
 pub(crate) async fn import(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
@@ -121,12 +122,17 @@ pub(crate) async fn import(
         .admin()
         .import_messages(queue, &messages, guard.displacement())
         .await;
-    imported.map_err(publish_error)?;
+    let imported = imported.map_err(publish_error)?;
     let (actor, detail) = (
         login.audit_actor(),
-        audit::count(rows.len() as u64, "message"),
+        audit::count(imported.len() as u64, "message"),
     );
     audit::queue_changed(&actor, "message.import", &vhost, &name, &detail);
+    if imported.len() < rows.len() {
+        let context = format!("the queue accepted {detail} of {}", rows.len());
+        let error = publish_error(warren_node::PublishError::Nacked).with_context(&context);
+        return Err(error.with_detail("imported", imported.into()));
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 

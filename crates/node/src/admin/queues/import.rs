@@ -13,18 +13,18 @@ use warren_model::{FeatureLevel, QueueRef, Refusal};
 use warren_session::check_properties;
 
 impl Admin {
-    /// Appends messages to a queue, in order, and waits until it has accepted them. Each keeps its
+    /// Appends messages to a queue, in order, and waits for its decision on all. Each keeps its
     /// exchange and routing key, and is delayed until the given Unix time in milliseconds.
-    /// Deduplication does not apply.
+    /// Deduplication does not apply. Returns the indexes of the accepted messages, in ascending order.
     ///
     /// # Errors
-    /// If a message is invalid, none is added. After [`PublishError::Nacked`], some may have been.
+    /// Only after [`PublishError::Unknown`] can any message have been added.
     pub async fn import_messages(
         &self,
         to: QueueRef,
         messages: &[(OutgoingMessage<'_>, u64)],
         displacement: Displacement,
-    ) -> Result<(), PublishError> {
+    ) -> Result<Vec<usize>, PublishError> {
         let would_wait = matches!(to.location, QueueLocation::Shard(shard) if self.alarms.is_disk_exhausted_in(shard));
         if would_wait || self.alarms.blocks_publish(|| [to.location]) {
             return Err(PublishError::Blocked);
@@ -50,26 +50,23 @@ impl Admin {
             drop(report.send(results))
         });
         let needs_check = displacement.checked_overflow(&self.publish, to).is_some();
-        for mut record in records {
+        for (tag, mut record) in records.into_iter().enumerate() {
             if needs_check {
                 forbid_displacement(&mut record);
             }
-            let (tag, record) = ((), record.into());
+            let record = record.into();
             publisher.send(InternalMessage { tag, record, to });
         }
-        let mut outstanding = messages.len();
+        let (mut outstanding, mut accepted) = (messages.len(), Vec::new());
         while outstanding > 0 {
             let stopping = || PublishError::Unknown("the node is stopping".into());
-            for ((), result) in results.recv().await.ok_or_else(stopping)? {
-                match result {
-                    PublishResult::Accepted => outstanding -= 1,
-                    PublishResult::Refused | PublishResult::QueueDeleted => {
-                        return Err(PublishError::Nacked);
-                    }
-                }
+            for (index, result) in results.recv().await.ok_or_else(stopping)? {
+                outstanding -= 1;
+                accepted.extend((result == PublishResult::Accepted).then_some(index));
             }
         }
-        Ok(())
+        accepted.sort_unstable();
+        Ok(accepted)
     }
 
     fn import_record(

@@ -1,7 +1,8 @@
 //! `warrenctl message import`: appends the messages in a file to their queues.
 //!
 //! The file is streamed, in batches of consecutive lines for one queue. A batch is sent only after
-//! the previous one was accepted, so the order is kept and a failed import can resume at its batch.
+//! the previous one was accepted, so the order is kept and a failed import can resume at the first
+//! message that was not accepted.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -61,12 +62,39 @@ impl Batch {
     }
 }
 
+/// The error response to a batch of which the queue has refused some messages.
+#[derive(serde::Deserialize)]
+struct PartialImport {
+    /// The indexes of the others.
+    imported: Vec<usize>,
+}
+
 /// The progress of an import.
 #[derive(Default)]
 struct Imported {
     messages: usize,
+    /// All messages up to this line are imported.
     last_line: usize,
+    /// The last lines of the messages that a queue has accepted after it refused an earlier one.
+    later_lines: Vec<usize>,
     queues: BTreeSet<String>,
+}
+
+impl Imported {
+    /// Counts the messages of a batch that its queue has accepted, given their ascending indexes.
+    fn add(&mut self, batch: &Batch, accepted: impl Iterator<Item = usize>) {
+        for (count, index) in accepted.enumerate() {
+            let Some(&line) = batch.last_lines.get(index) else {
+                break;
+            };
+            match index == count {
+                true => self.last_line = line,
+                false => self.later_lines.push(line),
+            }
+            self.messages += 1;
+        }
+        self.queues.insert(batch.queue.clone());
+    }
 }
 
 /// Runs `message import`.
@@ -79,7 +107,14 @@ pub fn run(context: &Context, options: &Import) -> Result<(), Failure> {
         output::write_status(&format!(
             "imported {}; resume with --skip {}",
             output::count(imported.messages, "message"),
-            imported.last_line
+            imported.last_line.max(options.skip)
+        ));
+    }
+    if !imported.later_lines.is_empty() {
+        let lines = Vec::from_iter(imported.later_lines.iter().map(usize::to_string));
+        output::write_status(&format!(
+            "these later lines are imported too, so remove their messages before you resume: {}",
+            lines.join(", ")
         ));
     }
     result?;
@@ -208,9 +243,9 @@ fn send(
     mut batch: Batch,
     imported: &mut Imported,
 ) -> Result<(), Failure> {
-    let Some(&last_line) = batch.last_lines.last() else {
+    if batch.rows.is_empty() {
         return Ok(());
-    };
+    }
     let path = format!("{}/import", batch.queue);
     let body = consent.add_to(json!({"messages": batch.rows}));
     let response = context.client.send_raw(&Request {
@@ -223,9 +258,10 @@ fn send(
         send(context, consent, batch, imported)?;
         return send(context, consent, rest, imported);
     }
+    if let Ok(PartialImport { imported: accepted }) = serde_json::from_str(&response.text) {
+        imported.add(&batch, accepted.into_iter());
+    }
     context.client.parse_response(response)?;
-    imported.messages += batch.rows.len();
-    imported.last_line = last_line;
-    imported.queues.insert(batch.queue);
+    imported.add(&batch, 0..batch.rows.len());
     Ok(())
 }
