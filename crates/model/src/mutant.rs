@@ -138,6 +138,7 @@ mutants! {
     DrainUnanswered "drain-unanswered" "an empty queue does not answer a drain",
 
     NoAckUnsettled "no-ack-unsettled" "an in-memory queue removes a no-ack delivery before another node has written it",
+    DisplacementIgnored "displacement-ignored" "a full queue drops its oldest message for a moved one",
     ReplyLossIgnored "reply-loss-ignored" "a caller is not cancelled when its reply was lost with a link",
     AbsentConsumersIgnored "absent-consumers-ignored" "a delete with if-unused ignores the consumers of a silent node",
 }

@@ -56,16 +56,14 @@ impl Queue {
         if self.is_full_of_dead_letters(now_ms) && !has_died_in(record, &self.name) {
             return Admission::Refused;
         }
-        let needs_room = self.settings.rejects_publishes() || forbids_displacement(record);
+        let is_marked = forbids_displacement(record) && !mutant!(DisplacementIgnored);
+        let needs_room = self.settings.rejects_publishes() || is_marked;
         if self.replicated.is_none() && !needs_room {
             return Admission::Accepted;
         }
         let metadata = RecordMetadata::of(record);
         let (bytes, is_delayed) = (u64::from(metadata.body_bytes), metadata.delay_ms > 0);
-        if needs_room
-            && forbids_displacement(record)
-            && self.would_expire(1, record.len() as u32, is_delayed)
-        {
+        if is_marked && self.would_expire(1, record.len() as u32, is_delayed) {
             return Admission::Refused;
         }
         if metadata.ttl_ms == Some(0)
@@ -86,7 +84,7 @@ impl Queue {
         if self.settings.overflow != Overflow::RejectPublishDlx
             || self.settings.dead_letters.is_none()
             || (flags.has(RecordFlags::MOVED) && !flags.has(RecordFlags::DEAD_LETTER))
-            || forbids_displacement(record)
+            || is_marked
         {
             return Admission::Refused;
         }

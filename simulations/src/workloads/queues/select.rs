@@ -3,6 +3,9 @@
 //!
 //! This queue has no consumers, so its contents are known exactly. The [update](super::update)
 //! workload removes selected messages while consumers run.
+//!
+//! In half of the runs the target has a length limit, so its leader must refuse the moves that would
+//! displace earlier ones.
 
 use super::cancel::find;
 use crate::client::{Client, ClientError, Event};
@@ -14,6 +17,7 @@ use crate::workloads::stream::running_node;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_model::FeatureLevel;
 use warren_model::message::Message;
 use warren_node::Node;
 use warren_node::browse::{Bookmark, Displacement, QueueBrowser, ReadyId, Selection};
@@ -24,10 +28,14 @@ use warren_queue::protocol::search::SearchPurpose;
 /// The client stops publishing while it has this many messages.
 const KEPT_MAX: usize = 20;
 
+/// The length limit of a bounded target. One move may exceed it.
+const TARGET_LENGTH_MAX: i32 = 1;
+
 struct Operator {
     source: Arc<str>,
     target: Arc<str>,
     arguments: OwnedTable,
+    is_target_bounded: bool,
     /// Each round has new tags, so an operation that runs late cannot select newer messages.
     tags: BTreeMap<MessageId, i32>,
     model: Selections,
@@ -35,7 +43,8 @@ struct Operator {
 
 pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     let mut arguments = OwnedTable::new();
-    match ctx.below(4) {
+    let variant = ctx.below(4);
+    match variant {
         0 => arguments.put("x-max-priority", 5),
         1 => arguments.put("x-queue-type", "quorum"),
         2 => arguments.put("x-group-by", "header:tag"),
@@ -45,6 +54,7 @@ pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
         source: format!("select.{}", ctx.host).into(),
         target: format!("selected.{}", ctx.host).into(),
         arguments,
+        is_target_bounded: variant % 2 == 1,
         tags: BTreeMap::new(),
         model: Selections::default(),
     };
@@ -67,8 +77,11 @@ impl Operator {
         ctx: &mut WorkloadContext,
         mut client: Client,
     ) -> Result<(), ClientError> {
+        let limit = self
+            .is_target_bounded
+            .then_some(("x-max-length", TARGET_LENGTH_MAX));
         client
-            .declare_with(&self.target, &OwnedTable::new())
+            .declare_with(&self.target, &OwnedTable::from_iter(limit))
             .await?;
         client.declare_with(&self.source, &self.arguments).await?;
         client = ctx.pick_protocol(client).await?;
@@ -127,6 +140,11 @@ impl Operator {
             Some(_) => self.model.moving.extend(&selected),
             None => self.model.moving.retain(|message| !has_tag(message)),
         }
+        let displacement = match self.is_target_bounded {
+            true => Displacement::Forbidden,
+            false => Displacement::Allowed,
+        };
+        let target = target.map(|name| (name, displacement));
         let outcome = remove(ctx, self.source.clone(), tagged(tag), target).await;
         let event = format_args!("'{}': remove tag {tag}: {outcome:?}", self.source);
         ctx.oracle.record(&ctx.host, event);
@@ -171,7 +189,7 @@ pub(super) fn remove(
     ctx: &mut WorkloadContext,
     name: Arc<str>,
     selection: Selection,
-    target: Option<Arc<str>>,
+    target: Option<(Arc<str>, Displacement)>,
 ) -> impl Future<Output = Option<()>> + use<> {
     let (node, cluster) = (running_node(ctx), ctx.cluster.clone());
     let task = move |node| remove_on(node, name.clone(), selection.clone(), target.clone());
@@ -182,22 +200,31 @@ async fn remove_on(
     node: Arc<Node>,
     name: Arc<str>,
     selection: Selection,
-    target: Option<Arc<str>>,
+    target: Option<(Arc<str>, Displacement)>,
 ) -> Option<()> {
     let mut browser = open(&node, &name).await?;
     let (target, purpose) = match target {
-        Some(name) => (Some(find(&node, &name).await?), SearchPurpose::Move),
+        // Before this level, only the HTTP API checks for room.
+        Some((_, Displacement::Forbidden))
+            if node.metadata().table().level() < FeatureLevel::DISPLACEMENT_CHECKS =>
+        {
+            return None;
+        }
+        Some((name, displacement)) => {
+            let target = find(&node, &name).await?;
+            (Some((target, displacement)), SearchPurpose::Move)
+        }
         None => (None, SearchPurpose::Delete),
     };
     loop {
         let step = browser.search(&selection, purpose, 8).await.ok()?;
         let found = step.messages.into_iter();
-        if let Some(target) = target {
+        if let Some((target, displacement)) = target {
             let batch = found
                 .map(|m| (m.cursor.position, m.record.into(), target))
                 .collect();
             browser
-                .move_messages(batch, Displacement::Allowed, &mut 0)
+                .move_messages(batch, displacement, &mut 0)
                 .await
                 .ok()?;
         } else {

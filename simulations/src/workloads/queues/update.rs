@@ -15,6 +15,7 @@ use warren_model::command::Destination;
 use warren_model::{Command, CommandOutcome, Definition};
 use warren_node::Node;
 use warren_node::audit::Actor;
+use warren_node::browse::Displacement;
 use warren_protocol::{OwnedTable, PRECONDITION_FAILED, Properties, Table};
 
 /// Enough messages for the leader to log a delivery horizon.
@@ -120,6 +121,7 @@ impl Round {
             Some(_) => self.moved.extend(selected),
             None => self.finished.extend(selected),
         }
+        let target = target.map(|name| (name, Displacement::Allowed));
         let removal = select::remove(ctx, queue, select::tagged(tag), target);
         let consumption = async {
             for _ in 0..ctx.below(20) {
