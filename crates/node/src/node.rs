@@ -12,6 +12,7 @@ mod first_start;
 mod lag_watch;
 mod lifecycle;
 pub(crate) mod lost_shards;
+mod missed_losses;
 mod readiness;
 mod start;
 mod verification;

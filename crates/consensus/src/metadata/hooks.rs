@@ -20,6 +20,9 @@ pub trait MetadataHooks: Send + Sync + 'static {
     /// Called when [`crate::Metadata::is_table_confirmed`] has become true.
     fn table_confirmed(&self) {}
 
+    /// Called just before a snapshot replaces the table with `next`, so that the node can compare them.
+    fn replacing(&self, _next: &warren_routing::Table) {}
+
     /// Called after a snapshot has replaced the whole table. This node has not seen the individual
     /// entries, so all state derived from the table must be rebuilt.
     fn replaced(&self, index: u64) {

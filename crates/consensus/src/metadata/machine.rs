@@ -595,7 +595,10 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         *self.position.lock() = restored.position;
         // The next move is compared with the snapshot's addresses, which are now the stored ones.
         self.access_sync.update_addresses(&restored.table);
-        self.table.applying(|| self.table.replace(restored.table));
+        self.table.applying(|| {
+            self.hooks.replacing(&restored.table);
+            self.table.replace(restored.table);
+        });
         if let Some(id) = meta.last_log_id {
             self.hooks.replaced(id.index);
             self.observe(id);

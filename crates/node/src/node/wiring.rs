@@ -1,7 +1,7 @@
 //! Callbacks from the metadata group and the transport into the node. They turn routing table
 //! events, link changes and incoming frames into messages for workers and sessions.
 
-use super::Node;
+use super::{Node, missed_losses};
 use crate::admin::observe;
 use crate::admin::queues::counts;
 use crate::alarms::LowResources;
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use warren_consensus::{MetadataHooks, RollbackStatus};
 use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, QueueId, SessionId};
-use warren_routing::{NodeRecord, RecordChange, TableEvent};
+use warren_routing::{NodeRecord, RecordChange, Table, TableEvent};
 use warren_transport::{
     AdmitError, Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState,
     TrafficClass,
@@ -164,6 +164,14 @@ impl MetadataHooks for NodeCallbacks {
     fn table_confirmed(&self) {
         if let Some(node) = self.0.upgrade() {
             node.workers.broadcast(|| WorkerMessage::Reconcile);
+        }
+    }
+
+    fn replacing(&self, next: &Table) {
+        let Some(node) = self.0.upgrade() else { return };
+        if let Some(metadata) = node.cluster.metadata.get() {
+            let events = missed_losses::events(&metadata.table().read(), next, node.id());
+            self.applied(next.index(), &events);
         }
     }
 
@@ -600,7 +608,56 @@ mod tests {
     use super::*;
     use crate::auth::proposals::COMMAND_TIMEOUT;
     use crate::testing::{TestClient, start};
+    use warren_client::request;
     use warren_model::Command;
+    use warren_protocol::QueueDeclare;
+    use warren_queue::discard::DiscardReason;
+    use warren_routing::ApplyOutput;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn snapshot_without_temporary_queue_closes_its_users_and_counts_its_messages() {
+        let node = start().await;
+        let mut users = Vec::new();
+        for (name, exclusive, auto_delete) in
+            [("a", true, false), ("b", false, true), ("c", true, false)]
+        {
+            let mut client = TestClient::open(&node).await;
+            let declare = QueueDeclare {
+                exclusive,
+                auto_delete,
+                ..request::declare_queue(name, false)
+            };
+            client.send(1, declare).await;
+            client.wait_for("queue.declare-ok").await;
+            client.publish(name, 2).await;
+            assert!(client.get(name).await);
+            if auto_delete {
+                client.consume(name).await;
+                client.delivered(1).await;
+            }
+            users.push(client);
+        }
+        let mut next = node.metadata().table().read().clone();
+        let deletions = ["a", "b"].map(|name| Command::DeleteQueue {
+            vhost: "/".into(),
+            name: name.into(),
+            only: None,
+            session: next.queue("/", "a").unwrap().exclusive.unwrap(),
+        });
+        next.apply(next.index() + 1, &deletions, &mut ApplyOutput::default());
+        let watched = node.counters.clone();
+        NodeCallbacks(Arc::downgrade(&node)).replacing(&next);
+
+        assert!(users.pop().unwrap().get("c").await);
+        for mut user in users {
+            user.wait_for("connection.close").await;
+        }
+        let until = Instant::now() + COMMAND_TIMEOUT;
+        while watched.discarded()[DiscardReason::NodeLost] != 2 {
+            assert!(Instant::now() < until, "{:?}", watched.discarded());
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn snapshot_without_user_or_vhost_closes_connection() {
