@@ -79,9 +79,9 @@ pub trait ConsumerSession {
         delivery: &GetDelivery<'_>,
         host: &mut impl Host,
     );
-    /// Writes a message to a direct reply-to consumer, whose address is the routing key. Drops the
-    /// message if the consumer is gone.
-    fn deliver_reply(&mut self, consumer: u32, message: &Message<'_>);
+    /// Writes a message to a direct reply-to consumer, whose address is the routing key. Returns false
+    /// if the message is dropped, because the consumer is gone or cannot take it.
+    fn deliver_reply(&mut self, consumer: u32, message: &Message<'_>) -> bool;
     /// Calls `each` with the consumer, position and delivery time of every unacked message. The
     /// host reports these to a queue's new leader, which has no record of them.
     fn for_each_unacked(&self, each: impl FnMut(u32, u64, u64));

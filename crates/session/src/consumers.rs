@@ -470,13 +470,13 @@ impl ConsumerSession for Session {
         }
     }
 
-    fn deliver_reply(&mut self, consumer: u32, message: &Message<'_>) {
+    fn deliver_reply(&mut self, consumer: u32, message: &Message<'_>) -> bool {
         let core = &mut self.core;
         let Some(entry) = core.consumers.get(&consumer) else {
-            return;
+            return false;
         };
         let Some(channel) = self.channels.get_mut(entry.channel) else {
-            return;
+            return false;
         };
         channel.last_tag += 1;
         write_deliver(
@@ -492,6 +492,7 @@ impl ConsumerSession for Session {
             message.body,
         );
         channel.count(core, |counts| counts.deliver_no_ack += 1);
+        true
     }
 
     fn supports_cancel_notify(&self) -> bool {

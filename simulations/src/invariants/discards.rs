@@ -32,6 +32,7 @@ fn may_occur(reason: DiscardReason, options: &Options) -> bool {
         DiscardReason::Rejected => runs(&[AwaitSettled, MessageGroups]),
         DiscardReason::DeadLetterFailed => runs(&[Rules, MessageGroups, DeadLetter]),
         DiscardReason::Duplicate => runs(&[Deduplicate, Stream, Backup]),
+        DiscardReason::ReplyDropped => runs(&[Rules]),
         DiscardReason::Retention => runs(&[Stream]),
         DiscardReason::Purged => runs(&[Inspect, Stream, Backup]),
         DiscardReason::Deleted => runs(&[Cancel, Select, Update]),

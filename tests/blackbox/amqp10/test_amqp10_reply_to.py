@@ -1,8 +1,10 @@
 """Direct reply-to over AMQP 1.0, across nodes and protocols."""
 
+import re
+
 import pytest
 
-from amqp10_client import Detached, bodies
+from amqp10_client import Detached
 from amqp10_types import ACCEPTED, Message
 from helpers import spread_only
 
@@ -44,13 +46,20 @@ def test_amqp091_requester_gets_its_reply(broker):
     assert channel.deliveries(1)[0].body == b"reply"
 
 
-def test_reply_without_credit_is_dropped(broker):
+def test_reply_without_credit_is_counted_and_detaches_only_its_caller(broker):
+    def dropped():
+        return int(re.search(r'discarded_total{reason="reply_dropped"} (\d+)', broker.node.metrics())[1])
+
     requester, sender = broker.session(), broker.session().sender(None)
     (replies, address), (marker, marker_address) = reply_link(requester, 1), reply_link(requester, 1)
     messages = [Message(body, properties={"to": to}) for body, to in [(b"first", address), (b"dropped", address), (b"", marker_address)]]
+    before = dropped()
     assert sender.send_all(messages) == [ACCEPTED] * 3
     marker.receive()
-    assert bodies(replies.drain()) == [b"first"]
+    assert replies.receive().body == b"first"
+    with pytest.raises(Detached, match="amqp:illegal-state"):
+        replies.receive()
+    assert dropped() == before + 1
 
 
 def test_address_ends_with_its_link(broker):

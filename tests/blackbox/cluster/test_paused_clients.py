@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
+import pytest
 from amqp import Channel, Connection
 from launcher import Cluster
 from targets import eventually
@@ -82,3 +83,28 @@ def test_takeover_deletes_only_the_declared_queue_and_closes_only_its_users(tmp_
         assert bystander.bodies("inbox") == [b"old"]
         lost = 'warren_queue_messages_discarded_total{reason="node_lost"} 1'
         eventually(lambda: lost in cluster.nodes[2].metrics(), TIMEOUT, "the returning node counts the lost message")
+
+
+@pytest.mark.suite("scenarios")
+def test_caller_is_cancelled_if_the_sending_node_drops_its_reply(tmp_path: Path) -> None:
+    # The link must outlast the pause, because its loss would cancel the caller too.
+    with Cluster(tmp_path, 3, {"cluster.round_trip_max_ms": 300}, shards=1) as cluster:
+        server, caller = channel(cluster, 1), channel(cluster, 3)
+        server.queue_declare("requests", durable=False)
+        caller.consume(REPLY_TO, no_ack=True)
+        caller.publish_confirmed("", "requests", properties={"reply_to": REPLY_TO})
+        address = server.get("requests").properties["reply_to"]
+        gone = address[:-1] + ("0" if address[-1] != "0" else "1")
+
+        cluster.signal(3, signal.SIGSTOP)
+        try:
+            for _ in range(10):
+                server.publish("", gone, bytes(12 << 20))
+            server.publish("", address, b"reply")
+            server.queue_declare("requests", durable=False, passive=True)
+        finally:
+            cluster.signal(3, signal.SIGCONT)
+
+        caller.wait("basic.cancel")
+        dropped = 'warren_queue_messages_discarded_total{reason="reply_dropped"} 11'
+        eventually(lambda: dropped in cluster.nodes[2].metrics(), TIMEOUT, "the caller's node counts each reply once")

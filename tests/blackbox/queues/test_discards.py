@@ -120,3 +120,20 @@ def test_returning_node_counts_the_messages_of_its_lost_queues(tmp_path: Path) -
         expected = ["Vhost '/' has lost non-durable queues with node3 in the last hour: 'inbox'. They held at least 5 messages."]
         eventually(lambda: summaries(witness, "queues-lost") == expected, TIMEOUT_S, "the node counts its messages")
         assert (total(paused, "node_lost"), total(paused, "queue_deleted")) == (5, 0)
+
+
+@pytest.mark.suite("scenarios")
+def test_messages_that_wait_for_a_lost_node_are_counted(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3, {"cluster.grace_period_ms": "5s"}, shards=1) as cluster:
+        sender, _, lost = cluster.nodes
+        fill(lost, "inbox", 0, durable=False)
+        fill(sender, "local", 0, durable=False)
+        with sender.connect() as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            for queue in "inbox", "local":
+                channel.queue_bind(queue, "amq.fanout")
+            cluster.kill(3)
+            for _ in range(3):
+                channel.basic_publish("amq.fanout", "", b"")
+        eventually(lambda: total(sender, "node_lost") == 3, TIMEOUT_S, "the sender counts its copies")

@@ -29,13 +29,14 @@ impl ConsumerSession for Connection {
         is_taken
     }
 
-    fn deliver_reply(&mut self, consumer: u32, message: &Message<'_>) {
+    fn deliver_reply(&mut self, consumer: u32, message: &Message<'_>) -> bool {
         if let Some(id) = self.core.consumers.get(&consumer)
             && let Some(session) = self.sessions.get_mut(&id.channel)
             && let Some(link) = session.links.get_mut(&id.handle).and_then(|l| l.outgoing())
         {
-            link.deliver_reply(message, &mut session.core, &mut self.core);
+            return link.deliver_reply(message, &mut session.core, &mut self.core);
         }
+        false
     }
 
     fn has_room(&self, consumer: u32) -> bool {

@@ -240,22 +240,24 @@ impl OutgoingLink {
         Ok(())
     }
 
-    /// Sends a direct reply. It is dropped without credit, or if it is too large for the client.
+    /// Sends a direct reply. Returns false without credit or memory, or if it is too large for the client.
     pub(crate) fn deliver_reply(
         &mut self,
         message: &Message<'_>,
         session: &mut SessionCore,
         connection: &mut ConnectionCore,
-    ) {
+    ) -> bool {
         let has_room =
             session.can_send() || connection.buffered.responses.get() < RESPONSE_BYTES_MAX;
-        if self.flow.credit > 0 && has_room {
-            let counts = DeliveryCounts {
-                is_first_acquirer: true,
-                ..DeliveryCounts::default()
-            };
-            drop(self.send_message(message, counts, None, session, connection));
-        }
+        let counts = DeliveryCounts {
+            is_first_acquirer: true,
+            ..DeliveryCounts::default()
+        };
+        self.flow.credit > 0
+            && has_room
+            && self
+                .send_message(message, counts, None, session, connection)
+                .is_ok()
     }
 
     /// Sends the response to a management request.

@@ -245,7 +245,9 @@ impl Script<'_> {
         };
         match event {
             0 => peer.connection.cancel_consumer(number, &mut peer.host),
-            _ if consumer.takes_replies => peer.connection.deliver_reply(number, &stored(&body)),
+            _ if consumer.takes_replies => {
+                peer.connection.deliver_reply(number, &stored(&body));
+            }
             1 | 2 => peer
                 .connection
                 .handle_link_activity(number, true, &mut peer.host),

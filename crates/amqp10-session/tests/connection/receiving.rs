@@ -200,13 +200,15 @@ fn direct_replies_need_credit_and_memory() {
     let link = &peer.connection.sessions()[0].outgoing_links[0];
     assert_eq!(link.source_address, "/queues/amq.rabbitmq.reply-to.1");
     peer.flow(credit(0, 1)).run();
-    (0..2).for_each(|_| peer.connection.deliver_reply(1, &stored(b"")));
+    let sent = [(); 2].map(|()| peer.connection.deliver_reply(1, &stored(b"")));
+    assert_eq!(sent, [true, false]);
     assert_eq!(
         peer.flow(drain(0, 3)).run(),
         "transfer 0; credit 3+0 of 0 drained"
     );
     peer.set_window(0).flow(credit(0, 100)).run();
-    (0..30).for_each(|_| peer.connection.deliver_reply(1, &stored(&vec![0; 1 << 20])));
+    let sent = (0..30).filter(|_| peer.connection.deliver_reply(1, &stored(&vec![0; 1 << 20])));
+    assert_eq!(sent.count(), 16);
     assert_eq!(peer.connection.waiting_delivery_bytes() >> 20, 16);
 }
 

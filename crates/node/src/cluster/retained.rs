@@ -58,6 +58,14 @@ impl RetainedBatches {
     pub(crate) fn peers(&self) -> Vec<NodeId> {
         self.peers.read().keys().copied().collect()
     }
+
+    /// Returns the number of messages that were dropped with their peers' incarnations since the last call.
+    pub(crate) fn take_lost_messages(&self) -> u64 {
+        let peers = self.peers.read();
+        let take =
+            |batches: &Arc<Mutex<PeerBatches>>| std::mem::take(&mut batches.lock().lost_messages);
+        peers.values().map(take).sum()
+    }
 }
 
 /// Returns one peer's allowance. It leaves room for a second peer, and for twice as much for each.
@@ -79,6 +87,13 @@ pub(crate) enum Dispatch {
     Refused,
 }
 
+/// An encoded batch.
+struct RetainedFrame {
+    frame: Frame,
+    bytes: u64,
+    messages: u64,
+}
+
 /// The retained batches for one peer.
 #[derive(Default)]
 pub(crate) struct PeerBatches {
@@ -96,8 +111,10 @@ pub(crate) struct PeerBatches {
     /// still sent, so that they keep their order with requests, but publishers do not wait for them.
     is_unresponsive: bool,
     last_number: u64,
-    /// Each batch and its size, by worker slot and number.
-    frames: BTreeMap<(u8, u64), (Frame, u64)>,
+    /// See [`RetainedBatches::take_lost_messages`].
+    lost_messages: u64,
+    /// Each batch, by worker slot and number.
+    frames: BTreeMap<(u8, u64), RetainedFrame>,
     numbers: BTreeMap<BatchKey, (u8, u64)>,
     bytes: u64,
 }
@@ -123,6 +140,7 @@ impl PeerBatches {
         self.last_number += 1;
         let (number, key) = (self.last_number, (batch.session.number, batch.number));
         let overhead = BATCH_OVERHEAD_BYTES + batch.items.len() * ITEM_OVERHEAD_BYTES;
+        let messages = batch.items.len() as u64;
         let oldest = self.frames.range((slot, 0)..(slot, number)).next();
         let message = ToQueueLeader::Retained(Box::new(RetainedBatch {
             process: self.process,
@@ -143,7 +161,12 @@ impl PeerBatches {
         }
         let bytes = (frame.head.len() + frame.bulk.len() + overhead) as u64;
         self.bytes += bytes;
-        self.frames.insert((slot, number), (frame, bytes));
+        let retained = RetainedFrame {
+            frame,
+            bytes,
+            messages,
+        };
+        self.frames.insert((slot, number), retained);
         self.numbers.insert(key, (slot, number));
         match (is_reachable && !self.is_unresponsive) || self.exceeds_allowance() {
             _ if self.is_overdue => Dispatch::Stranded,
@@ -158,7 +181,7 @@ impl PeerBatches {
             .numbers
             .remove(&key)
             .and_then(|at| self.frames.remove(&at));
-        self.bytes -= removed.map_or(0, |(_, bytes)| bytes);
+        self.bytes -= removed.map_or(0, |retained| retained.bytes);
         (self.unanswered_for, self.is_unresponsive) = (Duration::ZERO, false);
     }
 
@@ -189,7 +212,7 @@ impl PeerBatches {
         if self.is_reachable() {
             self.frames
                 .values()
-                .map(|(frame, _)| frame.clone())
+                .map(|retained| retained.frame.clone())
                 .for_each(send);
         }
     }
@@ -203,7 +226,8 @@ impl PeerBatches {
         if std::mem::replace(&mut self.incarnation, incarnation) == incarnation {
             return Vec::new();
         }
-        self.frames.clear();
+        let dropped = std::mem::take(&mut self.frames).into_values();
+        self.lost_messages += dropped.map(|retained| retained.messages).sum::<u64>();
         (self.bytes, self.is_overdue) = (0, false);
         std::mem::take(&mut self.numbers).into_keys().collect()
     }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use tokio::sync::{RwLockWriteGuard, oneshot};
 use tokio::time::Instant;
 use warren_model::{Command, Incarnation};
+use warren_queue::discard::DiscardReason;
 use warren_routing::Table;
 use warren_storage::StorageError;
 use warren_transport::MemberClaim;
@@ -136,6 +137,8 @@ impl Node {
         self.name_members_in_log(&table);
         let endings = self.incarnations.lock().update(table.nodes());
         self.messenger.follow_incarnations(&table);
+        let lost = self.messenger.retained.take_lost_messages();
+        self.counters.count_discarded(DiscardReason::NodeLost, lost);
         self.detach_silent_peers(&table);
         drop(table);
         for (node, ended) in endings {

@@ -12,13 +12,17 @@
 //!
 //! Invariants:
 //! - The replies waiting for a connection or a link are bounded, and excess replies are dropped.
-//! - A caller is cancelled if its node drops one of its replies, or [finds](counts) that one was lost.
+//! - A caller is cancelled if its node drops one of its replies, or [finds](counts) that one was lost or
+//!   dropped by its sender.
+//! - The caller's node counts such a reply as discarded. The sender does only if it has never reported its
+//!   counts to that node.
 
 pub(crate) mod counts;
 
 use crate::cluster::inbox::{DirectReply, InboxMessage, ReplyHeader};
 use crate::cluster::wire::{MalformedFrame, NodeMessage};
 use crate::publish::{OutgoingMessage, PublishHandles};
+use crate::tasks;
 use bytes::Bytes;
 use counts::ReplyCounts;
 use hashbrown::HashMap;
@@ -32,6 +36,7 @@ use warren_host::BufferedTotal;
 use warren_memory::Pool;
 use warren_model::message::{Message, Native};
 use warren_model::{FeatureLevel, NodeId, Refusal, mutant};
+use warren_queue::discard::DiscardReason;
 use warren_session::REPLY_TO;
 use warren_transport::{Affinity, Frame, ReplyTo, TrafficClass, Transport};
 
@@ -47,6 +52,8 @@ pub(crate) const WAITING_BYTES_MAX: u64 = 64 << 20;
 const REPLY_OVERHEAD: usize = 512;
 /// An address is treated as nonexistent if its node does not respond within this time.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The replies that are dropped for one peer within this time share one report.
+const REPORT_DELAY: Duration = Duration::from_millis(100);
 
 impl ReplyHeader {
     fn encode(&self, tag: u8) -> Option<Vec<u8>> {
@@ -156,25 +163,48 @@ pub(crate) fn send(
         return deliver_locally(handles, vhost, reply);
     }
     let Some(transport) = transport_if_supported(handles) else {
+        count_dropped(handles, 1);
         return false;
     };
-    if transport.queued_bytes(to, TrafficClass::Publish) as u64 >= WAITING_BYTES_MAX {
-        return false;
-    }
-    let Some(frame) = encode_frame(vhost, reply) else {
+    let has_room = (transport.queued_bytes(to, TrafficClass::Publish) as u64) < WAITING_BYTES_MAX;
+    let Some(frame) = has_room.then(|| encode_frame(vhost, reply)).flatten() else {
+        drop_for_peer(handles, to, reply.routing_key);
         return false;
     };
     let counts = &handles.recipients.counts;
-    counts.send_reply(to, reply.routing_key, || {
+    let is_tracked = counts.send_reply(to, reply.routing_key, || {
         // Without a link the reply is lost, and its caller is cancelled once there is one.
         transport
             .send_striped(to, TrafficClass::Publish, frame, Affinity::Any)
             .is_ok()
     });
+    if !is_tracked {
+        count_dropped(handles, 1);
+    }
     true
 }
 
-/// Reports to a newly linked peer how many replies it should have received.
+/// Counts a dropped reply as sent, and schedules the report from which the peer finds it missing.
+fn drop_for_peer(handles: &Arc<PublishHandles>, to: NodeId, address: &[u8]) {
+    let counts = &handles.recipients.counts;
+    if !counts.send_reply(to, address, || false) {
+        count_dropped(handles, 1);
+    } else if counts.request_report(to) {
+        let handles = handles.clone();
+        tasks::spawn(async move {
+            tokio::time::sleep(REPORT_DELAY).await;
+            send_counts(&handles, to);
+        });
+    }
+}
+
+/// Counts replies that do not reach their callers.
+pub(crate) fn count_dropped(handles: &PublishHandles, replies: u64) {
+    let counters = &handles.counters;
+    counters.count_discarded(DiscardReason::ReplyDropped, replies);
+}
+
+/// Reports to a peer how many replies it should have received.
 pub(crate) fn send_counts(handles: &PublishHandles, to: NodeId) {
     let slots = handles.recipients.counts.lost_before_first_link(to);
     if !slots.is_empty() {
@@ -190,11 +220,9 @@ pub(crate) fn send_counts(handles: &PublishHandles, to: NodeId) {
 
 /// Handles a peer's [`send_counts`].
 pub(crate) fn compare_counts(handles: &PublishHandles, from: NodeId, sent: &[u32]) {
-    cancel_callers(
-        handles,
-        from,
-        &handles.recipients.counts.compare(from, sent),
-    );
+    let missing = handles.recipients.counts.compare(from, sent);
+    count_dropped(handles, missing.values().copied().map(u64::from).sum());
+    cancel_callers(handles, from, &Vec::from_iter(missing.into_keys()));
 }
 
 /// Cancels the callers whose addresses have one of these slots.
@@ -202,7 +230,7 @@ pub(crate) fn cancel_callers(handles: &PublishHandles, from: NodeId, slots: &[us
     if slots.is_empty() || mutant!(ReplyLossIgnored) {
         return;
     }
-    tracing::warn!(node = %from, "direct replies were lost with the link to a node; cancelling their callers");
+    tracing::warn!(node = %from, "direct replies were lost with the link to a node, or dropped by that node; cancelling their callers");
     for (address, recipient) in handles.recipients.by_address.read().iter() {
         if slots.contains(&counts::slot_of(address.as_bytes())) {
             recipient.report_loss();
@@ -303,10 +331,12 @@ pub(crate) fn handle_lookup(handles: &PublishHandles, frame: &Frame, to: ReplyTo
 fn deliver_locally(handles: &Arc<PublishHandles>, vhost: &str, reply: &Message<'_>) -> bool {
     let address = str::from_utf8(reply.routing_key).unwrap_or_default();
     let Some(recipient) = handles.recipients.find(vhost, address) else {
+        count_dropped(handles, 1);
         return true;
     };
     if recipient.waiting_bytes.get() >= WAITING_BYTES_MAX {
         tracing::debug!(vhost, "dropped a direct reply: the client is not reading");
+        count_dropped(handles, 1);
         recipient.report_loss();
         return false;
     }
@@ -403,6 +433,20 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn replies_that_the_sender_drops_cancel_their_caller_and_count_once() {
+        let (node, (recipient, mut mail)) = (start().await, recipient());
+        let address = ReplyAddress::open(&node.publish, recipient).unwrap();
+        // The node acts as its own peer, and its first report stands for a new link.
+        send_counts(&node.publish, node.id());
+        for _ in 0..3 {
+            drop_for_peer(&node.publish, node.id(), address.name.as_bytes());
+        }
+        let notice = tokio::time::timeout(LOOKUP_TIMEOUT, mail.recv()).await;
+        assert!(matches!(notice, Ok(Some(InboxMessage::ReplyLost(1)))));
+        assert_eq!(node.counters.discarded()[DiscardReason::ReplyDropped], 3);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn unread_replies_are_bounded_and_count_as_memory() {
         let (node, (recipient, mut mail)) = (start().await, recipient());
         let address = ReplyAddress::open(&node.publish, recipient).unwrap();
@@ -416,6 +460,7 @@ mod tests {
             )
         };
         assert_eq!((0..70).filter(|_| reply()).count(), 64);
+        assert_eq!(node.counters.discarded()[DiscardReason::ReplyDropped], 6);
         assert!(node.alarms.memory.message_bytes() >= WAITING_BYTES_MAX);
         drop(mail.recv().await);
         assert!(reply());

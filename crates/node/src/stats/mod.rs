@@ -35,7 +35,7 @@ use traffic::ExchangeTraffic;
 use unroutable::UnroutableLog;
 use vhost_outcomes::VhostOutcomes;
 use warren_host::MessageCounts;
-use warren_queue::discard::{DiscardCounts, RemovalCounts};
+use warren_queue::discard::{DiscardCounts, DiscardReason, RemovalCounts};
 use warren_stream_protocol::ErrorCounts;
 
 /// A node's counters since startup.
@@ -109,7 +109,7 @@ impl Counters {
         self.publish_totals.lock()[protocol as usize] += more;
     }
 
-    /// Returns the messages that this node's queue leaders have discarded, by reason.
+    /// Returns the messages that this node has discarded, by reason.
     pub fn discarded(&self) -> DiscardCounts {
         self.removals.lock().discarded()
     }
@@ -121,6 +121,11 @@ impl Counters {
 
     pub(crate) fn add_removals(&self, more: RemovalCounts) {
         *self.removals.lock() += more;
+    }
+
+    /// Counts messages that were discarded before they reached a queue or a caller.
+    pub(crate) fn count_discarded(&self, reason: DiscardReason, messages: u64) {
+        self.removals.lock().record_discarded(reason, messages);
     }
 
     /// Returns the errors that this node has reported to clients of the stream protocol.

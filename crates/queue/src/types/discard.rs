@@ -38,11 +38,13 @@ pub enum DiscardReason {
     NodeLost,
     /// No intact copy of it was left.
     Damaged,
+    /// It was a direct reply that did not reach its caller.
+    ReplyDropped,
 }
 
 impl DiscardReason {
     /// All reasons, in the order of their declaration.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Expired,
         Self::Maxlen,
         Self::Rejected,
@@ -56,6 +58,7 @@ impl DiscardReason {
         Self::QueueDeleted,
         Self::NodeLost,
         Self::Damaged,
+        Self::ReplyDropped,
     ];
 
     /// Returns the name used in the HTTP API and in metrics.
@@ -74,6 +77,7 @@ impl DiscardReason {
             Self::QueueDeleted => "queue_deleted",
             Self::NodeLost => "node_lost",
             Self::Damaged => "damaged",
+            Self::ReplyDropped => "reply_dropped",
         }
     }
 }
@@ -172,6 +176,11 @@ impl RemovalCounts {
     /// Returns the dead letters that their targets have confirmed.
     pub fn confirmed(&self, mode: DeadLetterMode) -> u64 {
         self.confirmed[mode.index()]
+    }
+
+    /// Counts messages that were discarded before they reached a queue.
+    pub fn record_discarded(&mut self, reason: DiscardReason, messages: u64) {
+        self.discarded.record(reason, messages);
     }
 
     pub(crate) fn record_death(&mut self, mode: DeadLetterMode, reason: DeathReason) {

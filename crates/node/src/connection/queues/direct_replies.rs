@@ -4,7 +4,7 @@
 use super::QueueClient;
 use crate::cluster::inbox::DirectReply;
 use crate::connection::driver::socket::ClientSocket;
-use crate::publish::replies::WAITING_BYTES_MAX;
+use crate::publish::replies::{WAITING_BYTES_MAX, count_dropped};
 use warren_host::{CancelCause, QueueSession};
 use warren_model::message::Message;
 
@@ -17,15 +17,17 @@ impl QueueClient {
         reply: &DirectReply,
         socket: &mut ClientSocket<S>,
     ) {
+        let before = session.out().len();
         // Other inbox messages flush waiting replies into the output, and unlike deliveries, replies
         // are not bounded by credit.
-        if socket.pending(session.out()) as u64 >= WAITING_BYTES_MAX {
-            return self.cancel_caller(session, reply.consumer);
-        }
-        if let Ok(message) = Message::read(&reply.record, 0) {
-            let before = session.out().len();
-            session.deliver_reply(reply.consumer, &message);
+        if (socket.pending(session.out()) as u64) < WAITING_BYTES_MAX
+            && let Ok(message) = Message::read(&reply.record, 0)
+            && session.deliver_reply(reply.consumer, &message)
+        {
             socket.record_deliveries(session.out().len() - before);
+        } else {
+            count_dropped(&self.handles.publish, 1);
+            self.cancel_caller(session, reply.consumer);
         }
     }
 

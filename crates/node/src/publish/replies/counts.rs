@@ -1,8 +1,8 @@
-//! Detects direct replies that were lost with a peer link.
+//! Detects direct replies that were lost with a peer link, or that their sender has dropped.
 //!
 //! Both nodes count the replies from one to the other, in a fixed number of slots that the address
-//! selects. The sender reports its counts on each new link, in order with its replies. If the recipient
-//! has counted fewer in a slot, a caller of that slot has missed a reply.
+//! selects. The sender reports its counts on each new link and after a drop, in order with its replies.
+//! If the recipient has counted fewer in a slot, a caller of that slot has missed a reply.
 //!
 //! Cost: 2 KiB per peer, and one lock per reply on each node.
 
@@ -20,6 +20,8 @@ pub(super) struct ReplyCounts {
     /// The slots of replies to nodes that this process has never been linked to. Clients choose those
     /// nodes, so they share one set.
     unsent: Mutex<BTreeSet<u8>>,
+    /// The peers for which a report is scheduled.
+    due: Mutex<BTreeSet<NodeId>>,
 }
 
 /// Returns an address's slot. All releases must agree on this function.
@@ -36,13 +38,25 @@ fn count(counts: Option<&mut Vec<u32>>, address: &[u8]) {
 
 impl ReplyCounts {
     /// Counts a reply, and calls `send` so that no report can come between the two. `send` returns
-    /// whether there is a link.
-    pub(super) fn send_reply(&self, to: NodeId, address: &[u8], send: impl FnOnce() -> bool) {
+    /// whether it has sent the reply. Returns false if it has not, and no report will count the reply.
+    pub(super) fn send_reply(
+        &self,
+        to: NodeId,
+        address: &[u8],
+        send: impl FnOnce() -> bool,
+    ) -> bool {
         let mut sent = self.sent.lock();
         count(sent.get_mut(&to), address);
-        if !send() && !sent.contains_key(&to) {
+        let is_tracked = send() || sent.contains_key(&to);
+        if !is_tracked {
             self.unsent.lock().insert(slot_of(address) as u8);
         }
+        is_tracked
+    }
+
+    /// Returns whether the caller must schedule a report, because none is scheduled.
+    pub(super) fn request_report(&self, to: NodeId) -> bool {
+        self.due.lock().insert(to)
     }
 
     /// Returns the slots in which a peer may have missed replies before its first link. Call this before
@@ -54,9 +68,10 @@ impl ReplyCounts {
         }
     }
 
-    /// Passes the counts for a newly linked peer to `send`.
+    /// Passes the counts for a peer to `send`.
     pub(super) fn report(&self, to: NodeId, send: impl FnOnce(Vec<u32>)) {
         let mut sent = self.sent.lock();
+        self.due.lock().remove(&to);
         send(sent.entry(to).or_insert_with(|| vec![0; SLOTS]).clone());
     }
 
@@ -64,17 +79,16 @@ impl ReplyCounts {
         count(self.received.lock().get_mut(&from), address);
     }
 
-    /// Takes a peer's report, and returns the slots that lack a reply. The first report finds none,
-    /// because earlier replies were for another process.
-    pub(super) fn compare(&self, from: NodeId, sent: &[u32]) -> Vec<usize> {
+    /// Takes a peer's report, and returns the number of missing replies in each slot that lacks any. The
+    /// first report finds none, because earlier replies were for another process.
+    pub(super) fn compare(&self, from: NodeId, sent: &[u32]) -> BTreeMap<usize, u32> {
         let sent = &sent[..sent.len().min(SLOTS)];
         let received = self.received.lock().insert(from, sent.to_vec());
         // A peer that has restarted reports fewer.
-        let is_short =
-            |(sent, received): (&u32, u32)| sent.wrapping_sub(received).cast_signed() > 0;
-        let slots = sent.iter().zip(received.unwrap_or_default()).map(is_short);
-        let slots = slots.enumerate().filter(|(_, is_short)| *is_short);
-        slots.map(|(slot, _)| slot).collect()
+        let pairs = sent.iter().zip(received.unwrap_or_default());
+        let missing = pairs.map(|(sent, received)| sent.wrapping_sub(received));
+        let slots = missing.enumerate();
+        slots.filter(|(_, count)| count.cast_signed() > 0).collect()
     }
 }
 
@@ -86,7 +100,9 @@ mod tests {
 
     fn relink(sender: &ReplyCounts, recipient: &ReplyCounts) -> Vec<usize> {
         let mut lost = Vec::new();
-        sender.report(PEER, |sent| lost = recipient.compare(PEER, &sent));
+        sender.report(PEER, |sent| {
+            lost.extend(recipient.compare(PEER, &sent).into_keys())
+        });
         lost
     }
 
