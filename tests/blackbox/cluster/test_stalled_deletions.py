@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from amqp import Channel, Connection, ConnectionClosed
+from amqp10_client import Client
 from launcher import Cluster
 from targets import ApiError
 
@@ -50,6 +51,9 @@ def test_declare_outlives_a_delete_that_timed_out(tmp_path: Path) -> None:
     deletions = {
         "queue": lambda on: on.queue_delete("queue"),
         "put": lambda on: on.queue_delete("put"),
+        "import": lambda on: on.queue_delete("import"),
+        "nowait": lambda on: on.queue_delete("nowait"),
+        "attach": lambda on: on.queue_delete("attach"),
         "exchange": lambda on: on.exchange_delete("exchange"),
         "binding": lambda on: on.queue_unbind("binding", "binding"),
         "http": lambda _: cluster.api(1).request("DELETE", "queues", "/", "http"),
@@ -62,15 +66,24 @@ def test_declare_outlives_a_delete_that_timed_out(tmp_path: Path) -> None:
     def declare_again(name: str) -> None:
         if name == "put":
             cluster.api(2).put("queues", "/", name, body={"durable": True})
-            second[name].queue_bind(name, name)
+        elif name == "import":
+            queue = {"vhost": "/", "name": name, "durable": True, "auto_delete": False, "arguments": {}}
+            cluster.api(2).post("definitions", body={"queues": [queue]})
+        elif name == "nowait":
+            second[name].send("queue.declare", queue=name, durable=True, nowait=True)
+        elif name == "attach":
+            session.sender(f"/queue/{name}", target={"durable": 2})
         else:
-            declare(second[name], name)
+            second[name].exchange_declare(name, "fanout")
+            second[name].queue_declare(name)
+        second[name].queue_bind(name, name)
 
     with cluster, ThreadPoolExecutor(len(deletions)) as pool:
         cluster.settle()
         first, second = ({name: channel(cluster, node) for name in deletions} for node in (1, 2))
         for name in deletions:
             declare(second[name], name)
+        session = Client(cluster.amqp(2), timeout=60).session()
         for node in cluster.nodes:
             (node.folder / "stalled").touch()
         list(pool.map(delete, deletions))

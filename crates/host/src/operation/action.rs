@@ -166,7 +166,15 @@ impl Action {
             Self::FindReplyAddress(name) => {
                 Ok(Awaited::Counts(name.clone()).after(HostRequest::FindReplyAddress(name)))
             }
-            Self::DescribeQueue(name) => describe(&name, topology).map(described),
+            Self::DescribeQueue(name) => {
+                let found = describe(&name, topology)?;
+                // A deletion that has timed out may still be on its way into the log.
+                Ok(match topology.is_queue_known_everywhere(&name) {
+                    true => described(found),
+                    false => Awaited::BarrierBeforeDescription(name)
+                        .after(HostRequest::Propose(Command::Barrier)),
+                })
+            }
             Self::CheckRead(name) => topology.check_read_permission(&name).map(done),
             Self::CheckConsume(name) => {
                 // The table may change between the lookups, and only the first checks the owner.
@@ -261,7 +269,7 @@ fn count(name: String, queue: QueueRef, topology: &impl Topology) -> Progress {
     Awaited::BarrierBeforeCounts(name, queue).after(HostRequest::Propose(Command::Barrier))
 }
 
-fn describe(name: &str, topology: &impl Topology) -> Result<QueueDescription, Refusal> {
+pub(super) fn describe(name: &str, topology: &impl Topology) -> Result<QueueDescription, Refusal> {
     // The host words the refusal, because it knows the virtual host.
     let missing = || {
         topology
@@ -326,6 +334,6 @@ fn done((): ()) -> Progress {
     Progress::Done(Completion::Done)
 }
 
-fn described(description: QueueDescription) -> Progress {
+pub(super) fn described(description: QueueDescription) -> Progress {
     Progress::Done(Completion::Description(Box::new(description)))
 }

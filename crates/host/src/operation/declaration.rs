@@ -21,7 +21,7 @@ pub struct QueueDeclaration {
 pub enum DeclareMode {
     /// It must be equivalent, and its counts are fetched.
     Counted,
-    /// It must be equivalent.
+    /// It must be equivalent, and the client does not read its counts.
     Uncounted,
     /// It is accepted as it is, without a permission check.
     IfMissing,
@@ -117,10 +117,7 @@ impl QueueDeclaration {
                 created: false,
                 id,
                 location,
-            } if self.must_ask_leader(topology) => {
-                let request = HostRequest::EarlyCount(QueueRef { id, location });
-                return Ok(Awaited::RedeclaredCounts(self).after(request));
-            }
+            } => return Ok(self.ask_leader(QueueRef { id, location })),
             CommandOutcome::Queue { created, .. } => created,
             CommandOutcome::Done => true,
         };
@@ -141,9 +138,41 @@ impl QueueDeclaration {
         (PendingAction(Awaited::Declaration(self)), request)
     }
 
-    pub(super) fn accept_existing(self, topology: &impl Topology) -> Progress {
-        let is_known = topology.is_queue_known_everywhere(&self.command.name);
-        Progress::once_known(is_known, Completion::uncounted(self.command.name, false))
+    /// Continues after the leader has reported that the existing queue is deleted.
+    pub(super) fn handle_deletion(self: Box<Self>, topology: &mut impl Topology) -> Progress {
+        match self.mode {
+            DeclareMode::Counted | DeclareMode::Uncounted => self.propose_again(topology),
+            // The permission to create the queue has not been checked.
+            DeclareMode::IfMissing => self.after_barrier(),
+        }
+    }
+
+    /// Continues once the local table has all earlier deletions.
+    pub(super) fn handle_barrier(
+        self: Box<Self>,
+        host: &mut impl Host,
+    ) -> Result<Progress, Refusal> {
+        match host.topology().describe_queue(&self.command.name) {
+            Some(found) => Ok(self.ask_leader(found.queue)),
+            None => self.recheck(host),
+        }
+    }
+
+    fn accept_existing(self: Box<Self>, topology: &impl Topology) -> Progress {
+        let name = &self.command.name;
+        match topology.describe_queue(name) {
+            Some(found) if topology.is_queue_known_everywhere(name) => self.ask_leader(found.queue),
+            Some(_) | None => self.after_barrier(),
+        }
+    }
+
+    fn after_barrier(self: Box<Self>) -> Progress {
+        Awaited::BarrierBeforeAcceptance(self).after(HostRequest::Propose(Command::Barrier))
+    }
+
+    /// Asks the queue's leader, which alone knows of a deletion that it has begun.
+    fn ask_leader(self: Box<Self>, queue: QueueRef) -> Progress {
+        Awaited::RedeclaredCounts(self).after(HostRequest::EarlyCount(queue))
     }
 
     fn prepare(&mut self, topology: &mut impl Topology) {
@@ -163,15 +192,8 @@ impl QueueDeclaration {
         self.mode == DeclareMode::IfMissing && topology.describe_queue(&self.command.name).is_some()
     }
 
-    /// Whether a redeclare needs the queue's leader, which alone knows of an automatic deletion.
-    fn must_ask_leader(&self, topology: &impl Topology) -> bool {
-        self.mode == DeclareMode::Counted
-            || self.command.auto_delete
-            || topology.may_expire(&self.command.name)
-    }
-
     fn must_await_cleanup(&self, topology: &impl Topology) -> bool {
-        // Any other redeclare asks the queue's node for the counts, which shows its failure.
+        // The client of any other redeclare waits for the counts, which shows a failure of the queue's node.
         (self.command.auto_delete || self.command.exclusive || self.mode != DeclareMode::Counted)
             && topology.depends_on_other_nodes(&self.destination())
     }

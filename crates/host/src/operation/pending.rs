@@ -1,6 +1,6 @@
 //! An action that waits for its host, and the step that follows each reply.
 
-use super::action::{Completion, QueueStatus, change};
+use super::action::{Completion, QueueStatus, change, describe, described};
 use super::declaration::QueueDeclaration;
 use super::is_provisional;
 use crate::{DeclareCheck, Host, HostReply, HostRequest, Topology as _};
@@ -28,12 +28,16 @@ pub(super) enum Awaited {
     Declaration(Box<QueueDeclaration>),
     /// The counts of an existing queue.
     Counts(String),
-    /// Like `Counts`, but the declaration is proposed if the queue has expired meanwhile.
+    /// Like `Counts`, but the declaration is proposed if the queue has been deleted meanwhile.
     RedeclaredCounts(Box<QueueDeclaration>),
     /// A barrier, after which all nodes know the queue.
     BarrierBeforeCounts(String, QueueRef),
     /// A barrier, after which the local table shows whether a concurrent declaration has won.
     BarrierAfterRefusal(Box<QueueDeclaration>, Refusal),
+    /// A barrier, after which the local table shows whether the queue still exists.
+    BarrierBeforeAcceptance(Box<QueueDeclaration>),
+    /// Like `BarrierBeforeAcceptance`, for the lookup of a queue.
+    BarrierBeforeDescription(String),
     /// The decision whether the existing queue stays.
     QueueRecheck(Box<QueueDeclaration>),
     /// The decision whether the existing exchange stays.
@@ -94,7 +98,7 @@ impl PendingAction {
             (Awaited::RedeclaredCounts(declaration), HostReply::Refused(refusal))
                 if refusal == Refusal::queue_deleted() =>
             {
-                Ok(declaration.propose_again(host.topology()))
+                Ok(declaration.handle_deletion(host.topology()))
             }
             (
                 _,
@@ -127,9 +131,15 @@ impl PendingAction {
             ) => Ok(Awaited::Counts(name).after(HostRequest::Count(queue))),
             (Awaited::BarrierAfterRefusal(declaration, refusal), HostReply::Outcome(_)) => {
                 match declaration.is_unnecessary(host.topology()) {
-                    true => Ok(declaration.accept_existing(host.topology())),
+                    true => declaration.handle_barrier(host),
                     false => Err(refusal),
                 }
+            }
+            (Awaited::BarrierBeforeAcceptance(declaration), HostReply::Outcome(_)) => {
+                declaration.handle_barrier(host)
+            }
+            (Awaited::BarrierBeforeDescription(name), HostReply::Outcome(_)) => {
+                describe(&name, host.topology()).map(described)
             }
             (Awaited::QueueRecheck(declaration), HostReply::Done) => declaration.recheck(host),
             (Awaited::ExchangeRecheck(command), HostReply::Done) => recheck_exchange(command, host),

@@ -83,11 +83,10 @@ fn empty_name_refers_to_last_declared_queue() {
 }
 
 #[test]
-fn no_wait_declare_recreates_auto_delete_queue_that_is_being_deleted() {
+fn no_wait_declare_recreates_queue_that_is_being_deleted() {
     let mut peer = Peer::open();
     let declare = QueueDeclare {
         no_wait: true,
-        auto_delete: true,
         ..declare("q1")
     };
     peer.method(1, declare);
@@ -159,7 +158,7 @@ fn local_table_resolves_redeclares_and_refusals() {
                 no_wait: true,
                 ..declare("q1")
             },
-            None,
+            Some(HostRequest::EarlyCount(queue_ref(1))),
         ),
     ] {
         peer.method(1, declare);
@@ -170,7 +169,7 @@ fn local_table_resolves_redeclares_and_refusals() {
         peer.reply_all();
         let name = String::from_utf8(declare.queue.as_bytes().to_vec()).unwrap();
         peer.expect(
-            if request.is_some() {
+            if !declare.no_wait {
                 vec![M(1, declare_ok(&name, 3, 2))]
             } else {
                 vec![]

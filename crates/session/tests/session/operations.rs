@@ -49,6 +49,10 @@ fn is_declaration(step: Progress) -> bool {
     )
 }
 
+fn asks_leader() -> Progress {
+    Step::Request(HostRequest::EarlyCount(queue_ref(1)))
+}
+
 fn existing() -> Progress {
     Step::Done(Ok(Completion::Queue(QueueStatus {
         name: "q".into(),
@@ -100,14 +104,45 @@ fn existing_queue_is_accepted_once_all_nodes_know_it() {
     run.add_queue();
     run.host.is_ahead = true;
     assert_eq!(run.advance(None), BARRIER);
-    assert_eq!(run.advance(APPLIED), existing());
+    assert_eq!(run.advance(APPLIED), asks_leader());
+    let counts = HostReply::Counts {
+        messages: 0,
+        consumers: 0,
+    };
+    assert_eq!(run.advance(counts), existing());
+}
+
+#[test]
+fn queue_that_its_leader_deletes_is_declared_again_with_a_permission_check() {
+    let mut run = Run::new([declare(DeclareMode::IfMissing)]);
+    run.add_queue();
+    assert_eq!(run.advance(None), asks_leader());
+    assert_eq!(
+        run.advance(HostReply::Refused(Refusal::queue_deleted())),
+        BARRIER
+    );
+    run.host.queues.clear();
+    run.host.is_undecided = true;
+    assert_eq!(run.advance(APPLIED), AUTHORIZE);
+    run.host.is_undecided = false;
+    assert!(is_declaration(run.advance(HostReply::Done)));
+}
+
+#[test]
+fn lookup_follows_a_pending_deletion() {
+    let mut run = Run::new([Action::DescribeQueue("q".into())]);
+    run.add_queue();
+    run.host.is_ahead = true;
+    assert_eq!(run.advance(None), BARRIER);
+    run.host.queues.clear();
+    assert!(matches!(run.advance(APPLIED), Step::Done(Err(refusal)) if refusal.code == 404));
 }
 
 #[test]
 fn refused_declaration_succeeds_only_if_a_concurrent_one_has_won() {
     let refusal = Refusal::precondition_failed("inequivalent");
     for (has_won, expected) in [
-        (true, existing()),
+        (true, asks_leader()),
         (false, Step::Done(Err(refusal.clone()))),
     ] {
         let mut run = Run::new([declare(DeclareMode::IfMissing)]);

@@ -101,6 +101,11 @@ pub(crate) async fn run_import(
             .map(|(object, _)| object.as_str()),
     );
     if !dry_run {
+        let deletions = node
+            .admin()
+            .await_pending_deletions(&definitions.all, IMPORT_TIMEOUT);
+        let refusal = |error| Error::unavailable(format!("nothing was imported: {error}"));
+        deletions.await.map_err(refusal)?;
         previous.append_to(&node.metadata().table().read(), &mut definitions.all);
         let (node, actor) = (node.clone(), access::current_actor());
         if access::is_current_user_internal() {
