@@ -7,6 +7,7 @@
 //! Cost: eight bytes for each surveyed message, up to `SURVEYED_MAX`.
 
 use crate::protocol::survey::{QueueSurvey, Survey, SurveyRequest};
+use crate::queue::{PARKED_BYTES_MAX, PARKED_MAX};
 use crate::stats::{MessageCounts, QueueGauges};
 use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
 use warren_model::{FeatureLevel, QueueSettings};
@@ -186,8 +187,21 @@ fn ttl_ms(settings: &QueueSettings) -> Option<u64> {
         .map_or(settings.message_ttl_ms, |stream| stream.age_max_ms)
 }
 
-fn keeps_dead_letters(settings: &QueueSettings) -> bool {
+/// Whether a queue with these settings keeps each dead letter until it has a target.
+pub fn keeps_dead_letters(settings: &QueueSettings) -> bool {
     settings.dead_letters.is_some() && settings.strategy() != Some(DeadLetterStrategy::AtMostOnce)
+}
+
+/// Estimates how many messages exceed a queue's limits on parked messages if none of its waiting dead
+/// letters has a route. The result errs towards too many.
+pub fn unparkable(counts: &MessageCounts, gauges: &QueueGauges, is_replicated: bool) -> u64 {
+    let parked = gauges.parked + gauges.dead_lettering;
+    let others = gauges.ready_bytes + gauges.unacked_bytes;
+    let average = counts.bytes.saturating_sub(others).div_ceil(parked.max(1));
+    let fitting = PARKED_BYTES_MAX
+        .checked_div(average)
+        .filter(|_| !is_replicated);
+    parked.saturating_sub(fitting.unwrap_or(u64::MAX).min(PARKED_MAX as u64))
 }
 
 impl Loss {
@@ -276,8 +290,7 @@ impl Forecast {
                 (self.expired_after(overflowed), overflowed)
             }
         };
-        let messages =
-            counts.ready + counts.unacked + gauges.delayed + gauges.parked + gauges.dead_lettering;
+        let messages = gauges.all_messages(counts);
         let mut deleted = u64::from(restriction.drops_dead_letters) * gauges.dead_lettering;
         let deletes_queue =
             restriction.deletes || (restriction.deletes_if_unused && counts.consumers == 0);

@@ -83,6 +83,18 @@ pub struct QueueGauges {
 }
 
 impl QueueGauges {
+    /// Returns the number of a queue's messages, in any state.
+    pub fn all_messages(&self, counts: &MessageCounts) -> u64 {
+        counts.ready + counts.unacked + self.delayed + self.parked + self.dead_lettering
+    }
+
+    /// Whether an operator should learn of the dead letters that wait in a queue.
+    pub fn has_dead_letter_backlog(&self, counts: &MessageCounts) -> bool {
+        let average = counts.bytes / self.all_messages(counts).max(1);
+        self.dead_lettering >= QueueSelection::BACKLOG_MIN
+            || self.dead_lettering * average >= QueueSelection::DEAD_LETTER_BYTES_MIN
+    }
+
     /// Returns the share of the recent time in which no message waited for a busy consumer, or 0
     /// without consumers. An older release reports only [`Self::has_capacity`].
     pub fn consumer_capacity(&self) -> f64 {
@@ -333,7 +345,7 @@ pub enum QueueSelection {
     /// The queues that have parked messages.
     Parked,
     /// The queues that may need an operator: those that are paused, have parked messages, redeliver,
-    /// have a backlog without a consumer, or have a problem with their message groups.
+    /// have a backlog without a consumer or of dead letters, or have a problem with their message groups.
     Notable,
 }
 
@@ -345,6 +357,8 @@ impl QueueSelection {
     pub const GROWING_BACKLOG_MIN: u64 = 100;
     /// See [`Self::GROWING_BACKLOG_MIN`].
     pub const GROWING_AGE_MIN_MS: u64 = 60_000;
+    /// Fewer dead letters than [`Self::BACKLOG_MIN`] are a backlog from this size.
+    const DEAD_LETTER_BYTES_MIN: u64 = 4 << 20;
 
     /// Whether a queue that its leader has listed for this selection belongs to it.
     pub fn includes(self, counts: &MessageCounts, stats: &FlowStats) -> bool {
@@ -360,6 +374,7 @@ impl QueueSelection {
                 gauges.paused
                     || gauges.restore.is_some()
                     || gauges.parked > 0
+                    || gauges.has_dead_letter_backlog(counts)
                     || gauges.groups.is_some_and(GroupStats::is_notable)
                     || stats.recent.redeliver > 0
                     || (counts.consumers == 0 && has_backlog)

@@ -1,6 +1,7 @@
 """Commands say which messages and rights they remove, and remove no message that they have not written."""
 
 import json
+import signal
 
 import pytest
 
@@ -189,6 +190,27 @@ def test_every_node_previews_a_backlog_that_outlives_a_ttl_policy_and_its_leader
         command = ("policy", "declare", "p", "--pattern", "q", "--set", "max-length-bytes=400", "--dry-run")
         survivors = [node for node in cluster.nodes if node.name != leader]
         eventually(lambda: all(losses(printed(node, *command)) == {"q": (2900, "exact")} for node in survivors), 60)
+
+
+@pytest.mark.suite("scenarios")
+def test_unreachable_source_of_dead_letters_needs_consent(tmp_path):
+    with Cluster(tmp_path, 3, shards=1) as cluster:
+        local = {"x-queue-leader-locator": "client-local"}
+        with cluster.nodes[0].connect() as near, cluster.nodes[2].connect() as far:
+            for name in ("dead", "unrelated"):
+                near.channel().queue_declare(name, arguments=local | {"x-max-length": 10, "x-overflow": "reject-publish"})
+            far.channel().queue_declare("source", arguments=local | {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+
+        def update(name):
+            return cluster.nodes[0], "queue", "update", name, "--argument", "x-overflow=drop-head"
+
+        cluster.nodes[2].process.send_signal(signal.SIGSTOP)
+        try:
+            eventually(lambda: losses(printed(*update("dead"), "--dry-run")) == {"source": (0, "unknown")}, 20)
+            assert "--allow-loss" in warrenctl(*update("dead"), status=None).stderr
+            assert losses(printed(*update("unrelated"), "--dry-run")) == {}
+        finally:
+            cluster.nodes[2].process.send_signal(signal.SIGCONT)
 
 
 def test_take_removes_only_messages_that_it_has_written(node):

@@ -136,6 +136,21 @@ def test_slow_dead_letter_target_causes_no_nack(cluster):
         eventually(lambda: channel.exists("dead").message_count >= len(tags) - 1, 120, "the dead letters arrive")
 
 
+@pytest.mark.suite("scenarios")
+def test_slow_dead_letter_target_slows_the_publisher(cluster):
+    with Connection(cluster.amqp(1), timeout=120) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.queue_declare("dead")
+        channel.queue_declare("latest", durable=False, arguments={"x-max-length": 10, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+        for node in cluster.nodes:
+            (node.folder / "throttled").touch()
+        for _ in range(24):
+            tags = [channel.publish("", "latest", bytes(SIZE)) for _ in range(10)]
+            assert set(channel.confirms(tags, timeout=120).values()) == {"ack"}
+            assert cluster.api(1).get("queues", "/", "latest")["messages_dead_lettering"] * SIZE < 12_000_000
+
+
 @pytest.mark.timed("the stalls must be shorter than the longest election delay")
 def test_repeated_stalls_cause_no_further_elections(cluster):
     def stall_each_node(rounds):

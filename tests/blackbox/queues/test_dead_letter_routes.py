@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from amqp import Channel, Connection
+from incidents import await_finding
 from launcher import TIMEOUT_S, Cluster
 from targets import eventually
 
@@ -78,3 +79,51 @@ def test_waiting_dead_letters_outlast_a_misspelled_exchange(cluster: Cluster, ch
     for _ in range(3):
         await_count(channel, "small", 10)
         channel.queue_purge("small")
+
+
+@pytest.mark.suite("scenarios")
+def test_full_target_stops_a_publisher_whose_messages_exceed_the_window(cluster: Cluster, channel: Channel) -> None:
+    channel.queue_declare("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+    channel.queue_declare("source", arguments={"x-max-length-bytes": 5_000_000, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "full"})
+
+    def publish() -> str:
+        [outcome] = channel.confirms([channel.publish("", "source", bytes(2_200_000))]).values()
+        return outcome
+
+    assert any(publish() == "nack" for _ in range(15))
+    assert await_finding(cluster, "dead-letters-waiting")["queue"] == "source"
+
+
+@pytest.mark.suite("scenarios")
+def test_preview_announces_waiting_dead_letters_that_lose_their_route(cluster: Cluster, channel: Channel) -> None:
+    def policy(exchange: str) -> dict:
+        return {"pattern": "^source", "definition": {"dead-letter-exchange": exchange, "message-ttl": 1}}
+
+    def preview(exchange: str) -> tuple[dict[str, int], str]:
+        effects = api.request("POST", "policies", "/", "dead", "preview", body=policy(exchange))[1]
+        return {row["name"]: row["deleted"] for row in effects["queues"]}, "\n".join(effects.get("warnings", []))
+
+    api = cluster.api(1)
+    apply(cluster, "failed", ["small"])
+    api.put("policies", "/", "dead", body=policy("failed"))
+    for queue, count in (("source.durable", 20), ("source.memory", 250)):
+        channel.queue_declare(queue, durable=queue == "source.durable")
+        assert set(channel.confirms([channel.publish("", queue, bytes(100_000)) for _ in range(count)]).values()) == {"ack"}
+        await_count(channel, "small", 10)
+    eventually(lambda: api.get("queues", "/", "source.memory")["messages_dead_lettering"] == 250, TIMEOUT_S, "dead letters wait")
+
+    channel.queue_bind("work", "amq.fanout")
+    assert preview("amq.fanout") == ({}, "")
+    assert preview("amq.direct")[0].keys() == {"source.memory"}
+    losses, warnings = preview("faild")
+    assert losses.keys() == {"source.memory"}
+    assert "(and 1 more) in vhost '/' gets the dead-letter exchange 'faild', which does not exist" in warnings
+    assert "'source.durable' in vhost '/' has waiting dead letters that will reach no queue, so it parks them" in warnings
+
+    def has_finished() -> bool:
+        channel.queue_purge("small")
+        return api.get("queues", "/", "source.memory")["messages_dead_lettering"] == 0
+
+    api.put("policies", "/", "dead", body=policy("faild"))
+    eventually(has_finished, TIMEOUT_S, "all dead letters have an outcome")
+    assert 0 < api.get("queues", "/", "source.memory")["messages_discarded"]["dead_letter_failed"] <= losses["source.memory"]

@@ -3,6 +3,7 @@
 //! Validation, permissions and statistics are those of a mandatory publish on a channel in confirm
 //! mode.
 
+use super::batches::OutcomeUnknown;
 use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
 use super::{OutgoingMessage, PublishTag, PublishingUser};
 use crate::auth::audit::{self, Actor};
@@ -100,12 +101,21 @@ pub(crate) async fn publish(
     match outcome {
         Ok(Some(true)) => Ok(queues > 0),
         Ok(Some(false)) => Err(PublishError::Nacked),
-        Err(reason) => Err(PublishError::Unknown(reason.to_string())),
+        Err(reason) => Err(unknown_outcome(&reason)),
         Ok(None) => Err(PublishError::Unknown(format!(
             "no response within {} s: the queue leader may be unreachable or overloaded",
             timeout.as_secs()
         ))),
     }
+}
+
+fn unknown_outcome(reason: &SessionInterrupted) -> PublishError {
+    // The text of this reason is for a connection, and already says that the outcome is unknown.
+    if let SessionInterrupted::OutcomeUnknown(OutcomeUnknown::NoResponse(shard, waited)) = reason {
+        let (shard, seconds) = (shard.0, waited.as_secs());
+        return PublishError::Unknown(format!("shard {shard} has not responded for {seconds} s"));
+    }
+    PublishError::Unknown(reason.to_string())
 }
 
 fn check(
@@ -193,4 +203,19 @@ async fn wait_for_outcomes(
         });
     }
     Ok(Some(combined.is_success()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use warren_model::ShardId;
+
+    #[test]
+    fn timeout_says_once_that_the_outcome_is_unknown() {
+        let reason = OutcomeUnknown::NoResponse(ShardId(3), Duration::from_secs(15));
+        assert_eq!(
+            unknown_outcome(&reason.into()).to_string(),
+            "shard 3 has not responded for 15 s; the outcome of the publish is unknown"
+        );
+    }
 }

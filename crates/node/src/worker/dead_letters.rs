@@ -2,7 +2,8 @@
 //!
 //! Each dead letter gets its death history and is routed once. Every target has its own backlog, so
 //! a target that is full or has no leader is retried without duplicating the message in other
-//! targets. The leader receives the result once all targets are finished.
+//! targets. The leader receives the result once all targets are finished. Before that, it receives
+//! [`DeadLetterOutcome::Refused`] for each dead letter that waits for a target which is not just slow.
 //!
 //! Invariants:
 //! - After a refusal, a target's backlog waits for all outstanding results and restarts from its
@@ -42,8 +43,6 @@ use warren_routing::{Publish, Route, RouteError, Table};
 
 /// Delay before retrying a target that refused a message, or routing while the node has no lease.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// A target that has accepted this many dead letters since its last refusal counts as working again.
-const RECOVERED_WINDOW: usize = 100;
 /// The record bytes up to which dead letters fill an in-memory queue during a memory alarm.
 const ALARM_TARGET_BYTES: u64 = 256 << 10;
 /// How long the size of such a queue is awaited. Dead letters for other targets wait meanwhile.
@@ -59,6 +58,8 @@ enum ForwarderRequest {
 
 /// A target queue and a dead letter's sequence number.
 type ForwardTag = (QueueRef, u64);
+/// The outcomes that the leader has yet to receive, by queue and position.
+type Results = BTreeMap<QueueId, Vec<(u64, DeadLetterOutcome)>>;
 
 /// A routed dead letter that has not reached all of its targets.
 struct InFlightLetter {
@@ -111,6 +112,11 @@ impl InFlightLetter {
         let found = find_targets(table, &source.vhost, (&letter.record, &letter.keys), route);
         exclude_queues(table, &source.vhost, &letter.excluded_queues, route);
         found.is_ok() && !route.queues.is_empty()
+    }
+
+    fn report_refusal(&self, results: &mut Results) {
+        let refusal = (self.dead.position, DeadLetterOutcome::Refused);
+        results.entry(self.queue).or_default().push(refusal);
     }
 
     fn is_at_most_once(&self) -> bool {
@@ -231,9 +237,16 @@ struct TargetBacklog {
     backoff: Option<(usize, Instant)>,
     /// Set while the target has no room during a memory alarm: when it is measured again.
     measure_at: Option<Instant>,
+    /// The last dead letter that was reported as refused without having been sent.
+    last_reported: u64,
 }
 
 impl TargetBacklog {
+    /// Whether the target has no room, or has accepted nothing since it refused a message.
+    fn is_refusing(&self) -> bool {
+        self.measure_at.is_some() || matches!(self.backoff, Some((1, _)))
+    }
+
     fn retry(&mut self, number: u64) {
         self.unsent.insert(number);
         self.backoff = Some((1, Instant::now() + RETRY_DELAY));
@@ -248,7 +261,7 @@ struct ForwarderTask {
     letters: BTreeMap<u64, InFlightLetter>,
     last_letter: u64,
     backlogs: BTreeMap<QueueRef, TargetBacklog>,
-    results: BTreeMap<QueueId, Vec<(u64, DeadLetterOutcome)>>,
+    results: Results,
     route: Route,
 }
 
@@ -275,7 +288,6 @@ impl DeadLetterForwarder {
             results: BTreeMap::new(),
         };
         tasks::spawn(async move {
-            let mut reported_at = Instant::now();
             loop {
                 let waits = !task.unrouted.is_empty()
                     || !task.letters.is_empty()
@@ -291,13 +303,9 @@ impl DeadLetterForwarder {
                     () = sleep(RETRY_DELAY), if waits => {}
                 }
                 task.route_all();
+                task.report_blocked_letters();
                 let room = task.measure_limited_targets().await;
                 task.send(&room);
-                if reported_at.elapsed() >= RETRY_DELAY && !task.letters.is_empty() {
-                    reported_at = Instant::now();
-                    let busy = WorkerMessage::TargetsBusy(group, task.sources_of_busy_targets());
-                    let _ = task.handles.workers.send(worker, busy);
-                }
                 for (queue, results) in std::mem::take(&mut task.results) {
                     // Workers live as long as the node.
                     let _ = task.handles.workers.send(
@@ -337,21 +345,16 @@ impl ForwarderTask {
         }
     }
 
-    /// Returns the queues whose dead letters wait for no target that has refused one or lacks memory.
-    fn sources_of_busy_targets(&self) -> Vec<QueueId> {
-        let mut sources = BTreeSet::from_iter(self.letters.values().map(|letter| letter.queue));
-        let refusing = self.backlogs.values().filter(|backlog| {
-            backlog.measure_at.is_some()
-                || backlog
-                    .backoff
-                    .is_some_and(|(window, _)| window < RECOVERED_WINDOW)
-        });
-        for number in refusing.flat_map(|backlog| &backlog.unsent) {
-            if let Some(letter) = self.letters.get(number) {
-                sources.remove(&letter.queue);
+    /// Reports the dead letters that are not sent because their target is refusing others.
+    fn report_blocked_letters(&mut self) {
+        for backlog in self.backlogs.values_mut().filter(|b| b.is_refusing()) {
+            for number in backlog.unsent.range(backlog.last_reported + 1..) {
+                backlog.last_reported = *number;
+                if let Some(letter) = self.letters.get(number) {
+                    letter.report_refusal(&mut self.results);
+                }
             }
         }
-        sources.into_iter().collect()
     }
 
     fn route_all(&mut self) {
@@ -594,6 +597,7 @@ impl ForwarderTask {
                 letter.accepted_by.push(target.id);
             } else if !letter.is_at_most_once() {
                 if letter.still_routes_to(target.id, &table) {
+                    letter.report_refusal(&mut self.results);
                     backlog.retry(number);
                     continue;
                 }

@@ -43,8 +43,6 @@ pub(crate) enum WorkerMessage {
         queue: QueueId,
         results: Vec<(u64, DeadLetterOutcome)>,
     },
-    /// No target has refused any of the dead letters that these queues have in flight.
-    TargetsBusy(QueueGroup, Vec<QueueId>),
     /// The link to a node was lost (`None`), or its incarnations up to the given one have ended.
     PeerGone(NodeId, Option<Incarnation>),
     /// A node without a link is marked silent.

@@ -247,13 +247,6 @@ impl Worker {
                     leader.complete_dead_letters(queue, &results, context)
                 });
             }
-            WorkerMessage::TargetsBusy(group, queues) => {
-                self.with_leader(group, |leader, context| {
-                    for queue in queues {
-                        leader.dead_letter_targets_busy(queue, context);
-                    }
-                });
-            }
             WorkerMessage::PeerGone(node, None) => {
                 self.with_each_leader(|leader, context| leader.link_lost(node, context))
             }

@@ -9,7 +9,9 @@ mod intake;
 mod waiting;
 mod window;
 
-use super::deletion::refusals::BatchRefusals;
+pub(super) use intake::NOTICE_INTERVAL;
+
+use super::deletion::refusals::{BatchRefusals, PendingOutcome};
 use super::{QueueLeader, StepContext};
 use crate::protocol::{PublishBatch, PublishItem, SettlementItem, ShardBatch, ToSession};
 use crate::queue::{Admission, QueueChange, QueueEnv};
@@ -47,6 +49,8 @@ pub(super) struct BatchIntake {
     pub(super) awaited_queue: Option<QueueId>,
     /// The refused items of in-flight batches.
     refused: BTreeMap<(SessionId, u64), Vec<u32>>,
+    /// The in-flight batches whose outcomes may have to wait for the dead letters of a queue.
+    paced_by: BTreeMap<(SessionId, u64), QueueId>,
 }
 
 /// The result of admitting a batch. Items are identified by their index in the batch.
@@ -201,8 +205,13 @@ impl QueueLeader {
             let indexes = ignored.into_iter().map(|n| batch.settlement_index(n));
             admitted.refused.extend(indexes);
         }
+        let paced_by = self.pacing_queue((&batch.items, &batch.block), step);
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);
+        // Below this level, the session would time out.
+        if let Some(queue) = paced_by.filter(|_| step.now.level >= FeatureLevel::HELD_BATCHES) {
+            term.intake.paced_by.insert((session, number), queue);
+        }
         let previous = term
             .intake
             .accepted
@@ -326,11 +335,13 @@ impl QueueLeader {
 
     /// Confirms a batch that has been applied.
     pub(super) fn confirm(&mut self, session: SessionId, number: u64, step: &mut StepContext<'_>) {
-        let refused = self
-            .term
-            .as_mut()
-            .and_then(|term| term.intake.refused.remove(&(session, number)));
-        self.send_outcome(session, number, refused.unwrap_or_default(), step);
+        let Some(term) = &mut self.term else { return };
+        let refused = term.intake.refused.remove(&(session, number));
+        let paced_by = term.intake.paced_by.remove(&(session, number));
+        let outcome = PendingOutcome::committed(session, number, refused.unwrap_or_default());
+        if let Some(outcome) = self.pace(paced_by, outcome, step) {
+            self.send_or_hold(outcome, step);
+        }
     }
 
     /// Repeats the outcome of a resent batch that was already applied. Items for queues that have

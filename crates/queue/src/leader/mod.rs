@@ -34,6 +34,7 @@ mod discards;
 mod groups;
 mod keys;
 mod load;
+mod pacing;
 mod paging;
 mod proposals;
 mod reads;
@@ -97,6 +98,7 @@ pub struct QueueLeader {
     retained_outcomes: retained::RetainedOutcomes,
     /// The outcomes that wait for the result of each queue's deletion.
     pending_outcomes: BTreeMap<QueueId, Vec<deletion::refusals::PendingOutcome>>,
+    paced: pacing::PacedOutcomes,
     /// Queues modified in this iteration.
     dirty: Vec<QueueId>,
     /// The next wake-up of each queue, in Unix milliseconds.
@@ -303,14 +305,6 @@ impl QueueLeader {
         }
     }
 
-    /// Reports that a queue's dead letters only wait for slow targets. While that is repeated more than
-    /// once per second, they do not make the queue refuse publishes.
-    pub fn dead_letter_targets_busy(&mut self, queue: QueueId, step: &StepContext<'_>) {
-        if let Some(served) = self.queues.get_mut(&queue) {
-            served.queue.record_busy_targets(step.now.wall_ms);
-        }
-    }
-
     /// Reports the outcomes of a queue's dead letters, by position.
     pub fn complete_dead_letters(
         &mut self,
@@ -369,6 +363,7 @@ impl QueueLeader {
         }
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
+        self.send_paced_outcomes(step);
         let queue_delay = self
             .timers
             .first()
@@ -383,6 +378,7 @@ impl QueueLeader {
             candidates_deadline,
             self.schedule_deadline(now.monotonic),
             self.paging.as_ref().and_then(|paging| paging.deadline()),
+            self.paced.deadline(),
         ];
         let delays = deadlines
             .into_iter()

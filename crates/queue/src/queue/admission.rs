@@ -56,6 +56,15 @@ impl Queue {
         if self.is_full_of_dead_letters(now_ms) && !has_died_in(record, &self.name) {
             return Admission::Refused;
         }
+        let admission = self.admit_by_length(record);
+        if admission != Admission::Refused {
+            self.meter_admission(record.len());
+        }
+        admission
+    }
+
+    #[inline]
+    fn admit_by_length(&mut self, record: &[u8]) -> Admission {
         let is_marked = forbids_displacement(record) && !mutant!(DisplacementIgnored);
         let needs_room = self.settings.rejects_publishes() || is_marked;
         if self.replicated.is_none() && !needs_room {

@@ -7,12 +7,17 @@
 //! have confirmed it ([`Queue::complete_dead_letter`]). A new leader resends all messages that are
 //! still dead-lettering, so each arrives at least once.
 
+mod backlog;
+
+pub(crate) use backlog::DeadLetterExcess;
+
 use super::records::lookup::LookupMiss;
 use super::{MemoryUse, Queue, QueueEnv, RecordBuffer};
 use crate::message::amend::add_failures;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use crate::types::discard::{DeadLetterMode, DiscardReason};
+use backlog::BacklogMeter;
 use bytes::Bytes;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,7 +28,7 @@ use warren_model::{FeatureLevel, mutant};
 /// Maximum parked messages per queue. Beyond this, the oldest is dropped.
 pub const PARKED_MAX: usize = 100_000;
 /// Maximum record bytes of parked messages in an unreplicated queue, which keeps them in memory.
-const PARKED_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const PARKED_BYTES_MAX: u64 = 16 << 20;
 /// Maximum record bytes of in-flight dead letters per queue.
 const WINDOW_BYTES: u64 = 2 << 20;
 /// The larger window for a deleted unreplicated queue, which drops the remainder to free its memory.
@@ -38,12 +43,6 @@ const PARKED_ENTRY_BYTES: u64 = 48;
 const FAILURE_ENTRY_BYTES: u64 = 32;
 /// Set in the sequence number of a run that waits for the end of a restore, so that it sorts last.
 const HELD: u64 = 1 << 63;
-
-/// How long a dead letter may be in flight before its target counts as not accepting it, unless that
-/// target [is only slow](Queue::record_busy_targets).
-const STUCK_MS: u64 = 1000;
-/// The number of stuck dead letters that a queue holds even if its length limit is lower.
-const STUCK_LETTERS_MIN: u64 = 1000;
 
 /// A message to publish to the dead-letter exchange.
 #[derive(Clone, Debug)]
@@ -67,6 +66,8 @@ pub enum DeadLetterOutcome {
     Cycle,
     /// The exchange does not exist or routed the message to no queue.
     Unroutable,
+    /// A target is not accepting dead letters. The message stays in flight, and gets another outcome.
+    Refused,
 }
 
 /// Why a queue has stopped sending dead letters.
@@ -88,13 +89,22 @@ pub(super) struct ParkedMessage {
     bytes: u32,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct SentLetter {
+    reason: DeathReason,
+    /// The bytes that it takes of the window.
+    cost: u32,
+    sent_ms: u64,
+    /// Whether it has had the outcome [`DeadLetterOutcome::Refused`].
+    is_refused: bool,
+}
+
 /// The dead-lettering and parked messages of a queue.
 #[derive(Debug, Default)]
 pub(super) struct DeadLetterState {
     /// The number of dead-lettering messages, including those not yet logged as such.
     dead_lettering: u64,
-    /// When the targets were last reported to be only slow, and to have refused nothing.
-    targets_busy_ms: u64,
+    meter: BacklogMeter,
     /// Sequence number and position of the latest dead letter. Consecutive positions share a
     /// number, so that one log operation covers them.
     latest: (u64, u64),
@@ -104,8 +114,8 @@ pub(super) struct DeadLetterState {
     unsent: BTreeMap<(u64, u64), (u64, DeathReason)>,
     /// The failed deliveries of the unlogged and unsent messages that have had any.
     failures: BTreeMap<u64, u32>,
-    /// Reason, window cost and send time of each in-flight dead letter, by position.
-    in_flight: BTreeMap<u64, (DeathReason, u32, u64)>,
+    /// The dead letters in flight, by position.
+    in_flight: BTreeMap<u64, SentLetter>,
     in_flight_bytes: u64,
     /// Whether the dead letters in flight are the only copies, because their unreplicated queue is
     /// deleted.
@@ -231,7 +241,7 @@ impl DeadLetterState {
 
     /// Detaches a dead letter if it is in flight. Its outcome will be ignored.
     pub(super) fn withdraw_in_flight(&mut self, position: u64) {
-        if let Some((_, cost, _)) = self.in_flight.remove(&position) {
+        if let Some(SentLetter { cost, .. }) = self.in_flight.remove(&position) {
             self.in_flight_bytes -= u64::from(cost);
             self.dead_lettering -= 1;
         }
@@ -255,36 +265,6 @@ impl Queue {
         self.dead_letters
             .as_ref()
             .map_or(0, |dead| dead.dead_lettering)
-    }
-
-    /// Records that no target has refused any of the dead letters in flight.
-    pub(crate) fn record_busy_targets(&mut self, now_ms: u64) {
-        if let Some(dead) = &mut self.dead_letters {
-            dead.targets_busy_ms = now_ms;
-        }
-    }
-
-    /// Whether a target is not accepting dead letters, and as many are waiting as the queue's
-    /// length limits allow. Dropping them would break the at-least-once guarantee, so the queue
-    /// must refuse publishes instead.
-    #[inline]
-    pub(super) fn is_full_of_dead_letters(&self, now_ms: u64) -> bool {
-        let Some(dead) = &self.dead_letters else {
-            return false;
-        };
-        let Some((_, (.., sent_ms))) = dead.in_flight.first_key_value() else {
-            return false;
-        };
-        let (count, settings) = (dead.dead_lettering, &self.settings);
-        let bytes = || count * (dead.in_flight_bytes / dead.in_flight.len() as u64);
-        now_ms >= dead.targets_busy_ms.max(*sent_ms) + STUCK_MS
-            && settings.strategy() != Some(DeadLetterStrategy::AtMostOnce)
-            && (settings
-                .length_max
-                .is_some_and(|max| count >= max.max(STUCK_LETTERS_MIN))
-                || settings
-                    .bytes_max
-                    .is_some_and(|max| bytes() >= max.max(WINDOW_BYTES)))
     }
 
     /// Dead-letters a detached message, or drops it if the queue has no dead-letter exchange. If
@@ -409,9 +389,15 @@ impl Queue {
                 .filter(|_| context.level() >= FeatureLevel::AMQP_1_0)
                 .and_then(|failures| add_failures(&record, failures))
                 .unwrap_or(record);
-            dead.in_flight
-                .insert(position, (reason, cost, context.now_ms()));
+            let sent = SentLetter {
+                reason,
+                cost,
+                sent_ms: context.now_ms(),
+                is_refused: false,
+            };
+            dead.in_flight.insert(position, sent);
             dead.in_flight_bytes += u64::from(cost);
+            dead.sample_window();
             self.evict_record(position);
             context.dead_letter(DeadLetter {
                 position,
@@ -432,10 +418,16 @@ impl Queue {
         outcome: DeadLetterOutcome,
         now_ms: u64,
     ) {
-        let dead = self.dead_letter_state();
-        let Some((reason, cost, _)) = dead.in_flight.remove(&position) else {
+        let Entry::Occupied(mut sent) = self.dead_letter_state().in_flight.entry(position) else {
             return;
         };
+        if outcome == DeadLetterOutcome::Refused {
+            sent.get_mut().is_refused = true;
+            return;
+        }
+        let SentLetter { reason, cost, .. } = sent.remove();
+        self.meter_completion(cost);
+        let dead = self.dead_letter_state();
         dead.in_flight_bytes -= u64::from(cost);
         if outcome == DeadLetterOutcome::Confirmed {
             dead.dead_lettering -= 1;

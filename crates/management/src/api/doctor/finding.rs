@@ -66,6 +66,7 @@ pub(super) enum Check {
     DelayIgnored,
     MessagesParked,
     DeadLettersStuck,
+    DeadLettersWaiting,
     QueueWithoutConsumers,
     QueuePaused,
     NodeDrained,

@@ -77,6 +77,19 @@ fn check_queue(
         );
         report(Check::MessagesParked, gauges.parked, problem, remedy);
     }
+    if gauges.has_dead_letter_backlog(counts) {
+        let waiting = gauges.dead_lettering;
+        let problem = format!(
+            "holds {} for a target that is slow, full or unavailable",
+            count(waiting, "dead letter")
+        );
+        let remedy = format!(
+            "Find its dead-letter exchange with {}, and make room in the queues behind it or check \
+             their disks. A queue with a length limit slows or refuses its publishers meanwhile.",
+            run("queue show")
+        );
+        report(Check::DeadLettersWaiting, waiting, problem, remedy);
+    }
     if is_unattended(counts, &flow, gauges.oldest_age_ms) && !is_bounded(table, queue) {
         let growth = match rate(&flow, "publish") {
             growth if growth > 0.0 => format!(", and grows by {growth:.1} per second"),

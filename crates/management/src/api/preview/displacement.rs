@@ -101,12 +101,15 @@ impl<'a> Displacement<'a> {
         losses: &mut Losses,
     ) -> Vec<QueueLoss> {
         let mut sources = self.sources_among(&queues, losses);
-        sources.extend(waiting.into_iter().map(|waiting| Source {
-            name: waiting.queue,
-            sample: None,
-            target: waiting.target,
-            count: waiting.count,
-            body_bytes: waiting.body_bytes,
+        sources.extend(waiting.into_iter().filter_map(|waiting| {
+            let counts = waiting.counts?;
+            Some(Source {
+                name: waiting.queue,
+                sample: None,
+                target: waiting.target,
+                count: counts.waiting,
+                body_bytes: counts.body_bytes,
+            })
         }));
         if reroutes && !sources.is_empty() {
             let (vhost, changes) = (&self.proposal.vhost, self.changes);

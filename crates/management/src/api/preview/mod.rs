@@ -19,6 +19,7 @@ mod reach;
 mod restore;
 pub(super) mod routes;
 mod settings;
+mod stranded;
 mod waiting;
 
 use crate::api::links::backlogs;
@@ -97,7 +98,7 @@ pub(crate) async fn preview_in_scope(
     if let Some(scope) = scope {
         add_foreign_policies(node, &settings, scope, &mut report).await;
     }
-    let proposals = proposal::by_vhost(node, &settings, changes.remove, scope).await;
+    let proposals = proposal::by_vhost(node, &settings, changes, scope).await;
     preview.queues = forecast(node, changes, &proposals, &mut report).await;
     preview
         .queues
@@ -116,15 +117,16 @@ async fn forecast(
     proposals: &[Arc<Proposal>],
     report: &mut SettingsReport,
 ) -> Vec<QueueLoss> {
-    let (mut candidates, mut by_vhost) = (Vec::new(), Vec::new());
+    let (mut candidates, mut by_vhost, mut stranded) = (Vec::new(), Vec::new(), Vec::new());
     for proposal in proposals {
         let (found, may_release) = proposal.compare(node, report).await;
-        let waiting = match may_release {
+        let released = match may_release {
             true => waiting::released(node, proposal, changes, report).await,
-            false => Vec::new(),
+            false => waiting::Released::default(),
         };
+        stranded.extend(stranded::forecast(node, proposal, changes, &released, report).await);
         let queues = Vec::from_iter(found.iter().map(|one| one.queue.id));
-        by_vhost.push((queues, waiting));
+        by_vhost.push((queues, released.sources));
         candidates.extend(found);
     }
     let mut losses = losses::ask_leaders(node, candidates).await;
@@ -149,6 +151,7 @@ async fn forecast(
         }
     }
     rows.extend(losses.into_values().filter_map(losses::to_row));
+    stranded::merge(&mut rows, stranded);
     rows
 }
 

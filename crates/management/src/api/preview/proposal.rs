@@ -4,6 +4,7 @@
 //! Objects are matched one chunk at a time and without the table's lock, so that a slow pattern stops
 //! using a thread when its request ends.
 
+use super::ChangeSet;
 use super::losses::Candidate;
 use super::reach::Reached;
 use super::settings::{ALTERNATE_EXCHANGE, ObjectComparison, SettingsReport};
@@ -27,6 +28,8 @@ pub(super) struct Proposal {
     pub(super) vhost: String,
     policies: ProposedPolicies,
     changes_policies: bool,
+    /// The queues and exchanges that the change declares. They may exist already.
+    declared: BTreeSet<Destination>,
     deleted: BTreeSet<Destination>,
     updates: BTreeMap<Destination, ArgumentUpdate>,
     /// The objects that are deleted, or are the destination of a removed binding.
@@ -48,11 +51,11 @@ enum Object {
 pub(super) async fn by_vhost(
     node: &Node,
     settings: &[&Definition],
-    removed: &[Definition],
+    changes: ChangeSet<'_>,
     scope: Option<&Pattern>,
 ) -> Vec<Arc<Proposal>> {
     let mut all = BTreeMap::new();
-    for definition in removed {
+    for definition in changes.remove {
         if let Definition::Policy(policy) = definition {
             let proposal = Proposal::of(&mut all, node, &policy.vhost, scope);
             proposal.policies.remove(policy);
@@ -82,6 +85,15 @@ pub(super) async fn by_vhost(
             proposal.extended.insert(binding.source.clone());
         }
     }
+    for definition in changes.put {
+        tokio::task::consume_budget().await;
+        if let Definition::Queue(DeclareQueue { vhost, .. })
+        | Definition::Exchange(DeclareExchange { vhost, .. }) = definition
+            && let Some(proposal) = all.get_mut(vhost)
+        {
+            proposal.declared.extend(definition.as_destination());
+        }
+    }
     all.into_values().map(Arc::new).collect()
 }
 
@@ -98,6 +110,7 @@ impl Proposal {
                 vhost: vhost.to_owned(),
                 policies: table.propose_policies(vhost),
                 changes_policies: false,
+                declared: BTreeSet::new(),
                 deleted: BTreeSet::new(),
                 updates: BTreeMap::new(),
                 cut_off: BTreeSet::new(),
@@ -116,7 +129,7 @@ impl Proposal {
         report: &mut SettingsReport,
     ) -> (Vec<Candidate>, bool) {
         let (mut candidates, mut after) = (Vec::new(), None);
-        let mut may_release = !self.cut_off.is_empty() || !self.extended.is_empty();
+        let mut may_release = self.cuts_any_route() || !self.extended.is_empty();
         loop {
             let (objects, last) = self.copy_chunk(&node.metadata().table().read(), after.as_ref());
             if last.is_none() {
@@ -130,10 +143,47 @@ impl Proposal {
                 if let Some(comparison) = comparison {
                     may_release |= comparison.may_release;
                     report.add(&self.vhost, &comparison);
+                    self.check_dead_letter_exchange(node, comparison, report);
                 }
                 candidates.extend(candidate);
             }
         }
+    }
+
+    fn check_dead_letter_exchange(
+        &self,
+        node: &Node,
+        comparison: ObjectComparison,
+        report: &mut SettingsReport,
+    ) {
+        if let Destination::Queue(name) = &comparison.object
+            && let Some(exchange) = comparison.new_dead_letter_exchange
+            && !self.will_have_exchange(node, exchange.clone())
+        {
+            let effect =
+                format!("gets the dead-letter exchange '{exchange}', which does not exist");
+            report.warn_of_queue(&self.vhost, name, effect);
+        }
+    }
+
+    /// Like [`Self::will_have`], for a name that may be that of the default exchange.
+    pub(super) fn will_have_exchange(&self, node: &Node, name: String) -> bool {
+        name.is_empty() || self.will_have(node, &Destination::Exchange(name))
+    }
+
+    /// Whether a queue or an exchange exists after the change.
+    pub(super) fn will_have(&self, node: &Node, object: &Destination) -> bool {
+        let table = node.metadata().table().read();
+        let exists = match object {
+            Destination::Queue(name) => table.queue(&self.vhost, name).is_some(),
+            Destination::Exchange(name) => table.exchange(&self.vhost, name).is_some(),
+        };
+        self.declared.contains(object) || (exists && !self.deleted.contains(object))
+    }
+
+    /// Whether the change unbinds or deletes any object.
+    pub(super) fn cuts_any_route(&self) -> bool {
+        !self.cut_off.is_empty()
     }
 
     /// Returns a queue's settings before and after the change.
@@ -247,6 +297,11 @@ impl Proposal {
             || (before.dead_letters.is_some()
                 && (is_bounded || before.dead_letters != after.dead_letters));
         let dead_letters = after.dead_letters.clone();
+        let [old_exchange, new_exchange] =
+            [&before, &after].map(|settings| settings.dead_letters.as_ref().map(|to| &to.exchange));
+        let new_dead_letter_exchange = new_exchange
+            .filter(|_| new_exchange != old_exchange)
+            .map(|name| String::from_utf8_lossy(name).into_owned());
         // Cycle detection drops the messages that expire or overflow into their own queue. Those with
         // another routing key still reach another queue.
         let may_cycle = !returns_dead_letters(&before, &queue.name)
@@ -268,7 +323,12 @@ impl Proposal {
             dead_letters,
             may_cycle,
         });
-        (self.comparison(target, changes, may_release), candidate)
+        let comparison = self.comparison(target, changes, may_release);
+        let comparison = comparison.map(|comparison| ObjectComparison {
+            new_dead_letter_exchange,
+            ..comparison
+        });
+        (comparison, candidate)
     }
 
     /// Returns `None` if the object is deleted, or if nothing about it changes.
@@ -294,6 +354,7 @@ impl Proposal {
             removed_arguments: removed.unwrap_or_default(),
             is_outside_scope,
             may_release,
+            new_dead_letter_exchange: None,
         })
     }
 }

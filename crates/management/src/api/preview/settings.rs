@@ -32,6 +32,8 @@ pub(super) struct ObjectComparison {
     pub(super) is_outside_scope: bool,
     /// Whether the changes may let waiting dead letters leave or enter the object.
     pub(super) may_release: bool,
+    /// The dead-letter exchange that a queue gets, if it has none or another one now.
+    pub(super) new_dead_letter_exchange: Option<String>,
 }
 
 /// The changed settings of all objects that have been compared.
@@ -75,6 +77,11 @@ impl SettingsReport {
         if !changes.is_empty() {
             self.add_to_group(vhost, kind, name, changes);
         }
+    }
+
+    /// Adds a warning. `effect` continues a sentence whose subject is the queue.
+    pub(super) fn warn_of_queue(&mut self, vhost: &str, name: &str, effect: String) {
+        self.warnings.add(vhost, "queue", name, effect);
     }
 
     /// Records the keys that a policy outside the scope loses.

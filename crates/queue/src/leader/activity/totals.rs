@@ -31,6 +31,7 @@ pub(in crate::leader) struct IdleTotals {
     by_length: BTreeSet<(u64, QueueId)>,
     paused: BTreeSet<QueueId>,
     with_parked: BTreeSet<QueueId>,
+    with_dead_letters: BTreeSet<QueueId>,
     with_notable_groups: BTreeSet<QueueId>,
     oldest_ms: Multiset,
     stream_lags: [Multiset; 2],
@@ -99,6 +100,9 @@ impl IdleTotals {
         }
         if stats.sums.parked > 0 {
             update_set(&mut self.with_parked, id, is_added);
+        }
+        if stats.sums.dead_lettering > 0 {
+            update_set(&mut self.with_dead_letters, id, is_added);
         }
         if stats.has_notable_groups {
             update_set(&mut self.with_notable_groups, id, is_added);
@@ -193,6 +197,7 @@ impl QueueLeader {
                 let shortest = (QueueSelection::BACKLOG_MIN, QueueId(0));
                 let long = totals.by_length.range(shortest..).map(|(_, id)| id);
                 let all = long.chain(&totals.paused).chain(&totals.with_parked);
+                let all = all.chain(&totals.with_dead_letters);
                 all.chain(&totals.with_notable_groups).copied().collect()
             }
         };

@@ -21,7 +21,7 @@ const ALREADY_SETTLED: QueueId = QueueId(0);
 const ALREADY_IGNORED: u64 = 0;
 /// A session's turn ends with the batch that reaches this cost.
 const TURN_BYTES: u64 = 256 << 10;
-const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
+pub(in crate::leader) const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A batch's claim to be admitted.
 #[derive(Clone, Copy, PartialEq, Eq)]

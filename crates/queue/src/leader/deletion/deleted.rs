@@ -228,8 +228,10 @@ impl QueueLeader {
         let Some(deleted) = self.deleted_queues.get_mut(&id) else {
             return;
         };
-        deleted.progress_at = step.now.monotonic;
         for &(position, mut outcome) in outcomes {
+            if outcome != DeadLetterOutcome::Refused {
+                deleted.progress_at = step.now.monotonic;
+            }
             // Nobody could reach a parked message.
             if outcome == DeadLetterOutcome::Unroutable {
                 outcome = DeadLetterOutcome::Dropped;

@@ -19,12 +19,32 @@ pub(in crate::leader) struct BatchRefusals {
     unchecked: BTreeMap<QueueId, Vec<u32>>,
 }
 
-/// The outcome of a batch for unreplicated queues that has not been sent yet.
+/// The outcome of a batch that has not been sent yet.
 #[derive(Debug)]
 pub(in crate::leader) struct PendingOutcome {
     session: SessionId,
     number: u64,
     refusals: BatchRefusals,
+}
+
+impl PendingOutcome {
+    /// Returns the outcome of a shard's batch, whose `refused` items are final.
+    pub(in crate::leader) fn committed(session: SessionId, number: u64, refused: Vec<u32>) -> Self {
+        let refusals = BatchRefusals {
+            indexes: refused,
+            unchecked: BTreeMap::new(),
+        };
+        Self {
+            session,
+            number,
+            refusals,
+        }
+    }
+
+    /// Returns the session and the number of the batch.
+    pub(in crate::leader) fn batch(&self) -> (SessionId, u64) {
+        (self.session, self.number)
+    }
 }
 
 impl BatchRefusals {
@@ -84,6 +104,10 @@ impl QueueLeader {
             session: batch.session,
             number: batch.number,
             refusals: BatchRefusals::new(&batch.items, refused, step.now.level),
+        };
+        let queue = self.pacing_queue((&batch.items, &batch.block), step);
+        let Some(outcome) = self.pace(queue, outcome, step) else {
+            return;
         };
         let outcome = match &mut self.paging {
             Some(paging) => paging.hold(&batch.items, outcome, step.now.monotonic),

@@ -1,6 +1,6 @@
 //! Tests of interactions between queue settings.
 
-use super::harness::Rig;
+use super::harness::{QUEUE, Rig};
 use crate::DeadLetterOutcome;
 use crate::protocol::{QueueOperation, QueueRequestKind, QueueResponse};
 use crate::testing::{TestMessage, plain};
@@ -72,6 +72,9 @@ fn limited_queue_refuses_publishes_while_its_dead_letters_are_stuck() {
         }) {
             for _ in 0..20 {
                 rig.publish((0..500).map(plain));
+                let oldest = rig.out.dead_letters[0].letters[0].position;
+                let refusal = [(oldest, DeadLetterOutcome::Refused)];
+                rig.act(|leader, step| leader.complete_dead_letters(QUEUE, &refusal, step));
                 rig.advance(500);
             }
             let stuck = rig.stats().1.dead_lettering as usize;
