@@ -1,5 +1,5 @@
-//! Applies the commands that declare virtual hosts, exchanges and queues, add and remove bindings,
-//! and manage users and permissions.
+//! Applies the commands that declare virtual hosts, exchanges and queues, and add and remove
+//! bindings.
 //!
 //! Each handler is called from `apply` or an import. It validates first and only then updates the
 //! records and indexes, so a refused command changes nothing.
@@ -19,9 +19,7 @@ use crate::vhost::limits::Limits;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use warren_model::command::{
-    Binding, DeclareExchange, DeclareQueue, Permission, QueueLocation, User, VhostDetails,
-};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, QueueLocation, VhostDetails};
 use warren_model::{CommandOutcome, QueueId, Refusal};
 
 impl Table {
@@ -56,105 +54,6 @@ impl Table {
         });
         self.vhost_numbers.insert(name, vhost);
         vhost
-    }
-
-    pub(crate) fn put_user(
-        &mut self,
-        user: &User,
-        applied: &mut ApplyOutput,
-    ) -> Result<(), Refusal> {
-        let (key, value) = (record::user_key(&user.name), record::user_value(user));
-        let before = self.users.insert(user.name.clone(), user.clone());
-        if before.as_ref() == Some(user) {
-            return Ok(());
-        }
-        let before = before.as_ref().map(record::user_value);
-        self.update_record(applied, key, before, Some(value));
-        applied.events.push(TableEvent::UserChanged {
-            name: user.name.clone(),
-        });
-        Ok(())
-    }
-
-    pub(crate) fn delete_user(
-        &mut self,
-        name: &str,
-        applied: &mut ApplyOutput,
-    ) -> Result<(), Refusal> {
-        let Some(user) = self.users.remove(name) else {
-            return Ok(());
-        };
-        self.erase(applied, record::user_key(name), &record::user_value(&user));
-        for permission in self
-            .permissions
-            .remove(name)
-            .unwrap_or_default()
-            .into_values()
-        {
-            self.erase(
-                applied,
-                record::permission_key(name, &permission.vhost),
-                &record::permission_value(&permission),
-            );
-        }
-        self.drop_topic_permissions(Some(name), None, applied);
-        self.erase_user_limits(name, applied);
-        applied.events.push(TableEvent::UserDeleted {
-            name: name.to_owned(),
-        });
-        Ok(())
-    }
-
-    pub(crate) fn set_permission(
-        &mut self,
-        permission: &Permission,
-        applied: &mut ApplyOutput,
-    ) -> Result<(), Refusal> {
-        self.vhost(&permission.vhost)?;
-        if !self.users.contains_key(&permission.user) {
-            return Err(Refusal::not_found(format!("no user '{}'", permission.user)));
-        }
-        let (key, value) = (
-            record::permission_key(&permission.user, &permission.vhost),
-            record::permission_value(permission),
-        );
-        let by_vhost = self.permissions.entry(permission.user.clone()).or_default();
-        let before = by_vhost.insert(permission.vhost.clone(), permission.clone());
-        if before.as_ref() == Some(permission) {
-            return Ok(());
-        }
-        let before = before.as_ref().map(record::permission_value);
-        self.update_record(applied, key, before, Some(value));
-        applied.events.push(TableEvent::UserChanged {
-            name: permission.user.clone(),
-        });
-        Ok(())
-    }
-
-    pub(crate) fn clear_permission(
-        &mut self,
-        user: &str,
-        vhost: &str,
-        applied: &mut ApplyOutput,
-    ) -> Result<(), Refusal> {
-        let Some(by_vhost) = self.permissions.get_mut(user) else {
-            return Ok(());
-        };
-        let Some(before) = by_vhost.remove(vhost) else {
-            return Ok(());
-        };
-        if by_vhost.is_empty() {
-            self.permissions.remove(user);
-        }
-        self.erase(
-            applied,
-            record::permission_key(user, vhost),
-            &record::permission_value(&before),
-        );
-        applied.events.push(TableEvent::UserChanged {
-            name: user.to_owned(),
-        });
-        Ok(())
     }
 
     pub(crate) fn declare_exchange(

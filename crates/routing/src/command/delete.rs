@@ -114,16 +114,12 @@ impl Table {
         while let Some(slot) = self.vhosts[vhost].exchanges.values().next().copied() {
             self.delete_exchange(slot, applied);
         }
-        let users: Vec<String> = self
-            .permissions
-            .iter()
-            .filter(|(_, by_vhost)| by_vhost.contains_key(name))
-            .map(|(user, _)| user.clone())
-            .collect();
+        let granted = self.permissions().filter(|granted| granted.vhost == name);
+        let users: Vec<String> = granted.map(|granted| granted.user.clone()).collect();
         for user in users {
             self.clear_permission(&user, name, applied)?;
         }
-        self.drop_topic_permissions(None, Some(name), applied);
+        self.erase_topic_permissions_in(name, applied);
         self.erase_policies(vhost, applied);
         self.erase_vhost_limits(vhost, applied);
         self.erase_parameters(name, applied);

@@ -246,8 +246,8 @@ impl Table {
                     .and_then(|limits| limits.get(limit).copied()),
             },
             Definition::Author(imported) => {
-                let before = self.authors.get(&imported.key).cloned();
-                let link = self.links.get(&imported.key).copied();
+                let before = self.links.author(&imported.key).cloned();
+                let link = self.links.state(&imported.key).copied();
                 return Some(Undo::Author(&imported.key, before, link));
             }
         };

@@ -92,7 +92,9 @@ impl Table {
             let mut distinct = replicas.clone();
             distinct.sort_unstable();
             distinct.dedup();
-            let all_members = replicas.iter().all(|node| self.nodes.contains_key(node));
+            let all_members = replicas
+                .iter()
+                .all(|node| self.members.get(*node).is_some());
             if shard.0 >= shards
                 || replicas.is_empty()
                 || distinct.len() != replicas.len()
@@ -175,8 +177,8 @@ impl Table {
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let namesake = self
-            .nodes
-            .values()
+            .members
+            .iter()
             .find(|node| node.name == up.name && node.id != up.node);
         if let Some(namesake) = namesake.filter(|node| node.up) {
             return Err(Refusal::precondition_failed(format!(
@@ -184,7 +186,7 @@ impl Table {
                 up.name, namesake.id
             )));
         }
-        let before = self.nodes.get(&up.node).cloned();
+        let before = self.members.get(up.node).cloned();
         if let Some(ended) = before
             .as_ref()
             .filter(|node| node.incarnation > up.incarnation)
@@ -220,7 +222,7 @@ impl Table {
         if mutant!(TransientsDroppedEarly) {
             self.drop_transients(applied);
         }
-        if !self.nodes.values().any(NodeRecord::is_alive) {
+        if !self.members.iter().any(NodeRecord::is_alive) {
             self.drop_transients(applied);
         }
         self.set_absent(up.node, false, applied);
@@ -246,7 +248,7 @@ impl Table {
     /// Begins the grace period of a node that is up, or brings a silent node up again.
     pub(crate) fn set_silent(&mut self, node: NodeId, is_silent: bool, applied: &mut ApplyOutput) {
         let changes = |member: &&NodeRecord| member.is_alive() && member.is_silent != is_silent;
-        let Some(member) = self.nodes.get(&node).filter(changes).cloned() else {
+        let Some(member) = self.members.get(node).filter(changes).cloned() else {
             return;
         };
         let up = !is_silent;
@@ -273,10 +275,10 @@ impl Table {
         node: NodeId,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        if let Some(member) = self.nodes.get(&node).cloned() {
+        if let Some(member) = self.members.get(node).cloned() {
             // A node that was lost is likely to be replaced. A drained one may be put to other use.
             if self.level() >= FeatureLevel::MEMBER_CLAIMS
-                && !self.draining.contains(&node)
+                && !self.members.is_draining(node)
                 && self.ring.former_members.len() < FORMER_MEMBERS_MAX
             {
                 self.set_former_address(&member.name, Some(member.address), applied);
@@ -304,7 +306,7 @@ impl Table {
                 ))),
             };
         }
-        if !self.nodes.get(&to).is_some_and(|node| node.up) {
+        if !self.members.get(to).is_some_and(|node| node.up) {
             return Ok(CommandOutcome::Retry);
         }
         // Moving a shard to the node that the ring prefers clears its override, so that the shard
@@ -352,15 +354,15 @@ impl Table {
         draining: bool,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        let Some(member) = self.nodes.get(&node) else {
+        let Some(member) = self.members.get(node) else {
             return Err(Refusal::not_found(format!("no node {node} in the cluster")));
         };
-        if self.draining.contains(&node) == draining {
+        if self.members.is_draining(node) == draining {
             return Ok(());
         }
         if draining {
             self.check_drain(member)?;
-            self.draining.insert(node);
+            self.members.set_draining(node, true);
             self.put(applied, record::draining_key(node), record::empty_value());
         } else {
             self.erase_draining(node, applied);
@@ -375,8 +377,8 @@ impl Table {
     /// If no other node accepts replicas, or one that does is down.
     pub fn check_drain(&self, member: &NodeRecord) -> Result<(), Refusal> {
         let others = || {
-            let all = self.nodes.values();
-            all.filter(|other| other.id != member.id && !self.draining.contains(&other.id))
+            let all = self.members.iter();
+            all.filter(|other| other.id != member.id && !self.members.is_draining(other.id))
         };
         if others().next().is_none() {
             return Err(Refusal::precondition_failed(format!(
@@ -395,7 +397,7 @@ impl Table {
     }
 
     fn erase_draining(&mut self, node: NodeId, applied: &mut ApplyOutput) {
-        if self.draining.remove(&node) {
+        if self.members.set_draining(node, false) {
             let value = record::empty_value();
             self.erase(applied, record::draining_key(node), &value);
         }
@@ -407,7 +409,7 @@ impl Table {
         self.set_profile(node, None, applied);
         self.set_keeps_exchanges(node, false, applied);
         self.set_absent(node, false, applied);
-        if let Some(member) = self.nodes.remove(&node) {
+        if let Some(member) = self.members.remove(node) {
             self.erase(
                 applied,
                 record::node_key(node),
@@ -420,8 +422,8 @@ impl Table {
     /// queues. The node remains a member.
     fn mark_down(&mut self, node: NodeId, applied: &mut ApplyOutput) {
         let Some(member) = self
-            .nodes
-            .get(&node)
+            .members
+            .get(node)
             .filter(|member| member.is_alive())
             .cloned()
         else {
@@ -468,7 +470,7 @@ impl Table {
         let owner = queue.exclusive.map(|session| session.node);
         let nodes = host.into_iter().chain(owner);
         nodes
-            .filter_map(|node| self.nodes.get(&node))
+            .filter_map(|node| self.members.get(node))
             .find(|node| !node.up)
     }
 
@@ -500,7 +502,7 @@ impl Table {
 
     fn write_node(&mut self, node: NodeRecord, applied: &mut ApplyOutput) {
         let (key, value) = (record::node_key(node.id), record::node_value(&node));
-        let before = self.nodes.insert(node.id, node);
+        let before = self.members.put(node);
         let before = before.as_ref().map(record::node_value);
         self.update_record(applied, key, before, Some(value));
     }

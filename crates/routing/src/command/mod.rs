@@ -10,3 +10,4 @@ pub(crate) mod import;
 pub(crate) mod members;
 pub(crate) mod ring;
 pub(crate) mod unsupported;
+mod users;

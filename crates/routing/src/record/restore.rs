@@ -13,6 +13,8 @@ use crate::table::Table;
 use crate::table::bindings::{DestinationSlot, ListHead};
 use crate::table::queue::Queue;
 
+const NO_USER: &str = "its user is missing";
+
 impl Table {
     /// Returns all records, sorted by key.
     pub fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -23,8 +25,8 @@ impl Table {
         let epoch =
             (self.epoch > 0).then(|| (record::epoch_key(), record::number_value(self.epoch)));
         let nodes = self
-            .nodes
-            .values()
+            .members
+            .iter()
             .map(|node| (record::node_key(node.id), record::node_value(node)));
         let shards = self
             .shard_overrides
@@ -37,15 +39,14 @@ impl Table {
             )
         });
         let draining = self
-            .draining
-            .iter()
-            .map(|node| (record::draining_key(*node), record::empty_value()));
+            .members
+            .draining()
+            .map(|node| (record::draining_key(node), record::empty_value()));
         let level = self
             .level
             .map(|level| (record::level_key(), record::level_value(level)));
         let users = self
-            .users
-            .values()
+            .users()
             .map(|user| (record::user_key(&user.name), record::user_value(user)));
         let vhosts = self
             .vhost_numbers
@@ -146,7 +147,7 @@ impl Table {
             }
             Record::Epoch(epoch) => reject_duplicate(std::mem::replace(&mut self.epoch, epoch) > 0),
             Record::Level(level) => reject_duplicate(self.level.replace(level).is_some()),
-            Record::Node(node) => reject_duplicate(self.nodes.insert(node.id, node).is_some()),
+            Record::Node(node) => self.members.load(node),
             Record::Shard(shard, node) => {
                 reject_duplicate(self.shard_overrides.insert(shard, node).is_some())
             }
@@ -155,26 +156,18 @@ impl Table {
             }
             Record::Ring(record) => reject_duplicate(self.ring.load(record)),
             Record::Draining(node) => {
-                if !self.nodes.contains_key(&node) {
-                    return Err("its node is missing");
-                }
-                reject_duplicate(!self.draining.insert(node))
+                self.node(node).ok_or("its node is missing")?;
+                reject_duplicate(!self.members.set_draining(node, true))
             }
-            Record::User(user) => {
-                reject_duplicate(self.users.insert(user.name.clone(), user).is_some())
-            }
+            Record::User(user) => reject_duplicate(self.accounts.put_user(user).is_some()),
             Record::Vhost(name) => {
                 reject_duplicate(self.find_vhost(&name).is_some())?;
                 self.index_vhost(&name);
                 Ok(())
             }
             Record::Permission(permission) => {
-                let by_vhost = self.permissions.entry(permission.user.clone()).or_default();
-                reject_duplicate(
-                    by_vhost
-                        .insert(permission.vhost.clone(), permission)
-                        .is_some(),
-                )
+                let before = self.accounts.grant(permission).map_err(|_| NO_USER)?;
+                reject_duplicate(before.is_some())
             }
             Record::Exchange(declare) => {
                 let number = self.loaded_vhost(&declare.vhost)?;
@@ -221,15 +214,23 @@ impl Table {
                 .load_replay(&binding, round)
                 .ok_or("it is a duplicate, or its binding is missing"),
             Record::LinkProgress(parameter, progress) => {
-                if !self.links.contains_key(&parameter) {
+                if self.links.state(&parameter).is_none() {
                     return Err("its link was never started");
                 }
-                reject_duplicate(self.link_progress.insert(parameter, progress).is_some())
+                if progress == crate::LinkProgress::default() {
+                    return Err("it is empty");
+                }
+                reject_duplicate(
+                    self.links
+                        .set_progress(&parameter, Some(progress))
+                        .is_some(),
+                )
             }
             Record::ConsumerGroup(group) => self.load_consumer_group(group),
             Record::Policy(policy) => self.load_policy(policy),
             Record::TopicPermission(permission) => {
-                reject_duplicate(self.load_topic_permission(permission))
+                let before = self.accounts.grant_topic(permission).map_err(|_| NO_USER)?;
+                reject_duplicate(before.is_some())
             }
             Record::VhostLimits(vhost, limits) => {
                 let number = self.loaded_vhost(&vhost)?;
@@ -237,8 +238,11 @@ impl Table {
                 reject_duplicate(!before.is_empty())
             }
             Record::UserLimits(user, limits) => {
-                self.user(&user).ok_or("its user is missing")?;
-                reject_duplicate(self.user_limits.insert(user, limits).is_some())
+                let before = self
+                    .accounts
+                    .set_limits(&user, limits)
+                    .map_err(|_| NO_USER)?;
+                reject_duplicate(!before.is_empty())
             }
             Record::VhostDetails(vhost, details) => self.load_vhost_details(&vhost, details),
             Record::VhostCreation(vhost, index) => self.load_vhost_creation(&vhost, index),
@@ -253,13 +257,13 @@ impl Table {
                 if self.parameter(&parameter).is_none() {
                     return Err("its parameter is missing");
                 }
-                reject_duplicate(self.links.insert(parameter, state).is_some())
+                reject_duplicate(self.links.set_state(&parameter, Some(state)).is_some())
             }
             Record::Author(key, authorship) => {
                 if self.authored_value_hash(&key).is_none() {
                     return Err("its parameter or policy is missing");
                 }
-                reject_duplicate(self.authors.insert(key, authorship).is_some())
+                reject_duplicate(self.links.set_author(&key, Some(authorship)).is_some())
             }
             Record::Global { name, value } => {
                 reject_duplicate(self.globals.insert(name, value).is_some())

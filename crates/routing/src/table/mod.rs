@@ -4,11 +4,14 @@
 //! Every change to a record must go through `update_record`, or its shorthands `put` and `erase`.
 //! It updates the digest and reports the change for storage.
 
+pub(crate) mod accounts;
 pub(crate) mod binding_scan;
 pub(crate) mod bindings;
 pub(crate) mod dependencies;
 pub(crate) mod digest;
 pub(crate) mod hash;
+pub(crate) mod links;
+pub(crate) mod members;
 pub(crate) mod names;
 pub(crate) mod queue;
 pub(crate) mod ring;
@@ -17,27 +20,25 @@ pub(crate) mod split_table;
 pub(crate) mod view;
 
 use crate::command::apply::{ApplyOutput, RecordChange};
-use crate::command::members::{NodeRecord, PlacementRecord};
+use crate::command::members::PlacementRecord;
 use crate::exchange::Exchange;
 use crate::policy::Policies;
+use crate::table::accounts::Accounts;
 use crate::table::bindings::{Bindings, DestinationSlot};
 use crate::table::digest::Digest;
+use crate::table::links::Links;
+use crate::table::members::Members;
 use crate::table::names::Interner;
 use crate::table::queue::Queue;
 use crate::table::ring::RingState;
 use crate::table::slab::Slab;
 use crate::table::split_table::SplitTable;
 use crate::text;
-use crate::vhost::authors::Authorship;
 use crate::vhost::creation::VhostCreation;
 use crate::vhost::limits::Limits;
-use crate::vhost::links::LinkState;
-use crate::vhost::topic_permissions::UserTopicPermissions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use warren_model::command::{
-    ParameterKey, Permission, QueueLocation, User, UserLimit, VhostDetails, VhostLimit,
-};
+use warren_model::command::{ParameterKey, QueueLocation, VhostDetails, VhostLimit};
 use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId};
 
 /// The replicated routing table of one node.
@@ -52,27 +53,15 @@ pub struct Table {
     pub(crate) digest: Digest,
     /// The cluster's id, set at bootstrap, and its shard count.
     pub(crate) cluster: Option<(u128, u16)>,
-    pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
-    /// Nodes that are being drained of replicas.
-    pub(crate) draining: BTreeSet<NodeId>,
+    pub(crate) members: Members,
     /// Preferred shard leaders that override the placement ring.
     pub(crate) shard_overrides: BTreeMap<ShardId, NodeId>,
     pub(crate) placements: BTreeMap<ShardId, PlacementRecord>,
     pub(crate) ring: RingState,
-    pub(crate) users: BTreeMap<String, User>,
-    /// By user, then virtual host.
-    pub(crate) permissions: BTreeMap<String, BTreeMap<String, Permission>>,
-    /// By user, then virtual host and exchange.
-    pub(crate) topic_permissions: BTreeMap<String, UserTopicPermissions>,
+    pub(crate) accounts: Accounts,
     /// Virtual host parameters and their JSON values.
     pub(crate) parameters: BTreeMap<ParameterKey, String>,
-    /// The state of each shovel and upstream that has been started.
-    pub(crate) links: BTreeMap<ParameterKey, LinkState>,
-    /// The authors of the parameters and policies that define links.
-    pub(crate) authors: BTreeMap<ParameterKey, Authorship>,
-    /// The stored progress of each shovel and upstream.
-    pub(crate) link_progress: BTreeMap<ParameterKey, crate::LinkProgress>,
-    pub(crate) user_limits: BTreeMap<String, Limits<UserLimit>>,
+    pub(crate) links: Links,
     pub(crate) globals: BTreeMap<String, String>,
     pub(crate) vhost_numbers: BTreeMap<Arc<str>, u32>,
     pub(crate) vhosts: Slab<Vhost>,
@@ -264,19 +253,21 @@ impl Table {
 
     /// Returns the incarnation of a node that is up or silent.
     pub fn live_incarnation(&self, node: NodeId) -> Option<Incarnation> {
-        let member = self.nodes.get(&node).filter(|member| member.is_alive());
+        let member = self.members.get(node).filter(|member| member.is_alive());
         member.map(|member| member.incarnation)
     }
 
     /// Returns whether a node is in its grace period. See [`NodeRecord::is_silent`].
     pub fn is_silent(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|member| member.is_silent)
+        self.members
+            .get(node)
+            .is_some_and(|member| member.is_silent)
     }
 
     /// Returns whether this incarnation of a node is up.
     pub fn is_up(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.nodes
-            .get(&node)
+        self.members
+            .get(node)
             .is_some_and(|member| member.up && member.incarnation == incarnation)
     }
 

@@ -89,7 +89,7 @@ impl Table {
     /// Returns the node that a shard's leadership is pinned to.
     pub fn pinned_leader(&self, shard: ShardId) -> Option<&NodeRecord> {
         let name = self.ring.options.get(&shard)?.pinned_to.as_ref()?;
-        self.nodes.values().find(|node| node.name == *name)
+        self.members.iter().find(|node| node.name == *name)
     }
 
     /// Returns the pool that a shard belongs to.

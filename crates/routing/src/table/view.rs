@@ -6,6 +6,7 @@
 use crate::command::members::{NodeRecord, PlacementRecord};
 use crate::policy::queue_arguments;
 use crate::table::Table;
+use crate::table::accounts::Account;
 use crate::table::bindings::{BindingList, DestinationSlot};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::cmp::Ordering;
@@ -80,12 +81,12 @@ impl Table {
 
     /// Returns all cluster members, up or down, sorted by id.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRecord> {
-        self.nodes.values()
+        self.members.iter()
     }
 
     /// Looks up a node by id.
     pub fn node(&self, id: NodeId) -> Option<&NodeRecord> {
-        self.nodes.get(&id)
+        self.members.get(id)
     }
 
     /// Returns a node's name, or its id if it has been forgotten.
@@ -109,13 +110,13 @@ impl Table {
 
     /// Returns whether a node is being drained of replicas and shard leadership.
     pub fn is_draining(&self, id: NodeId) -> bool {
-        self.draining.contains(&id)
+        self.members.is_draining(id)
     }
 
     /// Counts the queues that would be deleted if the node stopped: its sessions' exclusive queues,
     /// and the other queues in its memory.
     pub fn count_node_local_queues(&self, id: NodeId) -> (usize, usize) {
-        let Some(member) = self.nodes.get(&id) else {
+        let Some(member) = self.members.get(id) else {
             return (0, 0);
         };
         let all = self.memory_queues.get(&(id, member.incarnation));
@@ -171,24 +172,22 @@ impl Table {
 
     /// Looks up a user by name.
     pub fn user(&self, name: &str) -> Option<&User> {
-        self.users.get(name)
+        self.accounts.get(name).map(Account::user)
     }
 
     /// All users.
     pub fn users(&self) -> impl Iterator<Item = &User> {
-        self.users.values()
+        self.accounts.iter().map(Account::user)
     }
 
     /// A user's permissions in a virtual host.
     pub fn permission(&self, user: &str, vhost: &str) -> Option<&Permission> {
-        self.permissions.get(user)?.get(vhost)
+        self.accounts.get(user)?.permission(vhost)
     }
 
     /// All permissions, by user and virtual host.
     pub fn permissions(&self) -> impl Iterator<Item = &Permission> {
-        self.permissions
-            .values()
-            .flat_map(|by_vhost| by_vhost.values())
+        self.accounts.iter().flat_map(Account::permissions)
     }
 
     /// Returns a virtual host's exchanges, starting with the default exchange. Empty if the virtual

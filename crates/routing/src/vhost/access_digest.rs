@@ -2,7 +2,7 @@
 
 use crate::record;
 use crate::table::Table;
-use std::collections::BTreeMap;
+use crate::table::accounts::Account;
 
 impl Table {
     /// Returns a value that changes with the existence of the virtual host, the user's record, and
@@ -18,8 +18,8 @@ impl Table {
         add(&self
             .permission(user, vhost)
             .map_or_else(Vec::new, record::permission_value));
-        let topics = self.topic_permissions.get(user).into_iter();
-        for topic in topics.flat_map(BTreeMap::values) {
+        let topics = self.accounts.get(user).into_iter();
+        for topic in topics.flat_map(Account::topic_permissions) {
             if topic.vhost == vhost {
                 add(topic.exchange.as_bytes());
                 add(&record::topic_permission_value(topic));

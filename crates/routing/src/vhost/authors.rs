@@ -23,7 +23,7 @@ pub(crate) struct Authorship {
 impl Table {
     /// Returns the author of a parameter's current value, if one was recorded.
     pub fn parameter_author(&self, key: &ParameterKey) -> Option<&Author> {
-        let recorded = self.authors.get(key)?;
+        let recorded = self.links.author(key)?;
         (Some(recorded.value_hash) == self.authored_value_hash(key)).then_some(&recorded.author)
     }
 
@@ -86,7 +86,7 @@ impl Table {
 
     /// Erases the author of a parameter or policy, unless that still exists.
     pub(crate) fn erase_author(&mut self, key: &ParameterKey, applied: &mut ApplyOutput) {
-        if self.authors.contains_key(key) && self.authored_value_hash(key).is_none() {
+        if self.links.author(key).is_some() && self.authored_value_hash(key).is_none() {
             self.set_author(key, None, applied);
         }
     }
@@ -98,10 +98,7 @@ impl Table {
         applied: &mut ApplyOutput,
     ) {
         let after = authorship.as_ref().map(record::author_value);
-        let before = match authorship {
-            Some(authorship) => self.authors.insert(key.clone(), authorship),
-            None => self.authors.remove(key),
-        };
+        let before = self.links.set_author(key, authorship);
         let before = before.as_ref().map(record::author_value);
         if before != after {
             self.update_record(applied, record::author_key(key), before, after);
@@ -110,7 +107,7 @@ impl Table {
     }
 
     pub(crate) fn author_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
-        let all = self.authors.iter();
+        let all = self.links.authors();
         all.map(|(key, authorship)| (record::author_key(key), record::author_value(authorship)))
     }
 }

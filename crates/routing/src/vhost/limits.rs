@@ -62,19 +62,14 @@ impl Table {
         value: Option<i64>,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        if !self.users.contains_key(user) {
-            return Err(Refusal::not_found(format!("no user '{user}'")));
-        }
-        let mut limits = self.user_limits.remove(user).unwrap_or_default();
-        let before = update_limit(&mut limits, limit, value);
-        if let Some(before) = before {
+        let mut limits = self.user_limits(user).cloned().unwrap_or_default();
+        let is_changed = update_limit(&mut limits, limit, value).is_some();
+        let before = self.accounts.set_limits(user, limits.clone())?;
+        if is_changed {
             let [before, after] = [&before, &limits]
                 .map(|limits| (!limits.is_empty()).then(|| record::user_limits_value(limits)));
             self.update_record(applied, record::user_limits_key(user), before, after);
             applied.events.push(TableEvent::LimitsChanged);
-        }
-        if !limits.is_empty() {
-            self.user_limits.insert(user.to_owned(), limits);
         }
         Ok(())
     }
@@ -85,14 +80,6 @@ impl Table {
         if !limits.is_empty() {
             let key = record::vhost_limits_key(self.vhost_name(number));
             self.erase(applied, key, &record::vhost_limits_value(&limits));
-        }
-    }
-
-    /// Erases the limits of a deleted user.
-    pub(crate) fn erase_user_limits(&mut self, user: &str, applied: &mut ApplyOutput) {
-        if let Some(limits) = self.user_limits.remove(user) {
-            let key = record::user_limits_key(user);
-            self.erase(applied, key, &record::user_limits_value(&limits));
         }
     }
 
@@ -135,13 +122,13 @@ impl Table {
 
     /// Returns the limits of each user that has any, sorted by name.
     pub fn all_user_limits(&self) -> impl Iterator<Item = (&str, &Limits<UserLimit>)> {
-        let all = self.user_limits.iter();
-        all.map(|(user, limits)| (user.as_str(), limits))
+        let all = self.accounts.iter();
+        all.filter_map(|account| Some((account.user().name.as_str(), account.limits()?)))
     }
 
     /// The limits of a user, if it has any.
     pub fn user_limits(&self, user: &str) -> Option<&Limits<UserLimit>> {
-        self.user_limits.get(user)
+        self.accounts.get(user)?.limits()
     }
 
     /// Returns the maximum that `limit` imposes on a virtual host, or `None` if unlimited.
@@ -156,7 +143,7 @@ impl Table {
 
     /// Returns whether any user or virtual host has a limit.
     pub fn has_limits(&self) -> bool {
-        !self.user_limits.is_empty() || self.all_vhost_limits().next().is_some()
+        self.accounts.has_limits() || self.all_vhost_limits().next().is_some()
     }
 
     /// Returns the number of queues in a virtual host.

@@ -41,7 +41,7 @@ pub struct LinkProgress {
 impl Table {
     /// Returns the progress of a shovel or upstream, if any is stored.
     pub fn link_progress(&self, parameter: &ParameterKey) -> Option<&LinkProgress> {
-        self.link_progress.get(parameter)
+        self.links.progress(parameter)
     }
 
     /// Updates the progress of a parameter that is about to be started or resumed.
@@ -51,7 +51,7 @@ impl Table {
         applied: &mut ApplyOutput,
     ) {
         let mut progress = self.link_progress(parameter).cloned().unwrap_or_default();
-        if self.level() >= FeatureLevel::LINK_PROGRESS && !self.links.contains_key(parameter) {
+        if self.level() >= FeatureLevel::LINK_PROGRESS && self.links.state(parameter).is_none() {
             progress.first_revision = Some(self.index);
         }
         progress.halts.clear();
@@ -93,7 +93,7 @@ impl Table {
         applied: &mut ApplyOutput,
     ) {
         let mut progress = self.link_progress(parameter).cloned().unwrap_or_default();
-        let Some(state) = self.links.get(parameter) else {
+        let Some(state) = self.links.state(parameter) else {
             return;
         };
         if Some(revision) < progress.first_revision {
@@ -130,10 +130,7 @@ impl Table {
     ) {
         let progress = (progress != LinkProgress::default()).then_some(progress);
         let after = progress.as_ref().map(record::link_progress_value);
-        let before = match progress {
-            Some(progress) => self.link_progress.insert(parameter.clone(), progress),
-            None => self.link_progress.remove(parameter),
-        };
+        let before = self.links.set_progress(parameter, progress);
         let before = before.as_ref().map(record::link_progress_value);
         if before != after {
             self.update_record(applied, record::link_progress_key(parameter), before, after);
@@ -141,7 +138,7 @@ impl Table {
     }
 
     pub(crate) fn link_progress_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
-        self.link_progress.iter().map(|(parameter, progress)| {
+        self.links.all_progress().map(|(parameter, progress)| {
             let value = record::link_progress_value(progress);
             (record::link_progress_key(parameter), value)
         })

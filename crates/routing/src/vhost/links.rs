@@ -38,13 +38,13 @@ fn hash_value(value: &str) -> [u8; 32] {
 impl Table {
     /// Returns the state of a shovel or upstream, or `None` if its current value was never started.
     pub fn link_state(&self, parameter: &ParameterKey) -> Option<LinkState> {
-        let state = self.links.get(parameter)?;
+        let state = self.links.state(parameter)?;
         (state.value_hash == hash_value(self.parameter(parameter)?)).then_some(*state)
     }
 
     /// Returns whether any existing shovel or upstream has ever been started.
     pub fn has_link_states(&self) -> bool {
-        !self.links.is_empty()
+        self.links.states().next().is_some()
     }
 
     pub(crate) fn change_link(
@@ -69,7 +69,7 @@ impl Table {
                 })
             }
             // Also pause the state of an earlier value, which an import could restore.
-            LinkAction::Pause => self.links.get(parameter).map(|state| LinkState {
+            LinkAction::Pause => self.links.state(parameter).map(|state| LinkState {
                 paused: true,
                 ..*state
             }),
@@ -115,7 +115,7 @@ impl Table {
                 parameter.component, parameter.name
             )));
         }
-        let owner = self.links.get(parameter).and_then(|state| state.owner);
+        let owner = self.links.state(parameter).and_then(|state| state.owner);
         Ok(LinkState {
             value_hash: hash_value(value),
             revision: self.index,
@@ -135,10 +135,10 @@ impl Table {
         if warren_model::mutant!(LinksNotReassigned) {
             return;
         }
-        let is_up = |id| self.nodes.get(&id).is_some_and(|node| node.up);
+        let is_up = |id| self.members.get(id).is_some_and(|node| node.up);
         let orphans: Vec<(ParameterKey, LinkState)> = self
             .links
-            .iter()
+            .states()
             .filter(|(_, state)| !state.owner.is_some_and(is_up) || state.owner == lagging)
             .map(|(parameter, state)| (parameter.clone(), *state))
             .collect();
@@ -151,14 +151,14 @@ impl Table {
 
     /// Returns the load of each node that is up.
     fn link_loads(&self) -> BTreeMap<NodeId, LinkLoad> {
-        let up = self.nodes.values().filter(|node| node.up);
+        let up = self.members.iter().filter(|node| node.up);
         let unloaded = |node| LinkLoad {
             is_lagging: self.is_lagging(node),
             is_draining: self.is_draining(node),
             links: 0,
         };
         let mut loads: BTreeMap<_, _> = up.map(|node| (node.id, unloaded(node.id))).collect();
-        for owner in self.links.values().filter_map(|state| state.owner) {
+        for owner in self.links.states().filter_map(|(_, state)| state.owner) {
             loads.entry(owner).and_modify(|load| load.links += 1);
         }
         loads
@@ -171,7 +171,7 @@ impl Table {
         parameter: &ParameterKey,
         applied: &mut ApplyOutput,
     ) {
-        if let (Some(&state), None) = (self.links.get(parameter), self.link_state(parameter)) {
+        if let (Some(&state), None) = (self.links.state(parameter), self.link_state(parameter)) {
             let paused = LinkState {
                 paused: true,
                 ..state
@@ -186,13 +186,10 @@ impl Table {
         state: Option<LinkState>,
         applied: &mut ApplyOutput,
     ) {
-        let before = match state {
-            Some(state) => self.links.insert(parameter.clone(), state),
-            None => {
-                self.set_link_progress(parameter, crate::LinkProgress::default(), applied);
-                self.links.remove(parameter)
-            }
-        };
+        if state.is_none() {
+            self.set_link_progress(parameter, crate::LinkProgress::default(), applied);
+        }
+        let before = self.links.set_state(parameter, state);
         if before != state {
             let [before, after] =
                 [before, state].map(|state| state.as_ref().map(record::link_value));
@@ -202,7 +199,7 @@ impl Table {
     }
 
     pub(crate) fn link_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
-        let all = self.links.iter();
+        let all = self.links.states();
         all.map(|(parameter, state)| (record::link_key(parameter), record::link_value(state)))
     }
 }

@@ -6,12 +6,10 @@
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
-use std::collections::BTreeMap;
+use crate::table::accounts::Account;
+use std::collections::BTreeSet;
 use warren_model::Refusal;
 use warren_model::command::TopicPermission;
-
-/// A user's topic permissions by virtual host and exchange.
-pub(crate) type UserTopicPermissions = BTreeMap<(String, String), TopicPermission>;
 
 impl Table {
     pub(crate) fn set_topic_permission(
@@ -21,14 +19,9 @@ impl Table {
     ) -> Result<(), Refusal> {
         let TopicPermission { user, vhost, .. } = permission;
         self.vhost(vhost)?;
-        if !self.users.contains_key(user) {
-            return Err(Refusal::not_found(format!("no user '{user}'")));
-        }
         let key = record::topic_permission_key(permission);
         let value = record::topic_permission_value(permission);
-        let user_permissions = self.topic_permissions.entry(user.clone()).or_default();
-        let name = (vhost.clone(), permission.exchange.clone());
-        let before = user_permissions.insert(name, permission.clone());
+        let before = self.accounts.grant_topic(permission.clone())?;
         if before.as_ref() == Some(permission) {
             return Ok(());
         }
@@ -47,62 +40,40 @@ impl Table {
         exchange: Option<&str>,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        let should_remove = |permission: &TopicPermission| {
-            permission.user == user
-                && permission.vhost == vhost
-                && exchange.is_none_or(|exchange| permission.exchange == exchange)
-        };
-        if self.remove_topic_permissions(should_remove, applied) {
+        let revoked = self.accounts.revoke_topics(user, |granted| {
+            granted.vhost == vhost && exchange.is_none_or(|exchange| granted.exchange == exchange)
+        });
+        for granted in &revoked {
+            self.erase_topic_permission(granted, applied);
+        }
+        if !revoked.is_empty() {
             let name = user.to_owned();
             applied.events.push(TableEvent::UserChanged { name });
         }
         Ok(())
     }
 
-    /// Removes the topic permissions of a user or virtual host that is being deleted.
-    pub(crate) fn drop_topic_permissions(
+    /// Removes the topic permissions in a virtual host that is being deleted.
+    pub(crate) fn erase_topic_permissions_in(&mut self, vhost: &str, applied: &mut ApplyOutput) {
+        let is_revoked = |granted: &TopicPermission| granted.vhost == vhost;
+        let all = self
+            .topic_permissions()
+            .filter(|granted| is_revoked(granted));
+        let users: BTreeSet<String> = all.map(|granted| granted.user.clone()).collect();
+        for user in users {
+            for granted in self.accounts.revoke_topics(&user, is_revoked) {
+                self.erase_topic_permission(&granted, applied);
+            }
+        }
+    }
+
+    pub(crate) fn erase_topic_permission(
         &mut self,
-        user: Option<&str>,
-        vhost: Option<&str>,
+        granted: &TopicPermission,
         applied: &mut ApplyOutput,
     ) {
-        let should_remove = |permission: &TopicPermission| {
-            user.is_none_or(|user| permission.user == user)
-                && vhost.is_none_or(|vhost| permission.vhost == vhost)
-        };
-        self.remove_topic_permissions(should_remove, applied);
-    }
-
-    /// Removes the matching permissions and returns whether there were any.
-    fn remove_topic_permissions(
-        &mut self,
-        should_remove: impl Fn(&TopicPermission) -> bool,
-        applied: &mut ApplyOutput,
-    ) -> bool {
-        let all = self.topic_permissions.values().flat_map(BTreeMap::values);
-        let removed: Vec<TopicPermission> = all.filter(|p| should_remove(p)).cloned().collect();
-        for permission in &removed {
-            let TopicPermission { user, vhost, .. } = permission;
-            if let Some(user_permissions) = self.topic_permissions.get_mut(user) {
-                user_permissions.remove(&(vhost.clone(), permission.exchange.clone()));
-                if user_permissions.is_empty() {
-                    self.topic_permissions.remove(user);
-                }
-            }
-            let key = record::topic_permission_key(permission);
-            self.erase(applied, key, &record::topic_permission_value(permission));
-        }
-        !removed.is_empty()
-    }
-
-    /// Loads a stored permission and returns whether it is a duplicate.
-    pub(crate) fn load_topic_permission(&mut self, permission: TopicPermission) -> bool {
-        let name = (permission.vhost.clone(), permission.exchange.clone());
-        let user_permissions = self.topic_permissions.entry(permission.user.clone());
-        user_permissions
-            .or_default()
-            .insert(name, permission)
-            .is_some()
+        let key = record::topic_permission_key(granted);
+        self.erase(applied, key, &record::topic_permission_value(granted));
     }
 
     pub(crate) fn topic_permission_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -114,7 +85,7 @@ impl Table {
 
     /// All topic permissions, by user, virtual host and exchange.
     pub fn topic_permissions(&self) -> impl Iterator<Item = &TopicPermission> {
-        self.topic_permissions.values().flat_map(BTreeMap::values)
+        self.accounts.iter().flat_map(Account::topic_permissions)
     }
 
     /// Returns the user's topic permission for an exchange, if there is one.
@@ -126,9 +97,9 @@ impl Table {
     ) -> Option<&TopicPermission> {
         // A linear scan is enough: users have few topic permissions, and this runs once per cached
         // route.
-        let user_permissions = self.topic_permissions.get(user)?.values();
-        user_permissions
-            .into_iter()
+        self.accounts
+            .get(user)?
+            .topic_permissions()
             .find(|permission| permission.vhost == vhost && permission.exchange == exchange)
     }
 }

@@ -260,8 +260,8 @@ impl UndoCheck<'_> {
         let hash = blake3::hash(&record::policy_value(policy));
         let has_author = self
             .table
-            .authors
-            .get(&key)
+            .links
+            .author(&key)
             .is_some_and(|author| hash == author.value_hash);
         if federates && is_update && !has_author && !self.reverts(&record::author_key(&key)) {
             return Err(Conflict::UnknownAuthor);
