@@ -257,24 +257,50 @@ impl Metadata {
         let refused = commands
             .iter()
             .find_map(|command| self.core.check_feature_level(command));
-        let author = Some(origin.user.as_str()).filter(|user| !user.is_empty());
-        // Collected here, so that an import is not encoded under the proposer's lock.
-        let commands = Vec::from_iter(commands.into_iter().map(self.core.attribute_to(origin)));
-        let receivers = match refused {
-            None => Ok(self.core.proposer.propose_as(author, commands, timeout)),
+        let each = match refused {
+            None => Ok(self.propose_each_as(origin, commands, timeout)),
             Some(refused) => Err(refused),
         };
-        let core = Arc::clone(&self.core);
         async move {
             let mut all = Vec::new();
-            for receiver in receivers? {
-                let proposed = receiver.await.unwrap_or(Err(ProposeError::Stopped))?;
-                core.machine.table().applied_everywhere(proposed.index);
-                core.wait_applied(proposed.index).await;
-                all.push(proposed);
+            for proposed in each? {
+                all.push(proposed.await?);
             }
             Ok(all)
         }
+    }
+
+    /// Submits independent changes together, and returns the future of [`Self::propose_as`] for each.
+    pub fn propose_each_as(
+        &self,
+        origin: &Origin,
+        commands: Vec<Command>,
+        timeout: Duration,
+    ) -> Vec<impl Future<Output = Result<Proposed, ProposeError>> + Send + use<>> {
+        let refusals = Vec::from_iter(commands.iter().map(|c| self.core.check_feature_level(c)));
+        let commands = commands.into_iter().zip(&refusals);
+        let accepted =
+            commands.filter_map(|(command, refusal)| refusal.is_none().then_some(command));
+        // Collected here, so that an import is not encoded under the proposer's lock.
+        let accepted = Vec::from_iter(accepted.map(self.core.attribute_to(origin)));
+        let author = Some(origin.user.as_str()).filter(|user| !user.is_empty());
+        let mut receivers = self
+            .core
+            .proposer
+            .propose_as(author, accepted, timeout)
+            .into_iter();
+        let result = |refusal: Option<ProposeError>| {
+            let receiver =
+                refusal.map_or_else(|| receivers.next().ok_or(ProposeError::Stopped), Err);
+            let core = Arc::clone(&self.core);
+            async move {
+                let proposed = receiver?.await.unwrap_or(Err(ProposeError::Stopped))?;
+                core.machine.table().applied_everywhere(proposed.index);
+                core.wait_applied(proposed.index).await;
+                Ok(proposed)
+            }
+        };
+        refusals.into_iter().map(result).collect()
     }
 
     /// Whether this node may route with its table now: it is up, holds a lease, and has applied

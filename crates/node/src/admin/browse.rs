@@ -19,6 +19,7 @@ use crate::auth::principal::Principal;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
+use crate::cluster::shard_watches::ShardWatches;
 use crate::cluster::wire::{
     BlockedGroup, BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequest,
     QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
@@ -506,6 +507,8 @@ pub(super) async fn request_once(
         &handles.messenger,
         handles.messenger.register_session(sender),
     );
+    let mut watches = ShardWatches::new(handles.messenger.clone(), session.1);
+    watches.add(queue.location);
     let leader = handles.cluster.worker_for_queue(queue)?;
     // A recovery is counted before its leader is announced, so this check must follow the lookup.
     if recoveries_of(handles, queue) != recoveries {

@@ -34,30 +34,41 @@ impl Proposer {
         command: Command,
         timeout: Duration,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
-        let (metadata, counters) = (self.cluster.metadata(), &self.counters);
         let actor = actor();
-        // Most declares have no audit record, and their tasks should not carry the room for one.
-        let audit = PendingAudit::start(&actor, &command, metadata.table()).map(Box::new);
-        counters
-            .churn
-            .count(ChurnEvent::QueueDeclared, declared_queue_count(&command));
-        let since = Instant::now();
-        let (cluster, bindings) = (self.cluster.clone(), self.history_bindings(&command));
-        let pending = PendingChange::new(&self.cluster, &command);
+        let tracking = self.track(&actor, &command);
+        let metadata = self.cluster.metadata();
         let proposed = metadata.propose_as(&actor.into_origin(None), command, timeout);
-        let commits = counters.commits.clone();
-        async move {
-            let result = pending.complete(proposed).await;
-            if result.is_ok() {
-                commits.metadata.add(since.elapsed());
-            }
-            if let Some(audit) = audit {
-                audit.record(&result);
-            }
-            if result.is_ok() {
-                wait_until_live(&cluster, bindings, since, timeout).await?;
-            }
-            result
+        tracking.complete(proposed, timeout)
+    }
+
+    /// Like [`Self::propose_for`], for independent commands that are submitted together.
+    pub(crate) fn propose_each_for(
+        &self,
+        actor: Actor,
+        commands: Vec<Command>,
+        timeout: Duration,
+    ) -> Vec<impl Future<Output = Result<Proposed, ProposeError>> + Send + use<>> {
+        let trackings = Vec::from_iter(commands.iter().map(|command| self.track(&actor, command)));
+        let metadata = self.cluster.metadata();
+        let each = metadata.propose_each_as(&actor.into_origin(None), commands, timeout);
+        let pairs = trackings.into_iter().zip(each);
+        pairs
+            .map(|(tracking, proposed)| tracking.complete(proposed, timeout))
+            .collect()
+    }
+
+    fn track(&self, actor: &Actor, command: &Command) -> Tracking {
+        let declared = declared_queue_count(command);
+        self.counters
+            .churn
+            .count(ChurnEvent::QueueDeclared, declared);
+        let audit = PendingAudit::start(actor, command, self.cluster.metadata().table());
+        Tracking {
+            audit: audit.map(Box::new),
+            since: Instant::now(),
+            history_bindings: self.history_bindings(command),
+            pending: PendingChange::new(&self.cluster, command),
+            proposer: self.clone(),
         }
     }
 
@@ -81,13 +92,45 @@ impl Proposer {
     }
 }
 
+/// What remains to be done once a proposal has its result.
+struct Tracking {
+    proposer: Proposer,
+    /// Most declares have no audit record, and their futures should not carry the room for one.
+    audit: Option<Box<PendingAudit>>,
+    since: Instant,
+    history_bindings: Vec<Binding>,
+    pending: PendingChange,
+}
+
+impl Tracking {
+    async fn complete(
+        self,
+        proposed: impl Future<Output = Result<Proposed, ProposeError>>,
+        timeout: Duration,
+    ) -> Result<Proposed, ProposeError> {
+        let Proposer { cluster, counters } = self.proposer;
+        let result = self.pending.complete(proposed).await;
+        if result.is_ok() {
+            counters.commits.metadata.add(self.since.elapsed());
+        }
+        if let Some(audit) = self.audit {
+            audit.record(&result);
+        }
+        if result.is_ok() {
+            wait_until_live(&cluster, self.history_bindings, timeout).await?;
+        }
+        result
+    }
+}
+
 /// Waits until the bindings have received their exchange's history and get live messages.
 async fn wait_until_live(
     cluster: &Cluster,
     bindings: Vec<Binding>,
-    since: Instant,
     timeout: Duration,
 ) -> Result<(), ProposeError> {
+    // The time of the proposal does not count, because it may have waited for a large entry.
+    let since = Instant::now();
     for binding in bindings {
         while cluster.metadata().table().read().awaits_replay(&binding) {
             if since.elapsed() >= timeout {

@@ -14,6 +14,7 @@ use super::directory::assignment::{WorkerAddress, slot_of_shard};
 use super::directory::leaders::ReattachGuard;
 use super::inbox::InboxMessage;
 use super::retained::{BatchKey, Dispatch, RetainedBatches};
+use super::shard_watches::ShardWatchers;
 use super::wire::{PublishBatch, ToQueueLeader, ToSession, encode_to_session, encode_to_worker};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,7 @@ pub(crate) struct Messenger {
     pub(crate) sessions: RwLock<BTreeMap<u64, mpsc::UnboundedSender<InboxMessage>>>,
     /// The sessions to notify of the deletion of each queue.
     pub(crate) queue_watchers: RwLock<BTreeSet<(QueueId, SessionId)>>,
+    pub(super) shard_watchers: ShardWatchers,
     pub(crate) retained: RetainedBatches,
     last_session: AtomicU64,
     /// Set while the node starts a new incarnation after being marked down.
@@ -75,6 +77,7 @@ impl Messenger {
             workers,
             sessions: RwLock::default(),
             queue_watchers: RwLock::default(),
+            shard_watchers: ShardWatchers::default(),
             last_session: AtomicU64::new(0),
             resetting: AtomicBool::new(false),
             withdrawal: RwLock::new(None),
@@ -355,7 +358,12 @@ impl Messenger {
         self.sessions.read().len()
     }
 
+    /// Notifies the sessions that use a shard of its leader.
     pub(crate) fn notify_sessions_of_leader(&self, guard: &Arc<ReattachGuard>) {
-        self.broadcast_to_sessions(|| InboxMessage::LeaderAnnounced(guard.clone()));
+        let (watchers, sessions) = (self.shard_watchers.of(guard.shard), self.sessions.read());
+        for inbox in watchers.iter().filter_map(|number| sessions.get(number)) {
+            // The receiver is dropped when the session ends.
+            let _ = inbox.send(InboxMessage::LeaderAnnounced(guard.clone()));
+        }
     }
 }

@@ -19,6 +19,7 @@ pub(crate) mod quorum;
 pub(crate) mod retained;
 pub(crate) mod round_trips;
 pub(crate) mod rpc;
+pub(crate) mod shard_watches;
 mod standing;
 pub(crate) mod wire;
 

@@ -42,6 +42,7 @@ use crate::auth::AccessControl;
 use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::messaging::Messenger;
+use crate::cluster::shard_watches::ShardWatches;
 use crate::cluster::wire::{PublishItem, SettlementItem, ToQueueLeader};
 use crate::stats::Counters;
 use crate::stats::traffic::SessionTraffic;
@@ -55,6 +56,7 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_memory::{Charge, Pool};
+use warren_model::command::QueueLocation;
 use warren_model::message::{Message, Native, append_head};
 use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_model::{FeatureLevel, SessionId, ShardId};
@@ -159,6 +161,7 @@ pub(crate) struct Publisher {
     ignored_settlements: Vec<(u32, u64)>,
     /// The workers that hold state for this session.
     contacted_workers: BTreeSet<WorkerAddress>,
+    pub(crate) shard_watches: ShardWatches,
     pub(crate) firehose: firehose::Firehose,
     /// Whether `CC` and `BCC` route nothing, because the publisher is a link to one queue.
     pub(crate) ignores_cc: bool,
@@ -174,6 +177,7 @@ impl Publisher {
             is_memory_scarce: false,
             is_congested: false,
             ignores_cc: false,
+            shard_watches: ShardWatches::new(handles.messenger.clone(), id),
             handles,
             id,
             cache: RouteCache::default(),
@@ -373,6 +377,9 @@ impl Publisher {
     fn outgoing_index(&mut self, target: BatchTarget) -> usize {
         let existing = self.outgoing.iter().position(|o| o.target == target);
         existing.unwrap_or_else(|| {
+            if let BatchTarget::Shard(shard) = target {
+                self.shard_watches.add(QueueLocation::Shard(shard));
+            }
             self.outgoing.push(OutgoingBatch::new(target));
             self.outgoing.len() - 1
         })

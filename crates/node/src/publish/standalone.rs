@@ -1,7 +1,7 @@
 //! A publisher with its own session, for tasks that have no client connection.
 //!
 //! Invariant: whenever the owning task waits, it must also await [`StandalonePublisher::drive`],
-//! because a shard's new leader delivers nothing until every session has processed its
+//! because a shard's new leader delivers nothing until all of its sessions have processed its
 //! announcement.
 
 use super::Publisher;

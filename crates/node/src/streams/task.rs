@@ -470,6 +470,7 @@ impl SessionTask {
 
     fn send(&mut self, stream: QueueRef, id: u64, request: StreamRequest) -> bool {
         self.publisher.flush();
+        self.publisher.shard_watches.add(stream.location);
         let handles = &self.streams.handles;
         let Some(mut address) = handles.cluster.worker_for_queue(stream) else {
             return false;

@@ -1,7 +1,7 @@
 //! This node's record of each shard's leader.
 //!
 //! A worker that becomes a shard's leader announces this locally and to all linked peers. Each node
-//! records the leader and notifies its sessions. They resend everything that has no outcome yet,
+//! records the leader and notifies the sessions that use the shard. They resend everything that has no outcome yet,
 //! and reattach their consumers with their unacked messages. Once all its sessions have done so,
 //! the node reports to the leader, which delivers nothing until every node has reported.
 //!

@@ -2,17 +2,15 @@
 
 use super::attachment::{Attachment, may_be_lost_in_transit};
 use super::{QueueClient, ResponseAction};
-use crate::auth::proposals::{COMMAND_TIMEOUT, refusal_for};
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::QueueRequestKind;
 use crate::connection::registry::QueueUse;
-use crate::connection::topology::exclusives::InFlightCounter;
 use crate::events::ClientObject;
 use crate::publish::replies;
 use crate::tasks;
 use warren_host::{Host, HostReply, HostRequest, Identity, NoLease, Topology};
-use warren_model::command::{DeclareQueue, QueueLocation};
-use warren_model::{Command, QueueRef, Refusal, SessionId};
+use warren_model::command::QueueLocation;
+use warren_model::{QueueRef, Refusal, SessionId};
 
 impl Host for QueueClient {
     fn identity(&mut self) -> &mut impl Identity {
@@ -151,34 +149,6 @@ impl Host for QueueClient {
 }
 
 impl QueueClient {
-    fn propose(&mut self, channel: u16, id: u64, mut command: Command) {
-        if command == Command::Barrier {
-            let level = self.handles.cluster.metadata().table().level();
-            command = Command::barrier_at(level, self.identity.vhost(), self.id);
-        }
-        if let Command::DeclareQueue(DeclareQueue {
-            exclusive: true, ..
-        }) = &command
-        {
-            self.exclusive = true;
-        }
-        self.flush();
-        let actor = || self.identity.actor();
-        let proposed = self
-            .handles
-            .proposer
-            .propose_for(&actor, command, COMMAND_TIMEOUT);
-        let (inbox, in_flight) = (self.inbox.clone(), InFlightCounter::enter(&self.proposals));
-        tasks::spawn(async move {
-            let reply = match proposed.await {
-                Ok(proposed) => HostReply::Outcome(proposed.outcome),
-                Err(error) => HostReply::Refused(refusal_for(&error)),
-            };
-            drop(in_flight);
-            let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
-        });
-    }
-
     fn consume(&mut self, channel: u16, id: u64, consumer: u32, attachment: Attachment) {
         let queue = attachment.queue;
         let kind = QueueRequestKind::Consume {

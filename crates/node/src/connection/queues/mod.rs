@@ -21,6 +21,7 @@ mod iteration;
 mod link_consumers;
 mod link_credit;
 mod log;
+mod proposals;
 mod publish;
 mod receipts;
 mod requests;
@@ -173,6 +174,7 @@ pub(super) struct QueueClient {
     last_internal_request: u64,
     /// Whether the session has declared an exclusive queue.
     exclusive: bool,
+    unsent_proposals: Vec<proposals::UnsentProposal>,
     /// Counts in-flight proposals.
     proposals: Arc<InFlightCounter>,
     /// Credit withheld from each consumer while the client is not reading.
@@ -222,6 +224,7 @@ impl QueueClient {
             fences: Vec::new(),
             last_internal_request: INTERNAL_REQUEST,
             exclusive: false,
+            unsent_proposals: Vec::new(),
             proposals: Arc::default(),
             withheld: None,
             log: ClientLog::default(),

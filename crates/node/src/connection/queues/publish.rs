@@ -352,7 +352,7 @@ impl QueueClient {
         })
     }
 
-    /// Sends all publishes and settlements, so that the session's next message follows them.
+    /// Sends all publishes, settlements and proposals, so that the session's next message follows them.
     pub(super) fn flush(&mut self) {
         self.transactions.send(
             &mut self.publisher,
@@ -360,6 +360,7 @@ impl QueueClient {
             Publisher::has_room,
         );
         self.publisher.flush();
+        self.submit_proposals();
     }
 
     /// Sends the rest of all started commits, ignoring the window, because the connection is

@@ -397,6 +397,7 @@ impl QueueClient {
 
     pub(super) fn send_request(&mut self, id: u64, mut request: PendingQueueRequest) {
         self.flush();
+        self.publisher.shard_watches.add(request.queue.location);
         if self.held_back.contains_key(&id) {
             request.to = None;
             self.pending.insert(id, request);

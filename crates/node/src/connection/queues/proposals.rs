@@ -1,0 +1,62 @@
+//! A session's changes of the routing table. Those of one iteration are submitted together, so that
+//! pipelined declares share a message to the metadata leader, a log entry and a task.
+
+use super::QueueClient;
+use crate::auth::proposals::{COMMAND_TIMEOUT, refusal_for};
+use crate::cluster::inbox::InboxMessage;
+use crate::connection::topology::exclusives::InFlightCounter;
+use crate::tasks;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use warren_host::HostReply;
+use warren_model::Command;
+use warren_model::command::DeclareQueue;
+
+/// A change that has yet to be submitted, with the channel and the id of its request.
+pub(super) struct UnsentProposal((u16, u64), Command);
+
+impl QueueClient {
+    pub(super) fn propose(&mut self, channel: u16, id: u64, mut command: Command) {
+        if command == Command::Barrier {
+            let level = self.handles.cluster.metadata().table().level();
+            command = Command::barrier_at(level, self.identity.vhost(), self.id);
+        }
+        self.exclusive |= matches!(
+            command,
+            Command::DeclareQueue(DeclareQueue {
+                exclusive: true,
+                ..
+            })
+        );
+        self.unsent_proposals
+            .push(UnsentProposal((channel, id), command));
+    }
+
+    /// Submits the collected changes. The session gets each result as soon as it is known.
+    pub(super) fn submit_proposals(&mut self) {
+        if self.unsent_proposals.is_empty() {
+            return;
+        }
+        let unsent = std::mem::take(&mut self.unsent_proposals).into_iter();
+        let (requests, commands): (Vec<_>, Vec<_>) = unsent
+            .map(|UnsentProposal(request, command)| (request, command))
+            .unzip();
+        let proposer = &self.handles.proposer;
+        let each = proposer.propose_each_for(self.identity.actor(), commands, COMMAND_TIMEOUT);
+        let each = requests.into_iter().zip(each).map(|(request, proposed)| {
+            let in_flight = InFlightCounter::enter(&self.proposals);
+            proposed.map(move |result| (request, result, in_flight))
+        });
+        let (mut results, inbox) = (FuturesUnordered::from_iter(each), self.inbox.clone());
+        tasks::spawn(async move {
+            while let Some(((channel, id), result, in_flight)) = results.next().await {
+                let reply = match result {
+                    Ok(proposed) => HostReply::Outcome(proposed.outcome),
+                    Err(error) => HostReply::Refused(refusal_for(&error)),
+                };
+                drop(in_flight);
+                let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
+            }
+        });
+    }
+}
