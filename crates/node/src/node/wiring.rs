@@ -19,9 +19,9 @@ use crate::publish::replies;
 use crate::stats::churn::ChurnEvent;
 use crate::stats::connection_filter::ConnectionFilter;
 use crate::stats::losses::Loss;
-use crate::worker::{ShardMessage, WorkerMessage};
+use crate::worker::{QueueChange, ShardMessage, WorkerMessage};
 use futures::future::BoxFuture;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,15 +51,13 @@ impl MetadataHooks for NodeCallbacks {
         node.follow_event_bindings();
         node.report_losses(events);
         let mut deleted: Vec<QueueId> = Vec::new();
-        let mut lost: BTreeSet<QueueId> = BTreeSet::new();
+        let mut lost: Vec<QueueId> = Vec::new();
         let (mut members_changed, mut settings_changed) = (false, false);
-        let mut created = 0;
+        let (mut created, mut led) = (0, BTreeMap::<u8, Vec<QueueId>>::new());
         for event in events {
             match event {
                 TableEvent::QueueDeleted { id, .. } => deleted.push(*id),
-                TableEvent::QueueLost { id, .. } => {
-                    lost.insert(*id);
-                }
+                TableEvent::QueueLost { id, .. } => lost.push(*id),
                 TableEvent::QueueTakenOver {
                     id,
                     name,
@@ -86,7 +84,7 @@ impl MetadataHooks for NodeCallbacks {
                 }
                 TableEvent::HistoryDeleted { id } => {
                     node.publish.histories.forget_idle();
-                    node.workers.broadcast(|| WorkerMessage::Deleted(vec![*id]));
+                    node.announce_removal(QueueChange::Deleted, &[*id]);
                 }
                 TableEvent::ReplayNeeded => node.publish.histories.replay_needed.notify_one(),
                 TableEvent::MembersChanged { .. } => members_changed = true,
@@ -104,11 +102,8 @@ impl MetadataHooks for NodeCallbacks {
                         QueueLocation::Node(node_id, _) => Some(node_id),
                     };
                     if queue_leader == Some(node.id()) {
-                        // Workers live as long as the node.
-                        let _ = node.workers.send(
-                            node.workers.index_at(*id, *place),
-                            WorkerMessage::Created(*id),
-                        );
+                        let worker = node.workers.index_at(*id, *place);
+                        led.entry(worker).or_default().push(*id);
                     }
                 }
                 TableEvent::LinksChanged => node.admin.links.wake(),
@@ -121,6 +116,11 @@ impl MetadataHooks for NodeCallbacks {
                 TableEvent::UserChanged { .. } | TableEvent::ExchangeLost { .. } => {}
             }
         }
+        for (worker, ids) in led {
+            let message = WorkerMessage::QueuesChanged(QueueChange::Created, ids.into());
+            // Workers live as long as the node.
+            let _ = node.workers.send(worker, message);
+        }
         if created + deleted.len() > 0 && node.cluster.metadata().leader() == Some(node.id()) {
             node.counters
                 .churn
@@ -131,13 +131,10 @@ impl MetadataHooks for NodeCallbacks {
         if !deleted.is_empty() {
             node.streams().queues_deleted(&deleted);
             node.messenger.queues_deleted(&deleted);
-            if !lost.is_empty() {
-                deleted.retain(|id| !lost.contains(id));
-                node.workers
-                    .broadcast(|| WorkerMessage::Lost(lost.iter().copied().collect()));
-            }
-            node.workers
-                .broadcast(|| WorkerMessage::Deleted(deleted.clone()));
+            lost.sort_unstable();
+            deleted.retain(|id| lost.binary_search(id).is_err());
+            node.announce_removal(QueueChange::Lost, &lost);
+            node.announce_removal(QueueChange::Deleted, &deleted);
         }
         if settings_changed {
             node.workers.broadcast(|| WorkerMessage::Reconcile);
@@ -474,6 +471,15 @@ impl Loopback for NodeCallbacks {
 }
 
 impl Node {
+    /// Tells all workers that these queues have left the routing table.
+    fn announce_removal(&self, change: QueueChange, ids: &[QueueId]) {
+        if !ids.is_empty() {
+            let ids = Arc::<[QueueId]>::from(ids);
+            self.workers
+                .broadcast(|| WorkerMessage::QueuesChanged(change, ids.clone()));
+        }
+    }
+
     /// Logs the queues and exchanges that the routing table has lost, and keeps them for `doctor`.
     fn report_losses(&self, events: &[TableEvent]) {
         let mut losses = events.iter().filter_map(Loss::of_event).peekable();

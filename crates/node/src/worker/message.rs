@@ -1,9 +1,9 @@
 //! The messages that a queue worker receives from sessions, Raft groups and the rest of the node.
 
-use super::QueueGroup;
 use super::dispatch::SharedMessage;
 use super::repair::{RepairMessage, ReplayRequest};
 use super::statistics::ReportRequest;
+use super::{QueueChange, QueueGroup};
 use crate::cluster::wire::ToQueueLeader;
 use crate::stats::queue_rows::{QueueStatsReport, ReplicaCounts};
 use bytes::Bytes;
@@ -23,12 +23,8 @@ pub(crate) enum WorkerMessage {
     Shared(Arc<SharedMessage>),
     /// A message about one of this worker's shards.
     Shard(ShardId, ShardMessage),
-    /// A queue that this worker serves was added to the routing table.
-    Created(QueueId),
-    /// These queues were removed from the routing table.
-    Deleted(Vec<QueueId>),
-    /// Like `Deleted`, for queues that were lost with a node.
-    Lost(Vec<QueueId>),
+    /// These queues were added to the routing table or removed from it.
+    QueuesChanged(QueueChange, Arc<[QueueId]>),
     /// A deletion that a leader requested has failed.
     DeletionFailed {
         group: QueueGroup,
@@ -81,7 +77,7 @@ impl WorkerMessage {
             self,
             Self::Session(_)
                 | Self::Shared(_)
-                | Self::Created(_)
+                | Self::QueuesChanged(QueueChange::Created, _)
                 | Self::Shard(_, ShardMessage::Leadership(Leadership::Leading { .. }))
         )
     }

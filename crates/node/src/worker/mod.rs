@@ -12,7 +12,7 @@
 //! Invariants:
 //! - An iteration never waits for another task, another node or the disk. [`shards::reads`],
 //!   [`shards::persistence`] and [`paging`] run all disk I/O on blocking threads.
-//! - Work that visits all queues takes one slice per iteration ([`reconcile`], [`statistics`]).
+//! - Work that visits all queues takes one slice per iteration ([`reconcile`], [`queue_changes`], [`statistics`]).
 //! - The worker opens its first queue only after the clock has settled, because a node may start
 //!   with a wrong wall clock.
 //! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]).
@@ -30,6 +30,7 @@ mod key_budget;
 mod memory;
 mod message;
 mod paging;
+mod queue_changes;
 pub(crate) mod queue_reports;
 mod reconcile;
 mod repair;
@@ -40,6 +41,7 @@ pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
 pub(crate) use key_budget::enforce_key_budget;
 pub(crate) use memory::reclaim_when_scarce;
 pub(crate) use message::{ShardMessage, WorkerMessage};
+pub(crate) use queue_changes::QueueChange;
 pub(crate) use repair::{MissingEntries, ReplayMode, watch_evidence};
 pub(crate) use shards::backup::BackupQuery;
 pub(crate) use shards::raft_adapter::{load_replica, open_replica};
@@ -110,6 +112,7 @@ pub(crate) struct Worker {
     now: StepTime,
     out: LeaderOutput,
     deferred: DeferredMessages,
+    queue_changes: queue_changes::QueueChanges,
     persistence: Persistence,
     log_space: LogSpace,
     repairs: RepairSchedule,
@@ -146,6 +149,7 @@ impl Worker {
             now: StepTime::default(),
             out: LeaderOutput::default(),
             deferred: DeferredMessages::default(),
+            queue_changes: queue_changes::QueueChanges::default(),
             persistence: Persistence::default(),
             log_space: LogSpace::default(),
             repairs: RepairSchedule::default(),
@@ -210,23 +214,7 @@ impl Worker {
             WorkerMessage::Session(message) => self.handle_session_message(message),
             WorkerMessage::Shared(shared) => self.handle_shared(shared),
             WorkerMessage::Shard(shard, message) => self.handle_shard_message(shard, message),
-            WorkerMessage::Created(queue) => {
-                if let Ok(group) = self.group_of(queue) {
-                    self.with_leader(group, |leader, context| {
-                        leader.refresh_queue(queue, context)
-                    });
-                }
-            }
-            WorkerMessage::Deleted(ids) => {
-                self.with_each_leader(|leader, context| {
-                    ids.iter().for_each(|id| leader.queue_deleted(*id, context))
-                });
-            }
-            WorkerMessage::Lost(ids) => {
-                self.with_each_leader(|leader, context| {
-                    ids.iter().for_each(|id| leader.queue_lost(*id, context))
-                });
-            }
+            WorkerMessage::QueuesChanged(change, ids) => self.queues_changed(change, ids),
             WorkerMessage::DeletionFailed {
                 group,
                 term,
@@ -495,7 +483,7 @@ impl Worker {
     /// iteration is due.
     fn end_iteration(&mut self) -> Option<Duration> {
         let (handles, mut next, mut memory) = (self.handles.clone(), None, MemoryUse::default());
-        let is_reconciling = self.continue_reconciling();
+        let is_reconciling = self.continue_queue_changes() | self.continue_reconciling();
         let scan_delay = (self.continue_reports() || is_reconciling).then_some(Duration::ZERO);
         self.adjust_cache_limit();
         let cache_limit = self.memory.cache_limit;
