@@ -237,6 +237,8 @@ impl FeatureLevel {
     pub const QUEUE_TAKEOVERS: FeatureLevel = FeatureLevel(11);
     /// Nodes notify each other of routing changes that may commit late.
     pub const PENDING_CHANGES: FeatureLevel = FeatureLevel(11);
+    /// Nodes apply large entries of the metadata log beside their routing, and notify each other of that.
+    pub const LARGE_ENTRIES: FeatureLevel = FeatureLevel(11);
     /// Nodes count the direct replies between them, and compare the counts after a link has failed.
     pub const REPLY_COUNTS: FeatureLevel = FeatureLevel(11);
     /// Enables [`VhostLimit::MaxBytes`], and requests for the bytes that count towards it.

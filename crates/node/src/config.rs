@@ -215,9 +215,9 @@ pub struct Settings {
     /// The smallest run of messages for several shards that is sent to each node only once.
     /// Simulations lower it, so that most of their fanouts are shared.
     pub shared_body_bytes_min: usize,
-    /// The queues and bindings in one batch of a large virtual host's deletion. A batch may overshoot by
-    /// the bindings of one queue. Simulations lower it.
-    pub deletion_batch_records: usize,
+    /// A change of the routing table that visits more records than this is large. See
+    /// [`warren_consensus::Config::entry_records_max`]. Simulations lower it.
+    pub entry_records_max: usize,
     /// The round-trip time between nodes that heartbeats, elections and leases allow for.
     pub round_trip_max: RoundTripMax,
     /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
@@ -345,7 +345,7 @@ impl Default for Settings {
             scrub_bytes_per_second: 4 << 20,
             append_entries_max: warren_consensus::ShardsConfig::APPEND_ENTRIES_MAX,
             shared_body_bytes_min: 1024,
-            deletion_batch_records: 2048,
+            entry_records_max: warren_consensus::Config::ENTRY_RECORDS_MAX,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
             segmentation_offload: true,

@@ -4,10 +4,8 @@
 //! has an older value. The owner of a set of records therefore stores their sum in every write that
 //! changes them, and verifies it when it loads them.
 //!
-//! The sum is derived from the store's contents alone, never from the owner's state in memory. It
-//! can therefore differ only if the store has changed by itself.
-//!
-//! Cost: a write reads the previous value of each key that it changes.
+//! [`RecordSum::after`] derives the next sum from the store's contents alone, and reads the previous value
+//! of each key that changes. An owner that knows those values calls [`RecordSum::remove`] instead.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +33,11 @@ impl RecordSum {
         self.0 = self.0.wrapping_add(checksum(key, value));
     }
 
+    /// Removes a record. The result may be a difference, to be added to another sum.
+    pub fn remove(&mut self, key: &[u8], value: &[u8]) {
+        self.0 = self.0.wrapping_sub(checksum(key, value));
+    }
+
     /// Returns the sum as it will be once `writes` have been applied to `store`. The caller must
     /// prevent other writes to these keys until then.
     pub fn after<'a>(
@@ -46,7 +49,7 @@ impl RecordSum {
         // Reading in key order lets neighbouring keys share the engine's blocks.
         for (key, new) in final_values(store, space, writes)? {
             if let Some(old) = store.get(space, &key)? {
-                self.0 = self.0.wrapping_sub(checksum(&key, &old));
+                self.remove(&key, &old);
             }
             if let Some(new) = new {
                 self.add(&key, new);
@@ -65,6 +68,18 @@ impl RecordSum {
     #[must_use]
     pub fn from_bytes(bytes: [u8; 8]) -> Self {
         Self(u64::from_le_bytes(bytes))
+    }
+}
+
+impl std::ops::AddAssign for RecordSum {
+    fn add_assign(&mut self, other: Self) {
+        self.0 = self.0.wrapping_add(other.0);
+    }
+}
+
+impl std::ops::SubAssign for RecordSum {
+    fn sub_assign(&mut self, other: Self) {
+        self.0 = self.0.wrapping_sub(other.0);
     }
 }
 

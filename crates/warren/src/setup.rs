@@ -194,7 +194,7 @@ pub(crate) fn node_config(
                 .map(|seconds| Duration::from_secs(seconds.into())),
             append_entries_max: Settings::default().append_entries_max,
             shared_body_bytes_min: Settings::default().shared_body_bytes_min,
-            deletion_batch_records: Settings::default().deletion_batch_records,
+            entry_records_max: Settings::default().entry_records_max,
             logs: disk.map_or_else(ShardLogLimits::default, |bytes| {
                 ShardLogLimits::for_disk(bytes, file.cluster.shards)
             }),

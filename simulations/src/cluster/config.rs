@@ -32,7 +32,7 @@ impl Cluster {
             unread_bytes_max: tuning.unread_bytes_max,
             append_entries_max: tuning.append_entries_max,
             shared_body_bytes_min: tuning.shared_body_bytes_min,
-            deletion_batch_records: 1,
+            entry_records_max: tuning.entry_records_max,
             scrub_interval: options
                 .scrub_interval()
                 .or(Settings::default().scrub_interval),

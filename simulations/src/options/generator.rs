@@ -175,6 +175,8 @@ impl Options {
         tuning.unread_bytes_max = draws.pick("unread", &[32 << 10, unread]);
         tuning.shared_body_bytes_min = draws.pick("shared bodies", &[1, 1, shared]);
         tuning.stripe_bytes = draws.pick("stripe", &[1, 1, 1_500, tuning.stripe_bytes]);
+        tuning.entry_records_max =
+            draws.pick("large entries", &[1, 4, 16, tuning.entry_records_max]);
     }
 
     /// Draws limits with which a few messages of an in-memory queue are paged.

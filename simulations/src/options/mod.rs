@@ -92,6 +92,7 @@ pub(crate) struct Tuning {
     pub(crate) append_entries_max: u64,
     pub(crate) shared_body_bytes_min: usize,
     pub(crate) stripe_bytes: usize,
+    pub(crate) entry_records_max: usize,
     pub(crate) paging: PagingLimits,
     pub(crate) grace_period: Duration,
     /// Whether each node keeps non-durable exchanges from a random one of its starts on.
@@ -190,6 +191,7 @@ impl Options {
                 append_entries_max: defaults.append_entries_max,
                 shared_body_bytes_min: defaults.shared_body_bytes_min,
                 stripe_bytes: defaults.stripe_bytes,
+                entry_records_max: defaults.entry_records_max,
                 paging: defaults.paging,
                 grace_period: defaults.grace_period,
                 may_keep_exchanges: false,

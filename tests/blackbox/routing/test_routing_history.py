@@ -101,7 +101,7 @@ def test_automatic_deletions_name_their_cause(node, channel):
     assert "(expired)" in warrenctl(node, "routing", "history", "--queue", "expires").stdout
 
 
-def test_exclusive_queues_that_are_deleted_in_batches_name_the_cause(node):
+def test_deletion_of_many_exclusive_queues_names_the_cause(node):
     with node.connect() as connection:
         channel = connection.channel()
         channel.exchange_declare("unused", auto_delete=True)

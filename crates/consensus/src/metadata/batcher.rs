@@ -23,8 +23,9 @@ use crate::raft::{CallbackResponder, LeaderId, Payload, WriteResult};
 /// Maximum number of entries in flight. A higher limit would only produce smaller entries, since
 /// pending proposals are combined into the next one.
 const ENTRIES_MAX: usize = 3;
-/// Maximum number of proposals per entry. Their positions within the entry are 16-bit numbers.
-const PROPOSALS_MAX: usize = 8192;
+/// An entry takes no further submission once it has this many proposals, so that a burst of declares does
+/// not make it large.
+const PROPOSALS_MAX: usize = 512;
 
 /// Callback that receives the decisions for a submission, or `None` if this node is not the leader.
 pub(crate) type DecisionCallback = Box<dyn FnOnce(Option<Vec<Decision>>) + Send>;

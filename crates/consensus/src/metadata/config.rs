@@ -67,6 +67,9 @@ pub struct Config {
     pub snapshot_every: u64,
     /// Number of entries kept before a snapshot, for nodes that lag slightly.
     pub log_kept: u64,
+    /// An entry that may visit more records than this is applied to a clone of the table, on
+    /// [`Self::blocking`].
+    pub entry_records_max: usize,
     /// Where reads and writes of the storage run.
     pub blocking: BlockingPool,
     /// The partial failures that the node has detected.
@@ -80,6 +83,9 @@ pub struct Config {
 }
 
 impl Config {
+    /// The default of [`Self::entry_records_max`]. So many records take a few milliseconds.
+    pub const ENTRY_RECORDS_MAX: usize = 2048;
+
     /// Returns a configuration with default timings and this node as the only seed.
     #[must_use]
     pub fn new(
@@ -116,6 +122,7 @@ impl Config {
             keep_non_durable_exchanges: false,
             snapshot_every: 50_000,
             log_kept: 5_000,
+            entry_records_max: Self::ENTRY_RECORDS_MAX,
             lease_clock: LeaseClock::SYSTEM,
             blocking: BlockingPool::Threads,
             health: Arc::default(),

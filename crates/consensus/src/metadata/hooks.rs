@@ -1,13 +1,13 @@
 //! The interface through which the metadata group notifies its node.
 
-/// Callbacks from the metadata group to its node. Those about entries are called in log order from
-/// the task that applies the log. None may block.
+/// Callbacks from the metadata group to its node. Those about entries are called in log order, one
+/// at a time. None may block.
 pub trait MetadataHooks: Send + Sync + 'static {
     /// Called after an entry has been applied to the table and before it is acknowledged or
     /// reported to the leader.
     fn applied(&self, index: u64, events: &[warren_routing::TableEvent]);
 
-    /// Called before [`Self::applied`] with the changes of a command, on one node of the cluster
+    /// Called after [`Self::applied`] with the changes of a command, on one node of the cluster
     /// and not again after a restart. That node is the proposer, or a survivor if the command marks
     /// its proposer down. `sequence` identifies the proposal to [`crate::Metadata::author`].
     fn report_changes(&self, _sequence: u64, _changes: &[warren_routing::RecordChange]) {}

@@ -8,7 +8,8 @@
 //! lets the group replay the rest. Changes of users and addresses are synced at once; see [`access_sync`].
 //!
 //! The store is written on the blocking pool. Entries are applied meanwhile, so a stalled store
-//! delays neither heartbeats nor changes, until `BACKLOG_MAX` changes are waiting for it.
+//! delays neither heartbeats nor changes, until `BACKLOG_MAX` changes are waiting for it. Large
+//! entries are applied there too; see [`entries`].
 //!
 //! Keys in [`Space::Table`]:
 //! ```text
@@ -28,8 +29,10 @@ mod access_sync;
 mod changes;
 pub(crate) mod checksum;
 mod digest_history;
+mod entries;
 pub(super) mod install;
 pub(crate) mod offline;
+mod pending_writes;
 mod table_copy;
 
 use std::io;
@@ -41,28 +44,27 @@ use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
-use warren_model::mutant;
-use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
+use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_routing::changes::ChangeLog;
 use warren_routing::{NodeRecord, Table};
-use warren_storage::{Space, StateStore, StorageError, Write};
+use warren_storage::{Space, StateStore, StorageError};
 
 use crate::metadata::MetadataHooks;
 use crate::metadata::config::OpenError;
-use crate::metadata::dedup::{Dedup, DedupVerdict, KeyChange};
+use crate::metadata::dedup::Dedup;
 use crate::metadata::log_size::EntrySizes;
 use crate::metadata::shared_table::SharedTable;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::{
-    Decision, EntryResults, LogIdRecord, Malformed, MembershipRecord, ProposalBatch,
-    decode_versioned, encode_versioned,
+    LogIdRecord, Malformed, MembershipRecord, decode_versioned, encode_versioned,
 };
 use crate::raft::log::RaftLog;
 use crate::raft::snapshot_data::SnapshotData;
-use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::raft::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::recovery::StateSample;
 use checksum::RecordVerifier;
 use digest_history::DigestHistory;
+use pending_writes::{PendingWrites, WriteBatch};
 
 /// Number of pending changes that triggers a write to the state store.
 const CHANGES_MAX: usize = 512;
@@ -87,6 +89,8 @@ pub(crate) struct MetadataMachine {
     incarnation: Incarnation,
     /// The highest feature level that this node can decode.
     max_level: FeatureLevel,
+    /// See [`crate::Config::entry_records_max`].
+    pub(super) entry_records_max: usize,
     table: Arc<SharedTable>,
     mirror: Arc<Mirror>,
     access_sync: Arc<access_sync::AccessSync>,
@@ -125,7 +129,7 @@ struct AppliedState {
     digests: DigestHistory,
     history: ChangeLog,
     /// Changes not yet written to the state store, excluding the log id and the history.
-    outstanding: Vec<Write>,
+    pending: PendingWrites,
     /// The last applied entry whose changes have been passed to the state store.
     written: Option<LogId>,
 }
@@ -159,6 +163,7 @@ impl MetadataMachine {
             me,
             incarnation,
             max_level,
+            entry_records_max: crate::Config::ENTRY_RECORDS_MAX,
             table: Arc::new(SharedTable::new(restored.table)),
             mirror: Arc::new(Mirror {
                 store: state,
@@ -215,9 +220,7 @@ impl MetadataMachine {
                     table.level(),
                 )
             };
-            let written = writes.map_or(Ok(()), |writes| {
-                checksum::write(&*mirror.store, writes, level)
-            });
+            let written = writes.map_or(Ok(()), |writes| writes.write(&*mirror.store, level));
             written
                 .and_then(|()| then(&*mirror.store))
                 .map_err(|error| {
@@ -232,7 +235,7 @@ impl MetadataMachine {
     /// Starts a background write if enough changes are pending. Waits only if the store is too far
     /// behind, or to report its failure.
     async fn write_if_due(&self) -> io::Result<()> {
-        let pending = self.position.lock().outstanding.len();
+        let pending = self.position.lock().pending.backlog();
         if pending >= BACKLOG_MAX || self.mirror.has_failed.load(Ordering::Acquire) {
             return self.flush().await;
         }
@@ -299,160 +302,29 @@ impl MetadataMachine {
         (self.observer)(id, self.in_service());
     }
 
-    /// Applies one entry and returns the decisions on its proposals.
-    fn apply_entry(&self, id: LogId, payload: EntryPayload) -> Result<EntryResults, Malformed> {
-        let mut changes = Vec::new();
-        let mut results = EntryResults::default();
-        let mut events = Vec::new();
-        let mut position = self.position.lock();
-        debug_assert!(position.applied.is_none_or(|last| last.index < id.index));
-        match payload {
-            EntryPayload::Blank => self.table.write(|table| table.set_index(id.index)),
-            EntryPayload::Normal(payload) => {
-                self.entry_sizes
-                    .record(id.index, payload.bytes().len() as u64);
-                (results, events) =
-                    self.apply_batch(&mut position, id.index, &payload, &mut changes)?
-            }
-            EntryPayload::Membership(membership) => {
-                self.table.write(|table| table.set_index(id.index));
-                position.membership = StoredMembership::new(Some(id), membership);
-                let record = MembershipRecord::stored(&position.membership);
-                changes.push((vec![MEMBERSHIP], Some(archive_membership(&record)?)));
-            }
-        }
-        position.applied = Some(id);
-        let newest_change = position.history.newest();
-        position
-            .digests
-            .record(id, &self.table.read(), newest_change);
-        position
-            .outstanding
-            .extend(changes.into_iter().map(into_write));
-        drop(position);
-        self.access_sync.record(&events, &self.table);
-        self.hooks.applied(id.index, &events);
-        Ok(results)
-    }
-
-    fn apply_batch(
-        &self,
-        position: &mut AppliedState,
-        index: u64,
-        payload: &Payload,
-        changes: &mut Vec<KeyChange>,
-    ) -> Result<(EntryResults, Vec<warren_routing::TableEvent>), Malformed> {
-        let mut results = Vec::new();
-        let mut fresh: Vec<(NodeId, u64, usize)> = Vec::new();
-        let (mut commands, mut attributions) = (Vec::new(), Vec::new());
-        let mut proposers = Vec::new();
-        for proposal in ProposalBatch::decode(payload, self.max_level)?.proposals {
-            match position.dedup.check(
-                proposal.node,
-                proposal.incarnation,
-                proposal.sequence,
-                proposal.completed_below,
-                changes,
-            ) {
-                DedupVerdict::Fresh => {
-                    fresh.push((proposal.node, proposal.sequence, results.len()));
-                    proposers.push((proposal.node, proposal.incarnation, proposal.sequence));
-                    let (command, attribution) = proposal.command.split_attribution();
-                    commands.push(command);
-                    attributions.push(attribution);
-                    // Placeholder, replaced by the outcome below.
-                    results.push(Decision::Late);
-                }
-                DedupVerdict::Decided(decided) => results.push(decided),
-            }
-        }
-        if mutant!(BindingSkipped) && self.me.0.is_multiple_of(3) && index.is_multiple_of(7) {
-            let skipped = Command::PutVhost { name: "/".into() };
-            commands
-                .iter_mut()
-                .filter(|command| matches!(command, Command::Bind(_)))
-                .for_each(|bind| *bind = skipped.clone());
-        }
-        let mut applied = warren_routing::ApplyOutput::default();
-        let outcomes = self.table.apply(index, &commands, &mut applied);
-        if outcomes.len() != commands.len() {
-            return Err(Malformed::new(
-                "outcomes",
-                format!(
-                    "{} for {} commands at index {index}",
-                    outcomes.len(),
-                    commands.len()
-                ),
-            ));
-        }
-        position
-            .history
-            .record(&self.table.read(), &commands, &attributions, &applied);
-        self.report_changes(&proposers, &commands, &applied);
-        let mut outcomes_by_node: std::collections::BTreeMap<NodeId, Vec<(u64, CommandOutcome)>> =
-            Default::default();
-        for ((node, sequence, at), outcome) in fresh.into_iter().zip(outcomes) {
-            results[at] = Decision::Done {
-                index,
-                outcome: outcome.clone(),
-            };
-            outcomes_by_node
-                .entry(node)
-                .or_default()
-                .push((sequence, outcome));
-        }
-        for (node, node_outcomes) in outcomes_by_node {
-            position.dedup.record(node, index, node_outcomes, changes)?;
-        }
-        changes.extend(
-            applied
-                .changes
-                .into_iter()
-                .map(|change| ([&[TABLE][..], &change.key].concat(), change.value)),
-        );
-        Ok((EntryResults { results }, applied.events))
-    }
-
-    /// Passes the changes that this node must report to the hooks. `proposers` has the node,
-    /// incarnation and sequence number of each command.
-    fn report_changes(
-        &self,
-        proposers: &[(NodeId, Incarnation, u64)],
-        commands: &[Command],
-        applied: &warren_routing::ApplyOutput,
-    ) {
-        let all = proposers
-            .iter()
-            .zip(commands)
-            .zip(&applied.changes_by_command);
-        for ((&(proposer, incarnation, sequence), command), range) in all {
-            let sequence = if matches!(command, Command::NodeDown { node, .. } if *node == proposer)
-            {
-                let first_up = self.table.read().nodes().find(|n| n.up).map(|n| n.id);
-                (first_up == Some(self.me) && self.in_service()).then_some(0)
-            } else {
-                (proposer == self.me && incarnation == self.incarnation).then_some(sequence)
-            };
-            if let Some(sequence) = sequence.filter(|_| !range.is_empty()) {
-                self.hooks
-                    .report_changes(sequence, &applied.changes[range.clone()]);
-            }
+    /// Reports the last applied entry to the observer, once its changes of access are durable.
+    async fn observe_applied(&self) {
+        self.persist_cluster_id();
+        self.sync_access_changes().await;
+        if let Some(id) = self.applied() {
+            self.observe(id);
         }
     }
 }
 
 impl AppliedState {
     /// Takes the pending changes and the applied log id, for one atomic write.
-    fn take_writes(&mut self) -> Result<Option<Vec<Write>>, Malformed> {
+    fn take_writes(&mut self) -> Result<Option<WriteBatch>, Malformed> {
         let Some(id) = self.applied.filter(|_| self.applied != self.written) else {
             return Ok(None);
         };
-        let value = archive_log_id(id)?;
-        let mut writes = std::mem::take(&mut self.outstanding);
-        writes.extend(changes::take_writes(&mut self.history));
-        writes.push(Write::Put(Bytes::from_static(&[LOG_ID]), value.into()));
+        self.pending
+            .set(vec![LOG_ID], Some(archive_log_id(id)?.into()));
+        for (key, part) in changes::take_writes(&mut self.history) {
+            self.pending.set(key, part);
+        }
         self.written = Some(id);
-        Ok(Some(writes))
+        Ok(Some(self.pending.take()))
     }
 
     fn meta(&self) -> SnapshotMeta {
@@ -460,13 +332,6 @@ impl AppliedState {
             last_log_id: self.applied,
             last_membership: self.membership.clone(),
         }
-    }
-}
-
-fn into_write((key, value): KeyChange) -> Write {
-    match value {
-        Some(value) => Write::Put(key.into(), value.into()),
-        None => Write::Delete(key.into()),
     }
 }
 
@@ -489,6 +354,15 @@ fn restore(
     for record in records {
         let (key, value) = record?;
         verifier.add(&key, &value)?;
+        // The blocks of an unfinished installation are discarded before the first write.
+        let is_staged = |first: &Bytes| key.first() == Some(&CHANGES) && key >= *first;
+        if key.first() == Some(&STAGED) {
+            first_staged = Some(value);
+            continue;
+        } else if key == checksum::KEY || first_staged.as_ref().is_some_and(is_staged) {
+            continue;
+        }
+        position.pending.add_stored(&key, &value);
         match key.first() {
             Some(&LOG_ID) => {
                 let id: LogIdRecord = decode_versioned(&value, "log id")?;
@@ -498,14 +372,8 @@ fn restore(
                 let record: MembershipRecord = decode_versioned(&value, "membership")?;
                 position.membership = record.into_stored()?;
             }
-            Some(&STAGED) => first_staged = Some(value),
-            Some(&CHANGES)
-                if first_staged
-                    .as_ref()
-                    .is_some_and(|first: &Bytes| key >= *first) => {}
             Some(&CHANGES) => history.add(&key, &value),
             Some(&TABLE) => table_records.push((key[1..].to_vec(), value.to_vec())),
-            Some(_) if key == checksum::KEY => {}
             Some(_) if Dedup::is_key(&key) => position.dedup.restore(&key, &value)?,
             Some(_) | None => {
                 return Err(Malformed::new("applied state", format!("unknown key {key:?}")).into());
@@ -540,25 +408,27 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut last, mut chunk) = (None, Vec::new().into_iter());
+        let (mut has_applied, mut chunk) = (false, Vec::new().into_iter());
         while let Some((mut entry, responder)) = entries.try_next().await? {
             if let Some(log) = &self.log {
                 entry = log.load(entry, &mut chunk).await?;
             }
-            let id = entry.log_id;
-            let results = self.table.applying(|| self.apply_entry(id, entry.payload));
-            let results = results.map_err(Malformed::io)?;
+            if has_applied {
+                // A node that catches up applies many entries, and must send its heartbeats meanwhile.
+                tokio::task::yield_now().await;
+            }
+            let results = self
+                .apply_entry(entry.log_id, entry.payload, has_applied)
+                .await?;
             if let Some(responder) = responder {
                 self.sync_access_changes().await;
                 responder.send(results);
             }
-            last = Some(id);
+            has_applied = true;
             self.write_if_due().await?;
         }
-        self.persist_cluster_id();
-        self.sync_access_changes().await;
-        if let Some(id) = last {
-            self.observe(id);
+        if has_applied {
+            self.observe_applied().await;
         }
         Ok(())
     }
@@ -595,15 +465,15 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         *self.position.lock() = restored.position;
         // The next move is compared with the snapshot's addresses, which are now the stored ones.
         self.access_sync.update_addresses(&restored.table);
-        self.table.applying(|| {
-            self.hooks.replacing(&restored.table);
-            self.table.replace(restored.table);
-        });
+        self.hooks.replacing(&restored.table);
+        let replaced = self.table.replace(restored.table);
         if let Some(id) = meta.last_log_id {
             self.hooks.replaced(id.index);
             self.observe(id);
         }
-        Ok(())
+        // Freeing a large table would delay the heartbeats.
+        let freed = self.blocking.run(move || drop(replaced));
+        freed.await.map_err(io::Error::other)
     }
 
     async fn get_current_snapshot(

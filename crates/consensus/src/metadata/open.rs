@@ -66,6 +66,7 @@ impl Metadata {
             hooks,
             observer,
         )?;
+        machine.entry_records_max = config.entry_records_max;
         verify_state(&*storage.log(), METADATA, machine.applied(), None)?;
         machine.discard_staged()?;
         machine

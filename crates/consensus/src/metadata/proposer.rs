@@ -91,6 +91,8 @@ struct ProposalQueue {
     resume: Option<Instant>,
     backoff: Duration,
     in_flight: usize,
+    /// See [`Proposer::pause_deadlines`].
+    paused_until: Option<Instant>,
     stopped: bool,
 }
 
@@ -120,6 +122,7 @@ impl Proposer {
             resume: None,
             backoff: BACKOFF.min,
             in_flight: 0,
+            paused_until: None,
             stopped: false,
         };
         Arc::new(Self {
@@ -154,7 +157,7 @@ impl Proposer {
     ) -> Vec<ProposalReceiver> {
         let now = Instant::now();
         let mut queue = self.queue.lock();
-        let mut receivers = Vec::new();
+        let (mut receivers, start) = (Vec::new(), queue.end_of_pause(now));
         for command in commands {
             let (result_tx, receiver) = oneshot::channel();
             receivers.push(receiver);
@@ -170,7 +173,7 @@ impl Proposer {
                 command,
                 author: author.map(str::to_owned),
                 proposed: now,
-                deadline: now + timeout,
+                deadline: start + timeout,
                 possible_deliveries: 0,
                 result_tx: Some(result_tx),
             });
@@ -183,6 +186,16 @@ impl Proposer {
             self.wake.notify_one();
         }
         receivers
+    }
+
+    /// Stops the clock of all proposals for `period`, because their results wait for a large entry.
+    pub(crate) fn pause_deadlines(&self, period: Duration) {
+        let (now, mut queue) = (Instant::now(), self.queue.lock());
+        let extension = (now + period).saturating_duration_since(queue.end_of_pause(now));
+        queue.paused_until = queue.paused_until.max(Some(now + period));
+        for pending in &mut queue.pending {
+            pending.deadline += extension;
+        }
     }
 
     /// Fails all queued and future proposals with [`ProposeError::Stopped`].
@@ -220,7 +233,8 @@ impl Proposer {
                     queue.start_over(None);
                 }
                 if queue.resume.is_some_and(|at| at <= now) {
-                    queue.resume = None;
+                    // The leader probably has the proposals, and one of them may be the large entry.
+                    queue.resume = queue.paused_until.filter(|until| *until > now);
                 }
                 let deadlines = now + DEADLINE_CHECK_INTERVAL;
                 (!queue.pending.is_empty())
@@ -293,6 +307,11 @@ impl Proposer {
 }
 
 impl ProposalQueue {
+    /// Returns when the proposals' clock runs again, which is `now` if it is running.
+    fn end_of_pause(&self, now: Instant) -> Instant {
+        self.paused_until.map_or(now, |until| until.max(now))
+    }
+
     /// Schedules the whole queue to be resent, at `resume` or immediately.
     fn start_over(&mut self, resume: Option<Instant>) {
         self.round += 1;

@@ -97,6 +97,7 @@ impl MetadataCore {
                     self.send_notification(from, &notification);
                 }
             }
+            Ok(Notification::ApplyingLargeEntry) => self.handle_large_entry_notice(from),
             Err(error) => tracing::warn!(%from, ?class, %error, "failed to decode a message"),
         }
     }

@@ -27,7 +27,17 @@ pub struct SharedTable {
     version: AtomicU64,
     level: AtomicU8,
     is_applying: AtomicBool,
+    has_large_entry: AtomicBool,
     recent: Mutex<RecentChanges>,
+}
+
+/// See [`SharedTable::begin_large_entry`].
+pub(crate) struct LargeEntryGuard<'a>(&'a SharedTable);
+
+impl Drop for LargeEntryGuard<'_> {
+    fn drop(&mut self) {
+        self.0.has_large_entry.store(false, Ordering::Relaxed);
+    }
 }
 
 /// Changes applied on this node that some routing node may not have applied yet.
@@ -94,6 +104,7 @@ impl SharedTable {
             level: AtomicU8::new(table.level().0),
             table: RwLock::new(table),
             is_applying: AtomicBool::new(false),
+            has_large_entry: AtomicBool::new(false),
             version,
             recent: Mutex::new(recent),
         }
@@ -112,11 +123,22 @@ impl SharedTable {
         FeatureLevel(self.level.load(Ordering::Acquire))
     }
 
-    /// Whether an entry or a snapshot is being applied. A large one occupies the group's thread for
-    /// seconds. Takes no lock.
+    /// Whether an entry is being applied. Takes no lock.
     #[must_use]
     pub fn is_applying(&self) -> bool {
-        self.is_applying.load(Ordering::Relaxed)
+        self.is_applying.load(Ordering::Relaxed) || self.is_applying_large_entry()
+    }
+
+    /// Whether a large entry is being applied, which may take seconds. The table can be read meanwhile.
+    #[must_use]
+    pub fn is_applying_large_entry(&self) -> bool {
+        self.has_large_entry.load(Ordering::Relaxed)
+    }
+
+    /// Makes [`Self::is_applying_large_entry`] true until the guard is dropped.
+    pub(crate) fn begin_large_entry(&self) -> LargeEntryGuard<'_> {
+        self.has_large_entry.store(true, Ordering::Relaxed);
+        LargeEntryGuard(self)
     }
 
     /// Runs `work`, during which [`Self::is_applying`] is true.
@@ -168,12 +190,20 @@ impl SharedTable {
         })
     }
 
-    /// Replaces the whole table.
-    pub(crate) fn replace(&self, with: Table) {
+    /// Replaces the table by a clone that has applied the next entry, and returns the old one.
+    pub(crate) fn advance_to(&self, next: Table, applied: &ApplyOutput) -> Table {
+        self.write(|table| {
+            self.recent.lock().record_changes(next.index(), applied);
+            std::mem::replace(&mut **table, next)
+        })
+    }
+
+    /// Replaces the whole table, and returns the old one.
+    pub(crate) fn replace(&self, with: Table) -> Table {
         self.write(|table| {
             self.recent.lock().mark_all_changed(with.index());
-            **table = with;
-        });
+            std::mem::replace(&mut **table, with)
+        })
     }
 
     /// Records that every routing node has applied `index`, because a proposal in that entry was

@@ -18,6 +18,21 @@ pub enum BlockingPool {
 }
 
 impl BlockingPool {
+    /// Like [`Self::run`], for work that may take seconds. `variant` selects its simulated duration, which
+    /// is usually short, and sometimes longer than a lease.
+    pub(crate) async fn run_long<T: Send + 'static>(
+        self,
+        variant: u64,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, StorageError> {
+        let pool = match self {
+            Self::Threads => self,
+            Self::Simulated(delay) if variant % 61 == 60 => Self::Simulated(delay * 1500),
+            Self::Simulated(delay) => Self::Simulated(delay * (1 << (variant % 6))),
+        };
+        pool.run(work).await
+    }
+
     /// Runs `work` and returns its result, or [`StorageError::Closed`] if the runtime is shutting
     /// down. If the future is dropped, `work` may or may not run.
     pub(crate) async fn run<T: Send + 'static>(

@@ -281,6 +281,9 @@ pub(crate) enum Notification {
     /// Reports the sender's own data generation and the latest generation of the receiver that it
     /// knows (see `DataGenerations`). Sent only to nodes that support [`FeatureLevel::DATA_GENERATIONS`].
     Generations { own: u64, yours: u64 },
+    /// Reports that the sender routes while it applies a large entry. Requires
+    /// [`FeatureLevel::LARGE_ENTRIES`].
+    ApplyingLargeEntry,
 }
 
 macro_rules! versioned_archive {

@@ -9,6 +9,7 @@ mod disk_space;
 mod failover;
 mod integrity;
 mod lagging;
+mod large_entries;
 mod leases;
 mod levels;
 pub(crate) mod net;

@@ -176,7 +176,7 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
         let is_multipart =
             kind.is_some_and(|kind| kind.as_bytes().starts_with(b"multipart/form-data"));
         if !is_multipart {
-            return Self::parse(&read_body(request, state).await?, &budget);
+            return Self::parse(read_body(request, state).await?, budget).await;
         }
         let mut multipart = Multipart::from_request(request, state)
             .await
@@ -185,7 +185,7 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
         while let Some(field) = multipart.next_field().await.map_err(bad)? {
             if field.name() == Some(FILE) {
                 let bytes = field.bytes().await.map_err(bad)?;
-                return Self::parse(&bytes, &budget);
+                return Self::parse(bytes, budget).await;
             }
         }
         Err(Error::bad_request(format!(
@@ -196,8 +196,10 @@ impl<S: Send + Sync> FromRequest<S> for Upload {
 
 impl Upload {
     /// Parses an upload. An empty file is rejected because it usually results from a failed export.
-    fn parse(bytes: &[u8], budget: &ParsedJsonBudget) -> Result<Self, Error> {
-        let parsed = JsonBody::parse(bytes, budget)?.map(Self);
+    async fn parse(bytes: Bytes, budget: ParsedJsonBudget) -> Result<Self, Error> {
+        // A large file would hold up the client connections of this thread.
+        let parsed = super::listing::run_blocking(move || JsonBody::parse(&bytes, &budget));
+        let parsed = parsed.await?.map(Self);
         parsed.ok_or_else(|| Error::bad_request("not_json: the file or body is empty"))
     }
 }

@@ -1,7 +1,7 @@
 //! Empties a large virtual host in batches, so that the command that deletes it stays small.
 //!
-//! Routing and the control thread wait while an entry is applied. One entry that deleted a million
-//! queues would stop all virtual hosts for long enough that nodes are marked down.
+//! The declares of all virtual hosts wait while an entry is applied, and each node holds all of the entry's
+//! changes in memory. One entry that deleted a million queues would take gigabytes.
 
 use crate::admin::Admin;
 use crate::auth::audit::{self, Actor};
@@ -41,7 +41,7 @@ impl Admin {
         let mut batch = revoke_access(&metadata.table().read(), vhost);
         let origin = actor.clone().into_origin(Some(Cause::VhostDeleted));
         let mut after = String::new();
-        let records_max = self.cluster.settings().deletion_batch_records;
+        let records_max = self.cluster.settings().entry_records_max;
         loop {
             metadata
                 .propose_all_as(&origin, batch, COMMAND_TIMEOUT)

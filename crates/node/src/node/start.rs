@@ -179,6 +179,7 @@ impl Node {
         group.health = node.health.shared.clone();
         group.schedule = schedule.clone();
         group.grace_period = config.settings.grace_period;
+        group.entry_records_max = config.settings.entry_records_max;
         group.keep_non_durable_exchanges = config.settings.keep_non_durable_exchanges;
         group.shards = config.shards;
         group.max_level = config.max_feature_level;

@@ -51,7 +51,7 @@ impl Worker {
         }
     }
 
-    fn handle_or_defer_until(&mut self, until: Instant, message: WorkerMessage) {
+    fn handle_or_defer_until(&mut self, mut until: Instant, message: WorkerMessage) {
         let (sender, queue) = if let WorkerMessage::Session(call) = &message {
             (
                 (call.session().node, Some(call.session())),
@@ -72,6 +72,16 @@ impl Worker {
             let index = queue.map_or(0, |queue| queue.created_at());
             if index <= self.now.table_index {
                 return self.handle(message);
+            }
+            // The time of a large entry is no lag.
+            if self
+                .handles
+                .cluster
+                .metadata()
+                .table()
+                .is_applying_large_entry()
+            {
+                until = Instant::now() + CATCH_UP_TIMEOUT;
             }
             if Instant::now() >= until {
                 self.handles.leadership.table_lags(index);

@@ -5,8 +5,8 @@
 //!
 //! Memory: the open block, a few words per sealed block, and sealed blocks until they are written.
 
-use super::ChangeError;
-use super::format::{BLOCK_VERSION, Change, split_block};
+use super::format::{BLOCK_VERSION, split_block};
+use super::{ChangeError, EntryChanges};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -39,7 +39,7 @@ impl Default for LogLimits {
 /// The writer of the history.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeLog {
-    pub(super) limits: LogLimits,
+    limits: LogLimits,
     sealed: VecDeque<Block>,
     sealed_bytes: usize,
     open: Vec<u8>,
@@ -137,11 +137,21 @@ impl ChangeLog {
         }
     }
 
-    pub(super) fn push(&mut self, change: &Change<'_>) {
+    /// Returns the bounds of the history.
+    pub fn limits(&self) -> LogLimits {
+        self.limits
+    }
+
+    /// Adds the changes of the next entry.
+    pub fn append(&mut self, changes: &EntryChanges) {
+        changes.iter().for_each(|change| self.push(change));
+    }
+
+    fn push(&mut self, change: &[u8]) {
         if self.open.is_empty() {
             self.open.push(BLOCK_VERSION);
         }
-        change.append_to(&mut self.open);
+        self.open.extend_from_slice(change);
         self.newest += 1;
         self.open_changes += 1;
         if self.open.len() >= self.limits.block_bytes {

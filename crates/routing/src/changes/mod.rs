@@ -1,7 +1,7 @@
 //! The routing history: who changed which definition, and how to reverse that.
 //!
-//! After each entry, the metadata state machine passes its record changes to
-//! [`ChangeLog::record`], and stores the log's blocks in the same write as the table. The history
+//! After each entry, the metadata state machine passes its [`EntryChanges`] to
+//! [`ChangeLog::append`], and stores the log's blocks in the same write as the table. The history
 //! is not part of the [`crate::Table`] or of its digest. A [`ChangeReader`] searches it, and
 //! [`crate::Table::plan_undo`] turns a change into the command that reverses it.
 //!
@@ -27,6 +27,7 @@ pub use filter::{ChangeFilter, RangeEnd};
 pub use format::{Change, ChangeHeader, ChangeSummary, ObjectChange};
 pub use log::{ChangeLog, LogLimits, LogView};
 pub use reader::{ChangePage, ChangeReader, NetDifference, ObjectPage, Paging};
+pub use recorder::EntryChanges;
 pub use undo::{Departures, SkipReason, UNDO_CONFLICT, UndoPlan};
 
 /// The reason why the history could not be read.

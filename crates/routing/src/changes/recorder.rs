@@ -6,7 +6,7 @@
 use super::describe::kind_name;
 use super::filter::{KeyNames, read_vhost};
 use super::format::{Change, ChangeHeader, ChangeSummary, ObjectChange};
-use super::log::ChangeLog;
+use super::log::LogLimits;
 use crate::record::{self, QueueValue, Reader, Record, kind};
 use crate::{ApplyOutput, RecordChange, Table};
 use std::borrow::Cow;
@@ -22,16 +22,21 @@ const SERVER_NAMED_PREFIX: &str = "amq.";
 /// The number of virtual hosts that a summary can name.
 const SUMMARY_VHOSTS_MAX: usize = 100;
 
-impl ChangeLog {
-    /// Records the commands of one entry that have an attribution. `table` has just applied the
+/// The encoded changes of one log entry, for [`super::ChangeLog::append`].
+#[derive(Debug)]
+pub struct EntryChanges(Vec<Vec<u8>>);
+
+impl EntryChanges {
+    /// Encodes the commands of one entry that have an attribution. `table` has just applied the
     /// entry, and `applied` holds only its effects.
-    pub fn record(
-        &mut self,
+    pub fn new(
+        limits: LogLimits,
         table: &Table,
         commands: &[Command],
         attributions: &[Option<Attribution>],
         applied: &ApplyOutput,
-    ) {
+    ) -> Self {
+        let mut changes = Vec::new();
         let mut entry = AppliedEntry {
             table,
             records: &applied.changes,
@@ -53,7 +58,7 @@ impl ChangeLog {
                 header.action = "vhost.delete";
                 None
             } else {
-                entry.objects(command, range.clone(), self.limits.change_bytes)
+                entry.objects(command, range.clone(), limits.change_bytes)
             };
             let summary = objects
                 .is_none()
@@ -62,13 +67,21 @@ impl ChangeLog {
             if summary.iter().any(|summary| !summary.counts.is_empty())
                 || objects.iter().any(ObjectChange::is_visible)
             {
-                self.push(&Change {
+                let change = Change {
                     header,
                     objects,
                     summary,
-                });
+                };
+                let mut encoded = Vec::with_capacity(256);
+                change.append_to(&mut encoded);
+                changes.push(encoded);
             }
         }
+        Self(changes)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().map(Vec::as_slice)
     }
 }
 

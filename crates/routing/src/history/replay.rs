@@ -86,6 +86,13 @@ impl Table {
         self.pending_replays.iter().copied()
     }
 
+    /// Returns the number of an exchange's bindings that are not live, given the id of its history queue.
+    pub(crate) fn pending_binding_count(&self, id: QueueId) -> usize {
+        self.history_by_id(id).map_or(0, |history| {
+            history.waiting.len() + history.holding.len() + history.replaying.len()
+        })
+    }
+
     /// Returns whether the binding exists but is not live yet.
     pub fn awaits_replay(&self, binding: &Binding) -> bool {
         self.history_by_name(&binding.vhost, &binding.source)

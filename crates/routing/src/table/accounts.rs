@@ -11,7 +11,7 @@ use warren_model::command::{Permission, TopicPermission, User, UserLimit};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Accounts {
     by_name: BTreeMap<String, Account>,
-    /// The number of accounts that have a limit. Every new connection asks whether there is any.
+    /// The number of accounts that have a limit.
     limited: usize,
 }
 

@@ -43,7 +43,8 @@ use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionI
 
 /// The replicated routing table of one node.
 ///
-/// Cloning makes a deep copy. Two clones that apply the same entries stay equal.
+/// Clones are independent, and stay equal if they apply the same entries. They share the memory of their
+/// bindings, queues and exchanges page by page, so a clone costs little more than the pages that it changes.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     pub(crate) index: u64,

@@ -3,18 +3,19 @@
 //! Slot numbers are 32 bits wide because they make up most of the binding indexes.
 //!
 //! The slots are stored in pages. Growing one vector would copy them all, which holds the control
-//! thread for a second with millions of bindings.
+//! thread for a second with millions of bindings. Clones share each page until one of them changes it.
 
 use std::ops::{Index, IndexMut};
+use std::sync::Arc;
 
 /// Sentinel for an absent slot, such as the end of a list or a missing child.
 pub(crate) const NONE: u32 = u32::MAX;
-const PAGE_SLOTS: usize = 1 << 14;
+const PAGE_SLOTS: usize = 1 << 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Slab<T> {
     /// All but the last are full.
-    pages: Vec<Vec<Slot<T>>>,
+    pages: Vec<Arc<Vec<Slot<T>>>>,
     end: u32,
     /// Head of the list of free slots.
     free: u32,
@@ -39,15 +40,15 @@ impl<T> Default for Slab<T> {
     }
 }
 
-impl<T> Slab<T> {
+impl<T: Clone> Slab<T> {
     pub fn insert(&mut self, value: T) -> u32 {
         self.len += 1;
         if self.free == NONE {
             let number = self.end;
             assert!(number != NONE, "a slab holds at most 2^32 - 1 values");
             match self.pages.get_mut(locate(number).0) {
-                Some(page) => page.push(Slot::Used(value)),
-                None => self.pages.push(vec![Slot::Used(value)]),
+                Some(page) => Arc::make_mut(page).push(Slot::Used(value)),
+                None => self.pages.push(Arc::new(vec![Slot::Used(value)])),
             }
             self.end += 1;
             return number;
@@ -93,7 +94,7 @@ impl<T> Slab<T> {
     #[inline]
     fn slot_mut(&mut self, number: u32) -> &mut Slot<T> {
         let (page, offset) = locate(number);
-        &mut self.pages[page][offset]
+        &mut Arc::make_mut(&mut self.pages[page])[offset]
     }
 }
 
@@ -116,7 +117,7 @@ impl<T> Index<u32> for Slab<T> {
     }
 }
 
-impl<T> IndexMut<u32> for Slab<T> {
+impl<T: Clone> IndexMut<u32> for Slab<T> {
     #[inline]
     fn index_mut(&mut self, number: u32) -> &mut T {
         match self.slot_mut(number) {

@@ -2,10 +2,12 @@
 //!
 //! An ordinary table rehashes all its elements when it grows. With millions of bindings that holds the
 //! routing table's lock, and the control thread, for long enough to cause elections. A large
-//! [`SplitTable`] therefore consists of many parts, which grow independently.
+//! [`SplitTable`] therefore consists of many parts, which grow independently. Clones share each part
+//! until one of them changes it.
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::{Entry, OccupiedEntry};
+use std::sync::Arc;
 
 /// A table is split when it has this many elements, which is when it would have to grow.
 const UNSPLIT_LEN_MAX: usize = 14_336;
@@ -17,7 +19,7 @@ const PART_SHIFT: u32 = 40;
 #[derive(Clone, Debug)]
 pub(crate) enum SplitTable<T> {
     Whole(HashTable<T>),
-    Split(Box<[HashTable<T>; PARTS]>),
+    Split(Box<[Arc<HashTable<T>>; PARTS]>),
 }
 
 impl<T> Default for SplitTable<T> {
@@ -26,12 +28,12 @@ impl<T> Default for SplitTable<T> {
     }
 }
 
-impl<T> SplitTable<T> {
+impl<T: Clone> SplitTable<T> {
     #[inline]
     pub fn find(&self, hash: u64, is_match: impl FnMut(&T) -> bool) -> Option<&T> {
         let part = match self {
             Self::Whole(table) => table,
-            Self::Split(parts) => &parts[part_of(hash)],
+            Self::Split(parts) => &*parts[part_of(hash)],
         };
         part.find(hash, is_match)
     }
@@ -62,7 +64,7 @@ impl<T> SplitTable<T> {
     fn part_mut(&mut self, hash: u64) -> &mut HashTable<T> {
         match self {
             Self::Whole(table) => table,
-            Self::Split(parts) => &mut parts[part_of(hash)],
+            Self::Split(parts) => Arc::make_mut(&mut parts[part_of(hash)]),
         }
     }
 
@@ -70,12 +72,12 @@ impl<T> SplitTable<T> {
         if let Self::Whole(table) = self
             && table.len() >= UNSPLIT_LEN_MAX
         {
-            let mut parts = Box::new(std::array::from_fn(|_| HashTable::new()));
+            let mut parts: [HashTable<T>; PARTS] = std::array::from_fn(|_| HashTable::new());
             for value in std::mem::take(table) {
                 let hash = hasher(&value);
                 parts[part_of(hash)].insert_unique(hash, value, hasher);
             }
-            *self = Self::Split(parts);
+            *self = Self::Split(Box::new(parts.map(Arc::new)));
         }
     }
 }

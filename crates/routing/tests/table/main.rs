@@ -14,6 +14,7 @@ mod headers;
 mod history;
 mod imports;
 mod lagging;
+mod large_entries;
 mod limits;
 mod links;
 mod message_groups;

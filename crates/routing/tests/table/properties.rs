@@ -554,6 +554,21 @@ proptest! {
     }
 
     #[test]
+    fn entry_is_large_if_it_changes_more_objects_than_its_limit(commands in prop::collection::vec(command(), 1..120)) {
+        let mut table = bootstrapped_table();
+        for (at, command) in commands.chunks(1).enumerate() {
+            let (before, mut applied) = (table.clone(), ApplyOutput::default());
+            table.apply(2 + at as u64, command, &mut applied);
+            // These are the kinds of exchanges, queues and bindings.
+            let removed = applied.changes.iter().filter(|change| (8..=10).contains(&change.key[0]) && change.value.is_none());
+            if let Some(limit) = removed.count().checked_sub(1) {
+                prop_assert!(before.is_large_entry(command, limit), "{command:?} removes more than {limit}");
+            }
+            prop_assert!(!before.is_large_entry(command, 2048));
+        }
+    }
+
+    #[test]
     fn check_predicts_apply_outcome(commands in prop::collection::vec(command(), 1..80)) {
         use warren_model::CommandOutcome;
         use warren_routing::CheckResult;

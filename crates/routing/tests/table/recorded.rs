@@ -6,7 +6,8 @@ use warren_model::change::{Attribution, Origin};
 use warren_model::command::QueueLocation;
 use warren_model::{Command, CommandOutcome, Refusal, ShardId};
 use warren_routing::changes::{
-    ChangeFilter, ChangeLog, ChangeReader, LogLimits, NetDifference, RangeEnd, UndoPlan,
+    ChangeFilter, ChangeLog, ChangeReader, EntryChanges, LogLimits, NetDifference, RangeEnd,
+    UndoPlan,
 };
 use warren_routing::{ApplyOutput, Table};
 
@@ -45,12 +46,14 @@ impl RecordedTable {
             origin: self.origin.clone(),
             time_ms: index * 1000,
         };
-        self.log.record(
+        let (limits, by) = (self.log.limits(), vec![Some(by); commands.len()]);
+        self.log.append(&EntryChanges::new(
+            limits,
             &self.table,
             commands,
-            &vec![Some(by); commands.len()],
+            &by,
             &applied,
-        );
+        ));
         outcomes
     }
 

@@ -5,6 +5,7 @@
 
 mod digests;
 pub(super) mod holder;
+mod large_entries;
 pub(super) mod pace;
 mod renewal;
 pub(super) mod table;

@@ -67,6 +67,14 @@ impl PaceTracker {
         }
     }
 
+    /// Gives the node until `due` to apply what it lacks, unless it lags already.
+    pub(super) fn postpone(&mut self, due: Instant) {
+        let is_lagging = self.is_lagging();
+        if let Some(backlog) = self.backlog.as_mut().filter(|_| !is_lagging) {
+            backlog.due = backlog.due.max(due);
+        }
+    }
+
     pub(super) fn fall_behind(&mut self, now: Instant) {
         if !self.is_lagging() {
             self.pace = Pace::Lagging { since: now };

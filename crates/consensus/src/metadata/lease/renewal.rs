@@ -161,6 +161,7 @@ impl MetadataCore {
     async fn renew_and_pause(&self, leader: Option<NodeId>) {
         let (period, heartbeat) = (self.config.lease / 5, self.config.heartbeat);
         let schedule = &self.config.schedule;
+        self.report_large_entry();
         match leader {
             None => sleep(period).await,
             Some(leader) if leader == self.me() => {

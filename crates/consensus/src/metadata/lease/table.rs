@@ -379,6 +379,14 @@ impl<W> LeaseTable<W> {
             .map_or(Pace::Unknown, |holder| holder.pace.pace())
     }
 
+    /// Records that `node` is applying a large entry, so that its backlog does not count as lag yet.
+    pub(crate) fn excuse_lag(&mut self, node: NodeId, now: Instant) {
+        let due = now + self.lease;
+        if let Some(holder) = self.holder_mut(node) {
+            holder.pace.postpone(due);
+        }
+    }
+
     /// Records that applying an entry keeps `node` from responding. It lags once that has cost its lease.
     pub(crate) fn record_busy(&mut self, node: NodeId, now: Instant) {
         if let Some(holder) = self.holder_mut(node) {

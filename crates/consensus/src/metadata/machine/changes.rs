@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_routing::changes::{ChangeError, ChangeLog, ChangeReader, LogView};
-use warren_storage::{Space, StateStore, StorageError, Write};
+use warren_storage::{Space, StateStore, StorageError};
 
 use super::{CHANGES, MetadataMachine};
 use crate::raft::entry::Malformed;
@@ -39,12 +39,13 @@ pub(super) fn parts((first, mut block): (u64, Bytes)) -> impl Iterator<Item = (V
     })
 }
 
-pub(super) fn take_writes(log: &mut ChangeLog) -> impl Iterator<Item = Write> {
+/// Takes the parts to delete, which have no value, and then those to store.
+pub(super) fn take_writes(log: &mut ChangeLog) -> impl Iterator<Item = (Vec<u8>, Option<Bytes>)> {
     let deletes = log.take_trimmed().into_iter().flat_map(|(first, len)| {
-        (0..=len / PART_BYTES).map(move |part| Write::Delete(part_key(first, part).into()))
+        (0..=len / PART_BYTES).map(move |part| (part_key(first, part), None))
     });
     let puts = log.take_writes().into_iter().flat_map(parts);
-    deletes.chain(puts.map(|(key, part)| Write::Put(key.into(), part)))
+    deletes.chain(puts.map(|(key, part)| (key, Some(part))))
 }
 
 /// Rebuilds a history from its stored parts, which must be added in the order of their keys.
@@ -130,8 +131,8 @@ impl MetadataMachine {
 
 #[cfg(test)]
 mod tests {
-    use warren_storage::Storage;
     use warren_storage::memory::Disk;
+    use warren_storage::{Storage, Write};
 
     use super::*;
 

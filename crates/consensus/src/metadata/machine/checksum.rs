@@ -8,7 +8,7 @@
 //! 'd'   version (1) [the `RecordSum` of all other records (8)]
 //! ```
 //!
-//! The sum is absent if a read failed while it was being updated. The next write computes it again.
+//! The sum is absent if a read failed while [`write()`] updated it. The next write has it again.
 
 use bytes::Bytes;
 use warren_model::{FeatureLevel, mutant};
@@ -18,7 +18,8 @@ use crate::raft::entry::{Malformed, VERSION, strip_version};
 
 pub(crate) const KEY: &[u8] = b"d";
 
-/// Applies `writes` atomically, together with the checksum if a table at `level` has one.
+/// Applies `writes` atomically, together with the checksum if a table at `level` has one. This reads the
+/// previous values, so it also serves for records that the applied state does not include.
 pub(crate) fn write(
     store: &dyn StateStore,
     mut writes: Vec<Write>,
@@ -45,8 +46,13 @@ pub(super) fn replace(
         sum.add(&key, &value);
         writes.push(Write::Put(key.into(), value.into()));
     }
-    writes.extend((level >= FeatureLevel::STATE_CHECKSUMS).then(|| put(Some(sum))));
+    writes.extend(record(sum, level));
     store.write(Space::Table, writes)
+}
+
+/// Returns the write that stores `sum`, if a table at `level` has a checksum.
+pub(super) fn record(sum: RecordSum, level: FeatureLevel) -> Option<Write> {
+    (level >= FeatureLevel::STATE_CHECKSUMS).then(|| put(Some(sum)))
 }
 
 fn put(sum: Option<RecordSum>) -> Write {

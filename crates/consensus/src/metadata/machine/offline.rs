@@ -53,8 +53,8 @@ pub(crate) fn load(state: Arc<dyn StateStore>, log: &RaftLog) -> io::Result<Load
     );
     let machine = machine.map_err(io::Error::other)?;
     let end = log.replay(machine.applied(), |entry| {
-        let applied = machine.apply_entry(entry.log_id, entry.payload);
-        machine.position.lock().outstanding.clear();
+        let applied = machine.apply_in_place(entry.log_id, entry.payload);
+        drop(machine.position.lock().pending.take());
         applied.map(drop).map_err(Malformed::io)
     })?;
     let voters = machine.position.lock().membership.voter_ids().collect();

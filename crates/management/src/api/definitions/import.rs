@@ -3,8 +3,8 @@
 //!
 //! 1. The JSON is parsed into definitions in dependency order.
 //! 2. Entries that can safely be left out are skipped (`skip_definitions`).
-//! 3. Queues are assigned their locations.
-//! 4. One command carries all definitions through the metadata log. If one is refused, the routing
+//! 3. Definitions that the routing table has already are left out, and queues are assigned their locations.
+//! 4. One command carries the others through the metadata log. If one is refused, the routing
 //!    table rolls back the earlier ones.
 //!
 //! A dry run applies the definitions to a scratch table (`validate_import`) and reports their
@@ -25,8 +25,10 @@ use crate::api::topology::{effects, vhosts};
 use crate::api::users::permissions;
 use crate::auth::{access, administrators};
 use crate::error::Error;
+use crate::limits::CHUNK_SIZE;
 use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope, Upload};
+use crate::server::listing::run_blocking;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -38,6 +40,7 @@ use warren_model::command::IMPORTED_QUEUES_MAX;
 use warren_model::{Command, CommandOutcome, Definition};
 use warren_node::Node;
 use warren_node::audit::Actor;
+use warren_routing::ImportFilter;
 
 /// Timeout for committing and applying an import.
 pub(super) const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,13 +68,16 @@ pub(crate) async fn run_import(
     body: JsonBody,
 ) -> Result<Response, Error> {
     let permit = bounds.acquire_import_permit()?;
-    let ignored: Vec<&str> = parameters
-        .get("ignore")
-        .unwrap_or_default()
-        .split(',')
-        .collect();
-    let previous = PreviousArguments::parse(&body, vhost)?;
-    let (mut definitions, mut refusals) = parse::parse_definitions(node, body, vhost, &ignored);
+    let ignored = parameters.get("ignore").unwrap_or_default().to_owned();
+    let (parser, vhost) = (node.clone(), vhost.map(str::to_owned));
+    // The thread keeps the permit, because it continues if the request ends.
+    let (previous, (mut definitions, mut refusals), permit) = run_blocking(move || {
+        let (vhost, ignored) = (vhost.as_deref(), Vec::from_iter(ignored.split(',')));
+        let previous = PreviousArguments::parse(&body, vhost)?;
+        let parsed = parse::parse_definitions(&parser, body, vhost, &ignored);
+        Ok::<_, Error>((previous, parsed, permit))
+    })
+    .await?;
     check_queue_count(&definitions)?;
     skip_definitions(node, &mut definitions).await;
     check_grouping(node, &definitions, &mut refusals).await;
@@ -171,12 +177,34 @@ pub(super) async fn commit_import(
             node.access().set_password(user, &password).await;
         }
     }
+    let all = Arc::new(all);
+    let result = commit_definitions(node, &actor, &all).await;
+    run_blocking(move || drop(all)).await;
+    result
+}
+
+async fn commit_definitions(
+    node: &Arc<Node>,
+    actor: &Actor,
+    all: &Arc<Vec<Definition>>,
+) -> Result<(), Error> {
+    let mut failure = Error::unavailable(
+        "nothing was imported: cluster membership kept changing; retry the import",
+    );
     for _ in 0..ATTEMPTS_MAX {
-        place_queues(node, &mut all)?;
-        let definitions = all.clone();
-        let actor = || actor.clone();
-        let proposed = node.propose_for(&actor, Command::Import { definitions }, IMPORT_TIMEOUT);
-        let proposed = proposed.await.map_err(|error| {
+        // A deletion that is still on its way into the log must precede the comparison.
+        let barrier = Command::barrier_at(node.metadata().table().level(), "/", node.own_session());
+        let passed = node.metadata().propose(barrier, IMPORT_TIMEOUT).await;
+        passed.map_err(|error| Error::unavailable(format!("nothing was imported: {error}")))?;
+        let (proposer, actor, listed) = (node.clone(), actor.clone(), all.clone());
+        // Copying and encoding a large import would hold up the client connections of this thread.
+        let proposed = run_blocking(move || {
+            let command = Command::Import {
+                definitions: select_and_place(&proposer, &listed)?,
+            };
+            Ok::<_, Error>(proposer.propose_for(&|| actor.clone(), command, IMPORT_TIMEOUT))
+        });
+        let proposed = proposed.await?.await.map_err(|error| {
             Error::unavailable(if error.changed_nothing() {
                 format!("nothing was imported: {error}")
             } else {
@@ -187,10 +215,10 @@ pub(super) async fn commit_import(
             CommandOutcome::Refused(refusal) => {
                 // The outcome carries only the first refusal. Validation finds all of them.
                 let mut refusals = Refusals::default();
-                validate_import(node, &all, &mut refusals).await;
+                validate_import(node, all, &mut refusals).await;
                 refusals.into_result()?;
-                // Validation passed, so the cause has disappeared in the meantime.
-                return Err(import_refused(&refusal));
+                // Validation passed, so an object may have been deleted since it was left out.
+                failure = import_refused(&refusal);
             }
             CommandOutcome::Done | CommandOutcome::Queue { .. } => return Ok(()),
             // A node chosen for some queues has gone down, or other imports left too little room in
@@ -198,25 +226,29 @@ pub(super) async fn commit_import(
             CommandOutcome::Retry => {}
         }
     }
-    Err(Error::unavailable(
-        "nothing was imported: cluster membership kept changing; retry the import",
-    ))
+    Err(failure)
 }
 
-/// Assigns a location to each queue.
-fn place_queues(node: &Node, definitions: &mut [Definition]) -> Result<(), Error> {
-    let table = node.metadata().table().read();
-    for definition in definitions {
-        let Definition::Queue(queue) = definition else {
-            continue;
-        };
-        let location = node.locate_new_queue(&table, queue);
-        queue.location = location.ok_or_else(|| {
-            Error::unavailable(format!(
-                "nothing was imported: no running node can host queue '{}' in vhost '{}'",
-                queue.name, queue.vhost
-            ))
-        })?;
+/// Returns the definitions that have an effect, with a location for each queue.
+fn select_and_place(node: &Node, all: &[Definition]) -> Result<Vec<Definition>, Error> {
+    let (mut filter, mut selected) = (ImportFilter::default(), Vec::new());
+    for chunk in all.chunks(CHUNK_SIZE) {
+        let table = node.metadata().table().read();
+        for mut definition in chunk
+            .iter()
+            .filter(|new| filter.keeps(&table, new))
+            .cloned()
+        {
+            if let Definition::Queue(queue) = &mut definition {
+                queue.location = node.locate_new_queue(&table, queue).ok_or_else(|| {
+                    Error::unavailable(format!(
+                        "nothing was imported: no running node can host queue '{}' in vhost '{}'",
+                        queue.name, queue.vhost
+                    ))
+                })?;
+            }
+            selected.push(definition);
+        }
     }
-    Ok(())
+    Ok(selected)
 }

@@ -1,0 +1,42 @@
+//! Keeps the time that nodes spend on large entries out of all deadlines.
+//!
+//! A node that routes while it applies a large entry notifies its peers whenever it renews its lease. The
+//! leader then does not count it as lagging, and keeps withholding the results of that entry and of later
+//! ones. Every node therefore extends the deadlines of its proposals.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use warren_model::{FeatureLevel, NodeId};
+
+use crate::metadata::MetadataCore;
+use crate::raft::messages::Notification;
+
+impl MetadataCore {
+    /// Notifies the peers if this node is applying a large entry. A node without a lease delays nobody.
+    pub(super) fn report_large_entry(&self) {
+        if !self.machine.table().is_applying_large_entry() {
+            return;
+        }
+        self.proposer
+            .pause_deadlines(self.large_entry_notice_period());
+        if self.lease.is_valid() && self.machine.table().level() >= FeatureLevel::LARGE_ENTRIES {
+            let peers = Vec::from_iter(self.links.lock().keys().copied());
+            for peer in peers {
+                self.send_notification(peer, &Notification::ApplyingLargeEntry);
+            }
+        }
+    }
+
+    pub(crate) fn handle_large_entry_notice(&self, from: NodeId) {
+        self.proposer
+            .pause_deadlines(self.large_entry_notice_period());
+        self.lease_table
+            .with(|leases| leases.excuse_lag(from, Instant::now()));
+    }
+
+    /// Returns for how long a notice holds, which is until two more are due.
+    fn large_entry_notice_period(&self) -> Duration {
+        self.config.lease / 2
+    }
+}

@@ -1,0 +1,82 @@
+//! Tests of entries that take longer to apply than any lease or deadline.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use warren_model::{Command, Definition};
+
+use super::cluster::{MetadataCluster, bind, declare, declare_ok, eventually, has_queue};
+use crate::{BlockingPool, Config};
+
+const BINDINGS: usize = 300;
+const DEADLINE: Duration = Duration::from_secs(2);
+
+/// Starts a cluster with the queue `q`, in which `c` takes much longer for a large entry than the others.
+async fn cluster() -> MetadataCluster {
+    let adjust = |config: &mut Config| {
+        let millis = if config.name == "c" { 5000 } else { 20 };
+        config.blocking = BlockingPool::Simulated(Duration::from_millis(millis));
+        config.entry_records_max = BINDINGS / 2;
+    };
+    let world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], adjust).await;
+    declare_ok(world.at("a"), "q").await;
+    world
+}
+
+fn import() -> Command {
+    let definition = |key: usize| Definition::try_from(bind("q", &key.to_string())).ok();
+    let definitions = (0..BINDINGS).filter_map(definition).collect();
+    Command::Import { definitions }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_large_entry_costs_no_lease_and_no_deadline() {
+    let world = cluster().await;
+    let (leader, began) = (world.leader().await, Instant::now());
+    let imported = tokio::spawn(world.at("a").propose(import(), DEADLINE));
+    sleep(Duration::from_millis(500)).await;
+    let declared = tokio::spawn(world.at("b").propose(declare("later"), DEADLINE));
+    while !declared.is_finished() {
+        for (name, metadata) in world.running() {
+            assert!(
+                metadata.may_route(),
+                "{name} lost its lease after {:?}",
+                began.elapsed()
+            );
+            let count = metadata.table().read().binding_count();
+            assert!(
+                count == 0 || count == BINDINGS,
+                "{name} has {count} bindings"
+            );
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+    assert!(began.elapsed() > 2 * DEADLINE);
+    imported.await.unwrap().unwrap();
+    declared.await.unwrap().unwrap();
+    assert_eq!(world.at("c").table().read().binding_count(), BINDINGS);
+    assert_eq!(world.leader().await, leader);
+    world.assert_equal().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_loses_power_in_a_large_entry_applies_it_again() {
+    let mut world = cluster().await;
+    drop(world.at("a").propose(import(), DEADLINE));
+    let is_applying = || {
+        world
+            .at("c")
+            .table()
+            .is_applying_large_entry()
+            .then_some(())
+    };
+    eventually("the entry has reached c", is_applying).await;
+    world.power_off("c").await;
+    world.adjust = |_| {};
+    world.start("c").await;
+    world.revive().await;
+    declare_ok(world.at("a"), "later").await;
+    assert!(has_queue(world.at("c"), "later"));
+    assert_eq!(world.at("c").table().read().binding_count(), BINDINGS);
+    world.assert_equal().await;
+}
