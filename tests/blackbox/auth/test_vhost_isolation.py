@@ -307,15 +307,15 @@ def test_no_route_reaches_another_vhost(broker):
         if body is not None:
             # A route that selects messages takes this condition only in its body.
             query.pop("routing_key", None)
-        # A route that refuses unknown fields gets the plain body too.
-        for data in [None] if body is None else [json.dumps(body | {"vhost": vhost}), json.dumps(body)]:
+        # A route that refuses unknown fields and parameters gets the plain request too.
+        for data, parameters in [(None, query)] if body is None else [(json.dumps(body | {"vhost": vhost}), query), (json.dumps(body), {})]:
             # The node closes a connection whose body it has not read, so none is reused.
             connection = http.client.HTTPConnection(HOST, broker.node.http, timeout=60)
             with contextlib.closing(connection):
-                connection.request(method.upper(), f"{target}?{urlencode(query)}", data, {"Authorization": user.authorization})
+                connection.request(method.upper(), f"{target}?{urlencode(parameters)}", data, {"Authorization": user.authorization})
                 response = connection.getresponse()
                 status, text = response.status, response.read().decode()
-            if vhost != OWN or status != 400 or "unknown field 'vhost'" not in text:
+            if vhost != OWN or status != 400 or not re.search("unknown (field|query parameter) '", text):
                 break
         return status, text
 

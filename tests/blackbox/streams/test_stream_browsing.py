@@ -105,7 +105,7 @@ def test_reading_and_cancelling_require_the_read_permission(node, ch, stream):
     def status(route):
         method, kind, *path = route.split()
         try:
-            return node.api("u", "p").request(method, kind, "/", *path, body={"close": True} if method == "POST" else None)[0]
+            return node.api("u", "p").request(method, kind, "/", *path, body={"close": True} if path[-1] == "consume" else None)[0]
         except ApiError as error:
             return error.status
 

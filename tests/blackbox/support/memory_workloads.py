@@ -554,7 +554,8 @@ BOUNDED = {
     ),
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages", "The management link"),
     "It is a header that stands for a property, and counts with its message.": ("x-message-id", "x-correlation-id", "x-group-id"),
-    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams", "Find blocked groups", "HTTP", "Losses"),
+    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams", "Find blocked groups", "HTTP", "Losses", "Full targets"),
+    "It is a fixed set of counters for each queue, and a log of bounded length.": ("Discarded messages",),
     "The section describes no state of a node.": (
         *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
         *("What clients see during a failure", "Addresses", "Addresses and load balancers", "What cannot change"),

@@ -299,6 +299,10 @@ impl QueueBrowser {
     ///
     /// # Errors
     /// See [`QueueOperationError`].
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "every unexpected response is handled as one error"
+    )]
     pub async fn unpark(
         &self,
         messages: &[BrowsedMessage],
