@@ -11,11 +11,11 @@ import pytest
 from amqp import Channel, Connection, ConnectionClosed
 from amqp10_client import Client
 from launcher import Cluster
-from targets import ApiError
+from targets import Api, ApiError, eventually
 
 pytestmark = [pytest.mark.suite("scenarios"), pytest.mark.timeout(300)]
 
-#: No sync completes while the file `stalled` exists.
+#: No sync completes while the file `stalled` exists, and each takes 1.5 s while `slow` does.
 INTERPOSER = r"""
 #define _GNU_SOURCE
 #include <sys/syscall.h>
@@ -23,6 +23,7 @@ INTERPOSER = r"""
 
 int fdatasync(int fd) {
     while (access("stalled", F_OK) == 0) usleep(10000);
+    if (access("slow", F_OK) == 0) usleep(1500000);
     return syscall(SYS_fdatasync, fd);
 }
 """
@@ -42,12 +43,46 @@ def declare(on: Channel, name: str) -> None:
     on.queue_bind(name, name)
 
 
-def test_declare_outlives_a_delete_that_timed_out(tmp_path: Path) -> None:
+def cluster_with_faulty_disks(tmp_path: Path) -> Cluster:
     library = tmp_path / "disk.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=INTERPOSER, text=True, check=True, timeout=60)
     cluster = Cluster(tmp_path, shards=3)
     for node in cluster.nodes:
         node.environment["LD_PRELOAD"] = str(library)
+    return cluster
+
+
+def test_http_declare_outlives_a_delete_on_slow_disks(tmp_path: Path) -> None:
+    names = [f"q{number}" for number in range(12)]
+
+    def delete_and_declare(number: int) -> None:
+        api = cluster.api(number % 3 + 1)
+        with pytest.raises(TimeoutError):
+            api.request("DELETE", "queues", "/", names[number], query="if-empty=true", timeout=1)
+        eventually(lambda: is_declared(api, names[number]), 60)
+
+    def is_declared(api: Api, name: str) -> bool:
+        with contextlib.suppress(ApiError):
+            api.request("PUT", "queues", "/", name, body={"durable": True}, timeout=60)
+            return True
+        return False
+
+    with cluster_with_faulty_disks(tmp_path) as cluster, ThreadPoolExecutor(len(names)) as pool:
+        cluster.settle()
+        on = channel(cluster, 1)
+        for name in names:
+            on.queue_declare(name)
+        for node in cluster.nodes:
+            (node.folder / "slow").touch()
+        list(pool.map(delete_and_declare, range(len(names))))
+        for node in cluster.nodes:
+            (node.folder / "slow").unlink()
+
+        assert [name for name in names if not on.routed("", name, b"kept")] == []
+
+
+def test_declare_outlives_a_delete_that_timed_out(tmp_path: Path) -> None:
+    cluster = cluster_with_faulty_disks(tmp_path)
     deletions = {
         "queue": lambda on: on.queue_delete("queue"),
         "put": lambda on: on.queue_delete("put"),

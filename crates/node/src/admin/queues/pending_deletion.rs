@@ -5,6 +5,7 @@
 
 use crate::admin::Admin;
 use crate::admin::browse::{recoveries_of, request_once};
+use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::{QueueRequestKind, QueueResponse};
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -15,9 +16,6 @@ use warren_consensus::ProposeError;
 use warren_model::command::QueueLocation;
 use warren_model::{Command, Definition, QueueRef};
 
-/// Once a proposal has committed, a pending deletion commits soon too. A leader that takes longer is
-/// unavailable, which must not fail the declare.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum requests in flight to one shard or node.
 const REQUESTS_MAX: usize = 64;
 
@@ -87,10 +85,15 @@ impl Admin {
     }
 
     async fn is_deleted(&self, queue: QueueRef) -> Result<bool, Elapsed> {
+        // A queue without a quorum must stay declarable.
+        if matches!(queue.location, QueueLocation::Shard(shard) if self.cluster.is_shard_unavailable(shard))
+        {
+            return Ok(false);
+        }
         let recoveries = recoveries_of(&self.publish, queue);
-        // A leader holds a count back while it deletes the queue.
+        // A leader holds a count back while it deletes the queue, which takes several syncs of a slow disk.
         let count = request_once(&self.publish, queue, QueueRequestKind::Count, recoveries);
-        let response = timeout(DELETION_TIMEOUT, count).await?;
+        let response = timeout(COMMAND_TIMEOUT, count).await?;
         Ok(matches!(
             response,
             Some(QueueResponse::Refused { code: 404, .. })
