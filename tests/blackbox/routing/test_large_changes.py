@@ -20,6 +20,22 @@ def newest_change(api):
 
 
 @pytest.mark.suite("scenarios")
+def test_large_vhost_is_deleted_as_one_change(tmp_path):
+    with Cluster(tmp_path, 1, shards=1) as cluster:
+        api = cluster.api(1)
+        api.put("queues", "/", "q0", body={"durable": True})
+        api.post("definitions", body=definitions())
+        before = newest_change(api)["id"]
+
+        assert api.delete("vhosts", "large") == 204
+
+        assert (newest_change(api)["id"], newest_change(api)["action"]) == (before + 1, "vhost.delete")
+        assert [vhost["name"] for vhost in api.get("vhosts")] == ["/"]
+        assert [(queue["vhost"], queue["name"]) for queue in api.get("queues")] == [("/", "q0")]
+        assert [permission["vhost"] for permission in api.get("permissions")] == ["/"]
+
+
+@pytest.mark.suite("scenarios")
 def test_deletion_of_a_large_exchange_can_be_undone_on_all_nodes(tmp_path):
     with Cluster(tmp_path, 3) as cluster:
         api = cluster.api(1)

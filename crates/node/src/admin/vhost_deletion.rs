@@ -9,19 +9,24 @@ use crate::auth::proposals::COMMAND_TIMEOUT;
 use std::sync::Arc;
 use warren_consensus::ProposeError;
 use warren_model::change::Cause;
-use warren_model::{Command, SessionId};
+use warren_model::{Command, FeatureLevel, SessionId};
 use warren_routing::Table;
 
-/// A virtual host with more queues and bindings than this is not deleted atomically.
-const ATOMIC_RECORDS_MAX: usize = 20_000;
+/// A virtual host with more queues and bindings than this is not deleted atomically. The largest import has
+/// about as many.
+const ATOMIC_RECORDS_MAX: usize = 250_000;
+/// The limit while a node may run a release that stops routing during a large entry.
+const UPGRADE_ATOMIC_RECORDS_MAX: usize = 20_000;
 
 impl Admin {
     /// Whether [`Self::empty_vhost`] must precede the deletion of a virtual host.
     pub fn is_large_vhost(&self, vhost: &str) -> bool {
         let table = self.cluster.metadata().table().read();
-        let queues = table.queues_after(vhost, "").take(ATOMIC_RECORDS_MAX + 1);
-        let records = queues.map(|queue| 1 + table.queue_binding_count(queue.id));
-        records.sum::<usize>() > ATOMIC_RECORDS_MAX
+        let records_max = match table.level() >= FeatureLevel::LARGE_ENTRIES {
+            true => ATOMIC_RECORDS_MAX,
+            false => UPGRADE_ATOMIC_RECORDS_MAX,
+        };
+        table.queue_count_of(vhost) + table.binding_count_of(vhost) > records_max
     }
 
     /// Deletes a virtual host's permissions, parameters and queues on behalf of `actor`.

@@ -192,6 +192,18 @@ impl Table {
             .map_or(0, |slot| self.exchanges[slot].outgoing.len as usize)
     }
 
+    /// Returns the number of bindings in a virtual host. This visits its exchanges.
+    pub fn binding_count_of(&self, vhost: &str) -> usize {
+        let slots = self
+            .find_vhost(vhost)
+            .map(|number| self.vhosts[number].exchanges.values());
+        let lists = slots
+            .into_iter()
+            .flatten()
+            .map(|slot| self.exchanges[*slot].outgoing);
+        lists.map(|list| list.len as usize).sum()
+    }
+
     /// Returns the number of queues in all virtual hosts.
     pub fn queue_count(&self) -> usize {
         self.queues.len() - self.histories.len()
