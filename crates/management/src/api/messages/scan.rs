@@ -268,11 +268,16 @@ impl QueueScan {
                 .browser
                 .move_messages(batch, displacement, &mut self.messages)
                 .await;
-            let left = moved.map_err(|error| match error {
-                QueueOperationError::TargetFull | QueueOperationError::TargetRefused => {
+            let left = moved.map_err(|error| {
+                let is_target = matches!(
+                    error,
+                    QueueOperationError::TargetFull | QueueOperationError::TargetRefused
+                );
+                if is_target {
                     self.stopped(error.into())
+                } else {
+                    error.into()
                 }
-                _ => error.into(),
             })?;
             Ok((self, left))
         })
