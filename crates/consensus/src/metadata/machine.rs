@@ -50,7 +50,7 @@ use warren_routing::{NodeRecord, Table};
 use warren_storage::{Space, StateStore, StorageError};
 
 use crate::metadata::MetadataHooks;
-use crate::metadata::config::OpenError;
+use crate::metadata::config::{Config, OpenError};
 use crate::metadata::dedup::Dedup;
 use crate::metadata::log_size::EntrySizes;
 use crate::metadata::shared_table::SharedTable;
@@ -89,7 +89,7 @@ pub(crate) struct MetadataMachine {
     incarnation: Incarnation,
     /// The highest feature level that this node can decode.
     max_level: FeatureLevel,
-    /// See [`crate::Config::entry_records_max`].
+    /// See [`Config::entry_records_max`].
     pub(super) entry_records_max: usize,
     table: Arc<SharedTable>,
     mirror: Arc<Mirror>,
@@ -163,7 +163,7 @@ impl MetadataMachine {
             me,
             incarnation,
             max_level,
-            entry_records_max: crate::Config::ENTRY_RECORDS_MAX,
+            entry_records_max: Config::ENTRY_RECORDS_MAX,
             table: Arc::new(SharedTable::new(restored.table)),
             mirror: Arc::new(Mirror {
                 store: state,
