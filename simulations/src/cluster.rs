@@ -593,6 +593,7 @@ impl Cluster {
         }
         // The process has exited, so its sockets are closed.
         self.inner.networks[number].close_all();
+        oracle.node_stopped(number);
         oracle.record(&node_name(number), "stopped gracefully");
         Ok(end)
     }

@@ -101,6 +101,12 @@ impl Oracle {
         self.node_down(node);
     }
 
+    /// Records the end of a graceful shutdown. The node's in-memory queues were usable until now.
+    pub(crate) fn node_stopped(&self, node: usize) {
+        let now = self.now();
+        self.state().deletions.incarnations.process_ended(node, now);
+    }
+
     /// Records that a node's process is about to be killed.
     pub(crate) fn node_killed(&self, node: usize) {
         let now = self.now();
