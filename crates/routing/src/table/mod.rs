@@ -270,7 +270,7 @@ impl Table {
         member.map(|member| member.incarnation)
     }
 
-    /// Returns whether a node is in its grace period. See [`NodeRecord::is_silent`].
+    /// Returns whether a node is in its grace period. See [`crate::NodeRecord::is_silent`].
     pub fn is_silent(&self, node: NodeId) -> bool {
         self.members
             .get(node)
