@@ -44,6 +44,7 @@ pub(crate) async fn run(
     // SIGHUP reloads certificates. Register a handler now, so that the signal does not terminate
     // the process when the certificate watcher is not running.
     let _hangup = signal(SignalKind::hangup())?;
+    let mut stop = std::pin::pin!(stop_signal()?);
     let definitions = StartupDefinitions::read(&file)?;
     let auth = file.auth_settings()?;
     let listeners = Listeners::bind(&file)?;
@@ -60,8 +61,7 @@ pub(crate) async fn run(
     let sockets_max = open_files::reserve_for_storage(files_max, &mut storage_settings);
     // The login backends must not use up the storage's descriptors either.
     let sockets_max = sockets_max - file.auth.connections_max().min(sockets_max / 2);
-    let mut stop = std::pin::pin!(stop_signal());
-    let Some(storage) = space::open_storage(&file, &storage_settings, &mut stop).await? else {
+    let Some(storage) = space::open_storage(&file, &storage_settings, &mut stop).await else {
         return Ok(());
     };
     let storage = match storage {
@@ -85,7 +85,7 @@ pub(crate) async fn run(
         file.cluster.peers = tokio::select! {
             peers = readiness::while_waiting_for_peers("waiting for peers in DNS", lookup) => peers,
             signal = &mut stop => {
-                tracing::info!(signal = signal?, "stopping");
+                tracing::info!(signal, "stopping");
                 return Ok(());
             }
         };
@@ -107,7 +107,7 @@ pub(crate) async fn run(
         space::log_waiting(&failure);
         tokio::select! {
             () = space::wait_for_space(&file) => return Err(restart()),
-            signal = &mut stop => return signal.map(drop).map_err(Into::into),
+            _ = &mut stop => return Ok(()),
         }
     }
     let node = match node {
@@ -151,7 +151,7 @@ pub(crate) async fn run(
     let mut result = Ok(());
     let recovery = tokio::select! {
         signal = &mut stop => {
-            tracing::info!(signal = signal?, "stopping");
+            tracing::info!(signal, "stopping");
             None
         }
         event = node.wait_for_recovery(&file) => Some(event),
@@ -181,7 +181,7 @@ pub(crate) async fn run(
             };
             if let Err(error) = loss_marker::write(&file.node.data_dir) {
                 tracing::error!(%error, "failed to mark the data directory as lost; waiting for a stop signal, because a restart could found an empty cluster");
-                stop.await?;
+                stop.await;
             }
             Err(DisplacedData(cause).into())
         }
@@ -195,13 +195,11 @@ pub(crate) async fn run(
 
 /// Restarts the process, unless a stop signal has arrived during the shutdown. The new program would not
 /// see that signal.
-async fn restart_unless_stopped(
-    stop: impl Future<Output = std::io::Result<&'static str>>,
-) -> anyhow::Result<()> {
+async fn restart_unless_stopped(stop: impl Future<Output = &'static str>) -> anyhow::Result<()> {
     tokio::select! {
         biased;
         signal = stop => {
-            tracing::info!(signal = signal?, "stopping");
+            tracing::info!(signal, "stopping");
             Ok(())
         }
         () = tokio::task::yield_now() => Err(restart()),
@@ -221,26 +219,30 @@ impl RecoveryHost for ConfigFile {
 /// Runs the remedy for a failed start until it gives up or a stop signal arrives.
 async fn unless_stopped(
     remedy: impl Future<Output = anyhow::Error>,
-    stop: impl Future<Output = std::io::Result<&'static str>>,
+    stop: impl Future<Output = &'static str>,
 ) -> anyhow::Result<()> {
     let status = "recovering from a failed start; see the log";
     tokio::select! {
         error = readiness::while_waiting_for_peers(status, remedy) => Err(error),
         signal = stop => {
-            tracing::info!(signal = signal?, "stopping");
+            tracing::info!(signal, "stopping");
             Ok(())
         }
     }
 }
 
-async fn stop_signal() -> std::io::Result<&'static str> {
+/// Registers the handlers at once, and returns a future for the name of the first signal. The kernel
+/// discards a signal to a container's first process while that has no handler for it.
+fn stop_signal() -> std::io::Result<impl Future<Output = &'static str>> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut terminate, mut interrupt) = (
         signal(SignalKind::terminate())?,
         signal(SignalKind::interrupt())?,
     );
-    Ok(tokio::select! {
-        _ = terminate.recv() => "SIGTERM",
-        _ = interrupt.recv() => "SIGINT",
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => "SIGTERM",
+            _ = interrupt.recv() => "SIGINT",
+        }
     })
 }

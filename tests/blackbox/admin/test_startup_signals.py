@@ -1,9 +1,10 @@
-"""The log lines that Testcontainers waits for, and the notifications to systemd."""
+"""The log lines that Testcontainers waits for, the notifications to systemd, and a stop during the start."""
 
 from __future__ import annotations
 
 import json
 import socket
+import time
 import uuid
 from pathlib import Path
 
@@ -42,6 +43,24 @@ def test_node_is_announced_after_its_definitions(tmp_path: Path) -> None:
         finally:
             node.stop()
         receive(manager, "STOPPING=1")
+
+
+def test_stop_signal_is_handled_while_the_node_opens_its_data(tmp_path: Path) -> None:
+    """Without a handler the signal kills this process, but a container's first process would keep running."""
+    data = tmp_path / "data"
+    node = Node(tmp_path, {"node.data_dir": data})
+    node.start()
+    process, deadline = node.process, time.monotonic() + TIMEOUT_S
+    try:
+        while not data.exists():
+            assert node.is_running() and time.monotonic() < deadline, node.log
+            time.sleep(0.001)
+        node.stop()
+    finally:
+        process.kill()
+    assert process.returncode == 0 and lines_with(node, "stopping", "SIGTERM"), node.log
+    with node:
+        assert node.api().get("queues") == []
 
 
 @pytest.mark.suite("scenarios")

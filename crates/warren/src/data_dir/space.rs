@@ -17,8 +17,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn open_storage(
     file: &ConfigFile,
     settings: &RocksSettings,
-    stop: impl Future<Output = std::io::Result<&'static str>>,
-) -> std::io::Result<Option<Result<RocksStorage, StorageError>>> {
+    stop: impl Future<Output = &'static str>,
+) -> Option<Result<RocksStorage, StorageError>> {
     let open = || RocksStorage::open(&file.node.data_dir, settings);
     let mut opened = open();
     if let Err(failure @ StorageError::Full { .. }) = &opened {
@@ -29,12 +29,12 @@ pub(crate) async fn open_storage(
         tokio::select! {
             () = wait_for_space(file) => opened = open(),
             signal = &mut stop => {
-                tracing::info!(signal = signal?, "stopping");
-                return Ok(None);
+                tracing::info!(signal, "stopping");
+                return None;
             }
         }
     }
-    Ok(Some(opened))
+    Some(opened)
 }
 
 pub(crate) fn log_waiting(failure: &StorageError) {
