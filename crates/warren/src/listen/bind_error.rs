@@ -55,9 +55,30 @@ impl BindError {
                 format!("no network interface of this machine has that address; change {key}")
             }
             Some(libc::EACCES) => format!(
-                "a port below 1024 needs the capability CAP_NET_BIND_SERVICE; grant it, or change {key}"
+                "a port below 1024 needs the capability CAP_NET_BIND_SERVICE; change {key}, or grant \
+                 the capability (under systemd, add it to AmbientCapabilities and \
+                 CapabilityBoundingSet, and set PrivateUsers=no)"
             ),
             _ => format!("check {key}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn privileged_port_names_every_setting_of_the_unit() {
+        let cause = io::Error::from_raw_os_error(libc::EACCES);
+        let error = BindError::tcp("http.listen", ([127, 0, 0, 1], 80).into(), cause).to_string();
+        for setting in [
+            "http.listen",
+            "AmbientCapabilities",
+            "CapabilityBoundingSet",
+            "PrivateUsers=no",
+        ] {
+            assert!(error.contains(setting), "{error}");
         }
     }
 }
