@@ -1,4 +1,4 @@
-"""Several addresses in `--url`: one node is selected, and no request goes to a second."""
+"""Several addresses in `--url`, and redirects: one node is selected, and no request goes to a second."""
 
 import contextlib
 import http.server
@@ -25,15 +25,17 @@ class FakeNode(http.server.BaseHTTPRequestHandler):
 
     def respond(self, status):
         self.send_response(status)
+        if self.server.location:
+            self.send_header("Location", self.server.location)
         self.end_headers()
         self.wfile.write(b'{"routed": true}')
 
 
 @contextlib.contextmanager
-def fake_node(health=200, outcome=200):
+def fake_node(health=200, outcome=200, location=None):
     """With the outcome None, the node closes the connection after it has received a publish."""
     with http.server.HTTPServer((HOST, 0), FakeNode) as server:
-        server.health, server.outcome, server.publishes = health, outcome, 0
+        server.health, server.outcome, server.location, server.publishes = health, outcome, location, 0
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
         try:
             yield server
@@ -62,6 +64,17 @@ def test_change_with_unknown_outcome_is_not_repeated(outcome):
         error = publish(first.socket, second.socket, status=69)
         assert (first.publishes, second.publishes) == (1, 0)
         assert outcome or "may have taken effect" in error
+
+
+@pytest.mark.parametrize("status", [301, 307])
+def test_redirect_is_reported_and_not_followed(status):
+    with fake_node() as target:
+        address = f"http://{HOST}:{target.server_port}/login"
+        with fake_node(status, status, f"{address}?state=secret") as proxy:
+            read = warrenctl(None, "--url", f"http://{HOST}:{proxy.server_port}", "queue", "list", status=76).stderr
+            for error in read, publish(proxy.socket, status=76):
+                assert f"returned {status}, a redirect to {address};" in error and "secret" not in error
+        assert target.publishes == 0
 
 
 def test_failover_does_not_drop_tls_implicitly():

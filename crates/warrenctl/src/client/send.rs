@@ -82,13 +82,22 @@ impl Client {
                 .timeout_recv_response(Some(timeout))
                 .timeout_per_read(Some(timeout))
                 .timeout_per_write(Some(timeout));
+            // A redirected request would lose its credentials, and a POST would become a GET.
+            let config = config.max_redirects(0);
             agent.run(config.allow_non_standard_methods(true).build())
         });
         let response = sent.map_err(|error| self.request_failure(request, &error))?;
         if body.is_some() && !response.status().is_success() {
             self.is_connection_stale.store(true, Ordering::Relaxed);
         }
-        Ok(response)
+        match redirect_target(&response) {
+            Some(target) => Err(Failure::Protocol(format!(
+                "{} returned {}, a redirect to {target}; warrenctl does not follow redirects, so set --url to the final address of the API",
+                self.address_of(request),
+                response.status().as_u16()
+            ))),
+            None => Ok(response),
+        }
     }
 
     fn read_response(
@@ -129,4 +138,12 @@ impl Client {
         };
         warn_of_effect(failure, request.method, error)
     }
+}
+
+/// Returns the target of a redirect without its query, in which a login page may have secrets.
+fn redirect_target(response: &Response) -> Option<String> {
+    let location = response.headers().get("location");
+    let location = location.filter(|_| response.status().is_redirection())?;
+    let location = String::from_utf8_lossy(location.as_bytes());
+    location.split('?').next().map(str::to_owned)
 }
