@@ -408,6 +408,11 @@ impl Node {
         all.sort_by_key(|certificate| certificate.usage);
     }
 
+    /// Records the CAs that this node trusts on peer links, replacing the previous ones.
+    pub fn set_authorities(&self, authorities: Vec<Certificate>) {
+        *self.admin.authorities.write() = authorities;
+    }
+
     /// Returns the certificate and the CAs that the peer links currently use.
     pub fn peer_tls(&self) -> Tls {
         let transport = self.cluster.transport();

@@ -38,8 +38,8 @@ impl PeerTls {
         })
     }
 
-    /// Passes the certificate to the node, for its expiry checks. A generated one is omitted, because
-    /// no peer relies on it.
+    /// Passes the certificate and the CAs to the node, for its expiry checks. Generated ones are
+    /// omitted, because no peer relies on them.
     pub(crate) fn report_certificates(&self, node: &Node) {
         if let Some((section, _)) = &self.source {
             report(section, node);
@@ -85,10 +85,11 @@ fn read(section: &TlsSection) -> anyhow::Result<Tls> {
 }
 
 fn report(section: &TlsSection, node: &Node) {
-    // Errors in the file were already reported when it was loaded.
-    let chain = read_certificates(&section.certificate).unwrap_or_default();
     let usage = CertificateUse::Peer;
-    node.set_certificates(usage, describe(usage, &chain, &section.certificate));
+    // Errors in the files were already reported when they were loaded.
+    let load = |path: &Path| describe(usage, &read_certificates(path).unwrap_or_default(), path);
+    node.set_certificates(usage, load(&section.certificate));
+    node.set_authorities(load(&section.ca));
 }
 
 /// Generates the certificate of a node that has no peers.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ from typing import Any
 import pytest
 
 from amqp import Channel, Connection
-from launcher import TIMEOUT_S, Node
+from launcher import TIMEOUT_S, Authority, Node, tls_config
 from programs import WARREN, run, warrenctl
 from targets import HOST, REPOSITORY, eventually
 
@@ -103,6 +104,23 @@ def test_default_credentials_remedy_leaves_a_working_administrator(node: Node, s
         connection.channel().queue_declare("q", durable=True)
 
 
+def test_expiring_ca_is_reported_until_it_is_removed(tmp_path: Path) -> None:
+    old, new = Authority(tmp_path / "old", "old CA", days=5), Authority(tmp_path / "new", "new CA")
+    old_ca, new_ca = ((authority.folder / "ca.pem").read_text() for authority in (old, new))
+    trusted = tmp_path / "trusted.pem"
+    trusted.write_text(old_ca + new_ca)
+    with Node(tmp_path / "node", {"node.name": "node1"} | tls_config(trusted, new.issue("node1"))) as node:
+
+        def authorities() -> list[str]:
+            return [finding["summary"] for finding in findings(node, "certificate-expiring") if "tls.ca" in finding["summary"]]
+
+        [summary] = eventually(authorities, TIMEOUT_S, "the CA is reported")
+        assert re.fullmatch(r"A CA \(CN=old CA\) in tls.ca of node1 expires in [45] days\.", summary), summary
+        trusted.write_text(new_ca)
+        node.process.send_signal(signal.SIGHUP)
+        eventually(lambda: not authorities(), TIMEOUT_S, "the finding clears")
+
+
 def test_backlog_remedy_keeps_queues_that_catch_failures(node: Node, channel: Channel) -> None:
     kept = {"by-name", "by-policy", "unrouted"}
     for queue in (*kept, "unused"):
@@ -141,10 +159,11 @@ def test_ignored_arguments_are_explained_until_removed(node: Node, channel: Chan
     channel.queue_declare("s", arguments={"x-queue-type": "stream", "x-expiry": "exact"})
     channel.queue_declare("d", arguments={"x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once"})
     channel.exchange_declare("x", "topic", arguments={"x-hash-on": "h", "alternate-exchang": "y", "team": "shop"})
-    channel.queue_bind("a", "amq.headers", arguments={"x-mtach": "any", "x-region": "eu", "size": 1})
+    conditions = {"x-mtach": "any", "x-region": "eu", "size": 1}
+    channel.queue_bind("a", "amq.headers", arguments=conditions)
     channel.consume("a", "tag", arguments={"x-priorty": 1})
     channel.qos(1)
-    channel.consume("s", arguments={"x-stream-offset": "first", "x-consumer-timeout": 1000})
+    channel.consume("s", "reader", arguments={"x-stream-offset": "first", "x-consumer-timeout": 1000})
     expected = {
         "'x-consumer-timeout' of a consumer of queue 's'": "Streams do not support it.",
         "'x-dead-letter-exchnage' of queue 'a' and 1 more": "Did you mean 'x-dead-letter-exchange'?",
@@ -168,13 +187,23 @@ def test_ignored_arguments_are_explained_until_removed(node: Node, channel: Chan
     node.api().put("users", "outsider", body={"password": "secret", "tags": "management"})
     assert findings(node, "argument-ignored", "outsider", "secret") == []
 
-    assert not any(commands(finding) for finding in found if finding.get("queue") == "s"), "no remedy deletes a stream"
-    channel.cancel("tag")
-    for queue in ("b", "s"):
-        channel.queue_delete(queue)
-    for command in {tuple(command) for finding in found for command in commands(finding)}:
+    advised = [command for finding in found for command in commands(finding)]
+    deletions = [command for command in advised if command[1] != "update"]
+    assert deletions == [["exchange", "delete", "x"]], "only x-hash-on cannot be removed in place"
+    for tag in ("tag", "reader"):
+        channel.cancel(tag)
+    channel.queue_unbind("a", "amq.headers", arguments=conditions)
+    channel.queue_delete("b")
+    for command in [command for command in advised if command not in deletions] + deletions:
         warrenctl(node, "--yes", *command)
     assert findings(node, "argument-ignored") == []
+    assert {queue["name"] for queue in node.api().get("queues", "/")} == {"a", "c", "d", "s"}
+
+
+def test_no_update_is_advised_for_an_exclusive_queue(node: Node, channel: Channel) -> None:
+    channel.queue_declare("own", durable=False, exclusive=True, arguments={"x-mesage-ttl": 1})
+    [finding] = findings(node, "argument-ignored")
+    assert "cannot be updated in place" in finding["remedy"] and commands(finding) == []
 
 
 def test_effective_arguments_are_not_reported(node: Node, channel: Channel) -> None:

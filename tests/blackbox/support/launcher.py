@@ -39,12 +39,12 @@ Config = dict[str, Any]
 
 
 class Authority:
-    """A certificate authority in a directory. Its certificates are valid for two days."""
+    """A certificate authority in a directory. It is valid for `days`, and the certificates that it issues for two days."""
 
-    def __init__(self, folder: Path, name: str = "CA of a test") -> None:
+    def __init__(self, folder: Path, name: str = "CA of a test", days: int = 30) -> None:
         self.folder = folder
         folder.mkdir(parents=True)
-        self._openssl(*"req -x509 -newkey ed25519 -nodes -keyout ca.key -out ca.pem -days 2".split(), "-subj", f"/CN={name}")
+        self._openssl(*"req -x509 -newkey ed25519 -nodes -keyout ca.key -out ca.pem".split(), "-days", str(days), "-subj", f"/CN={name}")
 
     def issue(self, name: str) -> Path:
         """Creates a node's certificate and key unless they exist, and returns their path without a suffix."""

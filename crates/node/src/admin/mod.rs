@@ -55,4 +55,5 @@ pub struct Admin {
     pub(crate) integrity: IntegrityFindings,
     pub(crate) links: Arc<warren_links::Supervisor>,
     pub(crate) certificates: RwLock<Vec<Certificate>>,
+    pub(crate) authorities: RwLock<Vec<Certificate>>,
 }

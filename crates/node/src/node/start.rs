@@ -371,6 +371,7 @@ impl Node {
                 workers.clone(),
             )))),
             certificates: RwLock::default(),
+            authorities: RwLock::default(),
         });
         Self {
             cluster,

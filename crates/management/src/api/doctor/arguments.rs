@@ -1,10 +1,11 @@
 //! Checks for arguments that have no effect, and for delays that a stream ignores.
 
-use super::finding::{Check, Finding, Findings};
+use super::finding::{Check, Finding, Findings, LISTED_PER_CHECK_MAX};
 use super::routing::{FOLLOWED_BINDINGS_MAX, describe_referrers};
-use super::text::command;
+use super::text::{command, quote};
 use crate::api::topology::ignored_arguments::{self, IgnoredArgument, ObjectKind};
 use crate::limits::CHUNK_SIZE;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::command::Destination;
 use warren_model::{QueueId, QueueSettings};
@@ -110,52 +111,62 @@ impl IgnoredArguments {
     }
 
     pub(super) async fn report(self, node: &Node, findings: &mut Findings) {
-        for ((vhost, argument), objects) in self.0 {
-            let finding =
-                ignored_argument(&node.metadata().table().read(), &vhost, &argument, &objects);
-            if let Some(finding) = finding {
+        let (mut all, mut reported) = (Vec::from_iter(self.0), 0);
+        all.sort_by_key(|(_, objects)| Reverse(objects.count));
+        for ((vhost, argument), objects) in all {
+            // Trying an update reads all of an object's arguments, so do it only for listed findings.
+            let is_removable = reported < LISTED_PER_CHECK_MAX
+                && matches!(argument.kind, ObjectKind::Queue | ObjectKind::Exchange)
+                && can_remove(node, &vhost, &objects.first, &argument.name);
+            if let Some(finding) = ignored_argument(&vhost, &argument, &objects, is_removable) {
                 findings.add(finding.with_weight(objects.count));
+                reported += 1;
             }
             tokio::task::consume_budget().await;
         }
     }
 }
 
+/// Whether the routing table would accept an update that removes the argument `name`.
+fn can_remove(node: &Node, vhost: &str, object: &Destination, name: &str) -> bool {
+    let table = node.metadata().table().read();
+    let wanted = table.edited_definition(vhost, object, &[], &[name.to_owned()]);
+    wanted.is_ok_and(|wanted| matches!(table.plan_update(&wanted), Ok(Some(_))))
+}
+
 fn ignored_argument(
-    table: &Table,
     vhost: &str,
     argument: &IgnoredArgument,
     objects: &Objects,
+    is_removable: bool,
 ) -> Option<Finding> {
     let explanation = argument.explain()?;
     let (noun, name) = match &objects.first {
         Destination::Queue(name) => ("queue", name),
         Destination::Exchange(name) => ("exchange", name),
     };
-    let is_stream = table
-        .queue(vhost, name)
-        .is_some_and(|queue| queue.kind == STREAM);
     let (relation, step) = match argument.kind {
-        // A stream cannot be drained, so deleting it would lose its messages.
-        ObjectKind::Queue if is_stream => (
-            "",
-            "Arguments cannot change, so that applies only to a new stream. A policy can set the \
-             retention of this one."
-                .to_owned(),
-        ),
+        ObjectKind::Queue | ObjectKind::Exchange if is_removable => {
+            let verb = format!("{noun} update --remove={}", quote(&argument.name));
+            let step = format!(
+                "Before you deploy that, change the {noun} in place with {}, and add `--argument \
+                 NAME=VALUE` for a corrected argument. Make all changes in one update, because \
+                 applications can declare only the arguments from before the last update.",
+                command(&verb, vhost, &[name])
+            );
+            ("", step)
+        }
         ObjectKind::Queue => (
             "",
-            format!(
-                "Arguments cannot change, so drain the queue, delete it with {}, and declare and bind \
-             it again. A policy can supply most settings until then.",
-                command("queue delete --if-empty --if-unused", vhost, &[name])
-            ),
+            "This queue cannot be updated in place, so that applies when it is next created. An \
+             exclusive queue is created whenever its client connects."
+                .to_owned(),
         ),
         ObjectKind::Exchange => (
             "",
             format!(
-                "Arguments cannot change, so stop the publishers, delete the exchange with {}, and \
-             declare and bind it again.",
+                "An update cannot change this argument, so stop the publishers, delete the exchange \
+                 with {}, and declare and bind it again.",
                 command("exchange delete", vhost, &[name])
             ),
         ),

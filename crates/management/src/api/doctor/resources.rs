@@ -1,8 +1,9 @@
 //! Checks of each running node's alarms, disk space, file limit, channels and certificates.
 
 use super::finding::{Check, Finding, Findings};
-use super::text::{count, duration, quote, size};
+use super::text::{count, duration, list, quote, size};
 use crate::api::cluster::availability::Availability;
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 use warren_node::{Certificate, CertificateUse, DiskAlarmScope, NodeInfo};
 
@@ -27,6 +28,7 @@ pub(super) fn check(cluster: &Availability, now: SystemTime, findings: &mut Find
             check_certificate(&member.name, certificate, now, findings);
         }
     }
+    check_authorities(cluster, now, findings);
 }
 
 fn check_memory(name: &str, report: &NodeInfo, findings: &mut Findings) {
@@ -199,6 +201,32 @@ fn check_certificate(
     findings.add(finding.on_node(name));
 }
 
+/// Reports each expiring CA once, with the nodes that trust it. An expired CA is only a warning,
+/// because nodes do not check the dates of the CAs that they trust.
+fn check_authorities(cluster: &Availability, now: SystemTime, findings: &mut Findings) {
+    let mut nodes_by_authority: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for (member, report) in cluster.running() {
+        for authority in &report.authorities {
+            let key = (authority.not_after, authority.subject.as_str());
+            let nodes = nodes_by_authority.entry(key).or_default();
+            nodes.push(member.name.as_str());
+        }
+    }
+    for ((not_after, subject), nodes) in nodes_by_authority {
+        let expiry = match not_after.duration_since(now) {
+            Ok(left) if left > EXPIRY_NOTICE => continue,
+            Ok(left) => format!("expires in {}", duration(left.as_secs())),
+            Err(past) => format!("expired {} ago", duration(past.duration().as_secs())),
+        };
+        let subject = findings.for_monitor(format!(" ({subject})"));
+        let summary = format!("A CA{subject} in tls.ca of {} {expiry}.", list(&nodes));
+        let remedy = "Replace it; see \"Rotate the CA\" in the manual. Nodes keep accepting an \
+             expired CA, but it renews no certificates, and clients that rely on it refuse to connect.";
+        let finding = Finding::warning(Check::CertificateExpiring, summary, remedy);
+        findings.add(finding);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::cluster::tests::running;
@@ -291,5 +319,33 @@ mod tests {
         assert_eq!(ending(now + 15 * day), []);
         assert_eq!(ending(now + 13 * day), [Check::CertificateExpiring]);
         assert_eq!(ending(now - day), [Check::CertificateExpired]);
+    }
+
+    #[test]
+    fn expiring_authority_is_reported_once_for_all_nodes() {
+        let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+        let summaries = |not_after| {
+            let report = NodeInfo {
+                authorities: vec![Certificate {
+                    usage: CertificateUse::Peer,
+                    file: "ca.pem".into(),
+                    subject: "CN=ca".into(),
+                    not_after,
+                }],
+                ..NodeInfo::default()
+            };
+            let mut findings = Findings::new(true);
+            check_authorities(&running(vec![report; 2]), now, &mut findings);
+            let all = findings.into_sorted().into_iter();
+            Vec::from_iter(all.map(|finding| finding.report.summary))
+        };
+        assert!(summaries(now + 15 * day).is_empty());
+        for (not_after, expiry) in [
+            (now + 13 * day, "expires in 13 days"),
+            (now - 2 * day, "expired 2 days ago"),
+        ] {
+            let expected = format!("A CA (CN=ca) in tls.ca of node1 and node2 {expiry}.");
+            assert_eq!(summaries(not_after), [expected]);
+        }
     }
 }

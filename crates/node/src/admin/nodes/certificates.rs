@@ -1,13 +1,13 @@
-//! The certificates that a node presents. The server binary reads them from its files, and the
-//! admin API reports their expiry.
+//! The certificates that a node presents or trusts. The server binary reads them from its files, and
+//! the admin API reports their expiry.
 
 use serde::{Deserialize, Serialize};
 use std::time::SystemTime;
 
-/// A certificate that the node presents, as listed by the admin API.
+/// A certificate that the node presents or trusts, as listed by the admin API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// The connections on which the node presents it.
+    /// The connections on which the node uses it.
     pub usage: CertificateUse,
     /// The file that contains it.
     pub file: String,

@@ -137,6 +137,8 @@ pub struct NodeInfo {
     pub log_level: Option<String>,
     /// The certificates that the node presents.
     pub certificates: Vec<Certificate>,
+    /// The CAs that the node trusts on peer links.
+    pub authorities: Vec<Certificate>,
 }
 
 /// A connection with at least [`Self::CHANNELS_MIN`] open channels.
@@ -321,6 +323,7 @@ impl Admin {
             files: self.cluster.local.config.files.clone(),
             log_level: self.log_level(),
             certificates: self.certificates.read().clone(),
+            authorities: self.authorities.read().clone(),
         }
     }
 }
