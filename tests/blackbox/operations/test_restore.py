@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from amqp import Connection
-from launcher import Cluster
+from launcher import Cluster, logged
 from replicated import bodies, fill
 from targets import ApiError, eventually
 
@@ -188,4 +188,42 @@ def test_a_cluster_is_restored_to_what_it_was_at_the_backup(tmp_path):
             assert "data rollback detected" not in cluster.nodes[number - 1].log
         assert taken(cluster, 3) == bodies(1, BEFORE)
         publish(cluster, 3, 1, BEFORE)
+        assert taken(cluster, 1) == bodies(1, BEFORE)
+
+
+@pytest.mark.suite("scenarios")
+def test_doctor_names_the_rollback_that_a_newer_member_exposed(tmp_path):
+    """The copies date from before node4 joined. It boots once with its newer data, and the others wait for it from then on."""
+    with Cluster(tmp_path / "cluster", shards=1) as cluster:
+        publish(cluster, 1, 1, BEFORE)
+        cluster.settle()
+        restored = (1, 2, 3)
+        for number in restored:
+            cluster.stop(number)
+        for number in restored:
+            copy(cluster, number)
+        cluster.start(*restored)
+        newer = cluster.add("node4")
+        publish(cluster, newer, BEFORE + 1, AFTER)
+        cluster.settle()
+        cluster.kill(*restored, newer)
+        for number in restored:
+            put_back(cluster, number)
+        cluster.start(*restored)
+        cluster.start_process(newer)
+        for number in restored:
+            logged(cluster.nodes[number - 1], "data rollback detected (restored backup?)")
+        cluster.kill(*restored, newer)
+
+        for number in restored:
+            cluster.start_process(number)
+        for number in restored:
+            waits_for(cluster, number, "node4")
+        [finding] = [finding for finding in cluster.api(1).get("doctor")["findings"] if finding["check"] == "data-rolled-back"]
+        assert "node1 is waiting for node4" in finding["summary"], finding
+        assert "empty data directory" in finding["remedy"] and "--survivor" in finding["remedy"]
+
+        shutil.rmtree(data(cluster, newer))
+        cluster.start(newer)
+        cluster.wait_ready(1)
         assert taken(cluster, 1) == bodies(1, BEFORE)

@@ -15,6 +15,9 @@ pub(super) fn check(node: &Node, cluster: &Availability, findings: &mut Findings
     }
     super::shards::check(node, cluster, findings);
     identity::check(node.name(), cluster, findings);
+    if let Some(finding) = identity::remembered_rollback(node) {
+        findings.add(finding);
+    }
     for member in cluster.down() {
         // A refusal means that the process runs, so advice to start it would mislead.
         if !(findings.is_for_monitor && identity::is_refused(cluster, &member.name)) {

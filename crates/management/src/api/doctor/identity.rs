@@ -4,7 +4,7 @@ use super::finding::{Check, Finding, Findings};
 use super::text::list;
 use crate::api::cluster::availability::Availability;
 use std::collections::{BTreeMap, BTreeSet};
-use warren_node::{RefusedLink, ShardState};
+use warren_node::{Node, RefusedLink, ShardState};
 
 /// The recovery that loses the least when rolled-back nodes are needed for a quorum.
 pub(super) const COMBINE_ALL_DATA: &str = "Delete no data directory. If the current volumes of the rolled-back nodes still exist, attach \
@@ -167,6 +167,28 @@ fn check_rollbacks(cluster: &Availability, findings: &mut Findings) {
         list(&names)
     );
     findings.add(Finding::error(Check::DataRolledBack, summary, remedy));
+}
+
+/// Reports a rollback that an earlier run of this node has detected. Until the peers that exposed it
+/// are linked again, the node only waits for them, and does not report itself as rolled back.
+pub(super) fn remembered_rollback(node: &Node) -> Option<Finding> {
+    let (me, awaited) = (node.name(), node.metadata().awaited_peers());
+    if awaited.is_empty() || !node.metadata().has_diverged() {
+        return None;
+    }
+    let awaited = list(&Vec::from_iter(awaited.iter().map(String::as_str)));
+    let summary = format!(
+        "The data of {me} was rolled back to an older copy, and a peer has shown that newer data \
+         exists. {me} is waiting for {awaited}."
+    );
+    let remedy = format!(
+        "If most nodes run on older copies, starting {awaited} with newer data does not restore \
+         service. To keep the copies, save the messages of each node with newer data with \
+         `warren export`, and start it with an empty data directory. To keep the most messages, stop \
+         all nodes and run `warren force-new-cluster` on one, with `--survivor` for the data of \
+         every other. See \"Restore the whole cluster\" in the manual."
+    );
+    Some(Finding::error(Check::DataRolledBack, summary, remedy).on_node(me))
 }
 
 #[cfg(test)]
