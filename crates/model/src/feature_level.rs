@@ -79,6 +79,8 @@ impl FeatureLevel {
     /// A full queue refuses the records marked by
     /// [`crate::metadata::forbid_displacement`], and can refuse to unpark messages.
     pub const DISPLACEMENT_CHECKS: FeatureLevel = FeatureLevel(11);
+    /// A search can select messages by their correlation id.
+    pub const CORRELATION_SEARCH: FeatureLevel = FeatureLevel(11);
     /// Enables the forwarded batches and appends that share the bodies of a fanout.
     pub const SHARED_BODIES: FeatureLevel = FeatureLevel(9);
     /// A node that supports this level accepts striped messages, whatever the cluster's level.

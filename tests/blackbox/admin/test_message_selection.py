@@ -104,10 +104,15 @@ def test_conditions_select_and_combine(node, ch):
     queue = declare(ch)
     ch.queue_bind(queue, "amq.fanout")
     for body, key, version in [("one", "eu", "1.1"), ("two ü", "us", "1.10"), ("three", "eu", 7), ("four", "", "7")]:
-        ch.publish_confirmed("amq.fanout", key, body.encode(), headers={"v": version}, properties={"message_id": body[:3]})
+        ch.publish_confirmed("amq.fanout", key, body.encode(), headers={"v": version}, properties={"message_id": body[:3], "correlation_id": f"call-{key}"})
     for options, expected in [
         ("--message-id thr", ["three"]),
         ("--message-id th", []),
+        ("--correlation-id call-eu", ["one", "three"]),
+        ("--correlation-id call-e", []),
+        ("--correlation-id call-eu --header v=7", ["three"]),
+        ("--correlation-id call-eu --message-id fou", []),
+        ("--header x-correlation-id=call-eu", []),
         ("--key=", ["four"]),
         ("--body-contains ü", ["two ü"]),
         ("--header v=1.10", ["two ü"]),
@@ -134,6 +139,37 @@ def test_other_messages_keep_order_and_flags(node, ch, arguments):
     ch.consume(queue, no_ack=True)
     assert [(got.body, got.redelivered) for got in ch.deliveries(4)] == [(b"bad held", True), (b"a", False), (b"b", False), (b"odd 2", False)]
     assert ch.bodies(target) == [b"odd 1"]
+
+
+def test_correlation_id_selects_what_is_moved_and_deleted(node, ch):
+    queue, target = declare(ch), declare(ch)
+    for name in "abc":
+        ch.publish_confirmed("", queue, name.encode(), properties={"correlation_id": name})
+    assert ctl(node, "move", queue, target, "--correlation-id", "b")["messages"] == 1
+    assert ctl(node, "delete", queue, "--correlation-id", "c")["messages"] == 1
+    assert (peek(node, queue), peek(node, target)) == (["a"], ["b"])
+    eventually(lambda: "selected by correlation id 'c'" in node.read_log("audit"), TIMEOUT_S, "the deletion is audited")
+
+
+def test_key_that_looks_like_a_pattern_gets_a_note(node, ch):
+    queue = declare(ch, bodies=[b"kept"])
+    for key, is_noted in ("#", True), ("eu.*", True), ("eu.paid", False):
+        assert ("not wildcards" in warrenctl(node, "message", "delete", queue, "--key", key, "--yes").stderr) == is_noted
+    assert peek(node, queue) == ["kept"]
+
+
+def test_default_table_shows_why_and_where_a_message_was_dead_lettered(node, ch):
+    def table(*options):
+        return [line.split() for line in warrenctl(node, "message", "peek", dead, *options).stdout.splitlines()]
+
+    dead = declare(ch, bodies=[b"plain"])
+    assert "death_reason" not in table()[0]
+    queue = declare(ch, {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead}, [b"failed"])
+    ch.reject(ch.get(queue, no_ack=False).delivery_tag, requeue=False)
+    eventually(lambda: len(peek(node, dead)) == 2, TIMEOUT_S)
+    assert [row[-2:] for row in table()] == [["death_reason", "death_queue"], ["-", "-"], ["rejected", queue]]
+    assert table("--body-contains", "failed")[1][-2:] == ["rejected", queue]
+    assert "death_reason" not in warrenctl(node, "message", "peek", dead, "-o", "json").stdout
 
 
 def test_selected_dead_letter_is_returned(node, ch):

@@ -71,6 +71,7 @@ export class MessageSearch {
       "form",
       { class: "message-search", onsubmit },
       input("Message id", "message_id"),
+      input("Correlation id", "correlation_id"),
       input("Routing key", "routing_key"),
       input("Header", "header", { placeholder: "name = value" }),
       input("Body contains", "body_contains"),

@@ -5,9 +5,9 @@ use memchr::memmem::Finder;
 use std::str::FromStr;
 use warren_model::long_id::LongId;
 use warren_model::message::Message;
-use warren_protocol::{Properties, Table, Value};
+use warren_protocol::{Properties, Table, TableBuilder, Value};
 
-/// Precedes an AMQP 1.0 message id of type `uuid` in the `message_id` property.
+/// Precedes an AMQP 1.0 id of type `uuid` in the `message_id` and `correlation_id` properties.
 const UUID_PREFIX: &[u8] = b"urn:uuid:";
 
 /// A selector that is prepared for many messages.
@@ -54,13 +54,23 @@ impl<'a> Matcher<'a> {
         let (Ok(properties), Some(headers)) = (Properties::parse(encoded), self.headers) else {
             return false;
         };
-        let has_id = |wanted: &[u8]| {
-            LongId::Message
-                .read(&properties)
+        let has_id = |kind: LongId, wanted: &[u8]| {
+            kind.read(&properties)
                 .is_some_and(|id| id == wanted || id.strip_prefix(UUID_PREFIX) == Some(wanted))
         };
-        self.selector.message_id.as_ref().is_none_or(|wanted| has_id(wanted.as_bytes()))
-            && has_entries(properties.headers.unwrap_or_default(), headers)
+        let (own, message_id) = (
+            properties.headers.unwrap_or_default(),
+            self.selector.message_id.as_ref(),
+        );
+        let has_conditions = headers.iter().all(|(name, wanted)| {
+            if let Value::Bytes(id) = wanted {
+                has_id(LongId::Correlation, id)
+            } else {
+                has_entry(own, name.as_bytes(), wanted)
+            }
+        });
+        has_conditions
+            && message_id.is_none_or(|wanted| has_id(LongId::Message, wanted.as_bytes()))
             // A reader of the queue must not learn the other recipients.
             && headers.get("BCC").is_none()
     }
@@ -71,15 +81,27 @@ impl Selector {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Adds a condition on the correlation id. The released format has no field for it, so it
+    /// travels among the headers. A leader below `FeatureLevel::CORRELATION_SEARCH` would find nothing.
+    #[must_use]
+    pub fn with_correlation_id(mut self, id: &str) -> Self {
+        let (mut entry, name) = (TableBuilder::new(), LongId::Correlation.header());
+        entry.put_value(name.as_bytes(), &Value::Bytes(id.as_bytes()));
+        self.headers.extend(entry.into_bytes());
+        self
+    }
 }
 
 fn has_entries(table: Table<'_>, wanted: Table<'_>) -> bool {
-    wanted.iter().all(|(name, wanted)| {
-        let found = table
-            .iter()
-            .find(|(key, _)| key.as_bytes() == name.as_bytes());
-        found.is_some_and(|(_, value)| is_equal(value, wanted))
-    })
+    wanted
+        .iter()
+        .all(|(name, wanted)| has_entry(table, name.as_bytes(), wanted))
+}
+
+fn has_entry(table: Table<'_>, name: &[u8], wanted: Value<'_>) -> bool {
+    let found = table.iter().find(|(key, _)| key.as_bytes() == name);
+    found.is_some_and(|(_, value)| is_equal(value, wanted))
 }
 
 /// Client libraries differ in the types that they choose, so a scalar equals its text.

@@ -10,7 +10,8 @@ use warren_model::queue_settings::PriorityScale;
 pub struct Selector {
     pub message_id: Option<String>,
     pub routing_key: Option<String>,
-    /// The entries of a field table, in which each number and boolean is given as its text.
+    /// The entries of a field table, in which each number and boolean is given as its text. A byte
+    /// array stands for the correlation id; see [`Selector::with_correlation_id`].
     pub headers: Vec<u8>,
     pub body_contains: Option<String>,
     /// Inclusive bounds of [`BrowsedMessage::age_ms`].

@@ -471,6 +471,19 @@ fn exit_code_identifies_failure() {
 }
 
 #[test]
+fn move_is_not_sent_if_a_search_refuses_its_conditions() {
+    let refusal = r#"{"error":"bad_request","reason":"unknown field 'correlation_id'"}"#;
+    let server = MockServer::start([("/api/queues/%2F/q/messages/search", 400, refusal)]);
+    for words in [&["move", "q", "other"][..], &["return", "q"][..]] {
+        let output =
+            server.run(&[&["message"][..], words, &["--correlation-id", "c"][..]].concat());
+        assert!(text(&output.stderr).contains("unknown field"), "{words:?}");
+    }
+    let log = server.request_log();
+    assert!(!log.contains("/move") && !log.contains("/return"), "{log}");
+}
+
+#[test]
 fn declarations_warn_about_arguments_without_effect() {
     let header = "warren-without-effect: x-max-length,x-max-lenght";
     let server = MockServer::with_header(header, [("/api/", 200, "{}")]);

@@ -91,6 +91,8 @@ pub(crate) async fn search(
         return Err(QueueOperationError::Unsupported.into());
     }
     scan.selection = selection::parse(&body, &[])?;
+    // Such a search has a count of 0, so no step of the scan would refuse a newer condition.
+    scan.browser.selector_for(&scan.selection)?;
     scan.fill(&mut page).await?;
     let from = scan.rest();
     let mut response =

@@ -139,7 +139,7 @@ pub(crate) fn new_get() -> Schema {
 fn selection() -> Schema {
     object()
         .explained("id", text(), "The `id` of one browsed message")
-        .field("message_id routing_key", text())
+        .field("message_id correlation_id routing_key", text())
         .explained("headers", object(), "Required headers; a number or boolean equals its text")
         .explained("body_contains", text(), "Case-sensitive text in the body")
         .field("min_age_ms max_age_ms", count())

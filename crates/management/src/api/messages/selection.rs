@@ -9,9 +9,10 @@ use serde_json::{Map, Value};
 use warren_node::browse::{ReadyId, Selection};
 use warren_queue::protocol::search::Selector;
 
-const FIELDS: [&str; 7] = [
+const FIELDS: [&str; 8] = [
     "id",
     "message_id",
+    "correlation_id",
     "routing_key",
     "headers",
     "body_contains",
@@ -45,6 +46,7 @@ pub(super) fn parse(body: &JsonBody, others: &[&str]) -> Result<Selection, Error
     });
     Ok(Selection {
         id: id.transpose()?,
+        correlation_id: text("correlation_id")?,
         selector: Selector {
             message_id: text("message_id")?,
             routing_key: text("routing_key")?,
@@ -92,7 +94,12 @@ pub(super) fn check_query(parameters: &QueryParams) -> Result<(), Error> {
 
 /// Lists the conditions. It omits the values of headers and bodies, which may be the very data that
 /// the operator had to delete.
-pub(super) fn describe(Selection { selector, id }: &Selection) -> Vec<String> {
+pub(super) fn describe(selection: &Selection) -> Vec<String> {
+    let Selection {
+        selector,
+        correlation_id,
+        id,
+    } = selection;
     let headers = arguments::to_json(&selector.headers);
     let names = headers.as_object().into_iter().flat_map(Map::keys);
     let conditions = [
@@ -101,6 +108,9 @@ pub(super) fn describe(Selection { selector, id }: &Selection) -> Vec<String> {
             .message_id
             .as_ref()
             .map(|id| format!("message id '{id}'")),
+        correlation_id
+            .as_ref()
+            .map(|id| format!("correlation id '{id}'")),
         selector
             .routing_key
             .as_ref()

@@ -38,6 +38,8 @@ impl fmt::Display for ReadyId {
 pub struct Selection {
     /// The conditions on each message.
     pub selector: Selector,
+    /// A further condition, which needs a higher feature level than the others.
+    pub correlation_id: Option<String>,
     /// The only message to consider.
     pub id: Option<ReadyId>,
 }
@@ -56,6 +58,21 @@ impl QueueBrowser {
         self.handles.cluster.level() >= FeatureLevel::MESSAGE_SEARCH
     }
 
+    /// Returns the selector that the leader applies for `selection`.
+    ///
+    /// # Errors
+    /// [`QueueOperationError::Unsupported`] if a node may not know the condition on the correlation id.
+    pub fn selector_for(&self, selection: &Selection) -> Result<Selector, QueueOperationError> {
+        let selector = selection.selector.clone();
+        match &selection.correlation_id {
+            None => Ok(selector),
+            Some(id) if self.handles.cluster.level() >= FeatureLevel::CORRELATION_SEARCH => {
+                Ok(selector.with_correlation_id(id))
+            }
+            Some(_) => Err(QueueOperationError::Unsupported),
+        }
+    }
+
     /// Examines a bounded number of further messages, and returns up to `count` selected ones.
     ///
     /// # Errors
@@ -66,8 +83,9 @@ impl QueueBrowser {
         purpose: SearchPurpose,
         count: u32,
     ) -> Result<SearchStep, QueueOperationError> {
+        let selector = self.selector_for(selection)?;
         if !self.supports_selection() && selection.id.is_none() {
-            return self.search_copies(&selection.selector, count).await;
+            return self.search_copies(&selector, count).await;
         }
         let operation = QueueOperation::Search(Box::new(SearchRequest {
             set: self.set,
@@ -75,7 +93,7 @@ impl QueueBrowser {
             before: self.at.end.unwrap_or(u64::MAX),
             count,
             position: selection.id.map(|id| id.position),
-            selector: selection.selector.clone(),
+            selector,
             // The digest needs the record.
             purpose: selection.id.map_or(purpose, |_| SearchPurpose::Read),
         }));

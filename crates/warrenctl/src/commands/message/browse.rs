@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::consent::LossConsent;
 use super::selection::MessageSelection;
-use super::{amqp10, scan};
+use super::{amqp10, deaths, scan};
 use crate::client::{Method, Request};
 use crate::commands::Context;
 use crate::commands::listing::VhostResource;
@@ -153,8 +153,11 @@ pub fn set_paused(context: &Context, queue: &VhostResource, paused: bool) -> Res
 pub fn peek(context: &Context, options: &Search) -> Result<(), Failure> {
     let (shown, columns) = (&options.shown, &COLUMNS[..COLUMNS.len() - 1]);
     if options.selection.is_empty() {
-        return show(context, shown, "messages", columns);
+        let (path, mut messages) = fetch(context, shown, "messages")?;
+        let columns = deaths::add_columns(context, &mut messages, columns);
+        return context.print_narrowed_list(&messages, &path, &columns, &WIDE_ONLY);
     }
+    options.selection.mention_wildcards(context);
     let (path, body) = (
         path(&shown.queue, SEARCH),
         options.selection.add_to(json!({}))?,
@@ -168,17 +171,14 @@ pub fn peek(context: &Context, options: &Search) -> Result<(), Failure> {
         [columns, &["id"]].concat(),
         ["exchange", "payload_bytes", "properties"],
     );
-    let found = amqp10::readable(context.format, found.into());
+    let mut found = amqp10::readable(context.format, found.into());
+    let columns = deaths::add_columns(context, &mut found, &columns);
     context.print_narrowed_list(&found, &path, &columns, &wide_only)?;
     outcome
 }
 
-fn show(
-    context: &Context,
-    options: &Peek,
-    endpoint: &str,
-    columns: &[&str],
-) -> Result<(), Failure> {
+/// Returns the path of a list of messages, and the messages in the form that is printed.
+fn fetch(context: &Context, options: &Peek, endpoint: &str) -> Result<(String, Value), Failure> {
     let (path, count, truncate) = (
         path(&options.queue, endpoint),
         options.count.to_string(),
@@ -187,8 +187,7 @@ fn show(
     let response = context
         .client
         .get(&path, &[("count", &count), ("truncate", &truncate)])?;
-    let response = amqp10::readable(context.format, response);
-    context.print_narrowed_list(&response, &path, columns, &WIDE_ONLY)
+    Ok((path, amqp10::readable(context.format, response)))
 }
 
 /// Shows, moves, returns or deletes parked messages.
@@ -220,16 +219,18 @@ pub fn parked(context: &Context, options: &Parked) -> Result<(), Failure> {
             "deleted",
         )
     } else {
-        show(context, &options.shown, "parked", &COLUMNS)
+        let (path, messages) = fetch(context, &options.shown, "parked")?;
+        context.print_narrowed_list(&messages, &path, &COLUMNS, &WIDE_ONLY)
     }
 }
 
 /// Moves ready messages.
 pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
+    options.selection.mention_wildcards(context);
     let body = json!({"queue": options.target, "count": options.count, "dry_run": options.dry_run});
     let body = options.selection.add_to(options.consent.add_to(body))?;
     if options.dry_run || !options.selection.is_empty() {
-        require_selection_support(context, &options.queue)?;
+        require_selection_support(context, &options.queue, &options.selection)?;
     }
     let done = outcome("moved", options.dry_run);
     post(context, &path(&options.queue, "move"), body, &done)
@@ -237,6 +238,7 @@ pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
 
 /// Returns dead letters to their source queues.
 pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Failure> {
+    options.selection.mention_wildcards(context);
     let body = options.selection.add_to(json!({
         "reason": options.reason,
         "foreign": options.foreign,
@@ -244,7 +246,7 @@ pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Fa
     }))?;
     let body = options.consent.add_to(body);
     if !options.selection.has_only_headers_and_age() {
-        require_selection_support(context, &options.queue)?;
+        require_selection_support(context, &options.queue, &options.selection)?;
     }
     let done = outcome("returned", options.dry_run);
     post(context, &path(&options.queue, "return"), body, &done)
@@ -252,6 +254,7 @@ pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Fa
 
 /// Deletes the selected ready messages.
 pub fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
+    options.selection.mention_wildcards(context);
     if options.selection.is_empty() {
         let reason = "select the messages, for example with --message-id; to delete all, use `warrenctl message purge NAME`";
         return Err(Failure::Usage(reason.to_owned()));
@@ -268,9 +271,14 @@ pub fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
     post(context, &path(queue, "messages/delete"), body, &done)
 }
 
-/// Fails while any node runs a release that would ignore the selection and move every message.
-fn require_selection_support(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
-    let (path, body) = (path(queue, SEARCH), json!({}));
+/// Fails while any node runs a release that would ignore a condition and move too many messages.
+/// Unlike a move, a search refuses unknown conditions in every release that has it.
+fn require_selection_support(
+    context: &Context,
+    queue: &VhostResource,
+    selection: &MessageSelection,
+) -> Result<(), Failure> {
+    let (path, body) = (path(queue, SEARCH), selection.add_to(json!({}))?);
     let request = Request {
         query: &[("count", "0")],
         body: Some(&body),

@@ -5,6 +5,7 @@ pub mod amqp10;
 pub mod browse;
 mod consent;
 mod consume;
+mod deaths;
 pub mod delayed;
 mod get;
 mod import;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Map, Value, json};
 
-use crate::commands::arguments;
+use crate::commands::{Context, arguments};
 use crate::failure::Failure;
 use crate::units;
 
@@ -15,6 +15,9 @@ pub struct MessageSelection {
     /// Select only messages with this message-id property.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     message_id: Option<String>,
+    /// Select only messages with this correlation-id property.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    correlation_id: Option<String>,
     /// Select only messages with this header or application property; may be repeated.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<(String, Value)>,
@@ -42,8 +45,23 @@ impl MessageSelection {
 
     /// Whether every release applies these conditions when it returns dead letters.
     pub(super) fn has_only_headers_and_age(&self) -> bool {
-        let others = [&self.message_id, &self.key, &self.body_contains, &self.id];
+        let others = [
+            &self.message_id,
+            &self.correlation_id,
+            &self.key,
+            &self.body_contains,
+            &self.id,
+        ];
         others.into_iter().all(Option::is_none)
+    }
+
+    /// Says that `--key` is not a pattern if it looks like one, as the `--key` of `trace` is.
+    pub(super) fn mention_wildcards(&self, context: &Context) {
+        let mut words = self.key.iter().flat_map(|key| key.split('.'));
+        if words.any(|word| matches!(word, "*" | "#")) {
+            context
+                .print_status("--key selects exactly this routing key; * and # are not wildcards");
+        }
     }
 
     /// Adds the conditions to a request body.
@@ -60,6 +78,7 @@ impl MessageSelection {
         for (name, value) in [
             ("id", json!(self.id)),
             ("message_id", json!(self.message_id)),
+            ("correlation_id", json!(self.correlation_id)),
             ("routing_key", json!(self.key)),
             ("headers", Value::Object(headers)),
             ("body_contains", json!(self.body_contains)),
