@@ -9,6 +9,8 @@ use warren_routing::{STREAM, Table};
 
 /// The argument that names a queue's type.
 pub const QUEUE_TYPE: &str = "x-queue-type";
+/// The field with a binding's key.
+pub(crate) const ROUTING_KEY: &str = "routing_key";
 /// The queue type that RabbitMQ exports where none is set.
 pub const UNSET: &str = "undefined";
 /// The type of the queues of RabbitMQ's MQTT plugin.
@@ -72,10 +74,21 @@ pub fn parse_binding(
         vhost,
         source: body.name("source")?,
         destination,
-        key: body.name("routing_key")?.into_bytes(),
+        key: parse_binding_key(body)?.into_bytes(),
         arguments: parse_arguments(body)?,
         session,
     })
+}
+
+/// A missing key is empty, as in RabbitMQ. A null one is probably `#`, which starts a YAML comment.
+fn parse_binding_key(body: Fields<'_>) -> Result<String, Invalid> {
+    match body.0.get(ROUTING_KEY) {
+        None => Ok(String::new()),
+        Some(Value::Null) => Err(Invalid::new(
+            "routing_key has no value; in YAML, quote a key that is empty or starts with #",
+        )),
+        Some(_) => body.name(ROUTING_KEY),
+    }
 }
 
 /// Makes the arguments of `queue`, which must be an object, agree with its exported `type`.

@@ -202,6 +202,48 @@ def test_plan_warns_of_declarations_and_arguments_that_have_no_effect(site):
     assert f"no effect: queue 'q' in vhost '{site.vhost}': x-mesage-ttl" in text
 
 
+def test_plan_warns_of_dead_letter_and_alternate_exchanges_that_do_not_exist(site):
+    site.post("apply", topology())
+    targets = {"a": "faild", "b": "faild", "c": "new", "d": "amq.fanout", "e": ""}
+    file = {
+        "exchanges": [{"name": name, "type": "topic", "arguments": {"alternate-exchange": f"no-{name}"}} for name in ("x", "new")],
+        "queues": [{"name": name, "arguments": {"x-dead-letter-exchange": target}} for name, target in targets.items()],
+        "policies": [{"name": "p", "pattern": "^later", "definition": {"dead-letter-exchange": "gone"}}],
+    }
+    place = f"in vhost '{site.vhost}'"
+    expected = [
+        f"queue 'a' {place} (and 1 more) names the dead-letter exchange 'faild'",
+        f"policy 'p' {place} names the dead-letter exchange 'gone'",
+        f"exchange 'new' {place} names the alternate exchange 'no-new'",
+        f"exchange 'x' {place} names the alternate exchange 'no-x'",
+    ]
+    assert site.post("plan", file)["warnings"] == [f"{start}, which does not exist" for start in expected]
+
+
+def test_binding_without_a_key_has_the_empty_one_unless_that_looks_like_a_mistake(site):
+    def apply(rest, status):
+        text = f"queues:\n- name: q\nbindings:\n- source: amq.topic\n  destination: q\n  destination_type: queue\n{rest}"
+        return warrenctl(site.node, "definitions", "apply", "-", "--vhost", site.vhost, "--yes", stdin=text, status=status).stderr
+
+    assert "quote a key that is empty or starts with #" in apply("  routing_key: #\n", 65)
+    assert "the field 'key' is unknown" in apply("  key: eu.paid\n", 65)
+    apply("", 0)
+    assert [binding["routing_key"] for binding in site.export()["bindings"]] == [""]
+
+
+def test_yaml_export_describes_the_same_topology(site, tmp_path):
+    queues = ["007", {"name": "no", "arguments": {"x-max-length": 5, "note": "a: b"}}]
+    site.post("apply", topology(*queues, bound=["007", "no"], key="#") | policy("null"))
+    file, other = tmp_path / "site.yaml", Site(site.node)
+    warrenctl(site.node, "definitions", "export", file, "--vhost", site.vhost)
+    assert len(json.loads(file.read_text())["queues"]) == 2
+    warrenctl(site.node, "definitions", "export", file, "--yaml", "--vhost", site.vhost, "--yes")
+    assert "queues:" in file.read_text().splitlines()
+    warrenctl(site.node, "definitions", "plan", file, "--vhost", site.vhost, "--prune", "--exit-code")
+    warrenctl(site.node, "definitions", "import", file, "--vhost", other.vhost, "--yes")
+    assert other.queues() == ["007", "no"] and [binding["routing_key"] for binding in other.export()["bindings"]] == ["#", "#"]
+
+
 def test_temporary_objects_are_spared_and_do_not_return_from_an_export(site):
     site.post("apply", topology({"name": "delays", "arguments": {"x-expires": 3_600_000}}))
     with site.connect() as connection:

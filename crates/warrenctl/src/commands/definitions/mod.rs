@@ -7,6 +7,7 @@ pub mod file;
 mod interrupt;
 mod plan;
 pub mod rabbitmq_export;
+mod yaml;
 
 use std::fs::{File, Permissions};
 use std::io::Write as _;
@@ -75,6 +76,20 @@ pub struct Export {
     /// policy keys. Also report items that need RabbitMQ 4.3 or a plugin.
     #[arg(long)]
     for_rabbitmq: bool,
+    /// Write YAML instead of JSON. RabbitMQ cannot import it.
+    #[arg(long, conflicts_with = "for_rabbitmq")]
+    yaml: bool,
+}
+
+/// The form of an exported file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExportFormat {
+    /// All definitions, as JSON.
+    Json,
+    /// All definitions, as YAML.
+    Yaml,
+    /// The definitions that RabbitMQ accepts, as JSON.
+    RabbitMq,
 }
 
 /// Arguments of `definitions import`.
@@ -115,11 +130,16 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Export(Export {
             options,
             for_rabbitmq,
+            yaml,
         }) => export(
             context,
             options.file.as_ref(),
             &options.path(),
-            *for_rabbitmq,
+            match (for_rabbitmq, yaml) {
+                (true, _) => ExportFormat::RabbitMq,
+                (false, true) => ExportFormat::Yaml,
+                (false, false) => ExportFormat::Json,
+            },
         ),
         Verb::Plan(options) => plan::plan(context, options),
         Verb::Apply(options) => plan::apply(context, options),
@@ -150,7 +170,7 @@ pub fn export(
     context: &Context,
     file: Option<&PathBuf>,
     path: &str,
-    for_rabbitmq: bool,
+    format: ExportFormat,
 ) -> Result<(), Failure> {
     let mut response = context.with_progress("exporting definitions", || {
         context.client.send_request(&Request {
@@ -158,12 +178,15 @@ pub fn export(
             ..Request::new(Method::Get, path)
         })
     })?;
-    if for_rabbitmq {
+    if format == ExportFormat::RabbitMq {
         for note in rabbitmq_export::adapt(&mut response) {
             context.print_status(&note);
         }
     }
-    let text = format!("{response:#}\n");
+    let text = match format {
+        ExportFormat::Json | ExportFormat::RabbitMq => format!("{response:#}\n"),
+        ExportFormat::Yaml => yaml::format(&response),
+    };
     let Some(file) = file_path(file) else {
         return output::write(&text);
     };

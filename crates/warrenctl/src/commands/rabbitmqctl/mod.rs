@@ -267,7 +267,8 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
             reason,
         }) => connection::close_connections(context, vhost.as_deref(), *limit, reason),
         Command::ExportDefinitions(File { file }) => {
-            definitions::export(context, Some(file), "/api/definitions", false)
+            let format = definitions::ExportFormat::Json;
+            definitions::export(context, Some(file), "/api/definitions", format)
         }
         Command::ImportDefinitions(Import { file, force }) => {
             definitions::import(context, Some(file), "/api/definitions", false, &[], *force)

@@ -8,6 +8,7 @@
 mod authorize;
 mod file;
 mod link_ends;
+mod missing_exchanges;
 mod report;
 
 use super::import::IMPORT_TIMEOUT;

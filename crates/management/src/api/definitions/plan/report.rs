@@ -1,6 +1,7 @@
 //! Describes a plan: its objects, its losses, and what an undo would not reverse.
 
 use super::file::TopologyFile;
+use super::missing_exchanges;
 use crate::api::preview::{ChangeSet, preview_in_scope};
 use crate::api::routing::history::describe_object;
 use std::collections::BTreeSet;
@@ -57,6 +58,8 @@ pub(super) async fn describe(
             "exchange '{exchange}' is pruned, but remains the {key} of {object}"
         ));
     }
+    let missing = missing_exchanges::warnings(node, &planned.change).await;
+    plan.warnings.extend(missing);
     let listed = plan
         .preview
         .objects
