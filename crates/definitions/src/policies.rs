@@ -207,6 +207,22 @@ fn whole_number(number: &Value) -> Option<i64> {
     number.as_i64().or(exact.map(|float| float as i64))
 }
 
+/// Returns the key of which `key` is probably a misspelling, or the spelling as an argument.
+fn closest_key(kind: PolicyKind, key: &str) -> Option<&'static str> {
+    const EDITS_MAX: usize = 2;
+    let key = key.to_ascii_lowercase().replace('_', "-");
+    let key = key.trim_start_matches("x-");
+    let candidates = KEYS.into_iter().filter_map(|(known, _, for_operators)| {
+        let bare = known.trim_start_matches("x-");
+        // Comparing the lengths first bounds the work for a long key.
+        let is_candidate =
+            (for_operators || !kind.is_operator()) && bare.len().abs_diff(key.len()) <= EDITS_MAX;
+        is_candidate.then(|| (strsim::osa_distance(key, bare), known))
+    });
+    let (edits, known) = candidates.min()?;
+    (edits <= EDITS_MAX).then_some(known)
+}
+
 fn check_definition(
     kind: PolicyKind,
     origin: PolicySource,
@@ -222,8 +238,10 @@ fn check_definition(
         }
         let entry = KEYS.iter().find(|(entry, ..)| entry == key);
         let Some((_, value_type, allowed_for_operators)) = entry else {
+            let tip = closest_key(kind, key).map(|meant| format!("; did you mean '{meant}'?"));
             return Err(Invalid::new(format!(
-                "'{key}' is not recognised in a policy"
+                "'{key}' is not recognised in a policy{}",
+                tip.unwrap_or_default()
             )));
         };
         if kind.is_operator() && !allowed_for_operators {

@@ -83,6 +83,9 @@ fn add_below(noun: &str, mut command: Command) -> Command {
             }),
         };
     }
+    if command.get_name() == "declare" && !command.get_all_aliases().any(|name| name == "create") {
+        command = command.alias("create");
+    }
     command.mut_subcommands(|verb| add_below(path, verb))
 }
 
@@ -248,6 +251,8 @@ mod tests {
             ("auth explain --of-user u", "auth explain u"),
             ("exchange show --exchange x", "exchange show x"),
             ("queue show --queue q", "queue show q"),
+            ("queue create --queue q", "queue declare q"),
+            ("-p v exchange create x", "exchange declare x -p v"),
             ("node show --node n", "node show n"),
             ("-p v vhost show", "vhost show v"),
             ("definitions export --out -", "definitions export -"),

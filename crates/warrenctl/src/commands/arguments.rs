@@ -1,4 +1,5 @@
-//! Parses `NAME=VALUE` options such as `--argument`, `--property` and `--set`.
+//! Parses `NAME=VALUE` options such as `--argument`, `--property` and `--set`, and finds the name
+//! that a misspelled one stands for.
 
 use serde_json::{Map, Value};
 use warren_model::stream::parse_age_ms;
@@ -83,6 +84,14 @@ pub fn milliseconds(text: &str) -> Option<u64> {
 
 fn has_unit(text: &str) -> bool {
     text.ends_with(char::is_alphabetic)
+}
+
+/// Returns the known name that most resembles `given`, unless none does.
+pub fn closest<'a>(given: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let similarity = |name: &str| strsim::jaro(name, given);
+    let known = known.into_iter();
+    let best = known.max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    best.filter(|name| similarity(name) > 0.7)
 }
 
 /// Collects pairs into a JSON object.

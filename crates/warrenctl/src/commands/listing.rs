@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::Context;
+use super::{Context, arguments};
 use crate::client::segment;
 use crate::failure::Failure;
 
@@ -16,6 +16,14 @@ pub struct ListOptions {
 }
 
 impl ListOptions {
+    /// Returns `/api/{kind}[/{vhost}]`.
+    pub fn path(&self, kind: &str) -> String {
+        match &self.vhost {
+            Some(vhost) => format!("/api/{kind}/{}", segment(vhost)),
+            None => format!("/api/{kind}"),
+        }
+    }
+
     /// Returns whether the rows of a virtual host are listed.
     pub fn includes(&self, vhost: &str) -> bool {
         self.vhost.as_ref().is_none_or(|only| only == vhost)
@@ -31,11 +39,7 @@ pub fn list(
     columns: &[&str],
     wide_only: &[&str],
 ) -> Result<(), Failure> {
-    let path = match &options.vhost {
-        Some(vhost) => format!("/api/{kind}/{}", segment(vhost)),
-        None => format!("/api/{kind}"),
-    };
-    context.list(&path, columns, wide_only)
+    context.list(&options.path(kind), columns, wide_only)
 }
 
 /// Arguments that identify a resource in a virtual host.
@@ -90,10 +94,7 @@ pub fn validate_column(
         .collect();
     all.sort_unstable();
     all.dedup();
-    let near = all
-        .iter()
-        .max_by(|a, b| strsim::jaro(a, column).total_cmp(&strsim::jaro(b, column)));
-    let tip = near.filter(|near| strsim::jaro(near, column) > 0.7);
+    let tip = arguments::closest(column, all.iter().copied());
     let tip = tip.map_or_else(
         || ";".to_owned(),
         |near| format!("; did you mean '{near}'?"),

@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 use warren_api_types::doctor::CheckResult;
 
 use crate::client::{ApiResponse, Client, Method, Request, Typed, segment};
-use crate::commands::Context;
+use crate::commands::{Context, arguments};
 use crate::failure::Failure;
 
 /// Arguments of `warrenctl check`.
@@ -95,9 +95,7 @@ fn validate_check(check: &[String]) -> Result<(), Failure> {
     let Some((_, min_args, max_args, usage)) =
         CHECKS.iter().find(|(candidate, ..)| *candidate == name)
     else {
-        let near = CHECKS.iter().map(|(candidate, ..)| *candidate);
-        let near = near.max_by(|a, b| strsim::jaro(a, name).total_cmp(&strsim::jaro(b, name)));
-        let tip = near.filter(|near| strsim::jaro(near, name) > 0.7);
+        let tip = arguments::closest(name, CHECKS.iter().map(|(candidate, ..)| *candidate));
         let tip = tip.map_or_else(String::new, |near| format!("; did you mean '{near}'?"));
         return Err(Failure::Usage(format!(
             "unknown check '{name}'{tip}; see `warrenctl check --help`"

@@ -21,6 +21,9 @@ const COLUMNS: [&str; 7] = [
     "arguments",
 ];
 const WIDE_ONLY: [&str; 1] = ["arguments"];
+/// The types that are suggested for a misspelled one. The node decides which are valid.
+const TYPES: &str = "direct fanout topic headers x-consistent-hash x-delayed-message \
+                     x-local-random x-lvc x-modulus-hash x-random x-recent-history";
 
 /// Subcommands of `warrenctl exchange`.
 #[derive(Debug, Subcommand)]
@@ -90,6 +93,17 @@ fn path(exchange: &VhostResource) -> String {
     )
 }
 
+/// Adds a suggestion to the refusal of an unknown type. The node's text is RabbitMQ's.
+fn suggest_type(failure: Failure, kind: &str) -> Failure {
+    if let Failure::Data(reason) = &failure
+        && reason.ends_with(&format!("unknown exchange type '{kind}'"))
+        && let Some(meant) = arguments::closest(&kind.to_lowercase(), TYPES.split(' '))
+    {
+        return Failure::Data(format!("{reason}; did you mean '{meant}'?"));
+    }
+    failure
+}
+
 /// Runs an `exchange` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
@@ -105,7 +119,8 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             });
             let path = path(&declare.exchange);
             let done = format!("exchange '{}' declared", declare.exchange.name);
-            context.send_change(Method::Put, &path, Some(&body), &done)
+            let outcome = context.send_change(Method::Put, &path, Some(&body), &done);
+            outcome.map_err(|failure| suggest_type(failure, &declare.kind))
         }
         Verb::Update(options) => update::exchange(context, options, &path(&options.object)),
         Verb::Delete(options) => {

@@ -6,14 +6,15 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
+use regex::Regex;
 use serde_json::{Value, json};
 use warren_api_types::ring::QuorumStatus;
 
 use super::await_settled::{self, AwaitSettled};
 use super::update::{self, QueueUpdate};
+use crate::cli::Format;
 use crate::client::{Method, Request, exchange_segment, segment};
 use crate::commands::links::backlog::Links;
-use crate::commands::listing;
 use crate::commands::listing::{ListOptions, VhostResource};
 use crate::commands::message::{browse, delayed};
 use crate::commands::{Context, arguments, cluster};
@@ -33,14 +34,17 @@ const COLUMNS: [&str; 11] = [
     "node",
     "arguments",
 ];
-const WIDE_ONLY: [&str; 3] = ["exclusive", "auto_delete", "arguments"];
+const PARKED: &str = "messages_parked";
+/// Further columns of the tables for people. Scripts may rely on the columns of the other formats.
+const TABLE_COLUMNS: [&str; 2] = ["type", PARKED];
+const WIDE_ONLY: [&str; 4] = ["exclusive", "auto_delete", "arguments", PARKED];
 
 /// Subcommands of `warrenctl queue`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List queues.
     #[command(after_help = "Example: warrenctl queue list --vhost / --sort -messages")]
-    List(ListOptions),
+    List(List),
     /// Show a queue with its consumers and rates.
     #[command(after_help = "Example: warrenctl queue show orders")]
     Show(VhostResource),
@@ -100,6 +104,16 @@ pub enum Verb {
     /// dead-lettered, parked, expired, dropped or purged. Open transactions are not covered.
     #[command(after_help = "Example: warrenctl queue await-settled part1 part2 --timeout 300")]
     AwaitSettled(AwaitSettled),
+}
+
+/// Arguments of `queue list`.
+#[derive(Debug, clap::Args)]
+pub struct List {
+    #[command(flatten)]
+    scope: ListOptions,
+    /// List only the queues whose names match this regular expression.
+    #[arg(long = "match", value_name = "REGEX", value_parser = Regex::new)]
+    pattern: Option<Regex>,
 }
 
 /// Arguments of `queue declare`.
@@ -258,7 +272,7 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
 /// Runs a `queue` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List(options) => listing::list(context, "queues", options, &COLUMNS, &WIDE_ONLY),
+        Verb::List(options) => list(context, options),
         Verb::Show(queue) => context.show(&queue.path("queues")),
         Verb::Declare(declare) => {
             let body = json!({
@@ -291,6 +305,38 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Parked(options) => browse::parked(context, options),
         Verb::Purge(queue) => confirm_and_purge(context, queue),
     }
+}
+
+fn list(context: &Context, options: &List) -> Result<(), Failure> {
+    let path = options.scope.path("queues");
+    let mut response = context.client.get(&path, &[])?;
+    if let (Some(pattern), Some(rows)) = (&options.pattern, response.as_array_mut()) {
+        rows.retain(|row| {
+            row["name"]
+                .as_str()
+                .is_some_and(|name| pattern.is_match(name))
+        });
+    }
+    let mut columns = COLUMNS.to_vec();
+    if matches!(context.format, Format::Table | Format::Wide) && !context.quiet {
+        columns.extend(TABLE_COLUMNS);
+    }
+    context.print_narrowed_list(&response, &path, &columns, &WIDE_ONLY)?;
+    // The column would leave too little room for the names.
+    let rows = response.as_array().into_iter().flatten();
+    let with_parked = rows
+        .filter(|row| row[PARKED].as_u64().is_some_and(|parked| parked > 0))
+        .count();
+    let is_hidden = context.format == Format::Table
+        && context.columns.is_empty()
+        && context.sort.as_deref().map(output::sort_column) != Some(PARKED);
+    if with_parked > 0 && is_hidden {
+        let subject = output::count_as(with_parked, "queue has", "queues have");
+        context.print_status(&format!(
+            "{subject} parked messages; --sort -{PARKED} shows them"
+        ));
+    }
+    Ok(())
 }
 
 fn list_groups(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
