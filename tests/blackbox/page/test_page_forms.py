@@ -60,6 +60,26 @@ def test_flags_are_declared_and_bindings_made_from_either_end(api, vhost, tab):
     expect(tab.notice("The message would be unroutable")).to_contain_text("has no bindings")
 
 
+def test_durations_and_sizes_may_have_a_unit(api, vhost, tab):
+    tab.go("queues")
+    tab.press("Add queue")
+    tab.submit(Name="q", Virtual_host=vhost, Arguments="x-message-ttl = 1h30m\nx-max-length-bytes = 1.5MiB\nexpires = 1h")
+    expected = {"x-message-ttl": 5_400_000, "x-max-length-bytes": 1_572_864, "expires": "1h"}
+    assert expected.items() <= api.get("queues", vhost, "q")["arguments"].items()
+
+    tab.go("queues", vhost, "q")
+    tab.press("Publish message")
+    tab.submit(Headers="x-cache-ttl = 5s\nx-expires = 5s", Properties="expiration = 10m")
+    [message] = api.get("queues", vhost, "q", "messages")
+    assert message["properties"]["expiration"] == "600000"
+    assert {"x-cache-ttl": 5000, "x-expires": "5s"}.items() <= message["properties"]["headers"].items()
+
+    tab.go("policies")
+    tab.press("Add policy")
+    tab.submit(Name="p", Virtual_host=vhost, Pattern="^none$", Definition="message-ttl = 1.1s\nmax-length-bytes = 2kB\nmax-age = 1d")
+    assert api.get("policies", vhost, "p")["definition"] == {"message-ttl": 1100, "max-length-bytes": 2000, "max-age": "86400s"}
+
+
 def test_binary_long_and_many_messages_and_dead_letters_by_their_reason(api, vhost, tab):
     api.put("queues", vhost, "dead", body={"durable": True})
     tab.go("queues", vhost, "dead")

@@ -77,6 +77,14 @@ def test_each_trouble_of_a_node_is_named_and_the_worst_comes_first(api, tab):
     titles = tab.main.locator(".notice strong")
     expect(titles).to_have_text([finding["summary"] for finding in findings[:4]])
     expect(tab.main.locator(".notice.bad code")).to_have_text([MARKUP])
+    error, opened, closed = (tab.notice(finding["summary"]) for finding in findings[:3])
+    expect(error.locator("p")).to_be_visible()
+    expect(opened.locator("p")).to_be_hidden()
+    tab.press("Remedy", opened)
+    with tab.page.expect_response(re.compile("/api/doctor")):
+        tab.refresh()
+    expect(opened.locator("p")).to_be_visible()
+    expect(closed.locator("p")).to_be_hidden()
     for node, state in (("node1", "running"), ("node2", "not serving"), ("node3", "alarm")):
         expect(tab.card(node).locator(".state")).to_have_text(state)
     tab.shoot("overview-troubles")

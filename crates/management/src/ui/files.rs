@@ -39,6 +39,7 @@ const FILES: &[(&str, &str)] = embedded![
     "lib/session.js",
     "lib/shards.js",
     "lib/sign-on.js",
+    "lib/units.js",
     "lib/view.js",
     "links/backlog.js",
     "links/passwords.js",

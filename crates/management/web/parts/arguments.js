@@ -4,7 +4,7 @@
 import { path, post, savedStatus, search, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { openDialog } from "./dialog.js";
-import { changes, pairsField, readPairs, valuesOf } from "./fields.js";
+import { changes, pairsField, readArguments, valuesOf } from "./fields.js";
 import { lossGuard, lostMessages, sideEffects } from "./losses.js";
 import { button, pairs } from "./widgets.js";
 
@@ -72,7 +72,7 @@ function edit(kind, { vhost, name, arguments: current }) {
  * @param {string} before @param {string} after
  */
 function difference(before, after) {
-  const edited = changes(readPairs(before), readPairs(after));
+  const edited = changes(readArguments(before), readArguments(after));
   return {
     arguments: edited,
     remove: Object.keys(edited).filter((key) => edited[key] === undefined),

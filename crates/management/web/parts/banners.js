@@ -13,11 +13,15 @@ import { button, notice } from "./widgets.js";
  * @property {"bad" | "warn"} tone
  * @property {string} title
  * @property {Content} remedy
+ * @property {boolean} [isCollapsible] Whether a banner shows the remedy only on request.
  * @property {string} id Stays equal while the numbers in the title change.
  */
 
 /** More banners would push the rest of the view off the screen. */
 const BANNERS_MAX = 4;
+
+/** @type {Set<string>} The collapsible problems whose remedies the user has opened. */
+const expanded = new Set();
 
 /** The list of problems depends on the selected virtual host. */
 const storageKey = () => `warren.dismissed.${scope.get() ?? ""}`;
@@ -49,6 +53,7 @@ export function banners(view, problems, isComplete) {
   const banner = (/** @type {Problem} */ problem) => {
     const onclick = () => change([...dismissed, idOf(problem)]);
     const element = notice(`${problem.tone} dismissible`, problem.title, problem.remedy);
+    if (problem.isCollapsible) addToggle(element, idOf(problem), view);
     element.append(h("button", { "aria-label": "Dismiss", title: "Dismiss", onclick }, "×"));
     return element;
   };
@@ -68,4 +73,19 @@ export function banners(view, problems, isComplete) {
         ],
       ),
   ];
+}
+
+/**
+ * Hides a notice's remedy behind a button.
+ * @param {HTMLElement} element @param {string} id @param {{draw(): void}} view
+ */
+function addToggle(element, id, view) {
+  const toggle = () => {
+    if (!expanded.delete(id)) expanded.add(id);
+    view.draw();
+  };
+  const [control, remedy] = [button("Remedy", toggle, "chip"), element.querySelector("p")];
+  control.setAttribute("aria-expanded", String(expanded.has(id)));
+  remedy?.toggleAttribute("hidden", !expanded.has(id));
+  remedy?.before(control);
 }

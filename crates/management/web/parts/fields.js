@@ -5,6 +5,7 @@
 import { parseExactly } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { scope, vhosts } from "../lib/session.js";
+import { withoutUnit } from "../lib/units.js";
 import { button } from "./widgets.js";
 
 /** @param {string} label @param {Element} control */
@@ -79,9 +80,12 @@ export function splitPairs(text) {
 
 /**
  * Parses `name = value` lines. A value that is not valid JSON is treated as a string.
- * @param {string} text @returns {Fields}
+ * @param {string} text
+ * @param {(name: string) => string | undefined} [keyOf] Returns the setting that a name stands for,
+ * if its value may have a unit.
+ * @returns {Fields}
  */
-export function readPairs(text) {
+export function readPairs(text, keyOf) {
   const typed = (/** @type {string} */ value) => {
     try {
       return parseExactly(value);
@@ -89,8 +93,22 @@ export function readPairs(text) {
       return value;
     }
   };
-  return Object.fromEntries(splitPairs(text).map(([name, value]) => [name, typed(value)]));
+  const pairs = splitPairs(text).map(([name, value]) => [
+    name,
+    withoutUnit(keyOf?.(name) ?? "", value) ?? typed(value),
+  ]);
+  return Object.fromEntries(pairs);
 }
+
+/** Parses the arguments of a queue or an exchange. @param {string} text */
+export const readArguments = (text) => readPairs(text, (name) => /^x-(.+)/.exec(name)?.[1]);
+
+/** Parses the definition of a policy. @param {string} text */
+export const readDefinition = (text) => readPairs(text, (name) => name.replace(/^x-/, ""));
+
+/** Parses headers. Only those that the broker reads may have a unit. @param {string} text */
+export const readHeaders = (text) =>
+  readPairs(text, (name) => /^x-(cache-ttl|delay|delivery-delay)$/.exec(name)?.[1]);
 
 /** @param {HTMLFormElement} form */
 export function valuesOf(form) {

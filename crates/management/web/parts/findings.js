@@ -55,6 +55,7 @@ export function problemOf(finding) {
     id: JSON.stringify([check, vhost, queue, exchange, shovel, node]),
     tone: toneOf(finding),
     title: summary,
+    isCollapsible: finding.severity !== "error",
     remedy: [...withCommands(remedy), " ", subjectLinks(finding)],
   };
 }

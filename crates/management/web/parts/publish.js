@@ -2,8 +2,17 @@
 
 import { path, post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { milliseconds } from "../lib/units.js";
 import { openDialog } from "./dialog.js";
-import { checkbox, field, input, pairsField, readPairs, splitPairs } from "./fields.js";
+import {
+  checkbox,
+  field,
+  input,
+  pairsField,
+  readHeaders,
+  readPairs,
+  splitPairs,
+} from "./fields.js";
 import { button } from "./widgets.js";
 
 const SUGGESTED_PROPERTIES = [
@@ -72,13 +81,13 @@ function properties(form) {
     throw new Error(
       `Unknown property “${unknown}”. Use one of ${ALL_PROPERTIES.join(", ")}, or set it as a header.`,
     );
-  const provided = splitPairs(form.properties).map(([name, text]) => [
-    name,
-    NUMERIC_PROPERTIES.includes(name) ? typed[name] : text,
-  ]);
+  const provided = splitPairs(form.properties).map(([name, text]) => {
+    if (name === "expiration") return [name, String(milliseconds(text) ?? text)];
+    return [name, NUMERIC_PROPERTIES.includes(name) ? typed[name] : text];
+  });
   return {
     delivery_mode: form.persistent ? 2 : 1,
-    headers: readPairs(form.headers),
+    headers: readHeaders(form.headers),
     ...Object.fromEntries(provided),
   };
 }

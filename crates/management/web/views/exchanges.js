@@ -10,7 +10,14 @@ import { deletionWarning } from "../links/backlog.js";
 import { editArgumentsButton, previousArguments } from "../parts/arguments.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
-import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
+import {
+  checkbox,
+  nameField,
+  pairsField,
+  readArguments,
+  select,
+  vhostField,
+} from "../parts/fields.js";
 import { Findings } from "../parts/findings.js";
 import { Listing } from "../parts/listing.js";
 import { LiveRates } from "../parts/live-rates.js";
@@ -200,7 +207,7 @@ function declare() {
         durable: !!form.durable,
         auto_delete: !!form.auto_delete,
         internal: !!form.internal,
-        arguments: readPairs(form.arguments),
+        arguments: readArguments(form.arguments),
       }),
   });
 }

@@ -13,7 +13,7 @@ import {
   input,
   nameField,
   pairsField,
-  readPairs,
+  readDefinition,
   select,
   vhostField,
 } from "../parts/fields.js";
@@ -194,7 +194,7 @@ function edit({ route, noun, keys }, policy) {
  * @param {Policy} [shown] The policy with which the form was filled.
  */
 async function toSave(target, form, edited, shown) {
-  const [priority, definition] = [Number(form.priority), readPairs(form.definition)];
+  const [priority, definition] = [Number(form.priority), readDefinition(form.definition)];
   if (!shown) return { ...form, priority, definition };
   const stored = parseVerbatim(await (await send("GET", target)).text());
   return {

@@ -8,7 +8,14 @@ import { scope, vhostsToDeclareIn } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { QUEUE_ARGUMENTS } from "../parts/arguments.js";
 import { openDialog } from "../parts/dialog.js";
-import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
+import {
+  checkbox,
+  nameField,
+  pairsField,
+  readArguments,
+  select,
+  vhostField,
+} from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { vhostColumn } from "../parts/table.js";
 import { knownRate } from "../parts/traffic.js";
@@ -122,7 +129,7 @@ function declare() {
       put(path`queues/${form.vhost}/${form.name}`, {
         durable: !!form.durable,
         auto_delete: !!form.auto_delete,
-        arguments: { "x-queue-type": form.type || undefined, ...readPairs(form.arguments) },
+        arguments: { "x-queue-type": form.type || undefined, ...readArguments(form.arguments) },
       }),
   });
 }
