@@ -8,7 +8,7 @@ from targets import REPOSITORY
 def test_every_promise_names_an_existing_test():
     page = (REPOSITORY / "crates/docs/reference/guarantees.md").read_text()
     section = page.split("\n## Promises\n")[1].split("\n## ")[0]
-    _header, *promises = re.findall(r"(?m)^\| .*", section)
+    promises = [row for row in re.findall(r"(?m)^\| .*", section) if row != "| Promise | Test |"]
     assert promises
     for promise in promises:
         tests = re.findall(r"`(\S+\.py)::(test_\w+)`", promise)
