@@ -93,6 +93,10 @@ struct ProposalQueue {
     in_flight: usize,
     /// See [`Proposer::pause_deadlines`].
     paused_until: Option<Instant>,
+    /// This node's applied index when the pause was last extended.
+    paused_at_index: u64,
+    /// The value of `paused_at_index` when the current backoff ran out.
+    postponed_at_index: Option<u64>,
     stopped: bool,
 }
 
@@ -123,6 +127,8 @@ impl Proposer {
             backoff: BACKOFF.min,
             in_flight: 0,
             paused_until: None,
+            paused_at_index: 0,
+            postponed_at_index: None,
             stopped: false,
         };
         Arc::new(Self {
@@ -189,8 +195,9 @@ impl Proposer {
     }
 
     /// Stops the clock of all proposals for `period`, because their results wait for a large entry.
-    pub(crate) fn pause_deadlines(&self, period: Duration) {
+    pub(crate) fn pause_deadlines(&self, period: Duration, applied_index: u64) {
         let (now, mut queue) = (Instant::now(), self.queue.lock());
+        queue.paused_at_index = applied_index;
         let extension = (now + period).saturating_duration_since(queue.end_of_pause(now));
         queue.paused_until = queue.paused_until.max(Some(now + period));
         for pending in &mut queue.pending {
@@ -232,11 +239,10 @@ impl Proposer {
                     queue.leader = leader;
                     queue.start_over(None);
                 }
-                if queue.resume.is_some_and(|at| at <= now) {
-                    // The leader probably has the proposals, and one of them may be the large entry.
-                    queue.resume = queue.paused_until.filter(|until| *until > now);
-                }
                 let deadlines = now + DEADLINE_CHECK_INTERVAL;
+                if queue.resume.is_some_and(|at| at <= now) {
+                    queue.resume = queue.postpone_resend(now).then_some(deadlines);
+                }
                 (!queue.pending.is_empty())
                     .then(|| queue.resume.map_or(deadlines, |at| at.min(deadlines)))
             };
@@ -312,11 +318,22 @@ impl ProposalQueue {
         self.paused_until.map_or(now, |until| until.max(now))
     }
 
+    /// Returns whether the resend waits for a large entry. That entry may be one of the proposals, and
+    /// would be logged again. The wait ends with that entry, because further ones may follow forever.
+    fn postpone_resend(&mut self, now: Instant) -> bool {
+        let awaited = *self.postponed_at_index.get_or_insert(self.paused_at_index);
+        let mut pending = self.pending.iter();
+        self.end_of_pause(now) > now
+            && awaited == self.paused_at_index
+            && pending.any(|pending| pending.possible_deliveries > 0)
+    }
+
     /// Schedules the whole queue to be resent, at `resume` or immediately.
     fn start_over(&mut self, resume: Option<Instant>) {
         self.round += 1;
         self.sent = 0;
         self.resume = resume;
+        self.postponed_at_index = None;
     }
 
     /// Returns the next batch to send, if there is one within the window.
@@ -459,5 +476,50 @@ impl Drop for InFlightBatch {
         if !self.completed {
             self.end(&[], Err(BatchError::Unknown));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
+
+    /// Returns how often a proposal was sent, whose first batch failed with `error`, while this node
+    /// received a notice of a large entry at each of these applied indexes.
+    async fn sends_during_notices(error: BatchError, indexes: [u64; 4]) -> usize {
+        let proposer = Proposer::new(NodeId(1), Incarnation(1));
+        let sends = Arc::new(AtomicUsize::new(0));
+        let (counter, unanswered) = (Arc::clone(&sends), Mutex::new(Vec::new()));
+        proposer.start_sending(Box::new(move |_, _, respond| {
+            match counter.fetch_add(1, Ordering::Relaxed) {
+                0 => respond(Err(error)),
+                _ => unanswered.lock().push(respond),
+            }
+        }));
+        let (_leader, leaders) = watch::channel(Some(NodeId(2)));
+        let _results = proposer.propose([Command::Barrier], Duration::from_secs(10));
+        let notices = async {
+            for index in indexes {
+                proposer.pause_deadlines(NOTICE_INTERVAL * 3, index);
+                tokio::time::sleep(NOTICE_INTERVAL).await;
+            }
+            proposer.stop();
+        };
+        tokio::join!(notices, Arc::clone(&proposer).run(leaders));
+        sends.load(Ordering::Relaxed)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn resend_waits_for_one_large_entry_but_not_for_a_series() {
+        let unknown = BatchError::Unknown;
+        assert_eq!(sends_during_notices(unknown, [7, 7, 7, 7]).await, 1);
+        assert_eq!(sends_during_notices(unknown, [7, 8, 9, 10]).await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unsent_proposal_does_not_wait_for_a_large_entry() {
+        assert_eq!(sends_during_notices(BatchError::NotSent, [7; 4]).await, 2);
     }
 }

@@ -4,8 +4,6 @@
 //! leader then does not count it as lagging, and keeps withholding the results of that entry and of later
 //! ones. Every node therefore extends the deadlines of its proposals.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 use warren_model::{FeatureLevel, NodeId};
 
@@ -18,8 +16,7 @@ impl MetadataCore {
         if !self.machine.table().is_applying_large_entry() {
             return;
         }
-        self.proposer
-            .pause_deadlines(self.large_entry_notice_period());
+        self.pause_deadlines();
         if self.lease.is_valid() && self.machine.table().level() >= FeatureLevel::LARGE_ENTRIES {
             let peers = Vec::from_iter(self.links.lock().keys().copied());
             for peer in peers {
@@ -29,14 +26,14 @@ impl MetadataCore {
     }
 
     pub(crate) fn handle_large_entry_notice(&self, from: NodeId) {
-        self.proposer
-            .pause_deadlines(self.large_entry_notice_period());
+        self.pause_deadlines();
         self.lease_table
             .with(|leases| leases.excuse_lag(from, Instant::now()));
     }
 
-    /// Returns for how long a notice holds, which is until two more are due.
-    fn large_entry_notice_period(&self) -> Duration {
-        self.config.lease / 2
+    /// Pauses the deadlines of this node's proposals until two more notices are due.
+    fn pause_deadlines(&self) {
+        self.proposer
+            .pause_deadlines(self.config.lease / 2, self.machine.table().version());
     }
 }
