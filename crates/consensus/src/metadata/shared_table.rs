@@ -123,7 +123,7 @@ impl SharedTable {
         FeatureLevel(self.level.load(Ordering::Acquire))
     }
 
-    /// Whether an entry is being applied. Takes no lock.
+    /// Whether an entry or a snapshot is being applied. Takes no lock.
     #[must_use]
     pub fn is_applying(&self) -> bool {
         self.is_applying.load(Ordering::Relaxed) || self.is_applying_large_entry()
@@ -157,6 +157,13 @@ impl SharedTable {
         self.table
             .try_read_for(WRITER_PRECEDENCE)
             .unwrap_or_else(|| self.table.read_recursive())
+    }
+
+    /// Returns a clone of the table for work that takes long. Under [`Self::read`], such work would
+    /// hold up the next entry, and with it all heartbeats and all other readers.
+    #[must_use]
+    pub fn cloned(&self) -> Table {
+        self.read().clone()
     }
 
     /// Like [`Self::read`], but returns `None` instead of waiting. The caller may already hold the

@@ -259,7 +259,7 @@ impl Admin {
             .collect()
     }
 
-    /// Runs `scan` on the routing table on a blocking thread.
+    /// Runs `scan` on a clone of the routing table, on a blocking thread.
     pub(crate) async fn scan_table<T: Send + 'static>(
         &self,
         scan: impl FnOnce(&Table) -> T + Send + 'static,
@@ -267,7 +267,7 @@ impl Admin {
         let (sender, receiver) = oneshot::channel();
         let cluster = self.cluster.clone();
         self.cluster.local.spawn_blocking(move || {
-            let found = scan(&cluster.metadata().table().read());
+            let found = scan(&cluster.metadata().table().cloned());
             // The requester may have gone.
             drop(sender.send(found));
         });

@@ -99,7 +99,7 @@ impl Admin {
         let planned = self.cluster.metadata().read_changes(move |history| {
             let departures = history.departures_since(id)?;
             let planned = history.find_map(id..id.saturating_add(1), |_, change| {
-                let table = cluster.metadata().table().read();
+                let table = cluster.metadata().table().cloned();
                 Some(table.plan_undo(id, &change, &departures, |queue| {
                     cluster.locate_new_queue(&table, queue)
                 }))

@@ -44,7 +44,8 @@ use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionI
 /// The replicated routing table of one node.
 ///
 /// Clones are independent, and stay equal if they apply the same entries. They share the memory of their
-/// bindings, queues and exchanges page by page, so a clone costs little more than the pages that it changes.
+/// bindings, queues and exchanges page by page. A clone copies the pages that it changes, and the ids of
+/// all exclusive and in-memory queues.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     pub(crate) index: u64,
@@ -65,8 +66,8 @@ pub struct Table {
     pub(crate) links: Links,
     pub(crate) globals: BTreeMap<String, String>,
     pub(crate) vhost_numbers: BTreeMap<Arc<str>, u32>,
-    pub(crate) vhosts: Slab<Vhost>,
-    pub(crate) exchanges: Slab<Exchange>,
+    pub(crate) vhosts: Slab<Vhost, 1>,
+    pub(crate) exchanges: Slab<Exchange, 4>,
     pub(crate) exchange_index: SplitTable<u32>,
     pub(crate) queues: Slab<Queue>,
     pub(crate) queue_index: SplitTable<u32>,

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 /// Sentinel for an absent slot, such as the end of a list or a missing child.
 pub(crate) const NONE: u32 = u32::MAX;
-const PAGE_SLOTS: usize = 1 << 10;
 
+/// Values that own large indexes need few `PAGE_SLOTS`, because a change copies its whole page.
 #[derive(Clone, Debug)]
-pub(crate) struct Slab<T> {
+pub(crate) struct Slab<T, const PAGE_SLOTS: usize = 1024> {
     /// All but the last are full.
     pages: Vec<Arc<Vec<Slot<T>>>>,
     end: u32,
@@ -29,7 +29,7 @@ enum Slot<T> {
     Free(u32),
 }
 
-impl<T> Default for Slab<T> {
+impl<T, const PAGE_SLOTS: usize> Default for Slab<T, PAGE_SLOTS> {
     fn default() -> Self {
         Self {
             pages: Vec::new(),
@@ -40,13 +40,21 @@ impl<T> Default for Slab<T> {
     }
 }
 
-impl<T: Clone> Slab<T> {
+impl<T, const PAGE_SLOTS: usize> Slab<T, PAGE_SLOTS> {
+    /// Returns a slot's page, and its offset in that page.
+    #[inline]
+    fn locate(number: u32) -> (usize, usize) {
+        (number as usize / PAGE_SLOTS, number as usize % PAGE_SLOTS)
+    }
+}
+
+impl<T: Clone, const PAGE_SLOTS: usize> Slab<T, PAGE_SLOTS> {
     pub fn insert(&mut self, value: T) -> u32 {
         self.len += 1;
         if self.free == NONE {
             let number = self.end;
             assert!(number != NONE, "a slab holds at most 2^32 - 1 values");
-            match self.pages.get_mut(locate(number).0) {
+            match self.pages.get_mut(Self::locate(number).0) {
                 Some(page) => Arc::make_mut(page).push(Slot::Used(value)),
                 None => self.pages.push(Arc::new(vec![Slot::Used(value)])),
             }
@@ -75,7 +83,7 @@ impl<T: Clone> Slab<T> {
 
     #[inline]
     pub fn get(&self, number: u32) -> Option<&T> {
-        let (page, offset) = locate(number);
+        let (page, offset) = Self::locate(number);
         match self.pages.get(page)?.get(offset)? {
             Slot::Used(value) => Some(value),
             Slot::Free(_) => None,
@@ -93,23 +101,17 @@ impl<T: Clone> Slab<T> {
 
     #[inline]
     fn slot_mut(&mut self, number: u32) -> &mut Slot<T> {
-        let (page, offset) = locate(number);
+        let (page, offset) = Self::locate(number);
         &mut Arc::make_mut(&mut self.pages[page])[offset]
     }
 }
 
-/// Returns a slot's page, and its offset in that page.
-#[inline]
-fn locate(number: u32) -> (usize, usize) {
-    (number as usize / PAGE_SLOTS, number as usize % PAGE_SLOTS)
-}
-
-impl<T> Index<u32> for Slab<T> {
+impl<T, const PAGE_SLOTS: usize> Index<u32> for Slab<T, PAGE_SLOTS> {
     type Output = T;
 
     #[inline]
     fn index(&self, number: u32) -> &T {
-        let (page, offset) = locate(number);
+        let (page, offset) = Self::locate(number);
         match &self.pages[page][offset] {
             Slot::Used(value) => value,
             Slot::Free(_) => unreachable!("slot {number} is free"),
@@ -117,7 +119,7 @@ impl<T> Index<u32> for Slab<T> {
     }
 }
 
-impl<T: Clone> IndexMut<u32> for Slab<T> {
+impl<T: Clone, const PAGE_SLOTS: usize> IndexMut<u32> for Slab<T, PAGE_SLOTS> {
     #[inline]
     fn index_mut(&mut self, number: u32) -> &mut T {
         match self.slot_mut(number) {
@@ -131,9 +133,11 @@ impl<T: Clone> IndexMut<u32> for Slab<T> {
 mod tests {
     use super::*;
 
+    const PAGE_SLOTS: usize = 1024;
+
     #[test]
     fn growth_keeps_values_in_pages_of_bounded_size() {
-        let (mut slab, count) = (Slab::default(), 3 * PAGE_SLOTS as u32);
+        let (mut slab, count) = (Slab::<_, PAGE_SLOTS>::default(), 3 * PAGE_SLOTS as u32);
         assert!((0..count).all(|value| slab.insert(value) == value));
         assert!((0..count).all(|number| slab[number] == number));
         assert_eq!(
@@ -145,7 +149,7 @@ mod tests {
 
     #[test]
     fn freed_slots_are_reused_and_others_keep_their_number() {
-        let mut slab = Slab::default();
+        let mut slab = Slab::<_, PAGE_SLOTS>::default();
         let (a, b, c) = (slab.insert("a"), slab.insert("b"), slab.insert("c"));
         assert_eq!(slab.remove(b), "b");
         assert_eq!(slab.remove(a), "a");

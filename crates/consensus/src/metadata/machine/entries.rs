@@ -180,8 +180,7 @@ impl MetadataMachine {
             self.position.lock().history.limits(),
         );
         let work = self.blocking.run_long(id.index ^ self.me.0, move || {
-            // No writer waits for this lock, because only this machine writes.
-            let (mut table, mut applied) = (shared.read().clone(), ApplyOutput::default());
+            let (mut table, mut applied) = (shared.cloned(), ApplyOutput::default());
             let outcomes = table.apply(id.index, &entry.fresh.commands, &mut applied);
             let effects = Effects::new(&table, limits, &entry.fresh, outcomes, applied);
             (table, entry, effects)
