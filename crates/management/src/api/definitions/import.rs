@@ -40,7 +40,7 @@ use warren_model::command::IMPORTED_QUEUES_MAX;
 use warren_model::{Command, CommandOutcome, Definition};
 use warren_node::Node;
 use warren_node::audit::Actor;
-use warren_routing::ImportFilter;
+use warren_routing::{ImportEffect, ImportFilter};
 
 /// Timeout for committing and applying an import.
 pub(super) const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -178,15 +178,46 @@ pub(super) async fn commit_import(
         }
     }
     let all = Arc::new(all);
-    let result = commit_definitions(node, &actor, &all).await;
+    let mut result = commit_definitions(node, &actor, &all, Logged::Differences).await;
+    // A client may have deleted and declared a queue again between the comparison and the entry. The
+    // queue would then have the file's new bindings, but not those that were left out.
+    if result.is_ok() && lacks_a_binding(node, &all).await {
+        let repeated = commit_definitions(node, &actor, &all, Logged::Everything).await;
+        result = repeated.map_err(|_| {
+            Error::unavailable(
+                "the import was applied, but some of its bindings were deleted at the same time; it is safe to retry",
+            )
+        });
+    }
     run_blocking(move || drop(all)).await;
     result
+}
+
+/// The definitions of a file that its log entry contains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Logged {
+    Differences,
+    Everything,
+}
+
+async fn lacks_a_binding(node: &Arc<Node>, all: &Arc<Vec<Definition>>) -> bool {
+    let (node, all) = (node.clone(), all.clone());
+    let is_binding = |listed: &&Definition| matches!(listed, Definition::Binding(_));
+    let lacks = run_blocking(move || {
+        all.chunks(CHUNK_SIZE).any(|chunk| {
+            let table = node.metadata().table().read();
+            let mut bindings = chunk.iter().filter(is_binding);
+            bindings.any(|binding| table.import_effect(binding) == ImportEffect::Create)
+        })
+    });
+    lacks.await
 }
 
 async fn commit_definitions(
     node: &Arc<Node>,
     actor: &Actor,
     all: &Arc<Vec<Definition>>,
+    logged: Logged,
 ) -> Result<(), Error> {
     let mut failure = Error::unavailable(
         "nothing was imported: cluster membership kept changing; retry the import",
@@ -200,7 +231,7 @@ async fn commit_definitions(
         // Copying and encoding a large import would hold up the client connections of this thread.
         let proposed = run_blocking(move || {
             let command = Command::Import {
-                definitions: select_and_place(&proposer, &listed)?,
+                definitions: select_and_place(&proposer, &listed, logged)?,
             };
             Ok::<_, Error>(proposer.propose_for(&|| actor.clone(), command, IMPORT_TIMEOUT))
         });
@@ -229,14 +260,18 @@ async fn commit_definitions(
     Err(failure)
 }
 
-/// Returns the definitions that have an effect, with a location for each queue.
-fn select_and_place(node: &Node, all: &[Definition]) -> Result<Vec<Definition>, Error> {
+/// Returns the definitions to log, with a location for each queue.
+fn select_and_place(
+    node: &Node,
+    all: &[Definition],
+    logged: Logged,
+) -> Result<Vec<Definition>, Error> {
     let (mut filter, mut selected) = (ImportFilter::default(), Vec::new());
     for chunk in all.chunks(CHUNK_SIZE) {
         let table = node.metadata().table().read();
         for mut definition in chunk
             .iter()
-            .filter(|new| filter.keeps(&table, new))
+            .filter(|new| logged == Logged::Everything || filter.keeps(&table, new))
             .cloned()
         {
             if let Definition::Queue(queue) = &mut definition {
