@@ -78,7 +78,8 @@ fn revoke_access(table: &Table, vhost: &str) -> Vec<Command> {
     permissions.chain(parameters).collect()
 }
 
-/// Returns the batch that deletes the queues whose names follow `after`, and advances `after`.
+/// Returns the batch that deletes the queues whose names follow `after`, and advances `after`. It is
+/// not a large entry, since each of those clones the table.
 fn delete_next_queues(
     table: &Table,
     vhost: &str,
@@ -88,6 +89,10 @@ fn delete_next_queues(
 ) -> Vec<Command> {
     let (mut batch, mut records) = (Vec::new(), 0);
     for queue in table.queues_after(vhost, after) {
+        records += table.queue_deletion_records(queue.id);
+        if records > records_max && !batch.is_empty() {
+            break;
+        }
         batch.push(Command::DeleteQueue {
             vhost: vhost.to_owned(),
             name: queue.name.to_owned(),
@@ -95,10 +100,6 @@ fn delete_next_queues(
             session,
         });
         queue.name.clone_into(after);
-        records += 1 + table.queue_binding_count(queue.id);
-        if records >= records_max {
-            break;
-        }
     }
     batch
 }
