@@ -9,10 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
+use warren_consensus::ProposeError;
 use warren_host::HostReply;
+use warren_model::change::Cause;
 use warren_model::mutant;
-use warren_model::{Command, SessionId};
+use warren_model::{Command, FeatureLevel, SessionId};
 
+/// Maximum queues deleted per log entry while a node may run a release that stops routing during a
+/// large entry. This many take a few milliseconds.
+const DELETE_BATCH_MAX: usize = 512;
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Delay between attempts for a link's queue. One connection may have thousands of them.
@@ -65,12 +70,11 @@ impl ConnectionHandles {
                 return;
             }
             loop {
-                let end = Command::SessionClosed { session };
-                let deleted = self.cluster.metadata().propose(end, COMMAND_TIMEOUT).await;
+                let deleted = self.delete_exclusive_in_batches(session).await;
                 let in_flight = proposals.any();
                 match deleted {
-                    Ok(_) if !in_flight => return,
-                    Ok(_) => {}
+                    Ok(()) if !in_flight => return,
+                    Ok(()) => {}
                     Err(error) => tracing::warn!(%session, %error, "failed to delete the exclusive queues of a closed connection; retrying"),
                 }
                 if self.cluster.incarnation() != session.incarnation || self.cluster.local.is_stopping() {
@@ -79,6 +83,47 @@ impl ConnectionHandles {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         })
+    }
+
+    /// Deletes a session's current exclusive queues with the command that ends the session. During an
+    /// upgrade, batches precede it.
+    async fn delete_exclusive_in_batches(&self, session: SessionId) -> Result<(), ProposeError> {
+        loop {
+            let batch = self.next_deletion_batch(session);
+            if batch.is_empty() {
+                break;
+            }
+            self.cluster
+                .metadata()
+                .propose_all_as(&Cause::ConnectionClosed.into(), batch, COMMAND_TIMEOUT)
+                .await?;
+        }
+        let end = Command::SessionClosed { session };
+        self.cluster
+            .metadata()
+            .propose(end, COMMAND_TIMEOUT)
+            .await?;
+        Ok(())
+    }
+
+    /// Returns the next batch of deletions, which is empty if the remaining queues fit in one
+    /// entry.
+    fn next_deletion_batch(&self, session: SessionId) -> Vec<Command> {
+        let table = self.cluster.metadata().table().read();
+        let excess = || table.exclusive_queues(session).nth(DELETE_BATCH_MAX);
+        if table.level() >= FeatureLevel::LARGE_ENTRIES || excess().is_none() {
+            return Vec::new();
+        }
+        table
+            .exclusive_queues(session)
+            .take(DELETE_BATCH_MAX)
+            .map(|queue| Command::DeleteQueue {
+                vhost: queue.vhost.to_owned(),
+                name: queue.name.to_owned(),
+                only: Some(queue.id),
+                session,
+            })
+            .collect()
     }
 }
 
