@@ -248,6 +248,8 @@ impl FeatureLevel {
     /// A full disk blocks only the shards that lack a majority with room, and nodes report their room
     /// to each other.
     pub const DISK_MAJORITIES: FeatureLevel = FeatureLevel(11);
+    /// A node that supports this level reports the traffic of its bindings and exchanges.
+    pub const ROUTING_TRAFFIC: FeatureLevel = FeatureLevel(11);
 }
 
 impl Default for FeatureLevel {

@@ -128,6 +128,7 @@ mutants! {
     GroupReleasedEarly "group-released-early" "a group's next message is delivered before the previous one's settlement is committed",
     GroupsNotRebuilt "groups-not-rebuilt" "a new leader does not block the groups of unacked messages",
     RetryOvertaken "retry-overtaken" "a group continues while its first message is delayed",
+    HitsNotReported "hits-not-reported" "a report of bindings omits the hits that sessions have not yet credited",
     PublishDuringReplay "publish-during-replay" "publishers do not wait while an exchange replays its history to a new binding",
     SnapshotOmitsMessage "snapshot-omits-message" "an incremental snapshot omits the first message that its receiver lacks",
     PublishersForgotten "publishers-forgotten" "a stream's checkpoint omits the sequences of its publishers",

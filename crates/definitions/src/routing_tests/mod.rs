@@ -2,7 +2,8 @@
 //!
 //! The tests see only the file's objects and the built-in exchanges, so their result is the same on
 //! any cluster and without one. Messages take the code path of a publish. Where an exchange chooses at
-//! random, a test expects every queue that the exchange can choose.
+//! random, a test expects every queue that the exchange can choose. In an export, a test may also
+//! ignore all temporary queues of clients.
 //!
 //! Cost: that of an import, plus one route per test. An explanation visits every binding of the
 //! exchanges on the route, so only the first failures get one.
@@ -19,7 +20,8 @@ use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use topology::Topology;
 use warren_api_types::routing::Step;
-use warren_routing::{Publish, Route, Table, cc_keys};
+use warren_routing::plan::RoutingForecast;
+use warren_routing::{Publish, Route, RouteError, cc_keys};
 
 /// The list that holds the tests.
 pub const LIST: &str = "routing_tests";
@@ -82,7 +84,7 @@ pub fn check(file: &Map<String, Value>, vhost: Option<&str>) -> Result<usize, In
     let topology = Topology::new(file, vhost)?;
     for_each_entry(tests, LIST, |position, fields| {
         let test = Test::parse(&topology.default_vhost, fields)?;
-        match test.run(&topology.table, position, false)? {
+        match test.run(&topology, position, false)? {
             Some(failure) => Err(Invalid::new(format!(
                 "the test failed: {}",
                 failure.reason()
@@ -112,7 +114,7 @@ pub fn run(
         let test = Test::parse(&topology.default_vhost, fields)?;
         let explains = report.failures.len() < EXPLAINED_FAILURES_MAX
             && explained_bindings < EXPLAINED_BINDINGS_MAX;
-        match test.run(&topology.table, position, explains)? {
+        match test.run(&topology, position, explains)? {
             Some(failure) => {
                 for step in &failure.steps {
                     explained_bindings += step.bindings.len();
@@ -190,7 +192,7 @@ impl<'a> Test<'a> {
 
     fn run(
         &self,
-        table: &Table,
+        topology: &Topology,
         position: usize,
         explains: bool,
     ) -> Result<Option<Failure>, Invalid> {
@@ -203,18 +205,14 @@ impl<'a> Test<'a> {
             routing_keys: &Vec::from_iter(keys),
             properties: &properties_with(&self.headers),
         };
-        let mut route = Route::of_all_candidates();
-        let error = table.route(&publish, &mut route).err();
-        let reached: BTreeSet<&str> = route
-            .queues
-            .iter()
-            .filter(|target| !route.histories().contains(&target.id))
-            .filter_map(|target| Some(table.queue_by_id(target.id)?.name))
-            .collect();
-        if error.is_none() && reached == self.queues {
+        let (reached, error) = route(&topology.routing, &publish);
+        let passes_in = |routing| route(routing, &publish).0 == self.queues;
+        if error.is_none()
+            && (reached == self.queues || topology.permanent.as_ref().is_some_and(passes_in))
+        {
             return Ok(None);
         }
-        let steps = explains.then(|| table.explain(&publish).steps);
+        let steps = explains.then(|| topology.routing.table().explain(&publish).steps);
         Ok(Some(Failure {
             entry: format!("{LIST}[{position}]"),
             name: self.name.map(str::to_owned),
@@ -234,6 +232,15 @@ impl<'a> Test<'a> {
             steps: steps.into_iter().flatten().map(describe_step).collect(),
         }))
     }
+}
+
+fn route<'a>(
+    routing: &'a RoutingForecast,
+    publish: &Publish<'_>,
+) -> (BTreeSet<&'a str>, Option<RouteError>) {
+    let mut route = Route::of_all_candidates();
+    let error = routing.table().route(publish, &mut route).err();
+    (routing.queue_names(&route).collect(), error)
 }
 
 impl Report {

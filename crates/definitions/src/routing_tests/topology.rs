@@ -9,16 +9,25 @@ use crate::scratch::{PLACEHOLDER_SESSION, cluster_commands};
 use crate::{Fields, Invalid, strict};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
-use warren_model::command::ReplayStep;
 use warren_model::{Command, CommandOutcome, Definition, FeatureLevel};
 use warren_protocol::NOT_FOUND;
+use warren_routing::plan::RoutingForecast;
 use warren_routing::{ApplyOutput, Table};
 
 pub(super) struct Topology {
-    pub(super) table: Table,
+    pub(super) routing: RoutingForecast,
+    /// For an export: the routing without the clients' temporary queues, which a plan leaves out.
+    pub(super) permanent: Option<RoutingForecast>,
     /// The virtual host of the entries that name none.
     pub(super) default_vhost: String,
     pub(super) skipped_bindings: Vec<String>,
+}
+
+/// The table while the file's objects are added to it.
+#[derive(Default)]
+struct Builder {
+    table: Table,
+    skipped_bindings: Vec<String>,
 }
 
 impl Topology {
@@ -34,11 +43,7 @@ impl Topology {
         }
         let only = named.first().copied().filter(|_| named.len() == 1);
         let default_vhost = vhost.or(only).unwrap_or("/");
-        let mut topology = Self {
-            table: Table::new(),
-            default_vhost: default_vhost.to_owned(),
-            skipped_bindings: Vec::new(),
-        };
+        let mut topology = Builder::default();
         let level = FeatureLevel::NEWEST.0;
         for command in cluster_commands()
             .into_iter()
@@ -59,22 +64,24 @@ impl Topology {
                 topology.add(position, definition)
             })?;
         }
-        topology.finish_replays();
-        Ok(topology)
+        let routing = RoutingForecast::new(topology.table);
+        let permanent = file.contains_key("rabbit_version").then(|| {
+            let mut permanent = routing.clone();
+            for vhost in routing.table().vhosts() {
+                permanent.remove_client_queues(vhost);
+            }
+            permanent
+        });
+        Ok(Self {
+            routing,
+            permanent,
+            default_vhost: default_vhost.to_owned(),
+            skipped_bindings: topology.skipped_bindings,
+        })
     }
+}
 
-    /// Activates the bindings that wait for their exchange's history, which is empty.
-    fn finish_replays(&mut self) {
-        for history in Vec::from_iter(self.table.pending_replays()) {
-            self.apply(Command::Replay(Box::new(ReplayStep::Begin(history))));
-            self.apply(Command::Replay(Box::new(ReplayStep::Finish {
-                history,
-                round: self.table.index(),
-                failed: Vec::new(),
-            })));
-        }
-    }
-
+impl Builder {
     fn add_vhost(&mut self, name: &str) {
         if !self.table.vhost_exists(name) {
             let name = name.to_owned();

@@ -22,7 +22,7 @@ use crate::arguments::as_text;
 use crate::table::bindings::DestinationSlot;
 use crate::table::hash::{StableHasher, mix};
 use crate::text;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_model::Refusal;
 use warren_model::long_id::LongId;
@@ -37,6 +37,8 @@ pub(crate) struct ConsistentHash {
     /// Destinations grouped by total weight, in ascending order. No group is empty.
     groups: Vec<WeightGroup>,
     positions: BTreeMap<DestinationSlot, MemberPosition>,
+    /// The numbers of each destination's bindings.
+    bindings: BTreeSet<(DestinationSlot, u32)>,
 }
 
 /// The position of a destination: the weight of its group and its index in that group.
@@ -294,6 +296,7 @@ impl ExchangeType for ConsistentHash {
             input,
             groups: Vec::new(),
             positions: BTreeMap::new(),
+            bindings: BTreeSet::new(),
         })
     }
 
@@ -305,6 +308,7 @@ impl ExchangeType for ConsistentHash {
         // Bindings are checked before they are recorded.
         let added = parse_weight(binding.key).unwrap_or(1);
         store.bindings.set_matcher_data(binding.number, added);
+        self.bindings.insert((binding.destination, binding.number));
         let (member, before) = self.remove_member(binding.destination).unwrap_or_else(|| {
             (
                 Member::new(binding.destination, binding.destination_name),
@@ -316,8 +320,9 @@ impl ExchangeType for ConsistentHash {
 
     fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
         let removed = u64::from(store.bindings.matcher_data(number));
-        let Some((member, before)) = self.remove_member(store.bindings.get(number).destination)
-        else {
+        let destination = store.bindings.get(number).destination;
+        self.bindings.remove(&(destination, number));
+        let Some((member, before)) = self.remove_member(destination) else {
             unreachable!("every binding's destination has a position");
         };
         if before > removed {
@@ -329,10 +334,13 @@ impl ExchangeType for ConsistentHash {
         &self,
         lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
-        if !self.groups.is_empty() {
-            hits.extend(self.winner(self.key(lookup)?));
+        if !self.groups.is_empty()
+            && let Some(winner) = self.winner(self.key(lookup)?)
+        {
+            let of_winner = self.bindings.range((winner, 0)..=(winner, u32::MAX));
+            hits.extend(of_winner.map(|(_, number)| number));
         }
         Ok(())
     }

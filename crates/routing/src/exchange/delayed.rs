@@ -8,7 +8,6 @@ use super::{
     BadProperties, ExchangeType, MatchContext, Matcher, MatcherStore, NewBinding, Scratch,
 };
 use crate::arguments::as_text;
-use crate::table::bindings::DestinationSlot;
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table;
 
@@ -57,7 +56,7 @@ impl ExchangeType for Delayed {
         &self,
         lookup: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
         self.0.route(lookup, scratch, hits)
     }

@@ -4,7 +4,7 @@
 //! one lookup plus the matching bindings.
 
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
-use crate::table::bindings::{BindingList, DestinationSlot};
+use crate::table::bindings::BindingList;
 use crate::table::hash;
 use crate::table::slab::NONE;
 use crate::table::split_table::SplitTable;
@@ -65,7 +65,7 @@ impl ExchangeType for Direct {
         &self,
         lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
         for key in lookup.message.keys {
             let Some(symbol) = lookup.names.find(key) else {
@@ -74,7 +74,7 @@ impl ExchangeType for Direct {
             if let Some(chain) = self.chains.find(hash::mix(u64::from(symbol.0)), |chain| {
                 chain.key == symbol.0
             }) {
-                hits.extend(lookup.destinations(BindingList::Match, chain.head));
+                hits.extend(lookup.bindings.iter(BindingList::Match, chain.head));
             }
         }
         Ok(())
@@ -89,6 +89,11 @@ impl ExchangeType for Direct {
         let matched = lookup.message.keys.contains(&key);
         let why = if matched {
             "the routing key equals the binding key"
+        } else if key
+            .split(|byte| *byte == b'.')
+            .any(|word| word == b"*" || word == b"#")
+        {
+            "the routing key differs from the binding key; only a topic exchange has wildcards"
         } else {
             "the routing key differs from the binding key"
         };

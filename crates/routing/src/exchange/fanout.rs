@@ -2,7 +2,7 @@
 //! exchange's binding list.
 
 use super::{BadProperties, ExchangeType, MatchContext, Scratch};
-use crate::table::bindings::{BindingList, DestinationSlot};
+use crate::table::bindings::BindingList;
 use warren_model::Refusal;
 use warren_protocol::Table;
 
@@ -18,9 +18,13 @@ impl ExchangeType for Fanout {
         &self,
         lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
-        hits.extend(lookup.destinations(BindingList::Source, lookup.outgoing.head));
+        hits.extend(
+            lookup
+                .bindings
+                .iter(BindingList::Source, lookup.outgoing.head),
+        );
         Ok(())
     }
 

@@ -4,7 +4,6 @@
 use super::fanout::Fanout;
 use super::{BadProperties, ExchangeType, MatchContext, Scratch};
 use crate::arguments::as_text;
-use crate::table::bindings::DestinationSlot;
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{OwnedTable, Table, Value};
 
@@ -131,7 +130,7 @@ impl ExchangeType for FederationUpstream {
         &self,
         lookup: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
         match self.refusal(lookup)? {
             Some(_) => Ok(()),

@@ -4,7 +4,6 @@
 use super::direct::Direct;
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
 use crate::history::{Retention, limit_argument};
-use crate::table::bindings::DestinationSlot;
 use warren_model::queue_settings::Deduplication;
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table;
@@ -37,7 +36,7 @@ impl ExchangeType for LastValue {
         &self,
         lookup: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
         self.direct.route(lookup, scratch, hits)
     }

@@ -7,7 +7,7 @@
 //! Cost: routing visits all bindings, because a queue's leader can change without a table change.
 
 use super::{BadProperties, ExchangeType, MatchContext, Scratch};
-use crate::table::bindings::{BindingList, DestinationSlot};
+use crate::table::bindings::BindingList;
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table;
 
@@ -33,11 +33,13 @@ impl ExchangeType for LocalRandom {
         &self,
         lookup: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
         let first = hits.len();
-        let destinations = lookup.destinations(BindingList::Source, lookup.outgoing.head);
-        hits.extend(destinations.filter(|destination| is_local(lookup, *destination)));
+        let numbers = lookup
+            .bindings
+            .iter(BindingList::Source, lookup.outgoing.head);
+        hits.extend(numbers.filter(|number| is_local(lookup, *number)));
         let chosen = scratch.chooser.choose(hits.len() - first);
         hits.truncate(first + chosen.end);
         hits.drain(first..first + chosen.start);
@@ -49,7 +51,7 @@ impl ExchangeType for LocalRandom {
         lookup: &MatchContext<'_, '_>,
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
-        let matched = is_local(lookup, lookup.bindings.get(number).destination);
+        let matched = is_local(lookup, number);
         let why = if matched {
             "a candidate, because it is on the publisher's node"
         } else {
@@ -67,7 +69,7 @@ impl ExchangeType for LocalRandom {
     }
 }
 
-fn is_local(lookup: &MatchContext<'_, '_>, destination: DestinationSlot) -> bool {
-    let queue = destination.as_queue();
+fn is_local(lookup: &MatchContext<'_, '_>, number: u32) -> bool {
+    let queue = lookup.bindings.get(number).destination.as_queue();
     queue.is_none_or(|slot| lookup.locality.contains(lookup.queues[slot].place))
 }

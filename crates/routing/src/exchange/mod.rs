@@ -22,7 +22,7 @@ mod topic;
 
 use crate::history::{History, Retention};
 use crate::route::origin::{Chooser, Locality};
-use crate::table::bindings::{BindingList, Bindings, DestinationSlot, ListHead};
+use crate::table::bindings::{Bindings, DestinationSlot, ListHead};
 use crate::table::hash::NumberSet;
 use crate::table::names::Interner;
 use crate::table::queue::Queue;
@@ -86,14 +86,6 @@ pub(crate) struct MatchContext<'a, 'm> {
     pub message: &'a Message<'m>,
 }
 
-impl MatchContext<'_, '_> {
-    /// Returns the destination of each binding in a list.
-    fn destinations(&self, list: BindingList, head: u32) -> impl Iterator<Item = DestinationSlot> {
-        let numbers = self.bindings.iter(list, head);
-        numbers.map(move |number| self.bindings.get(number).destination)
-    }
-}
-
 /// The message's properties are malformed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BadProperties;
@@ -115,12 +107,13 @@ pub(crate) trait ExchangeType: Sized {
     /// Removes a binding from the matcher. The binding is still in the slab.
     fn remove(&mut self, _store: &mut MatcherStore<'_>, _number: u32) {}
 
-    /// Appends every matching destination to `hits`, in any order. Duplicates are allowed.
+    /// Appends the number of every binding that [`Self::explain`] matches to `hits`, or of the chosen
+    /// one. The order is arbitrary, and a binding may occur once for each routing key.
     fn route(
         &self,
         lookup: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties>;
 
     /// Returns whether one binding matches the message, with a human-readable reason. May be slow.
@@ -198,7 +191,7 @@ macro_rules! exchange_types {
             }
 
             #[inline]
-            pub fn route(&self, lookup: &MatchContext<'_, '_>, scratch: &mut Scratch, hits: &mut Vec<DestinationSlot>) -> Result<(), BadProperties> {
+            pub fn route(&self, lookup: &MatchContext<'_, '_>, scratch: &mut Scratch, hits: &mut Vec<u32>) -> Result<(), BadProperties> {
                 match self { $(Self::$variant(matcher) => matcher.route(lookup, scratch, hits),)+ }
             }
 

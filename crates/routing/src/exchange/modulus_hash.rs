@@ -18,22 +18,29 @@ use warren_protocol::Table;
 pub(crate) struct ModulusHash {
     /// The name and slot of each binding's destination, by binding number.
     bindings: BTreeMap<u32, (Arc<str>, DestinationSlot)>,
-    /// The destinations in order. Built on demand, so that a series of changes is sorted once.
-    shares: OnceLock<Box<[DestinationSlot]>>,
+    /// The destinations and their bindings in order. Built on demand, so that a series of changes is
+    /// sorted once.
+    shares: OnceLock<Box<[(DestinationSlot, u32)]>>,
 }
 
 impl ModulusHash {
+    fn shares(&self) -> &[(DestinationSlot, u32)] {
+        self.shares.get_or_init(|| {
+            let mut all: Vec<_> = self.bindings.iter().collect();
+            all.sort_unstable_by_key(|(_, (name, end))| (name, end.as_exchange().is_some()));
+            all.into_iter()
+                .map(|(number, (_, end))| (*end, *number))
+                .collect()
+        })
+    }
+
     /// Returns the share that the message's own routing key selects, and its destination.
-    fn select(&self, lookup: &MatchContext<'_, '_>) -> Option<(u64, DestinationSlot)> {
-        let shares = self.shares.get_or_init(|| {
-            let mut all: Vec<_> = self.bindings.values().collect();
-            all.sort_unstable_by_key(|(name, end)| (name, end.as_exchange().is_some()));
-            all.into_iter().map(|(_, end)| *end).collect()
-        });
+    fn select(&self, lookup: &MatchContext<'_, '_>) -> Option<(usize, DestinationSlot)> {
+        let shares = self.shares();
         let mut hash = StableHasher::new();
         hash.write(lookup.message.first_key());
-        let share = hash.finish().checked_rem(shares.len() as u64)?;
-        Some((share, shares[share as usize]))
+        let share = hash.finish().checked_rem(shares.len() as u64)? as usize;
+        Some((share, shares[share].0))
     }
 }
 
@@ -58,9 +65,16 @@ impl ExchangeType for ModulusHash {
         &self,
         lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
-        hits.extend(self.select(lookup).map(|(_, destination)| destination));
+        if let Some((share, selected)) = self.select(lookup) {
+            // All bindings of the destination match, because their order among each other is arbitrary.
+            let (before, after) = self.shares().split_at(share);
+            let is_selected = |(end, _): &&(DestinationSlot, u32)| *end == selected;
+            let before = before.iter().rev().take_while(is_selected);
+            let all = before.chain(after.iter().take_while(is_selected));
+            hits.extend(all.map(|(_, number)| number));
+        }
         Ok(())
     }
 

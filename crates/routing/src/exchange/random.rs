@@ -4,7 +4,6 @@
 //! Cost: constant for routing, binding and unbinding.
 
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
-use crate::table::bindings::DestinationSlot;
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table;
 
@@ -35,12 +34,12 @@ impl ExchangeType for Random {
 
     fn route(
         &self,
-        lookup: &MatchContext<'_, '_>,
+        _: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
         let chosen = &self.bindings[scratch.chooser.choose(self.bindings.len())];
-        hits.extend(chosen.iter().map(|n| lookup.bindings.get(*n).destination));
+        hits.extend(chosen);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
 use crate::history::{Retention, limit_argument};
-use crate::table::bindings::{BindingList, DestinationSlot};
+use crate::table::bindings::BindingList;
 use crate::table::slab::NONE;
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table;
@@ -45,9 +45,9 @@ impl ExchangeType for RecentHistory {
         &self,
         lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
-        hits.extend(lookup.destinations(BindingList::Match, self.head));
+        hits.extend(lookup.bindings.iter(BindingList::Match, self.head));
         Ok(())
     }
 

@@ -12,7 +12,7 @@
 //! that do not match are never visited.
 
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
-use crate::table::bindings::{BindingList, DestinationSlot};
+use crate::table::bindings::BindingList;
 use crate::table::hash;
 use crate::table::hash::NumberSet;
 use crate::table::names::{Interner, Symbol};
@@ -208,7 +208,7 @@ impl ExchangeType for Topic {
         &self,
         lookup: &MatchContext<'_, '_>,
         scratch: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
         for key in lookup.message.keys {
             let (mut current, mut next) = (&mut scratch.current, &mut scratch.next);
@@ -220,7 +220,11 @@ impl ExchangeType for Topic {
                 std::mem::swap(&mut current, &mut next);
             }
             for &node in current.as_slice() {
-                hits.extend(lookup.destinations(BindingList::Match, self.nodes[node].head));
+                hits.extend(
+                    lookup
+                        .bindings
+                        .iter(BindingList::Match, self.nodes[node].head),
+                );
             }
         }
         Ok(())

@@ -16,12 +16,14 @@
 mod additions;
 mod apply;
 mod clients;
+mod forecast;
 mod objects;
 mod references;
 mod removals;
 
 pub use apply::STALE_PLAN;
 pub use clients::{QueueLifetime, dependent_exchanges};
+pub use forecast::{KeyDestinations, RoutingForecast};
 pub use references::Reference;
 pub use removals::{KeepReason, Prune, is_link_internal};
 

@@ -15,6 +15,7 @@
 pub mod cc_keys;
 pub(crate) mod explain;
 pub(crate) mod origin;
+pub(crate) mod taken;
 
 use crate::exchange::{BadProperties, MatchContext, Matcher, Message, Scratch};
 use crate::history::History;
@@ -49,6 +50,10 @@ pub struct Route {
     /// Whether the result depends only on the exchange and routing keys, and so may be cached until
     /// the table changes.
     pub cacheable: bool,
+    /// Whether an exchange on the route looks at the headers or properties.
+    pub reads_message: bool,
+    /// The number of each binding that matched, once.
+    matched: Vec<u32>,
     /// The history queues among the destinations.
     histories: Vec<QueueId>,
     /// The exchange whose history is being routed, if any.
@@ -125,6 +130,9 @@ impl Route {
     /// route already.
     fn forward(&mut self, from: Visit, slot: u32) {
         if !self.visited.insert(slot) {
+            if let Some(index) = from.onward {
+                self.onward[index].joins_other_path = true;
+            }
             return;
         }
         let onward = Some(self.onward.len());
@@ -133,7 +141,21 @@ impl Route {
             slot,
             parent: from.onward,
             queues: 0,
+            joins_other_path: false,
         });
+    }
+
+    /// Keeps each of the bindings from `first` on only once, however many keys it has matched.
+    fn remove_repeated_matches(&mut self, first: usize) {
+        self.matched[first..].sort_unstable();
+        let mut kept = first + 1;
+        for at in first + 1..self.matched.len() {
+            if self.matched[at] != self.matched[kept - 1] {
+                self.matched[kept] = self.matched[at];
+                kept += 1;
+            }
+        }
+        self.matched.truncate(kept);
     }
 
     /// Credits an onward exchange with the distinct queues among the hits from `first` on.
@@ -147,9 +169,10 @@ impl Route {
     /// Adds the queues of each onward exchange to those of the exchanges before it.
     fn sum_onward_queues(&mut self) {
         for index in (0..self.onward.len()).rev() {
-            let OnwardExchange { parent, queues, .. } = self.onward[index];
-            if let Some(parent) = parent {
-                self.onward[parent].queues += queues;
+            let onward = self.onward[index];
+            if let Some(parent) = onward.parent {
+                self.onward[parent].queues += onward.queues;
+                self.onward[parent].joins_other_path |= onward.joins_other_path;
             }
         }
     }
@@ -170,6 +193,8 @@ struct OnwardExchange {
     /// The index of the onward exchange that passed the message on, if that was not the first.
     parent: Option<usize>,
     queues: usize,
+    /// Whether it leads to an exchange whose queues count towards another path.
+    joins_other_path: bool,
 }
 
 /// A destination queue of a message.
@@ -301,7 +326,9 @@ impl Table {
         out.histories.clear();
         out.delayed_exchanges.clear();
         out.onward.clear();
+        out.matched.clear();
         out.cacheable = true;
+        out.reads_message = false;
         out.hits.clear();
         let (vhost, first) = start?;
         let Some(first) = first else {
@@ -414,28 +441,28 @@ impl Table {
             outgoing: exchange.outgoing,
             message,
         };
-        out.cacheable &= !(exchange.matcher.reads_message() || exchange.matcher.is_random());
+        out.reads_message |= exchange.matcher.reads_message();
+        out.cacheable &= !(out.reads_message || exchange.matcher.is_random());
+        let first = out.matched.len();
         exchange
             .matcher
-            .route(&lookup, &mut out.scratch, &mut out.hits)?;
-        if out.hits.len() == found_before {
+            .route(&lookup, &mut out.scratch, &mut out.matched)?;
+        if out.matched.len() == first {
             if let Some(alternate) = self.alternate(visit.slot) {
                 out.forward(visit, alternate);
             }
             return Ok(());
         }
-        let mut kept = found_before;
-        for at in found_before..out.hits.len() {
-            let hit = out.hits[at];
+        if message.keys.len() > 1 {
+            out.remove_repeated_matches(first);
+        }
+        for at in first..out.matched.len() {
+            let hit = self.bindings.get(out.matched[at]).destination;
             match hit.as_exchange() {
-                None => {
-                    out.hits[kept] = hit;
-                    kept += 1;
-                }
+                None => out.hits.push(hit),
                 Some(bound) => out.forward(visit, bound),
             }
         }
-        out.hits.truncate(kept);
         out.count_hits(visit, found_before);
         Ok(())
     }

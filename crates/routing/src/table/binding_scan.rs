@@ -13,6 +13,7 @@
 //! binding list no longer than that is copied in one call. Names are shared rather than copied.
 
 use crate::table::Table;
+use crate::table::binding_id::BindingId;
 use crate::table::bindings::{BindingList, DestinationSlot, ListHead};
 use std::sync::Arc;
 use warren_model::command::{Binding, Destination};
@@ -118,6 +119,35 @@ impl Table {
         until < end
     }
 
+    /// Visits the bindings of one virtual host, or of all, among `batch_size` slots from `first`.
+    /// Returns the first slot of the next batch, if any remain.
+    pub fn visit_binding_ids(
+        &self,
+        scope: Option<(&str, BindingFilter<'_>)>,
+        (first, batch_size): (u32, u32),
+        visit: impl FnMut(BindingId),
+    ) -> Option<u32> {
+        let filter = match scope {
+            Some((vhost, filter)) => Some(self.resolve_filter(vhost, filter)?),
+            None => None,
+        };
+        let list = filter.and_then(|filter| self.list_for_filter(filter));
+        if let Some((list, chain)) = list.filter(|(_, chain)| first == 0 && chain.len <= batch_size)
+        {
+            let numbers = self.bindings.iter(list, chain.head);
+            numbers.map(|number| self.id_of(number)).for_each(visit);
+            return None;
+        }
+        let end = self.bindings.slot_bound();
+        let until = end.min(first.saturating_add(batch_size));
+        let numbers = (first..until).filter(|number| match filter {
+            Some(filter) => self.matches_filter(*number, filter),
+            None => self.bindings.try_get(*number).is_some(),
+        });
+        numbers.map(|number| self.id_of(number)).for_each(visit);
+        (until < end).then_some(until)
+    }
+
     /// Like [`Self::bindings`], but returns copies.
     pub fn binding_copies(&self, vhost: &str) -> impl Iterator<Item = BindingCopy> {
         self.binding_numbers(self.find_vhost(vhost))
@@ -191,7 +221,7 @@ impl Table {
         })
     }
 
-    fn copy_binding(&self, number: u32) -> BindingCopy {
+    pub(crate) fn copy_binding(&self, number: u32) -> BindingCopy {
         let binding = self.bindings.get(number);
         let source = &self.exchanges[binding.source];
         BindingCopy {

@@ -14,6 +14,7 @@ use crate::table::hash;
 use crate::table::names::Symbol;
 use crate::table::slab::{NONE, Slab};
 use crate::table::split_table::SplitTable;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 /// A binding's destination: the slot of a queue or, if the highest bit is set, of an exchange.
@@ -52,6 +53,9 @@ pub(crate) struct Binding {
     pub key: Symbol,
     /// The canonical argument table.
     pub arguments: Symbol,
+    /// The low bits of [`Bindings::inserted`] after this binding was inserted. It takes no memory,
+    /// because the slab stores its own tag as zero.
+    pub serial: NonZeroU32,
     links: [Links; 3],
 }
 
@@ -89,6 +93,7 @@ pub(crate) struct Bindings {
     identities: SplitTable<u32>,
     /// Identifies this slab by pointer, so that a scan can detect that the table was replaced.
     slab_token: Arc<()>,
+    inserted: u64,
 }
 
 impl Bindings {
@@ -104,6 +109,11 @@ impl Bindings {
     /// Returns the binding in slot `number`, or `None` if the slot is free.
     pub fn try_get(&self, number: u32) -> Option<&Binding> {
         self.slab.get(number)
+    }
+
+    /// Returns the number of bindings that were ever inserted.
+    pub fn inserted(&self) -> u64 {
+        self.inserted
     }
 
     /// Returns an exclusive upper bound on the slot numbers in use.
@@ -129,11 +139,13 @@ impl Bindings {
             prev: NONE,
             next: NONE,
         };
+        self.inserted += 1;
         let number = self.slab.insert(Binding {
             source,
             destination,
             key,
             arguments,
+            serial: NonZeroU32::new(self.inserted as u32).unwrap_or(NonZeroU32::MIN),
             links: [unlinked; 3],
         });
         let slab = &self.slab;

@@ -5,6 +5,7 @@
 //! It updates the digest and reports the change for storage.
 
 pub(crate) mod accounts;
+pub(crate) mod binding_id;
 pub(crate) mod binding_scan;
 pub(crate) mod bindings;
 pub(crate) mod dependencies;

@@ -20,7 +20,6 @@ use super::{
     BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, ParsedProperties, Scratch,
 };
 use crate::arguments::{as_float, as_text};
-use crate::table::bindings::DestinationSlot;
 use crate::table::slab::Slab;
 use crate::text;
 use smallvec::SmallVec;
@@ -43,7 +42,7 @@ pub(crate) struct Headers {
 
 #[derive(Clone, Debug)]
 struct HeadersRule {
-    destination: DestinationSlot,
+    binding: u32,
     any: bool,
     conditions: Box<[(Box<[u8]>, ExpectedValue)]>,
     /// Those of the conditions, sorted and distinct.
@@ -139,6 +138,18 @@ impl ExpectedValue {
 }
 
 impl HeadersRule {
+    /// Names the first of the binding's `arguments` that looks like a condition but is none.
+    fn describe_ignored(&self, arguments: Table<'_>) -> Option<String> {
+        let (_, with_x) = match_mode(arguments).ok()?;
+        let is_ignored = |key: &&[u8]| !with_x && key.starts_with(b"x-") && *key != b"x-match";
+        let mut keys = arguments.iter().map(|(key, _)| key.as_bytes());
+        let key = String::from_utf8_lossy(keys.find(is_ignored)?);
+        let mode = if self.any { "any" } else { "all" };
+        Some(format!(
+            "; '{key}' is ignored unless x-match is {mode}-with-x"
+        ))
+    }
+
     /// Returns sets of fingerprints. A message that matches has all those of at least one set.
     fn required_sets(&self) -> impl Iterator<Item = &[u64]> {
         let each = self.any.then(|| self.fingerprints.chunks(1));
@@ -223,7 +234,7 @@ impl ExchangeType for Headers {
                 .filter(|(key, _)| is_condition(key))
         };
         let rule = HeadersRule {
-            destination: binding.destination,
+            binding: binding.number,
             any,
             conditions: conditions()
                 .map(|(key, value)| (key.into(), ExpectedValue::new(&value)))
@@ -248,21 +259,21 @@ impl ExchangeType for Headers {
         &self,
         lookup: &MatchContext<'_, '_>,
         _: &mut Scratch,
-        hits: &mut Vec<DestinationSlot>,
+        hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
         if self.rules.len() == 0 {
             return Ok(());
         }
         let message = lookup.message.parsed()?;
-        let destination = |rule: &HeadersRule| rule.evaluate(message).0.then_some(rule.destination);
+        let matched = |rule: &HeadersRule| rule.evaluate(message).0.then_some(rule.binding);
         // A linear search also visits the free slots.
         if self.rules.end() as usize <= LINEAR_SEARCH_MAX.max(message.headers.len()) {
             let rules = (0..self.rules.end()).filter_map(|slot| self.rules.get(slot));
-            hits.extend(rules.filter_map(destination));
+            hits.extend(rules.filter_map(matched));
         } else {
             let rule = |number| &self.rules[lookup.bindings.matcher_data(number)];
             let candidates = self.candidates(message).into_iter();
-            hits.extend(candidates.map(rule).filter_map(destination));
+            hits.extend(candidates.map(rule).filter_map(matched));
         }
         Ok(())
     }
@@ -277,6 +288,9 @@ impl ExchangeType for Headers {
         let (matched, deciding) = rule.evaluate(message);
         let why = match (matched, deciding) {
             (true, Some(key)) => format!("header '{}' matches", String::from_utf8_lossy(key)),
+            (true, None) if rule.conditions.is_empty() => {
+                "a binding without conditions matches every message".to_owned()
+            }
             (true, None) => "all conditions match".to_owned(),
             (false, Some(key)) if message.header(key).is_none() => {
                 format!("header '{}' is missing", String::from_utf8_lossy(key))
@@ -287,7 +301,9 @@ impl ExchangeType for Headers {
             ),
             (false, None) => "no condition matches".to_owned(),
         };
-        Ok((matched, why))
+        let arguments = lookup.names.get(lookup.bindings.get(number).arguments);
+        let ignored = rule.describe_ignored(Table::parse(arguments).unwrap_or_default());
+        Ok((matched, why + &ignored.unwrap_or_default()))
     }
 
     fn reads_message(&self) -> bool {
