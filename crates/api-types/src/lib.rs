@@ -32,3 +32,4 @@ pub mod restore_preview;
 pub mod ring;
 pub mod routing;
 pub mod topology;
+pub mod traffic;

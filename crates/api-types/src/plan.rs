@@ -2,6 +2,7 @@
 
 use crate::definitions::WithoutEffect;
 use crate::preview::Preview;
+use crate::traffic::TrafficCheck;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,9 @@ pub struct DefinitionsPlan {
     pub outside_match: Vec<String>,
     /// The parts of the file that are left out, or stored without effect.
     pub without_effect: Vec<WithoutEffect>,
+    /// The effect of the change on recently seen routing keys. Release 1.0.0 omits it.
+    #[serde(default)]
+    pub traffic: TrafficCheck,
     /// The effects that an undo does not reverse.
     pub irreversible: Vec<String>,
     /// Whether applying the plan needs `allow_loss`.

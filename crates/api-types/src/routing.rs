@@ -102,6 +102,9 @@ pub struct RoutedQueue {
     /// Whether the user may not write to the queue. Present only if a user was given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left_out: Option<bool>,
+    /// The length limit that the queue has reached. Present only if it therefore rejects publishes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub full: Option<String>,
 }
 
 /// An exchange that a message passes.

@@ -1,5 +1,6 @@
 //! Summaries of a virtual host's exchanges, queues and policies for the management UI.
 
+use crate::traffic::Observation;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,9 @@ pub struct Topology {
     pub dead_letter_count: usize,
     /// The first of them.
     pub dead_letters: Vec<DeadLetterSource>,
+    /// The period that the counts of the bindings cover.
+    #[serde(default)]
+    pub observation: Observation,
 }
 
 /// An exchange and its binding destinations.
@@ -52,6 +56,12 @@ pub struct TopologyDestination {
     pub bindings: usize,
     /// The first binding keys.
     pub keys: Vec<String>,
+    /// The messages that these bindings have matched.
+    #[serde(default)]
+    pub matched: u64,
+    /// The messages per second that they match.
+    #[serde(default)]
+    pub match_rate: f64,
     /// Messages per second that reach the destination from any source.
     pub rate: f64,
     /// The messages in the queue.

@@ -6,6 +6,7 @@ use schemars::generate::SchemaSettings;
 use serde_json::Value;
 use warren_api_types::{
     changes, cluster, definitions, doctor, history, links, login, queues, ring, routing, topology,
+    traffic,
 };
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../management/web/api.d.ts");
@@ -38,6 +39,7 @@ fn declarations() -> String {
     generator.subschema_for::<queues::BlockedGroup>();
     generator.subschema_for::<(login::Session, login::AllowedNames, doctor::Verdict)>();
     generator.subschema_for::<(topology::Topology, topology::PolicyPreview)>();
+    generator.subschema_for::<(traffic::ExchangeTraffic, traffic::WatchedMessages)>();
     generator.subschema_for::<(changes::RoutingHistory, changes::RoutingUndo)>();
     let mut schemas = Vec::from_iter(generator.take_definitions(false));
     schemas.sort_by(|a, b| a.0.cmp(&b.0));

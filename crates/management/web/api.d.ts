@@ -158,6 +158,10 @@ export type Binding = {
   routing_key: string;
   arguments: Fields;
   properties_key: string;
+  matched?: number | null;
+  match_rate?: number | null;
+  idle_seconds?: number | null;
+  observed_seconds?: number | null;
 };
 export type BindingGroup = { group: string; bindings: number; peers: number };
 export type BindingRow = (Binding | BindingGroup) & { rate?: number; messages?: number };
@@ -211,10 +215,12 @@ export type Channel = Client & {
   messages_unconfirmed: number;
   message_stats: Stats;
   connection_details: { name: string };
+  user_provided_name?: string | null;
   consumer_details?: Consumer[];
 };
 export type Consumer = {
   consumer_tag: string;
+  user_provided_name?: string | null;
   queue: Named;
   ack_required: boolean;
   prefetch_count: number;
@@ -257,7 +263,7 @@ export type Limits = {
 };
 
 /** A destination that only a trace shows has no rate or length. */
-export type Destination = Omit<TopologyDestination, "rate" | "messages"> &
+export type Destination = Pick<TopologyDestination, "name" | "is_exchange" | "bindings" | "keys"> &
   Partial<TopologyDestination>;
 export type Trace = Pick<Explanation, "error" | "unroutable" | "queues" | "steps"> & {
   /** Set by the UI, not the API: why the trace request failed. */
@@ -368,6 +374,19 @@ export type EffectiveSetting = {
   source: string;
   policy: string | null;
 };
+export type ExchangeRates = {
+  age_ms: number;
+  publish_in: number;
+  publish_out: number;
+};
+export type ExchangeTraffic = {
+  observation: Observation;
+  rates: ExchangeRates[];
+  keys_refused: string | null;
+  routed_keys: KeyCount[];
+  unroutable_keys: KeyCount[];
+  more_keys: boolean;
+};
 export type Explanation = {
   node: string;
   applied_index: number;
@@ -442,6 +461,11 @@ export type ImportReport = {
   without_effect: WithoutEffect[];
   preview: Preview | null;
 };
+export type KeyCount = {
+  routing_key: string;
+  messages: number;
+  last_seen: string;
+};
 export type LinkBacklog = {
   component: string;
   name: string;
@@ -498,6 +522,14 @@ export type ObjectCounts = {
   parameters: number;
   global_parameters: number;
   limits: number;
+};
+export type Observation = {
+  seconds: number | null;
+  nodes: ObservedNode[];
+};
+export type ObservedNode = {
+  name: string;
+  seconds: number | null;
 };
 export type Placement = {
   shard: number;
@@ -598,6 +630,7 @@ export type RoutedQueue = {
   name: string;
   node: string | null;
   left_out?: boolean;
+  full?: string;
 };
 export type RoutingChange = {
   id: number;
@@ -760,12 +793,15 @@ export type Topology = {
   exchanges: TopologyExchange[];
   dead_letter_count: number;
   dead_letters: DeadLetterSource[];
+  observation: Observation;
 };
 export type TopologyDestination = {
   name: string;
   is_exchange: boolean;
   bindings: number;
   keys: string[];
+  matched: number;
+  match_rate: number;
   rate: number;
   messages: number;
 };
@@ -794,6 +830,43 @@ export type Verdict = {
   state: string;
   summary: string;
   findings: Finding[];
+};
+export type WatchedBinding = {
+  source: string;
+  destination_type: DestinationType;
+  destination: string;
+  routing_key: string;
+  arguments: Record<string, unknown>;
+};
+export type WatchedMessage = {
+  time: string;
+  exchange: string;
+  routing_key: string;
+  publisher: WatchedPublisher | null;
+  dead_letter_of: string | null;
+  route: WatchedRoute | null;
+  properties: Record<string, unknown> | null;
+  payload_bytes: number;
+  payload_encoding: string;
+  payload: string;
+};
+export type WatchedMessages = {
+  messages: WatchedMessage[];
+  skipped: number;
+  unobserved_nodes: string[];
+  cursor: string;
+};
+export type WatchedPublisher = {
+  user: string;
+  connection: string | null;
+  user_provided_name: string | null;
+  node: string;
+};
+export type WatchedRoute = {
+  bindings: WatchedBinding[];
+  binding_count: number;
+  queues: string[];
+  queue_count: number;
 };
 export type WhatIf = {
   node: string;

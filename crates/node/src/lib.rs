@@ -84,6 +84,7 @@ pub use admin::queues::reorder::ReorderError;
 pub use admin::queues::stored::StoredMessages;
 pub use admin::restore;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
+pub use admin::traffic;
 pub use admin::undo::UndoError;
 pub use admin::vhosts::VhostTotals;
 pub use alarms::majorities::DiskAlarmScope;

@@ -14,6 +14,7 @@ pub(crate) mod routing;
 mod schemas;
 pub(crate) mod streams;
 pub(crate) mod topology;
+pub(crate) mod traffic;
 pub(crate) mod users;
 
 use crate::auth::access;
@@ -33,6 +34,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
         health::routes::routes(),
         doctor::routes::routes(),
         routing::routes::routes(),
+        traffic::routes::routes(),
         clients::routes::routes(),
         topology::routes::routes(),
         preview::routes::routes(),

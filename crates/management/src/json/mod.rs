@@ -9,3 +9,4 @@ pub(crate) mod properties;
 pub(crate) mod property_edits;
 pub(crate) mod samples;
 pub(crate) mod stats;
+pub(crate) mod time;

@@ -4,11 +4,12 @@
 //! has one row for each group of peers with similar names. The parameter `group` opens such a row.
 //! The results of a search are not grouped. `total_count` is always the number of bindings.
 //!
-//! Cost: one sort of the object's bindings. Only a long list requests statistics from the nodes.
+//! Cost: one sort of the object's bindings. Only a long list requests the statistics of queues.
 
 use super::activity::{Activity, ActivityIndex};
 use super::name_groups;
 use crate::api::topology::bindings::{bindings_from, bindings_or_none, put_binding};
+use crate::api::traffic::usage::UsageFields;
 use crate::error::Error;
 use crate::json::arguments;
 use crate::names::exchange_name;
@@ -19,6 +20,7 @@ use axum::response::Response;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use warren_model::command::Destination;
+use warren_node::traffic::BindingScope;
 use warren_routing::BindingCopy;
 
 /// A list of up to this many bindings fits one page of the UI, and is not condensed.
@@ -61,6 +63,11 @@ pub(crate) async fn list(
         None => bindings_from(&node, &vhost, exchange_name(name)).await,
     };
     let total = bindings.len();
+    let scope = match &destination {
+        Some(destination) => BindingScope::to(&vhost, destination),
+        None => BindingScope::From(vhost.clone(), exchange_name(name).to_owned()),
+    };
+    let writer = SummaryRows(UsageFields::collect(&node, &scope).await);
     let index = match total > SHORT_LIST_MAX {
         true => ActivityIndex::collect(&node, &vhost).await.0,
         false => ActivityIndex::default(),
@@ -91,8 +98,8 @@ pub(crate) async fn list(
         (listing, Selection::of(rows, total))
     };
     let (listing, rows) = run_blocking(summarize).await;
-    let page = listing.select_page(&SummaryRows, rows).await?;
-    Ok(listing.respond(SummaryRows, page))
+    let page = listing.select_page(&writer, rows).await?;
+    Ok(listing.respond(writer, page))
 }
 
 /// Returns the named object, or `None` if it is the source of the bindings.
@@ -182,7 +189,7 @@ impl Row {
     }
 }
 
-struct SummaryRows;
+struct SummaryRows(UsageFields);
 
 impl RowSource for SummaryRows {
     type Item = Row;
@@ -191,7 +198,10 @@ impl RowSource for SummaryRows {
         for (item, row) in items.iter().enumerate() {
             fields.begin_row(item);
             match row {
-                Row::Binding(rated) => put_binding(&rated.binding, fields),
+                Row::Binding(rated) => {
+                    put_binding(&rated.binding, fields);
+                    self.0.put(&rated.binding, fields);
+                }
                 Row::Group(group) => {
                     fields.put("group", || &group.prefix);
                     fields.put("bindings", || group.bindings);

@@ -59,6 +59,8 @@ const FILES: &[(&str, &str)] = embedded![
     "parts/columns.js",
     "parts/consumers.js",
     "parts/dialog.js",
+    "parts/exchange-keys.js",
+    "parts/exchange-watch.js",
     "parts/fields.js",
     "parts/findings.js",
     "parts/listing.js",

@@ -29,7 +29,7 @@ pub(crate) fn new_grant() -> Schema {
 
 #[rustfmt::skip]
 pub(crate) fn binding_summary() -> Schema {
-    object()
+    crate::api::traffic::usage::with_usage(object())
         .field("source vhost destination destination_type routing_key properties_key", text())
         .field("arguments", table())
         .explained("group", text(), "Instead of a binding: the prefix of the names in a group")

@@ -4,8 +4,9 @@
 
 use super::activity::{Activity, ActivityIndex, rate};
 use crate::api::topology::{bindings, queues};
+use crate::api::traffic::describe_observation;
 use crate::json::arguments;
-use crate::limits::CHUNK_SIZE;
+use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
 use crate::names::NAME_BYTES_MAX;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::run_blocking;
@@ -17,6 +18,7 @@ use warren_api_types::topology::{
 };
 use warren_model::QueueId;
 use warren_model::queue_settings::DeadLetterTarget;
+use warren_node::traffic::{BindingScope, BindingTraffic};
 use warren_node::{Node, QueueCounts};
 use warren_routing::{BindingCopy, BindingFilter, DELAYED, DELAYED_TYPE, ExchangeView, Table};
 
@@ -53,11 +55,24 @@ impl Filter {
         !self.is_active_only || activity.is_active()
     }
 
-    fn admits_binding(&self, binding: &BindingCopy, index: &ActivityIndex) -> bool {
-        self.admits(index.of_destination(binding))
+    fn admits_binding(
+        &self,
+        binding: &BindingCopy,
+        index: &ActivityIndex,
+        traffic: &BindingTraffic,
+        label: impl Fn(&BindingCopy) -> String,
+    ) -> bool {
+        // Only a binding's own messages count as its traffic, however busy its destination is.
+        let activity = || Activity {
+            rate: traffic
+                .matches(binding)
+                .map_or(0.0, |matches| matches.rate.into()),
+            messages: index.of_destination(binding).messages,
+        };
+        (!self.is_active_only || activity().is_active())
             && (self.matches(&binding.source)
                 || self.matches(&binding.destination)
-                || self.matches(&binding_label(binding)))
+                || self.matches(&label(binding)))
     }
 
     /// Returns whether a queue is drawn only because it has a dead-letter exchange.
@@ -74,10 +89,12 @@ pub(crate) async fn get(
     PathParams(vhost): PathParams<String>,
     parameters: QueryParams,
 ) -> Json<Topology> {
-    let (mut bindings, dead_letter_targets, (index, counts)) = tokio::join!(
+    let scope = BindingScope::Vhost(vhost.clone());
+    let (mut bindings, dead_letter_targets, (index, counts), traffic) = tokio::join!(
         bindings::collect_bindings(&node, &vhost, BindingFilter::All),
         collect_dead_letter_targets(&node, &vhost),
         ActivityIndex::collect(&node, &vhost),
+        node.admin().binding_traffic(&scope, PEER_TIMEOUT),
     );
     let filter = Filter::new(&parameters);
     let draw = move || {
@@ -86,8 +103,9 @@ pub(crate) async fn get(
         if let Some(kind) = &filter.exchange_type {
             exchanges.retain(|exchange| exchange.kind == *kind);
         }
-        clear_ignored_keys(&mut bindings, &by_headers);
-        bindings.retain(|binding| filter.admits_binding(binding, &index));
+        let label =
+            |binding: &BindingCopy| binding_label(binding, by_headers.contains(&*binding.source));
+        bindings.retain(|binding| filter.admits_binding(binding, &index, &traffic, label));
         let by_source = bindings.chunk_by(|a, b| a.source == b.source);
         let by_source: BTreeMap<_, _> = by_source.map(|all| (&*all[0].source, all)).collect();
         let bindings_of = |name: &str| by_source.get(name).copied().unwrap_or_default();
@@ -114,7 +132,8 @@ pub(crate) async fn get(
         exchanges.sort_by(|a, b| b.rate.total_cmp(&a.rate).then(size(b).cmp(&size(a))));
         exchanges.truncate(EXCHANGES_MAX);
         for exchange in &mut exchanges {
-            exchange.destinations = busiest_destinations(bindings_of(&exchange.name), &index);
+            exchange.destinations =
+                busiest_destinations(bindings_of(&exchange.name), &index, &traffic, label);
         }
         let mut dead_letters =
             dead_letter_sources(&node, &dead_letter_targets, &exchanges, &counts);
@@ -128,6 +147,7 @@ pub(crate) async fn get(
             exchanges,
             dead_letter_count,
             dead_letters,
+            observation: describe_observation(&traffic.observation),
         }
     };
     Json(run_blocking(draw).await)
@@ -194,10 +214,10 @@ fn dead_letter_sources(
     sources
 }
 
-/// Returns a binding's label: its routing key, or its arguments if the key is empty, as on a
+/// Returns a binding's label: its routing key, or its arguments if the key is empty or ignored, as on a
 /// headers exchange.
-fn binding_label(binding: &BindingCopy) -> String {
-    if !binding.key.is_empty() {
+fn binding_label(binding: &BindingCopy, ignores_key: bool) -> String {
+    if !ignores_key && !binding.key.is_empty() {
         return String::from_utf8_lossy(&binding.key).into_owned();
     }
     let arguments = arguments::to_json(&binding.arguments);
@@ -242,17 +262,6 @@ fn routes_by_headers(exchange: &ExchangeView<'_>) -> bool {
     }
 }
 
-/// Clears the routing keys of bindings from headers exchanges, which ignore them, so that the
-/// diagram does not show them.
-fn clear_ignored_keys(bindings: &mut [BindingCopy], by_headers: &BTreeSet<String>) {
-    for binding in bindings
-        .iter_mut()
-        .filter(|b| by_headers.contains(&*b.source))
-    {
-        binding.key = Default::default();
-    }
-}
-
 fn alternate_exchange(table: &Table, exchange: &ExchangeView<'_>) -> Option<String> {
     let policy = table.policy_of_exchange(exchange.vhost, exchange.name);
     let alternate_in = |raw| {
@@ -270,24 +279,43 @@ fn by_destination(bindings: &[BindingCopy]) -> impl Iterator<Item = &[BindingCop
     bindings.chunk_by(|a, b| a.to_exchange == b.to_exchange && a.destination == b.destination)
 }
 
-/// Summarizes the busiest destinations of one exchange. Among idle ones, exchanges come first.
+/// Summarizes the busiest destinations of one exchange: first by the traffic of their bindings, and then
+/// by their own. Among idle ones, exchanges come first.
 fn busiest_destinations(
     bindings: &[BindingCopy],
     index: &ActivityIndex,
+    traffic: &BindingTraffic,
+    label: impl Fn(&BindingCopy) -> String + Copy,
 ) -> Vec<TopologyDestination> {
-    let rated = by_destination(bindings).map(|same| (index.of_destination(&same[0]), same));
-    let mut rated: Vec<_> = rated.collect();
-    rated.sort_by(|(a, of_a), (b, of_b)| {
-        let by_kind = of_b[0].to_exchange.cmp(&of_a[0].to_exchange);
-        a.busiest_first(*b).then(by_kind)
+    let rated = by_destination(bindings).map(|same| {
+        let all = same.iter().filter_map(|binding| traffic.matches(binding));
+        let (matched, rate) = all.fold((0_u64, 0.0), |(matched, rate), more| {
+            (
+                matched.saturating_add(more.count),
+                rate + f64::from(more.rate),
+            )
+        });
+        (rate, matched, index.of_destination(&same[0]), same)
     });
-    let summarize = |(activity, same): (Activity, &[BindingCopy])| TopologyDestination {
-        name: same[0].destination.to_string(),
-        is_exchange: same[0].to_exchange,
-        bindings: same.len(),
-        keys: same.iter().take(KEYS_MAX).map(binding_label).collect(),
-        rate: activity.rate,
-        messages: activity.messages,
+    let mut rated: Vec<_> = rated.collect();
+    rated.sort_by(|(rate_a, _, a, of_a), (rate_b, _, b, of_b)| {
+        let by_kind = of_b[0].to_exchange.cmp(&of_a[0].to_exchange);
+        rate_b
+            .total_cmp(rate_a)
+            .then(a.busiest_first(*b))
+            .then(by_kind)
+    });
+    let summarize = |(match_rate, matched, activity, same): (_, _, Activity, &[BindingCopy])| {
+        TopologyDestination {
+            name: same[0].destination.to_string(),
+            is_exchange: same[0].to_exchange,
+            bindings: same.len(),
+            keys: same.iter().take(KEYS_MAX).map(label).collect(),
+            matched,
+            match_rate,
+            rate: activity.rate,
+            messages: activity.messages,
+        }
     };
     rated
         .into_iter()

@@ -30,7 +30,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get healthchecks/node, get healthchecks/node/{node}, get connections, get channels, get consumers, get vhosts,
         get stream/connections, get stream/publishers, get stream/consumers,
         get streams, get stream/super-streams, get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
-        get routing/digest, get routing/explain, get doctor, get cluster/verdict, get history, get session, post session, delete session",
+        get routing/digest, get routing/explain, get routing/observation, get doctor, get cluster/verdict, get history, get session, post session, delete session",
     ),
     // Users who may see cluster-wide status and other users' activity.
     (
@@ -65,6 +65,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     (
         ["?+", "?+", "?+", "++"],
         "get vhosts/{vhost}/connections, get vhosts/{vhost}/channels, get exchanges/{vhost}, get exchanges/{vhost}/{exchange},
+        get exchanges/{vhost}/{exchange}/traffic, get routing/record/{vhost},
         get exchanges/{vhost}/{exchange}/bindings/source, get exchanges/{vhost}/{exchange}/bindings/destination,
         get streams/{vhost}, get streams/{vhost}/{queue}, get stream/{vhost}/{queue}/tracking, get stream/super-streams/{vhost},
         get queues/{vhost}, get queues/{vhost}/{queue}, get queues/{vhost}/{queue}/bindings, get queues/quorum/{vhost}/{queue}/status,
@@ -79,7 +80,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         "get aliveness-test/{vhost}, put exchanges/{vhost}/{exchange}, delete exchanges/{vhost}/{exchange},
         post exchanges/{vhost}/{exchange}/publish, put queues/{vhost}/{queue}, delete queues/{vhost}/{queue},
         delete queues/{vhost}/{queue}/contents, post queues/{vhost}/{queue}/get,
-        post queues/{vhost}/{queue}/update, post exchanges/{vhost}/{exchange}/update,
+        post queues/{vhost}/{queue}/update, post exchanges/{vhost}/{exchange}/update, post exchanges/{vhost}/{exchange}/watch,
         post streams/{vhost}/{queue}/truncate, put streams/{vhost}/{queue}/offsets/{name}, delete streams/{vhost}/{queue}/offsets/{name},
         put stream/super-streams/{vhost}/{name}, delete stream/super-streams/{vhost}/{name},
         put queues/{vhost}/{queue}/pause, delete queues/{vhost}/{queue}/pause, get queues/{vhost}/{queue}/messages,

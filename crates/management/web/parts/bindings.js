@@ -6,7 +6,7 @@
 /** @import { View } from "../lib/view.js" */
 import { path, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { exchangeName, pluralize } from "../lib/format.js";
+import { duration, exchangeName, pluralize } from "../lib/format.js";
 import { destroyButton, openDialog } from "./dialog.js";
 import { input, pairsField, readPairs, select } from "./fields.js";
 import { Listing } from "./listing.js";
@@ -46,10 +46,17 @@ export class Bindings {
     const { listing } = this;
     const isLong = page.total_count > listing.size;
     const hasActivity = page.items.some(({ rate }) => rate !== undefined);
+    const hasCounts = page.items.some((row) => !("group" in row) && row.matched != null);
     const body = listing.table(page, "bindings", [
       { title: isSource ? "To" : "From", cell: (row) => this.#peer(row) },
       { title: "Routing key", cell: ofBinding((b) => code(b.routing_key)) },
       { title: "Arguments", cell: ofBinding((b) => pairs(b.arguments)) },
+      hasCounts && {
+        title: "Matched",
+        count: (row) => ("group" in row ? undefined : (row.matched ?? undefined)),
+        wide: true,
+      },
+      hasCounts && { title: "Last match", cell: ofBinding(lastMatch), wide: true },
       hasActivity && isSource && { title: "Messages", count: (row) => row.messages, wide: true },
       hasActivity && { title: "Incoming", rate: (row) => row.rate, wide: true },
       { title: "", cell: ofBinding((b) => unbindButton(b, allowed)), end: true },
@@ -131,6 +138,17 @@ export class Bindings {
  */
 const ofBinding = (cell) => (/** @type {BindingRow} */ row) =>
   "group" in row ? h("span", "row") : cell(row);
+
+/**
+ * Says when a binding last matched. Without a match, only the observed period counts as unused.
+ * @param {Binding} binding
+ */
+function lastMatch({ matched, idle_seconds: idle, observed_seconds: observed }) {
+  if (idle != null) return idle < 2 ? "now" : `${duration(idle * 1000)} ago`;
+  if (matched == null) return "–";
+  const period = observed == null ? "unknown" : `none in ${duration(Math.max(1, observed) * 1000)}`;
+  return h("span", "muted", period);
+}
 
 /** @param {string} vhost @param {Pick<Binding, "destination" | "destination_type">} of */
 export function destination(vhost, { destination, destination_type: kind }) {

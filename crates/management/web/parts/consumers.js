@@ -18,9 +18,9 @@ export const consumerColumns = (withVhost) => [
   withVhost && { title: "Virtual host", cell: (c) => c.queue.vhost, sort: "queue.vhost" },
   {
     title: "Channel",
-    cell: ({ channel_details: { name, connection_name, protocol, user, node } }) => [
+    cell: ({ channel_details: { name, connection_name, protocol, user, node }, ...c }) => [
       protocol === "AMQP 0-9-1" ? link("channels", name) : link("connections", connection_name),
-      h("small", "", `${user} at ${node}`),
+      h("small", "", c.user_provided_name && `${c.user_provided_name}, `, `${user} at ${node}`),
     ],
     sort: "channel_details.name",
     wide: true,

@@ -1,5 +1,5 @@
-// Charts the rates of an exchange, a connection or a channel. Nodes keep no history of these
-// objects, so the browser records the rates of each load while the view is open.
+// Charts the rates of an exchange, a connection or a channel. Nodes keep at most a minute of these,
+// so the browser records the rates of each load while the view is open.
 
 /** @import { Stats } from "../api.js" */
 /** @import { Series } from "./chart.js" */
@@ -22,12 +22,24 @@ const STEP_MIN_MS = 15_000;
 export class LiveRates {
   /** @type {{atMs: number, values: Record<string, number>}[]} */
   #samples = [];
+  #isSeeded = false;
+  #openedMs = Date.now();
 
   /** @param {string} title @param {Series[]} series @param {boolean} [isBytes] */
   constructor(title, series, isBytes) {
     this.title = title;
     this.series = series;
     this.isBytes = isBytes;
+  }
+
+  /**
+   * Starts the chart with rates from before the page was opened. Later calls have no effect.
+   * @param {({age_ms: number} & Record<string, number>)[]} earlier Oldest first.
+   */
+  seed(earlier) {
+    if (this.#samples.length) return;
+    this.#samples = earlier.map(({ age_ms, ...values }) => ({ atMs: Date.now() - age_ms, values }));
+    this.#isSeeded = earlier.length > 0;
   }
 
   /** @param {Stats | undefined} stats */
@@ -39,19 +51,20 @@ export class LiveRates {
   }
 
   card() {
-    const points = this.#samples.map(({ atMs, values }) => ({
-      age_ms: Date.now() - atMs,
-      partial: false,
-      values,
-    }));
-    const span = LIVE_SPANS.find(({ seconds }) => points[0].age_ms <= seconds * 1000) ?? SPANS[1];
+    const openMs = Date.now() - this.#openedMs;
+    const span = LIVE_SPANS.find(({ seconds }) => openMs <= seconds * 1000) ?? SPANS[1];
+    const points = this.#samples
+      .map(({ atMs, values }) => ({ age_ms: Date.now() - atMs, partial: false, values }))
+      .filter(
+        ({ age_ms }, index, all) => age_ms <= span.seconds * 1000 || index === all.length - 1,
+      );
     const intervalMs = refreshInterval.get().seconds * 1000;
     const step_ms = Math.max(STEP_MIN_MS, Number.isFinite(intervalMs) ? intervalMs : 0);
     const metrics = this.series.map((one) => ({ ...one, now: points.at(-1)?.values[one.key] }));
     return card(
       this.title,
       figuresAndChart(metrics, { points, span, step_ms }, this.isBytes),
-      h("span", "muted", "since you opened this page"),
+      h("span", "muted", `since ${this.#isSeeded ? "a minute before " : ""}you opened this page`),
     );
   }
 }

@@ -2,7 +2,7 @@
 
 /** @import { Box, Edge } from "./graph.js" */
 import { svg } from "../lib/dom.js";
-import { shortened } from "../lib/format.js";
+import { number, pluralize, shortened } from "../lib/format.js";
 import { address } from "../lib/view.js";
 import { isDeadLetter } from "./graph.js";
 import { Layout, PORT } from "./layout.js";
@@ -89,7 +89,7 @@ function backward([x0, y0], [x, y]) {
  * @param {number} share
  */
 function edgeShape(edge, d, [x0, y0], [x, y], share) {
-  const { label, why, highlighted, dashed } = edge;
+  const { label, why, highlighted, dashed, matched, rate = 0 } = edge;
   const isDead = isDeadLetter(edge);
   const [from, to] = isDead ? [edge.to, edge.from] : [edge.from, edge.to];
   const classes = [
@@ -98,13 +98,15 @@ function edgeShape(edge, d, [x0, y0], [x, y], share) {
     dashed && "dashed",
     isDead && "dead-letter",
     share > 0 && "flowing",
+    matched === 0 && "unmatched",
   ];
   const key = shortened(label, 16);
   const width = [...key].length * 6.7 + 10;
+  const count = matched === undefined ? "" : `\nMatched ${pluralize(matched, "message")}`;
   return svg(
     "g",
     classes.filter(Boolean).join(" "),
-    svg("title", {}, `${from.label} → ${to.label}\n${why}`),
+    svg("title", {}, `${from.label} → ${to.label}\n${why}${count}`),
     svg("path", { d, "stroke-width": (highlighted ? 2.5 : 1.5) + STROKE_MAX * share }),
     isDead && svg("polygon", { points: `${x0 - 10},${y0} ${x0},${y0 - 5} ${x0},${y0 + 5}` }),
     key &&
@@ -112,6 +114,9 @@ function edgeShape(edge, d, [x0, y0], [x, y], share) {
         svg("rect", { x: x - 8 - width, y: y - 9, width, height: 18, rx: 5 }),
         svg("text", { x: x - 8 - width / 2, y: y + 4 }, key),
       ],
+    rate >= 0.05 &&
+      x > KEY_WIDTH &&
+      svg("text", { x: x - 12 - (key ? width : 0), y: y + 4, class: "rate" }, `${number(rate)}/s`),
   );
 }
 

@@ -32,6 +32,8 @@ const CROWDED_STANDALONE_MAX = 3;
  * @property {string} why
  * @property {boolean} highlighted
  * @property {boolean} dashed
+ * @property {number} [rate] The measured messages per second of the bindings that the edge stands for.
+ * @property {number} [matched] The messages that these bindings have matched.
  * @property {number} [deadLetterRate] Set if the edge carries dead letters. They travel against its
  * direction, from the queue to the exchange, so that all queues can stay in one column.
  */
@@ -133,7 +135,7 @@ export class Graph {
       ([a], [b]) => Number(isHighlighted(b)) - Number(isHighlighted(a)),
     );
     // Active destinations come first, but by name, so that they stay in position as rates change.
-    const isIdle = (/** @type {Destination} */ end) => Number(!end.rate && !end.messages);
+    const isIdle = (/** @type {Destination} */ end) => Number(!end.match_rate && !end.messages);
     const shown = ranked
       .splice(0, isUnfolded ? UNFOLDED : FOLDED)
       .sort(
@@ -147,8 +149,11 @@ export class Graph {
     const fold = this.#box("fold", from.name);
     fold.label = hidden ? `${number(hidden)} more` : "All shown";
     fold.note = isUnfolded ? (hidden ? "filter by name, or collapse" : "collapse") : "expand";
-    fold.rate = ranked.reduce((sum, [, end]) => sum + (end.rate ?? 0), 0);
-    connect(from, fold, { dashed: true, highlighted: ranked.some(([id]) => isHighlighted(id)) });
+    connect(from, fold, {
+      dashed: true,
+      highlighted: ranked.some(([id]) => isHighlighted(id)),
+      rate: ranked.reduce((sum, [, end]) => sum + (end.match_rate ?? 0), 0),
+    });
   }
 
   /**
@@ -169,6 +174,8 @@ export class Graph {
     connect(from, to, {
       label,
       highlighted: !!match,
+      rate: end.match_rate,
+      matched: end.matched,
       why: (match ?? results[0])?.why ?? end.keys.join(", "),
     });
     // The default exchange's bindings are implicit.

@@ -1,4 +1,4 @@
-// Positions the boxes from left to right and estimates the traffic on each edge.
+// Positions the boxes from left to right and finds the traffic on each edge.
 //
 // Topologies are mostly trees, so a depth-first walk gives each leaf a row and centres exchanges on
 // their children. No edges of that tree cross. A box's column is its longest path from a root.
@@ -49,12 +49,12 @@ export class Layout {
   }
 
   /**
-   * Estimates the message rate of an edge. Nodes count messages per exchange and per queue, not per
-   * binding, so this is an upper bound: the lower of the rates into its two ends.
+   * Returns the message rate of an edge. An edge to an alternate exchange or from the default exchange
+   * has no bindings to count, and gets an upper bound: the lower of the rates into its two ends.
    * @param {Edge} edge
    */
-  traffic({ from, to, deadLetterRate }) {
-    return deadLetterRate ?? Math.min(from.rate, to.rate);
+  traffic({ from, to, rate, deadLetterRate }) {
+    return rate ?? deadLetterRate ?? Math.min(from.rate, to.rate);
   }
 
   /** @param {Box} box @param {Box} [parent] */

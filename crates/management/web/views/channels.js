@@ -3,6 +3,7 @@
 /** @import { Channel, Page } from "../api.js" */
 /** @import { Column } from "../parts/table.js" */
 import { get, path } from "../lib/api.js";
+import { h } from "../lib/dom.js";
 import { number, pluralize, rate } from "../lib/format.js";
 import { scope } from "../lib/session.js";
 import { View } from "../lib/view.js";
@@ -19,7 +20,11 @@ const mode = (channel) =>
 
 /** @returns {(Column<Channel> | false)[]} */
 export const channelColumns = () => [
-  { title: "Channel", cell: (c) => link("channels", c.name), sort: "name" },
+  {
+    title: "Channel",
+    cell: (c) => [link("channels", c.name), h("small", "", c.user_provided_name)],
+    sort: "name",
+  },
   vhostColumn(),
   { title: "User name", cell: (c) => c.user, sort: "user", wide: true },
   { title: "Mode", cell: mode, wide: true },

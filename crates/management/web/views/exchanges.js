@@ -1,6 +1,6 @@
 // The exchange list, the exchange detail view and the dialog that declares an exchange.
 
-/** @import { BindingRow, QueueOrExchange, Page, AllowedNames } from "../api.js" */
+/** @import { BindingRow, ExchangeTraffic, QueueOrExchange, Page, AllowedNames } from "../api.js" */
 import { get, path, put, search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize, rate } from "../lib/format.js";
@@ -10,6 +10,8 @@ import { deletionWarning } from "../links/backlog.js";
 import { editArgumentsButton, previousArguments } from "../parts/arguments.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
+import { keysCard } from "../parts/exchange-keys.js";
+import { ExchangeWatch } from "../parts/exchange-watch.js";
 import {
   checkbox,
   nameField,
@@ -87,6 +89,7 @@ export class ExchangesView extends View {
  * @property {QueueOrExchange} exchange
  * @property {Page<BindingRow>} from
  * @property {Page<BindingRow>} to
+ * @property {ExchangeTraffic} traffic
  * @property {AllowedNames} allowed
  * @property {string[]} missing
  */
@@ -96,6 +99,7 @@ export class ExchangeView extends View {
   #from = new Bindings(this, "source");
   #to = new Bindings(this, "destination");
   #findings = new Findings(this);
+  #watch = new ExchangeWatch(this);
   #changes = new ObjectHistory(this, "exchange");
   #rates = new LiveRates("Message rates (per second)", [
     { key: "publish_in", label: "Publish (in)", tone: "accent" },
@@ -106,21 +110,23 @@ export class ExchangeView extends View {
     const [vhost, name] = this.names;
     this.#findings.reload(vhost);
     this.#changes.reload();
-    const [exchange, from, to] = await Promise.all([
+    const [exchange, from, to, traffic] = await Promise.all([
       get(path`exchanges/${vhost}/${name}`),
       this.#from.load(),
       this.#to.load(),
+      get(path`exchanges/${vhost}/${name}/traffic`),
     ]);
     const [allowed, missing] = await Promise.all([
       permitted(vhost, [name, ...namesIn(from), ...namesIn(to)]),
       missingExchanges(vhost, [alternate(exchange)]),
     ]);
+    this.#rates.seed(traffic.rates);
     this.#rates.record(exchange.message_stats);
-    return { exchange, from, to, allowed, missing };
+    return { exchange, from, to, traffic, allowed, missing };
   }
 
   /** @param {Data} data */
-  render({ exchange, from, to, allowed, missing }) {
+  render({ exchange, from, to, traffic, allowed, missing }) {
     const [vhost, name] = this.names;
     const href = address("topology") + search({ vhost, exchange: name });
     const consequence = `Its bindings (${number(from.total_count + to.total_count)}) will also be deleted. Queues are not affected.`;
@@ -131,6 +137,7 @@ export class ExchangeView extends View {
         name,
         [`Exchange in ${vhost}`, badge(exchange.type), features(exchange)],
         allowed.write.includes(name) && !exchange.internal && publishButton(vhost, name),
+        !traffic.keys_refused && this.#watch.button(),
         h("a", { class: "button", href }, "Trace a message"),
         configures && editArgumentsButton("exchange", exchange),
         configures &&
@@ -151,6 +158,7 @@ export class ExchangeView extends View {
           "Messages that match no binding are unroutable until the alternate exchange is declared.",
         ),
       this.#findings.about({ vhost, exchange: exchange.name }),
+      this.#watch.card(),
       this.#rates.card(),
       card(
         "Details",
@@ -167,6 +175,7 @@ export class ExchangeView extends View {
       ),
       this.#from.card("Bindings from this exchange", from, allowed),
       this.#to.card("Bindings to this exchange", to, allowed),
+      keysCard(vhost, name, traffic),
       this.#changes.card(),
     ];
   }

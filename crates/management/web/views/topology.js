@@ -8,6 +8,7 @@ import { exchangeName, number, plain, pluralize, reason } from "../lib/format.js
 import { scope, vhosts } from "../lib/session.js";
 import { TYPING_MS, View } from "../lib/view.js";
 import { destination } from "../parts/bindings.js";
+import { observedPeriod } from "../parts/exchange-keys.js";
 import { field, input, readPairs, select } from "../parts/fields.js";
 import { missingExchanges } from "../parts/queue-settings.js";
 import { table } from "../parts/table.js";
@@ -186,7 +187,8 @@ export class TopologyView extends View {
       h(
         "footer",
         "muted",
-        "Line width shows traffic, estimated from the rates at both ends. Red lines lead from a queue to its dead-letter exchange. The default exchange and unbound queues are shown only as part of such a route.",
+        `${observedPeriod(topology.observation)}. `,
+        "Line width shows the messages that bindings match, and dotted bindings have matched none. The width of a line to an alternate exchange is an estimate. Red lines lead from a queue to its dead-letter exchange. The default exchange and unbound queues are shown only as part of such a route.",
       ),
     );
   }
@@ -225,6 +227,13 @@ function outcome({ failure, error, unroutable, queues, steps }) {
   const remembered = steps.some((step) => step.remembers) ? ", and kept for later bindings" : "";
   if (!queues.length)
     return notice("warn", `The message would be unroutable${remembered}`, unroutable);
+  const full = queues.find((queue) => queue.full);
+  if (full)
+    return notice(
+      "bad",
+      "The publisher would get a nack",
+      `Queue “${full.name}” is full (${full.full}), and rejects publishes.`,
+    );
   const reached = pluralize(queues.length, "queue");
   const names = queues
     .slice(0, 8)

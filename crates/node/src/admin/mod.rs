@@ -16,6 +16,7 @@ pub(crate) mod queues;
 pub(crate) mod replay;
 pub mod restore;
 pub(crate) mod table_diff;
+pub mod traffic;
 pub(crate) mod undo;
 pub(crate) mod vhost_bytes;
 mod vhost_deletion;

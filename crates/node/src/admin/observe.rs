@@ -141,6 +141,7 @@ pub(crate) fn handle_request(admin: &Arc<Admin>, frame: Frame, reply: ReplyTo) {
             | AdminRequest::QueueTotals { .. }
             | AdminRequest::Standing { .. }
             | AdminRequest::StoredMessages { .. }
+            | AdminRequest::Traffic { .. }
             | AdminRequest::Vhosts,
         ) => admin.cluster.local.runtime.clone(),
         Ok(_) | Err(_) => tokio::runtime::Handle::current(),
@@ -300,6 +301,7 @@ pub(crate) async fn execute_request(
         AdminRequest::Backup { backup, request } => {
             super::backup::serve_peer(admin, backup, request).await
         }
+        AdminRequest::Traffic { request } => super::traffic::serve_peer(admin, request).await,
         AdminRequest::BucketSums => {
             serde_json::to_vec(&admin.scan_table(table_diff::sums).await?).ok()
         }

@@ -116,6 +116,16 @@ pub fn queue_changed(actor: &Actor, action: &str, vhost: &str, object: &str, det
     record_change(actor, action, (vhost, object), detail, ("done", ""));
 }
 
+/// Records that a user has begun to watch the messages of an exchange.
+pub(crate) fn exchange_watched(actor: &Actor, vhost: &str, exchange: &str) {
+    let name = if exchange.is_empty() {
+        "amq.default"
+    } else {
+        exchange
+    };
+    record_change(actor, "exchange.watch", (vhost, name), "", ("started", ""));
+}
+
 /// Records that an operator has begun to delete a virtual host in batches.
 pub(crate) fn vhost_deletion_started(actor: &Actor, vhost: &str) {
     record_change(

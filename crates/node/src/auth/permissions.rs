@@ -603,6 +603,29 @@ impl AccessControl {
         )))
     }
 
+    /// Authorizes (403) seeing the keys and bodies of an exchange's messages. The user must be allowed to
+    /// bind `#` to it, and thus to receive them all. The default exchange has no such bindings, and
+    /// requires an administrator.
+    pub async fn check_observation(
+        &self,
+        user: &Principal,
+        vhost: &str,
+        exchange: &str,
+    ) -> Result<(), Refusal> {
+        let check = || {
+            let table = self.cluster.metadata().table().read();
+            if exchange.is_empty() && !user.is_administrator(&table) {
+                return Err(Refusal::access_refused(
+                    "the messages of the default exchange are shown only to administrators",
+                ));
+            }
+            user.check(&table, vhost, Access::Read, "exchange", exchange)?;
+            user.check_topic(&table, vhost, Access::Read, exchange, b"#")?;
+            self.check_event_source(&table, user, exchange)
+        };
+        user.decide(check).await
+    }
+
     /// Authorizes (403) creating or deleting a super stream: declaring and binding its exchange and
     /// its partitions.
     pub async fn check_super_stream(

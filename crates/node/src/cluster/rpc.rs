@@ -121,6 +121,10 @@ pub(crate) enum AdminRequest {
     /// The node's last count of the bytes in virtual hosts with a byte limit. Sent only from feature
     /// level 11.
     VhostBytes,
+    /// A request of [`crate::admin::traffic`]. Sent only to peers that support feature level 11.
+    Traffic {
+        request: serde_json::Value,
+    },
     /// The status of the node's shovels and federation links that sort after `after`.
     Links {
         #[serde(default)]

@@ -135,6 +135,11 @@ impl Node {
         }
         let table = self.metadata().table().read();
         self.name_members_in_log(&table);
+        self.counters
+            .routing
+            .ages
+            .lock()
+            .follow_members(&table, tokio::time::Instant::now());
         let endings = self.incarnations.lock().update(table.nodes());
         self.messenger.follow_incarnations(&table);
         let lost = self.messenger.retained.take_lost_messages();

@@ -193,6 +193,7 @@ impl Node {
             node.incarnations.lock().update(table.nodes());
             node.messenger.follow_incarnations(&table);
             node.name_members_in_log(&table);
+            node.counters.routing.restart(&table, Instant::now());
             warn_of_ignored_settings(config, &table);
             table.cluster()
         };

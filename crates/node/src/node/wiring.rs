@@ -50,6 +50,12 @@ impl MetadataHooks for NodeCallbacks {
         }
         node.follow_event_bindings();
         node.report_losses(events);
+        let created = node.metadata().table().read().bindings_created();
+        node.counters
+            .routing
+            .ages
+            .lock()
+            .follow_bindings(created, tokio::time::Instant::now());
         let mut deleted: Vec<QueueId> = Vec::new();
         let mut lost: Vec<QueueId> = Vec::new();
         let (mut members_changed, mut settings_changed) = (false, false);
@@ -169,6 +175,9 @@ impl MetadataHooks for NodeCallbacks {
         if let Some(metadata) = node.cluster.metadata.get() {
             let events = missed_losses::events(&metadata.table().read(), next, node.id());
             self.applied(next.index(), &events);
+            node.counters
+                .routing
+                .restart(next, tokio::time::Instant::now());
         }
     }
 

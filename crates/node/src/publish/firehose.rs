@@ -9,6 +9,7 @@ use super::routing::routes::Hop;
 use super::{Hops, OutgoingMessage, Publisher, PublishingUser};
 use crate::events::encode_within_frame;
 use crate::stats::protocol::ClientProtocol;
+use crate::stats::routing::internal::{InternalRoute, InternalTraffic};
 use warren_model::QueueId;
 use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordFlags;
@@ -187,6 +188,16 @@ impl Publisher {
         if let Err(error) = table.route_system_message(&query, &mut self.route) {
             return !matches!(error, RouteError::Replaying);
         }
+        let routed = InternalRoute {
+            table: &table,
+            publish: query,
+            body: message.body,
+            route: &self.route,
+            dead_letter_queue: None,
+        };
+        // The session's own counts belong to its clients, and to one virtual host.
+        InternalTraffic::new(handles.counters.clone())
+            .count(&routed, || handles.cluster.clock.now_ms());
         let assignment = handles.cluster.assignment(&table);
         let mut hops = Hops::new();
         for index in 0..self.route.queues.len() {

@@ -20,6 +20,7 @@ mod firehose;
 pub(crate) mod history;
 mod interceptors;
 pub(crate) mod internal;
+mod observation;
 mod outcomes;
 pub(crate) mod replies;
 mod routing;
@@ -45,6 +46,7 @@ use crate::cluster::messaging::Messenger;
 use crate::cluster::shard_watches::ShardWatches;
 use crate::cluster::wire::{PublishItem, SettlementItem, ToQueueLeader};
 use crate::stats::Counters;
+use crate::stats::routing::hits::SessionHits;
 use crate::stats::traffic::SessionTraffic;
 use crate::stats::unroutable::UnroutableBatch;
 use batches::worker_batches::{FanoutItem, WorkerBatches};
@@ -131,6 +133,7 @@ pub(crate) struct Publisher {
     id: SessionId,
     cache: RouteCache,
     traffic: SessionTraffic,
+    hits: SessionHits,
     unroutable: UnroutableBatch,
     route: Route,
     /// See [`Self::take_history_count`].
@@ -163,6 +166,8 @@ pub(crate) struct Publisher {
     contacted_workers: BTreeSet<WorkerAddress>,
     pub(crate) shard_watches: ShardWatches,
     pub(crate) firehose: firehose::Firehose,
+    /// The name that the application has given to the session's connection.
+    pub(crate) client_name: Option<String>,
     /// Whether `CC` and `BCC` route nothing, because the publisher is a link to one queue.
     pub(crate) ignores_cc: bool,
 }
@@ -174,6 +179,8 @@ impl Publisher {
             route: handles.cluster.new_route(id.number),
             memory: handles.alarms.memory.charge(Pool::Buffers),
             excess: handles.alarms.memory.charge(Pool::Publishes),
+            hits: SessionHits::new(handles.counters.routing.clone()),
+            client_name: None,
             is_memory_scarce: false,
             is_congested: false,
             ignores_cc: false,

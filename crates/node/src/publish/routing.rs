@@ -13,6 +13,7 @@ use crate::auth::principal::Principal;
 use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, slot_of_queue};
 use crate::publish::replies;
 use crate::stats::protocol::ClientProtocol;
+use crate::stats::traffic::{CountedMessage, RouteExchanges};
 use routes::{CachedRoute, Hop, RouteCache, RouteKey};
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -21,7 +22,7 @@ use warren_model::metadata::RecordFlags;
 use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_queue::death::names_queue;
-use warren_routing::{Table, cc_keys};
+use warren_routing::{RouteError, Table, cc_keys};
 
 /// The user who publishes. Cached routes reflect this user's permissions, so call
 /// [`Publisher::forget_routes`] when the principal changes.
@@ -285,6 +286,7 @@ impl Publisher {
 
     /// Discards the cached routes, and with them the results of permission checks.
     pub(crate) fn forget_routes(&mut self) {
+        self.hits.forget_routes();
         self.cache = RouteCache::default();
     }
 
@@ -295,8 +297,9 @@ impl Publisher {
             .add_publish_totals(protocol, std::mem::take(&mut self.traffic.totals));
         let counters = &self.handles.counters;
         counters.unroutable.add(&mut self.unroutable, at);
+        self.hits.flush(at);
         if !self.traffic.flush(at) {
-            self.cache = RouteCache::default();
+            self.forget_routes();
         }
     }
 
@@ -326,11 +329,23 @@ impl Publisher {
             all => hops.extend_from_slice(all),
         }
         self.handles.access.denials.count(cached.denied);
-        self.traffic.count(cached.exchange_index, cached.hops.len());
-        self.traffic.count_onward(cached.onward);
         self.traffic
             .totals
             .count(message.body.len(), cached.hops.len());
+        let (first, onward) = (cached.exchange_index, cached.onward);
+        if self
+            .traffic
+            .count_route(RouteExchanges { first, onward }, cached.hops.len())
+        {
+            let onward = &onward.to_vec();
+            self.sample_cached(
+                publishing_user,
+                (message, route_key),
+                RouteExchanges { first, onward },
+                hops,
+            );
+        }
+        self.hits.count_cached(self.cache.last_number());
         Ok(())
     }
 
@@ -360,9 +375,16 @@ impl Publisher {
             routing_keys: &keys,
             properties: message.properties,
         };
-        table
-            .route(&query, &mut self.route)
-            .map_err(|e| e.refusal())?;
+        if let Err(error) = table.route(&query, &mut self.route) {
+            if let RouteError::NoExchange { .. } = error {
+                let sender = self.sender(publishing_user);
+                handles
+                    .counters
+                    .missing_exchanges
+                    .add_refused(vhost, &exchange, sender);
+            }
+            return Err(error.refusal());
+        }
         let exchange_index =
             self.traffic
                 .exchange_index(&handles.counters.traffic, vhost, message.exchange);
@@ -395,6 +417,7 @@ impl Publisher {
             let text = "write permission on a destination queue is undecided";
             return Err(Refusal::access_refused(text));
         }
+        let mut cached_as = None;
         if self.route.cacheable {
             let cached = CachedRoute {
                 hops: &hops,
@@ -402,11 +425,39 @@ impl Publisher {
                 exchange_index,
                 onward: &onward,
             };
-            self.cache.insert(table.index(), route_key, cached);
+            cached_as = self.cache.insert(table.index(), route_key, cached);
+        }
+        if cached_as.is_some() {
+            self.cache
+                .add_bindings(table.matched_bindings(&self.route).len());
         }
         handles.access.denials.count(denied);
-        self.traffic.count(exchange_index, hops.len());
-        self.traffic.count_onward(&onward);
+        let exchanges = RouteExchanges {
+            first: exchange_index,
+            onward: &onward,
+        };
+        if self.traffic.count_route(exchanges, hops.len()) {
+            self.sample(
+                publishing_user,
+                &table,
+                (query, message.body),
+                exchanges,
+                &hops,
+            );
+        }
+        // Reply addresses are secret, and would crowd out the other keys.
+        let is_reply = message.exchange.is_empty() && replies::parse(message.routing_key).is_some();
+        let counted = CountedMessage {
+            keys: if is_reply {
+                const { &[warren_session::REPLY_TO.as_bytes()] }
+            } else {
+                &keys
+            },
+            is_routed: is_reply || !hops.is_empty(),
+            cached_as,
+        };
+        self.traffic
+            .count_matches(&mut self.hits, exchanges, (&table, &self.route), counted);
         self.traffic.totals.count(message.body.len(), hops.len());
         if !self.route.histories().is_empty() {
             self.add_history_hops(&assignment, &mut hops);

@@ -13,7 +13,7 @@ use crate::stats::protocol::ClientProtocol;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use warren_host::{CombinedOutcome, MessageCounts};
+use warren_host::{CombinedOutcome, MessageCounts, PublishOutcome, RejectReason};
 use warren_model::Refusal;
 use warren_routing::RouteError;
 use warren_session::{Limits, check_properties, check_size, with_reply_address};
@@ -41,6 +41,9 @@ pub enum PublishError {
     /// A destination queue did not accept the message.
     #[error("the message was not accepted: a queue is full, or its leader is unreachable")]
     Nacked,
+    /// The named queue is full, and its overflow setting refuses publishes.
+    #[error("the message was not accepted: queue '{0}' is full, and rejects publishes")]
+    QueueFull(String),
     /// No outcome arrived, for the given reason.
     #[error("{0}; the outcome of the publish is unknown")]
     Unknown(String),
@@ -88,7 +91,8 @@ pub(crate) async fn publish(
         }
     };
     let queues = outcomes - session.publisher.take_history_count();
-    let outcome = wait_for_outcomes(&mut session, outcomes, until).await;
+    let mut full_queue = None;
+    let outcome = wait_for_outcomes(&mut session, outcomes, until, &mut full_queue).await;
     let counts = MessageCounts {
         publish: 1,
         confirm: matches!(outcome, Ok(Some(true))).into(),
@@ -100,7 +104,7 @@ pub(crate) async fn publish(
         .count_messages(COUNTED_AS, Some(vhost), counts, Instant::now());
     match outcome {
         Ok(Some(true)) => Ok(queues > 0),
-        Ok(Some(false)) => Err(PublishError::Nacked),
+        Ok(Some(false)) => Err(full_queue.map_or(PublishError::Nacked, PublishError::QueueFull)),
         Err(reason) => Err(unknown_outcome(&reason)),
         Ok(None) => Err(PublishError::Unknown(format!(
             "no response within {} s: the queue leader may be unreachable or overloaded",
@@ -187,6 +191,7 @@ async fn wait_for_outcomes(
     session: &mut StandalonePublisher,
     mut outstanding: u32,
     until: Instant,
+    full_queue: &mut Option<String>,
 ) -> Result<Option<bool>, SessionInterrupted> {
     let mut combined = CombinedOutcome::default();
     while outstanding > 0 {
@@ -199,6 +204,13 @@ async fn wait_for_outcomes(
         }
         session.publisher.report_outcomes(|_, outcome| {
             outstanding -= 1;
+            if let PublishOutcome::Rejected {
+                reason: RejectReason::MaxLength,
+                queue,
+            } = outcome
+            {
+                *full_queue = Some(queue.to_owned());
+            }
             combined.record(outcome);
         });
     }

@@ -54,7 +54,7 @@ impl Publisher {
     pub(crate) fn spare_bytes(&self) -> usize {
         let batches: usize = self.outgoing.iter().map(OutgoingBatch::spare_bytes).sum();
         let route = self.route.queues.capacity() * size_of::<RouteTarget>();
-        batches + self.cache.bytes() + spare_bytes(&self.outcomes) + route
+        batches + self.cache.bytes() + self.hits.bytes() + spare_bytes(&self.outcomes) + route
     }
 
     /// Releases the memory of [`Self::spare_bytes`].

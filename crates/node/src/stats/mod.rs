@@ -13,6 +13,7 @@ pub(crate) mod publish_totals;
 pub(crate) mod queue_rows;
 pub(crate) mod queue_totals;
 pub(crate) mod repairs;
+pub(crate) mod routing;
 pub(crate) mod sessions;
 pub(crate) mod traffic;
 pub(crate) mod unroutable;
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use protocol::ClientProtocol;
 use publish_totals::PublishTotals;
 use repairs::RepairStats;
+use routing::RoutingTraffic;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::time::Instant;
@@ -51,9 +53,12 @@ pub struct Counters {
     pub(crate) paged_bytes: AtomicU64,
     pub(crate) paged_bytes_total: AtomicU64,
     pub(crate) repairs: RepairStats,
+    pub(crate) routing: Arc<RoutingTraffic>,
     /// Publish counts per exchange.
     pub(crate) traffic: ExchangeTraffic,
     pub(crate) unroutable: UnroutableLog,
+    /// The publishes that were refused because their exchange does not exist.
+    pub(crate) missing_exchanges: UnroutableLog,
     pub(crate) vhost_outcomes: VhostOutcomes,
     messages: Mutex<Messages>,
     publish_totals: Mutex<ByProtocol<PublishTotals>>,
@@ -81,6 +86,8 @@ impl Counters {
             paged_bytes: AtomicU64::new(0),
             paged_bytes_total: AtomicU64::new(0),
             repairs: RepairStats::default(),
+            routing: Arc::new(RoutingTraffic::new(now)),
+            missing_exchanges: UnroutableLog::default(),
             traffic: ExchangeTraffic::default(),
             unroutable: UnroutableLog::default(),
             vhost_outcomes: VhostOutcomes::default(),

@@ -10,6 +10,11 @@
 
 use crate::stats::meter::{MessageStats, Meter, count_and_rate};
 use crate::stats::publish_totals::PublishTotals;
+use crate::stats::routing::hits::{NewRoute, SessionHits, Stop};
+use crate::stats::routing::keys::ExchangeKeys;
+use crate::stats::routing::last_minute::{LastMinute, STEPS};
+use crate::stats::routing::sample::RoutedMessage;
+use crate::stats::routing::watch::Watch;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap};
@@ -46,22 +51,60 @@ impl AddAssign for ExchangeCounts {
     }
 }
 
-/// An exchange's counts on this node; `None` after the exchange is deleted.
-type ExchangeMeter = Mutex<Option<Meter<ExchangeCounts>>>;
+/// This node's measurements of one exchange.
+#[derive(Debug)]
+pub(crate) struct ExchangeAccount {
+    /// `None` after the exchange is deleted.
+    meters: Mutex<Option<(Meter<ExchangeCounts>, LastMinute)>>,
+    pub(crate) keys: Mutex<ExchangeKeys>,
+    pub(crate) watch: Watch,
+}
+
+impl ExchangeAccount {
+    fn new(now: Instant) -> Self {
+        Self {
+            meters: Mutex::new(Some((Meter::new(now), LastMinute::new(now)))),
+            keys: Mutex::default(),
+            watch: Watch::default(),
+        }
+    }
+
+    /// Idle sessions may hold the account for long, so this releases its keys.
+    fn close(&self) {
+        *self.meters.lock() = None;
+        *self.keys.lock() = ExchangeKeys::default();
+    }
+
+    /// Returns the number of messages that have reached the exchange.
+    pub(crate) fn published(&self) -> u64 {
+        self.meters
+            .lock()
+            .as_ref()
+            .map_or(0, |(meter, _)| meter.total.published_in)
+    }
+
+    /// See [`LastMinute::rates`].
+    pub(crate) fn last_minute(&self) -> [[f32; 2]; STEPS] {
+        let mut meters = self.meters.lock();
+        meters
+            .as_mut()
+            .map_or_else(Default::default, |(_, series)| series.rates(Instant::now()))
+    }
+}
 
 /// The counts of the exchanges that this node's clients publish to, keyed by virtual host and name.
 #[derive(Debug, Default)]
-pub(crate) struct ExchangeTraffic(RwLock<BTreeMap<(String, String), Arc<ExchangeMeter>>>);
+pub(crate) struct ExchangeTraffic(RwLock<BTreeMap<(String, String), Arc<ExchangeAccount>>>);
 
 impl ExchangeTraffic {
-    /// Returns an exchange's meter, creating it if needed. The exchange must be in the routing
+    /// Returns an exchange's account, creating it if needed. The exchange must be in the routing
     /// table, and the caller must hold the table's lock.
-    fn account(&self, vhost: &str, exchange: &str) -> Arc<ExchangeMeter> {
+    pub(crate) fn account(&self, vhost: &str, exchange: &str) -> Arc<ExchangeAccount> {
         let key = (vhost.to_owned(), exchange.to_owned());
         if let Some(account) = self.0.read().get(&key) {
             return account.clone();
         }
-        let new = || Arc::new(Mutex::new(Some(Meter::new(Instant::now()))));
+        let new = || Arc::new(ExchangeAccount::new(Instant::now()));
         self.0.write().entry(key).or_insert_with(new).clone()
     }
 
@@ -69,7 +112,7 @@ impl ExchangeTraffic {
     pub(crate) fn remove(&self, vhost: &str, exchange: &str) {
         let key = (vhost.to_owned(), exchange.to_owned());
         if let Some(account) = self.0.write().remove(&key) {
-            *account.lock() = None;
+            account.close();
         }
     }
 
@@ -78,7 +121,7 @@ impl ExchangeTraffic {
         self.0.write().retain(|(vhost, exchange), account| {
             let stays = exists(vhost, exchange);
             if !stays {
-                *account.lock() = None;
+                account.close();
             }
             stays
         });
@@ -100,15 +143,33 @@ impl ExchangeTraffic {
 
     /// Returns one exchange's statistics, which are empty if it was never published to.
     pub(crate) fn stats_of(&self, vhost: &str, exchange: &str) -> MessageStats {
-        let key = (vhost.to_owned(), exchange.to_owned());
-        let account = self.0.read().get(&key).cloned();
+        let account = self.find(vhost, exchange);
         account.map_or_else(MessageStats::new, |account| stats(&account))
+    }
+
+    /// Returns an exchange's account, if it has one.
+    pub(crate) fn find(&self, vhost: &str, exchange: &str) -> Option<Arc<ExchangeAccount>> {
+        self.0
+            .read()
+            .get(&(vhost.to_owned(), exchange.to_owned()))
+            .cloned()
+    }
+
+    /// Returns the first exchange of a virtual host that has an account and whose name is not before `from`.
+    pub(crate) fn first_from(
+        &self,
+        vhost: &str,
+        from: &str,
+    ) -> Option<(String, Arc<ExchangeAccount>)> {
+        let all = self.0.read();
+        let ((of, name), account) = all.range((vhost.to_owned(), from.to_owned())..).next()?;
+        (of == vhost).then(|| (name.clone(), account.clone()))
     }
 }
 
-fn stats(account: &ExchangeMeter) -> MessageStats {
-    let mut account = account.lock();
-    let Some(meter) = &mut *account else {
+fn stats(account: &ExchangeAccount) -> MessageStats {
+    let mut meters = account.meters.lock();
+    let Some((meter, _)) = &mut *meters else {
         return MessageStats::new();
     };
     let (recent, over) = meter.recent(Instant::now());
@@ -125,7 +186,7 @@ fn stats(account: &ExchangeMeter) -> MessageStats {
 /// A session's counts for one exchange.
 #[derive(Debug)]
 struct SessionExchange {
-    account: Arc<ExchangeMeter>,
+    account: Arc<ExchangeAccount>,
     /// Counts not yet added to the shared meter.
     unflushed: ExchangeCounts,
 }
@@ -136,6 +197,23 @@ pub(crate) struct OnwardCount {
     exchange_index: u32,
     /// Number of queues that the message reaches through the exchange.
     queues: u32,
+}
+
+/// The exchanges of a route, by their indexes in a session's counts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RouteExchanges<'a> {
+    pub(crate) first: u32,
+    pub(crate) onward: &'a [OnwardCount],
+}
+
+/// The properties of a message that are counted with its route.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CountedMessage<'a> {
+    /// The routing key, followed by those from `CC` and `BCC`.
+    pub(crate) keys: &'a [&'a [u8]],
+    pub(crate) is_routed: bool,
+    /// The route's number in the session's cache, if it was added there.
+    pub(crate) cached_as: Option<u32>,
 }
 
 /// A session's local publish counts.
@@ -162,7 +240,7 @@ impl SessionTraffic {
     ) -> u32 {
         if let Some(&number) = self.numbers.get(exchange) {
             let entry = &mut self.exchanges[number as usize];
-            if entry.account.lock().is_none() {
+            if entry.account.meters.lock().is_none() {
                 entry.account = traffic.account(vhost, &String::from_utf8_lossy(exchange));
             }
             return number;
@@ -195,17 +273,63 @@ impl SessionTraffic {
         counts
     }
 
-    /// Counts a message for the later exchanges of its route.
+    /// Counts a message that reached `queues` queues for all exchanges of its route. Returns whether
+    /// the caller should pass it to [`Self::offer_sample`].
     #[inline]
-    pub(crate) fn count_onward(&mut self, onward: &[OnwardCount]) {
-        for count in onward {
+    #[must_use]
+    pub(crate) fn count_route(&mut self, exchanges: RouteExchanges<'_>, queues: usize) -> bool {
+        self.count(exchanges.first, queues);
+        for count in exchanges.onward {
             self.count(count.exchange_index, count.queues as usize);
         }
+        self.accounts(exchanges)
+            .any(|account| account.watch.wants_sample())
+    }
+
+    /// Counts a message for the bindings and the key of a route that `table` has just computed.
+    pub(crate) fn count_matches(
+        &self,
+        hits: &mut SessionHits,
+        exchanges: RouteExchanges<'_>,
+        (table, route): (&Table, &Route),
+        message: CountedMessage<'_>,
+    ) {
+        let outcomes = std::iter::once(true).chain(route.onward_outcomes());
+        let stops = self.accounts(exchanges).zip(outcomes);
+        let route = NewRoute {
+            version: table.index(),
+            key: message.keys.first().copied().unwrap_or_default(),
+            has_cc_keys: message.keys.len() > 1,
+            bindings: table.matched_bindings(route),
+            stops: stops.map(|(account, leads_on)| Stop {
+                account,
+                is_routed: leads_on && message.is_routed,
+            }),
+        };
+        hits.count_new(route, message.cached_as);
+    }
+
+    /// Lets the watches of a route's exchanges take a sample.
+    #[cold]
+    pub(crate) fn offer_sample(&self, exchanges: RouteExchanges<'_>, message: &RoutedMessage<'_>) {
+        for account in self.accounts(exchanges) {
+            account.watch.offer(message);
+        }
+    }
+
+    #[inline]
+    fn accounts(
+        &self,
+        exchanges: RouteExchanges<'_>,
+    ) -> impl Iterator<Item = &Arc<ExchangeAccount>> {
+        let onward = exchanges.onward.iter().map(|count| count.exchange_index);
+        let indexes = std::iter::once(exchanges.first).chain(onward);
+        indexes.filter_map(|index| Some(&self.exchanges.get(index as usize)?.account))
     }
 
     /// Counts a message that `exchange` routed to `queues` queues.
     #[inline]
-    pub(crate) fn count(&mut self, exchange: u32, queues: usize) {
+    fn count(&mut self, exchange: u32, queues: usize) {
         let Some(entry) = self.exchanges.get_mut(exchange as usize) else {
             return;
         };
@@ -226,8 +350,9 @@ impl SessionTraffic {
         for number in self.dirty.drain(..) {
             let entry = &mut self.exchanges[number as usize];
             let unflushed = std::mem::take(&mut entry.unflushed);
-            match &mut *entry.account.lock() {
-                Some(meter) => {
+            match &mut *entry.account.meters.lock() {
+                Some((meter, last_minute)) => {
+                    last_minute.add([unflushed.published_in, unflushed.published_out], at);
                     meter.tick(at);
                     meter.total += unflushed;
                 }

@@ -5,6 +5,7 @@
 //! node's [`UnroutableLog`] once per iteration. Routable messages cost nothing, and both structures
 //! hold at most [`EXCHANGES_MAX`] entries.
 
+use crate::stats::routing::sample::Sender;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -30,6 +31,8 @@ pub struct UnroutableMessages {
     pub count: u64,
     /// Milliseconds since the last message.
     pub age_ms: u64,
+    /// The publisher of the last message. It is known only if the exchange does not exist.
+    pub sender: Option<Sender>,
 }
 
 /// A session's unroutable publishes in the current iteration.
@@ -51,7 +54,7 @@ impl UnroutableBatch {
                 exchange: exchange.into_owned(),
                 routing_key: String::from_utf8_lossy(routing_key).into_owned(),
                 count: 1,
-                age_ms: 0,
+                ..UnroutableMessages::default()
             });
         }
     }
@@ -62,6 +65,18 @@ impl UnroutableBatch {
 pub(crate) struct UnroutableLog(Mutex<VecDeque<(Instant, UnroutableMessages)>>);
 
 impl UnroutableLog {
+    /// Counts a publish to an exchange that does not exist.
+    pub(crate) fn add_refused(&self, vhost: &str, exchange: &str, sender: Sender) {
+        let refused = UnroutableMessages {
+            vhost: vhost.to_owned(),
+            exchange: exchange.to_owned(),
+            count: 1,
+            sender: Some(sender),
+            ..UnroutableMessages::default()
+        };
+        self.add(&mut UnroutableBatch(vec![refused]), Instant::now());
+    }
+
     /// Moves a session's batch into the log.
     #[inline]
     pub(crate) fn add(&self, batch: &mut UnroutableBatch, at: Instant) {

@@ -13,7 +13,7 @@ use warren_routing::{QueueView, STREAM, Table, check_exchange_deletion};
 
 /// Maximum partitions of one super stream.
 pub const PARTITIONS_MAX: usize = 1000;
-const PARTITION_ORDER: &str = "x-stream-partition-order";
+pub(crate) const PARTITION_ORDER: &str = "x-stream-partition-order";
 const LOCATOR: &str = "queue-leader-locator";
 /// The arguments of a new stream, without the prefix `x-`, and whether each is a number.
 const ARGUMENTS: [(&str, bool); 6] = [

@@ -21,7 +21,7 @@
 use super::{QueueGroup, WorkerMessage, queue_reports};
 use crate::publish::history::HistoryWrite;
 use crate::publish::internal::{self, InternalMessage, InternalPublisher};
-use crate::stats::traffic::SessionTraffic;
+use crate::stats::routing::internal::{InternalRoute, InternalTraffic};
 use crate::tasks;
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
@@ -371,7 +371,7 @@ impl ForwarderTask {
             if mutant!(DeadLettersReordered) {
                 letters.reverse();
             }
-            let mut traffic = SessionTraffic::default();
+            let mut traffic = InternalTraffic::new(handles.counters.clone());
             let (mut source, mut version) = (definition.clone(), None);
             let mut letters = letters.into_iter();
             while let Some(letter) = letters.next() {
@@ -397,7 +397,6 @@ impl ForwarderTask {
                             definition,
                             letters,
                         });
-                        let _ = traffic.flush(Instant::now());
                         return;
                     }
                     Err(NotSent::Finished(result)) => self
@@ -407,8 +406,6 @@ impl ForwarderTask {
                         .push((letter.position, result)),
                 }
             }
-            // Dead letters have no route cache to invalidate.
-            let _ = traffic.flush(Instant::now());
         }
     }
 
@@ -420,7 +417,7 @@ impl ForwarderTask {
         (queue, from): (QueueId, &QueueDefinition),
         dead: &DeadLetter,
         time_s: u64,
-        traffic: Option<&mut SessionTraffic>,
+        traffic: Option<&mut InternalTraffic>,
     ) -> Result<DeadLetterPublish, NotSent> {
         let to = from
             .settings
@@ -444,12 +441,22 @@ impl ForwarderTask {
         if !table.has_vhost_of(&from.vhost, queue) {
             return Err(DeadLetterOutcome::Unroutable.into());
         }
-        if let Some(traffic) = traffic {
-            let meters = &self.handles.counters.traffic;
-            let exchange = traffic.exchange_index(meters, &from.vhost, &to.exchange);
-            traffic.count(exchange, self.route.queues.len());
-            let onward = traffic.onward_counts(meters, &from.vhost, table, &self.route);
-            traffic.count_onward(&onward);
+        if let Some(traffic) = traffic
+            && let Ok(message) = Message::read(&letter.record, 0)
+        {
+            let routed = InternalRoute {
+                table,
+                publish: Publish {
+                    vhost: &from.vhost,
+                    exchange: message.exchange,
+                    routing_keys: &Vec::from_iter(letter.keys.iter().map(Vec::as_slice)),
+                    properties: message.properties,
+                },
+                body: message.body,
+                route: &self.route,
+                dead_letter_queue: Some(&from.name),
+            };
+            traffic.count(&routed, || self.handles.cluster.clock.now_ms());
         }
         if self.route.queues.is_empty() {
             return Err(DeadLetterOutcome::Unroutable.into());

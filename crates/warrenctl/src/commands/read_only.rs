@@ -59,7 +59,7 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
         Noun::Routing(verb) => {
             use routing::Verb::*;
             match verb {
-                Digest(_) | Diff(_) | Explain(_) | Test(_) | History(_) => true,
+                Digest(_) | Diff(_) | Explain(_) | Test(_) | History(_) | Record(_) => true,
                 Undo(_) => false,
             }
         }
@@ -67,7 +67,7 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
             use exchange::Verb::*;
             match verb {
                 List(_) | Show(_) => true,
-                Declare(_) | Update(_) | Delete(_) => false,
+                Declare(_) | Update(_) | Delete(_) | Watch(_) => false,
             }
         }
         Noun::Queue(verb) => {

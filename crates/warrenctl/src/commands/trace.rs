@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use crate::client::{Method, segment};
+use crate::client::{Method, exchange_segment, segment};
 use crate::commands::Context;
 use crate::commands::follow::{LinePrinter, POLL_INTERVAL, Stop};
 use crate::commands::message::amqp10::SECTIONS;
@@ -31,6 +31,8 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(15);
 const QUEUE_LENGTH_MAX: u64 = 10_000;
 const QUEUE_BYTES_MAX: u64 = 64 << 20;
 const COPIES_PER_REQUEST: u64 = 500;
+/// The number of exchanges that are named as feeding the traced one.
+const SOURCES_MAX: usize = 10;
 const COLUMNS: [&str; 7] = [
     "event",
     "exchange",
@@ -84,6 +86,9 @@ enum Kind {
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let stop = Stop::on_signal()?;
     let was_on = vhost::is_tracing(context, &options.vhost)?;
+    if let Some(name) = options.exchange_name() {
+        mention_sources(context, &options.vhost, name)?;
+    }
     let is_temporary = !was_on || has_temporary_tracer(context, &options.vhost)?;
     let prefix = if is_temporary {
         TEMPORARY_PREFIX
@@ -116,6 +121,50 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         return followed.and(restored);
     }
     followed.and(deleted.map(drop))
+}
+
+/// Fails for a missing exchange, and names the exchanges that feed it. A copy has only the exchange that
+/// its original was published to.
+fn mention_sources(context: &Context, vhost: &str, exchange: &str) -> Result<(), Failure> {
+    let all_path = format!("/api/exchanges/{}", segment(vhost));
+    let path = |name: &str| format!("{all_path}/{}", exchange_segment(name));
+    context
+        .client
+        .get(&path(exchange), &[("columns", "name")])?;
+    let all = context.client.get(
+        &all_path,
+        &[("columns", "name,arguments,effective_policy_definition")],
+    )?;
+    let (mut found, mut next) = (vec![exchange.to_owned()], 0);
+    while let Some(name) = found.get(next).cloned() {
+        let bindings = context
+            .client
+            .get(&format!("{}/bindings/destination", path(&name)), &[])?;
+        let diverting = items(&all).filter(|other| {
+            let settings = ["arguments", "effective_policy_definition"];
+            let mut alternates = settings
+                .iter()
+                .filter_map(|field| other[field]["alternate-exchange"].as_str());
+            alternates.next() == Some(&name)
+        });
+        let sources = items(&bindings).map(|binding| &binding["source"]);
+        for source in sources
+            .chain(diverting.map(|other| &other["name"]))
+            .map(text)
+        {
+            if found.len() <= SOURCES_MAX && !found.iter().any(|known| known == source) {
+                found.push(source.to_owned());
+            }
+        }
+        next += 1;
+    }
+    if found.len() > 1 {
+        output::write_status(&format!(
+            "exchange '{exchange}' also gets messages from '{}'; trace those, or use `warrenctl exchange watch`, which includes them",
+            found[1..].join("', '")
+        ));
+    }
+    Ok(())
 }
 
 fn has_temporary_tracer(context: &Context, vhost: &str) -> Result<bool, Failure> {

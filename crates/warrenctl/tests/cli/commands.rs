@@ -260,6 +260,7 @@ fn explain_encodes_query_parameters() {
         name: "q".into(),
         node: Some("node1".into()),
         left_out: None,
+        full: None,
     };
     let explanation = Explanation {
         queues: vec![queue],
@@ -548,7 +549,10 @@ fn failed_login_hints_at_intended_password_option() {
 
 #[test]
 fn default_exchange_is_amq_default_in_paths() {
-    let server = MockServer::start([("/api/", 200, r#"{"routed":true}"#)]);
+    let server = MockServer::start([
+        ("/api/exchanges/%2F/amq.default/traffic", 404, "{}"),
+        ("/api/", 200, r#"{"routed":true}"#),
+    ]);
     let commands: [&[&str]; 4] = [
         &[
             "message",

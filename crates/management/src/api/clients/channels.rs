@@ -21,6 +21,7 @@ const CHANNELS: ConnectionRows<u16> = ConnectionRows {
     fields: &[
         ("name", Field::Channel),
         ("connection_details.name", Field::Connection),
+        ("user_provided_name", Field::ClientName),
         ("node", Field::Node),
         ("user", Field::User),
         ("vhost", Field::Vhost),
@@ -123,5 +124,6 @@ fn channel_json(conn: &NodeConnection, channel: &ChannelInfo) -> Value {
         "global_prefetch_count": channel.global_prefetch,
         "message_stats": channel_stats_json(&channel.stats),
         "connection_details": {"name": conn.info.name, "peer_host": peer_host, "peer_port": peer_port},
+        "user_provided_name": conn.info.client_name(),
     })
 }

@@ -24,6 +24,7 @@ const CONSUMERS: ConnectionRows<ConsumerKey> = ConnectionRows {
     detail: ConnectionDetail::Consumers,
     fields: &[
         ("consumer_tag", Field::Tag),
+        ("user_provided_name", Field::ClientName),
         ("queue.name", Field::Queue),
         ("queue.vhost", Field::Vhost),
         ("channel_details.name", Field::Channel),
@@ -123,6 +124,7 @@ fn consumer_json(
     Some(json!({
         "consumer_tag": consumer.tag,
         "queue": {"name": queue.name, "vhost": queue.vhost},
+        "user_provided_name": conn.info.client_name(),
         "ack_required": consumer.acks,
         "exclusive": consumer.exclusive,
         "prefetch_count": consumer.prefetch,

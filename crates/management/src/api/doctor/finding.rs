@@ -57,6 +57,7 @@ pub(super) enum Check {
     GroupConsumerNoAck,
     QueuesLost,
     ExchangeLost,
+    ExchangeMissing,
     UnroutableMessages,
     DeadLetterCycle,
     DeadLetterExchangeMissing,

@@ -33,7 +33,7 @@ mod restores;
 pub(super) mod routes;
 mod routing;
 mod shards;
-mod text;
+pub(super) mod text;
 
 use crate::api::cluster::availability::Availability;
 use crate::api::links::failures;
@@ -123,7 +123,7 @@ pub(crate) async fn get(
     queues::check_consumers(&node, &connections, &vhosts, &access, &mut findings).await;
     groups::check_consumers(&node, &outlines, &vhosts, &mut findings).await;
     groups::check_queues(&node, &counts, &vhosts, &access.principal, &mut findings).await;
-    routing::check_unroutable(&node, &cluster, &vhosts, &mut findings);
+    routing::check_unroutable(&node, &cluster, &vhosts, &access, &mut findings).await;
     losses::check(&node, &cluster, &vhosts, &mut findings);
     let mut ignored = arguments::IgnoredArguments::default();
     let mut fallbacks = BTreeMap::new();

@@ -221,7 +221,8 @@ fn stuck_consumer(
         return None;
     }
     let (client, close) = connection.map_or_else(Default::default, |c| {
-        let client = format!(" Its connection is {}, of user '{}'.", c.name, c.user);
+        let name = super::text::connection(&c.name, c.client_name().as_deref());
+        let client = format!(" Its connection is {name}, of user '{}'.", c.user);
         let close = format!(" with `warrenctl connection close {}`", quote(&c.name));
         (client, close)
     });

@@ -125,7 +125,9 @@ fn check_channels(name: &str, report: &NodeInfo, findings: &mut Findings) {
     for connection in &report.crowded_connections {
         let summary = format!(
             "Connection {} of user '{}' has {} open channels.",
-            connection.name, connection.user, connection.channels
+            super::text::connection(&connection.name, connection.client_name.as_deref()),
+            connection.user,
+            connection.channels
         );
         let remedy = format!(
             "The client probably opens a channel for each message or request, and never closes it. \

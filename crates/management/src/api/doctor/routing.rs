@@ -3,8 +3,9 @@
 
 use super::arguments::{IgnoredArguments, check_delays};
 use super::finding::{Check, Finding, Findings};
-use super::text::{command, count, duration, list};
+use super::text::{command, connection, count, duration, list};
 use crate::api::cluster::availability::Availability;
+use crate::auth::access::Access;
 use crate::limits::CHUNK_SIZE;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_node::{Node, UnroutableMessages};
@@ -13,16 +14,54 @@ use warren_routing::{BindingFilter, BindingScan, Publish, QueueView, Route, Tabl
 /// Maximum number of bindings that a check follows from a queue towards its publishers.
 pub(super) const FOLLOWED_BINDINGS_MAX: usize = 256;
 
-pub(super) fn check_unroutable(
+pub(super) async fn check_unroutable(
     node: &Node,
     cluster: &Availability,
     vhosts: &BTreeSet<String>,
+    access: &Access,
     findings: &mut Findings,
 ) {
+    let reported = Vec::from_iter(cluster.running().flat_map(|(_, report)| &report.unroutable));
+    for (total, last) in by_exchange(reported, vhosts) {
+        let shows_key = access.is_administrator()
+            || node
+                .access()
+                .check_observation(&access.principal, &last.vhost, &last.exchange)
+                .await
+                .is_ok();
+        let table = node.metadata().table().read();
+        if is_still_unroutable(&table, last) {
+            findings.add(unroutable(&table, total, last, shows_key));
+        }
+    }
+    let reported = Vec::from_iter(
+        cluster
+            .running()
+            .flat_map(|(_, report)| &report.missing_exchanges),
+    );
+    for (total, last) in by_exchange(reported, vhosts) {
+        if node
+            .metadata()
+            .table()
+            .read()
+            .exchange(&last.vhost, &last.exchange)
+            .is_none()
+        {
+            findings.add(missing_exchange(total, last, access.is_administrator()));
+        }
+    }
+}
+
+fn by_exchange<'a>(
+    reported: Vec<&'a UnroutableMessages>,
+    vhosts: &BTreeSet<String>,
+) -> Vec<(u64, &'a UnroutableMessages)> {
     // Each exchange has the total of all nodes, and the most recent message of any node.
     let mut exchanges: BTreeMap<(&str, &str), (u64, &UnroutableMessages)> = BTreeMap::new();
-    let reported = cluster.running().flat_map(|(_, report)| &report.unroutable);
-    for messages in reported.filter(|messages| vhosts.contains(&messages.vhost)) {
+    for messages in reported
+        .into_iter()
+        .filter(|messages| vhosts.contains(&messages.vhost))
+    {
         let key = (messages.vhost.as_str(), messages.exchange.as_str());
         let (total, last) = exchanges.entry(key).or_insert((0, messages));
         *total += messages.count;
@@ -30,12 +69,37 @@ pub(super) fn check_unroutable(
             *last = messages;
         }
     }
-    for (total, last) in exchanges.into_values() {
-        let table = node.metadata().table().read();
-        if is_still_unroutable(&table, last) {
-            findings.add(unroutable(&table, total, last));
-        }
-    }
+    exchanges.into_values().collect()
+}
+
+fn missing_exchange(total: u64, last: &UnroutableMessages, shows_client: bool) -> Finding {
+    let (vhost, exchange) = (&*last.vhost, &*last.exchange);
+    let client =
+        last.sender
+            .as_ref()
+            .filter(|_| shows_client)
+            .map(|sender| match &sender.connection {
+                Some(name) => format!(
+                    " by user '{}' on connection {}",
+                    sender.user,
+                    connection(name, sender.client_name.as_deref())
+                ),
+                None => format!(" by user '{}'", sender.user),
+            });
+    let summary = format!(
+        "Exchange '{exchange}' does not exist in vhost '{vhost}', but was sent {}, most recently {} ago{}. \
+         Such a publish fails, and closes its channel.",
+        count(total, "message"),
+        duration(last.age_ms / 1000),
+        client.unwrap_or_default(),
+    );
+    let remedy = format!(
+        "Declare the exchange, or correct its name or the virtual host in the publisher. {} lists the exchanges.",
+        command("exchange list", vhost, &[])
+    );
+    Finding::warning(Check::ExchangeMissing, summary, remedy)
+        .on_exchange(vhost, exchange)
+        .with_weight(total)
 }
 
 /// Routes the last key again, so that the finding disappears as soon as the binding is fixed.
@@ -50,8 +114,15 @@ fn is_still_unroutable(table: &Table, last: &UnroutableMessages) -> bool {
     table.route(&publish, &mut route).is_ok() && route.queues.is_empty()
 }
 
-fn unroutable(table: &Table, total: u64, last: &UnroutableMessages) -> Finding {
-    let (vhost, exchange, key) = (&*last.vhost, &*last.exchange, &*last.routing_key);
+fn unroutable(table: &Table, total: u64, last: &UnroutableMessages, shows_key: bool) -> Finding {
+    let (vhost, exchange) = (&*last.vhost, &*last.exchange);
+    let (key, with_key) = match shows_key {
+        true => (
+            &*last.routing_key,
+            format!(" with routing key '{}'", last.routing_key),
+        ),
+        false => ("KEY", String::new()),
+    };
     let (subject, cause, fix) = match exchange {
         "" => (
             "The default exchange".to_owned(),
@@ -65,8 +136,7 @@ fn unroutable(table: &Table, total: u64, last: &UnroutableMessages) -> Finding {
         ),
     };
     let summary = format!(
-        "{subject} in vhost '{vhost}' routed {} to no queue, most recently {} ago with routing key \
-         '{key}'. {cause}",
+        "{subject} in vhost '{vhost}' routed {} to no queue, most recently {} ago{with_key}. {cause}",
         count(total, "message"),
         duration(last.age_ms / 1000),
     );

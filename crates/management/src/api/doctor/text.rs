@@ -4,12 +4,20 @@
 const NAMES_MAX: usize = 5;
 
 /// Formats a count with a regular noun: `1 queue`, `2 queues`.
-pub(super) fn count(number: u64, noun: &str) -> String {
+pub(in crate::api) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
+/// Names a connection, first by the name that its application has given to it.
+pub(super) fn connection(name: &str, client_name: Option<&str>) -> String {
+    match client_name {
+        Some(client_name) => format!("'{client_name}' ({name})"),
+        None => name.to_owned(),
+    }
+}
+
 /// Joins names as `a, b and c`, shortening a long list.
-pub(super) fn list(names: &[&str]) -> String {
+pub(in crate::api) fn list(names: &[&str]) -> String {
     match names {
         [] => String::new(),
         [only] => (*only).to_owned(),
@@ -31,7 +39,7 @@ pub(super) fn size(bytes: u64) -> String {
 }
 
 /// Formats a duration in the largest unit that it reaches twice.
-pub(super) fn duration(seconds: u64) -> String {
+pub(in crate::api) fn duration(seconds: u64) -> String {
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
     let unit = units.into_iter().find(|(length, _)| seconds >= 2 * length);
     let (length, name) = unit.unwrap_or((1, "second"));

@@ -93,6 +93,7 @@ fn publish_error(error: PublishError) -> Error {
         | PublishError::VhostBlocked
         | PublishError::NoLease
         | PublishError::Nacked
+        | PublishError::QueueFull(_)
         | PublishError::Unknown(_) => Error::unavailable(error.to_string()),
     }
 }

@@ -3,6 +3,7 @@
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
+use crate::limits::PEER_TIMEOUT;
 use crate::names::{check_name, exchange_name};
 use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
@@ -11,7 +12,9 @@ use warren_api_types::routing::{Explanation, RoutedQueue};
 use warren_definitions::explanation::{
     describe_step, format_refusal, properties_with, unroutable_reason,
 };
-use warren_node::Principal;
+use warren_model::QueueId;
+use warren_model::queue_settings::QueueSettings;
+use warren_node::{MessageCounts, Node, Principal, QueueStats};
 use warren_protocol::OwnedTable;
 use warren_routing::{Publish, RouteError};
 
@@ -21,6 +24,48 @@ pub(crate) async fn explain(
     Extension(access): Extension<Access>,
     parameters: QueryParams,
 ) -> Result<Json<Explanation>, Error> {
+    let (mut explanation, bounded) = explain_route(&node, &access, &parameters)?;
+    if !bounded.is_empty() {
+        let ids = bounded.iter().map(|queue| queue.id).collect();
+        let counts = node.admin().queue_counts(Some(ids), PEER_TIMEOUT).await;
+        for queue in bounded {
+            let counted = counts.queues.get(&queue.id);
+            explanation.queues[queue.position].full =
+                counted.and_then(|(counts, stats)| queue.reached_limit(counts, stats));
+        }
+    }
+    Ok(Json(explanation))
+}
+
+/// A destination that rejects publishes when it is full.
+struct BoundedQueue {
+    /// Its index in the explanation's queues.
+    position: usize,
+    id: QueueId,
+    settings: QueueSettings,
+}
+
+impl BoundedQueue {
+    fn reached_limit(&self, counts: &MessageCounts, stats: &QueueStats) -> Option<String> {
+        // With a limit of zero, a consumer can still take a message at once.
+        if counts.ready == 0 && counts.consumers > 0 {
+            return None;
+        }
+        // The next message is presumably as large as the others.
+        let bytes = stats.details().ready_bytes;
+        let next_bytes = bytes + bytes / counts.ready.max(1);
+        let length = self.settings.length_max.filter(|max| counts.ready >= *max);
+        let size = self.settings.bytes_max.filter(|max| next_bytes > *max);
+        let length = length.map(|max| format!("max-length {max}"));
+        length.or(size.map(|max| format!("max-length-bytes {max}")))
+    }
+}
+
+fn explain_route(
+    node: &Node,
+    access: &Access,
+    parameters: &QueryParams,
+) -> Result<(Explanation, Vec<BoundedQueue>), Error> {
     let text = |name| parameters.get(name).unwrap_or_default();
     let (vhost, exchange, key) = (
         parameters.get("vhost").unwrap_or("/"),
@@ -28,7 +73,7 @@ pub(crate) async fn explain(
         parameters.get("routing_key").unwrap_or_else(|| text("key")),
     );
     check_name("routing key", key)?;
-    let (headers, properties) = encode_headers(&parameters)?;
+    let (headers, properties) = encode_headers(parameters)?;
     let keys = [key.as_bytes()];
     let user = parameters.get("user");
     if let Some(user) = user {
@@ -62,9 +107,25 @@ pub(crate) async fn explain(
             name: name.to_string(),
             node: owner.map(|owner| owner.name.clone()),
             left_out: user.map(|user| node.access().skips_queue(&table, user, vhost, name)),
+            full: None,
         }
     });
-    let queues = queues.collect();
+    let queues: Vec<RoutedQueue> = queues.collect();
+    let bounded = explanation
+        .queues
+        .iter()
+        .enumerate()
+        .filter_map(|(position, (target, _))| {
+            let settings = table.queue_settings(&table.queue_by_id(target.id)?);
+            let is_bounded =
+                settings.rejects_publishes() && queues[position].left_out != Some(true);
+            is_bounded.then_some(BoundedQueue {
+                position,
+                id: target.id,
+                settings,
+            })
+        });
+    let bounded = bounded.collect();
     let unroutable = explanation
         .queues
         .is_empty()
@@ -75,7 +136,7 @@ pub(crate) async fn explain(
     let unroutable = unroutable.filter(|_| error.is_none());
     let (applied_index, ring_epoch) = (table.index(), ownership.epoch());
     drop(table);
-    Ok(Json(Explanation {
+    let explanation = Explanation {
         node: node.name().to_owned(),
         applied_index,
         ring_epoch,
@@ -89,7 +150,8 @@ pub(crate) async fn explain(
         unroutable,
         queues,
         steps: explanation.steps.into_iter().map(describe_step).collect(),
-    }))
+    };
+    Ok((explanation, bounded))
 }
 
 /// Encodes the `header` parameters as a field table, and as the properties of a message.

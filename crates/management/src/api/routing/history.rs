@@ -161,13 +161,9 @@ fn describe_change(id: u64, change: &Change<'_>, page: ObjectPage<'_>) -> Routin
     let header = change.header;
     let optional = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let named = |(kind, count): (&u8, &u64)| Some((kind_name(*kind)?.to_owned(), *count));
-    let time = OffsetDateTime::UNIX_EPOCH
-        .saturating_add(time::Duration::milliseconds(header.time_ms.cast_signed()));
-    let (hour, minute, second, ms) = time.to_hms_milli();
     RoutingChange {
         id,
-        // A fixed number of digits lets times be sorted as text.
-        time: format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", time.date()),
+        time: crate::json::time::format_ms(header.time_ms),
         user: optional(header.user),
         peer: optional(header.peer),
         via: optional(header.via).unwrap_or_else(|| "broker".to_owned()),

@@ -8,12 +8,13 @@
 
 use crate::api::propose_if_permitted;
 use crate::api::topology::{exchanges, queues};
+use crate::api::traffic::usage::UsageFields;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::{arguments, phash};
 use crate::limits::CHUNK_SIZE;
 use crate::names::{check_name, exchange_name};
-use crate::server::extract::{JsonBody, NodeState, PathParams, Scope};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::{
     FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response, run_blocking,
 };
@@ -28,6 +29,7 @@ use std::sync::Arc;
 use warren_model::Command;
 use warren_model::command::{Binding, Destination};
 use warren_node::Node;
+use warren_node::traffic::BindingScope;
 use warren_protocol::Table as FieldTable;
 use warren_routing::{BindingCopy, BindingFilter, BindingScan, QueueView, Table, properties_key};
 
@@ -37,8 +39,22 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 /// Path parameters: virtual host, source, destination type (`q` or `e`) and destination.
 type BindingPath = (String, String, String, String);
 
-/// Writes the rows of a binding listing.
-struct BindingRows;
+/// Writes the rows of a binding listing, with their traffic if that was requested.
+struct BindingRows(Option<UsageFields>);
+
+impl BindingRows {
+    /// RabbitMQ's tools list bindings often, so only the parameter `traffic` makes this query the nodes.
+    async fn new(
+        node: &Arc<Node>,
+        parameters: &QueryParams,
+        scope: BindingScope,
+    ) -> Result<Self, Error> {
+        Ok(Self(match parameters.flag("traffic")? {
+            true => Some(UsageFields::collect(node, &scope).await),
+            false => None,
+        }))
+    }
+}
 
 impl RowSource for BindingRows {
     type Item = BindingCopy;
@@ -47,6 +63,9 @@ impl RowSource for BindingRows {
         for (item, binding) in items.iter().enumerate() {
             fields.begin_row(item);
             put_binding(binding, fields);
+            if let Some(usage) = &self.0 {
+                usage.put(binding, fields);
+            }
         }
     }
 }
@@ -86,7 +105,7 @@ fn rabbitmq_properties_key(binding: &BindingCopy) -> String {
 
 fn binding_response(binding: BindingCopy) -> Response {
     let mut text = JsonWriter::default();
-    BindingRows.write_rows(&[binding], &mut text);
+    BindingRows(None).write_rows(&[binding], &mut text);
     raw_json_response(text.take())
 }
 
@@ -106,6 +125,7 @@ pub(crate) async fn list(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams(scope): PathParams<Scope>,
+    parameters: QueryParams,
     listing: Listing,
 ) -> Result<Response, Error> {
     let vhosts = access.listed_vhosts(&node.metadata().table().read(), scope.vhost.as_deref());
@@ -114,11 +134,17 @@ pub(crate) async fn list(
         all.extend(implicit_bindings(&node, vhost).await);
         all.extend(collect_bindings(&node, vhost, BindingFilter::All).await);
     }
-    listing_response(&listing, all).await
+    let scope = match &vhosts[..] {
+        [only] => BindingScope::Vhost(only.clone()),
+        _ => BindingScope::All,
+    };
+    let rows = BindingRows::new(&node, &parameters, scope).await?;
+    listing_response(&listing, rows, all).await
 }
 
 async fn listing_response(
     listing: &Listing,
+    rows: BindingRows,
     bindings: Vec<BindingCopy>,
 ) -> Result<Response, Error> {
     // Bindings have no name for the filter to match.
@@ -126,8 +152,8 @@ async fn listing_response(
     for binding in bindings {
         selection.add(binding, is_match);
     }
-    let selected = listing.select_page(&BindingRows, selection).await?;
-    Ok(listing.respond(BindingRows, selected))
+    let selected = listing.select_page(&rows, selection).await?;
+    Ok(listing.respond(rows, selected))
 }
 
 async fn implicit_bindings(node: &Node, vhost: &str) -> Vec<BindingCopy> {
@@ -166,10 +192,13 @@ pub(crate) async fn collect_bindings(
 pub(crate) async fn list_by_source(
     State(node): NodeState,
     PathParams((vhost, exchange)): PathParams<(String, String)>,
+    parameters: QueryParams,
     listing: Listing,
 ) -> Result<Response, Error> {
     let source = exchange_name(&exchange);
-    listing_response(&listing, bindings_from(&node, &vhost, source).await).await
+    let scope = BindingScope::From(vhost.clone(), source.to_owned());
+    let rows = BindingRows::new(&node, &parameters, scope).await?;
+    listing_response(&listing, rows, bindings_from(&node, &vhost, source).await).await
 }
 
 /// Returns the bindings from an exchange, which are implicit for the default exchange.
@@ -184,11 +213,14 @@ pub(crate) async fn bindings_from(node: &Node, vhost: &str, source: &str) -> Vec
 pub(crate) async fn list_to_exchange(
     State(node): NodeState,
     PathParams((vhost, exchange)): PathParams<(String, String)>,
+    parameters: QueryParams,
     listing: Listing,
 ) -> Result<Response, Error> {
     let destination = Destination::Exchange(exchange_name(&exchange).to_owned());
+    let rows = BindingRows::new(&node, &parameters, BindingScope::to(&vhost, &destination)).await?;
     listing_response(
         &listing,
+        rows,
         bindings_or_none(&node, &vhost, None, &destination).await,
     )
     .await
@@ -197,11 +229,14 @@ pub(crate) async fn list_to_exchange(
 pub(crate) async fn list_to_queue(
     State(node): NodeState,
     PathParams((vhost, queue)): PathParams<(String, String)>,
+    parameters: QueryParams,
     listing: Listing,
 ) -> Result<Response, Error> {
     let destination = Destination::Queue(queue);
+    let rows = BindingRows::new(&node, &parameters, BindingScope::to(&vhost, &destination)).await?;
     listing_response(
         &listing,
+        rows,
         bindings_or_none(&node, &vhost, None, &destination).await,
     )
     .await
@@ -210,11 +245,13 @@ pub(crate) async fn list_to_queue(
 pub(crate) async fn list_between(
     State(node): NodeState,
     PathParams(path_params): PathParams<BindingPath>,
+    parameters: QueryParams,
     listing: Listing,
 ) -> Result<Response, Error> {
     let (vhost, source, destination) = parse_binding_path(path_params)?;
     let bindings = bindings_or_none(&node, &vhost, Some(&source), &destination).await;
-    listing_response(&listing, bindings).await
+    let rows = BindingRows::new(&node, &parameters, BindingScope::to(&vhost, &destination)).await?;
+    listing_response(&listing, rows, bindings).await
 }
 
 /// Like `bindings_to`, but returns no bindings if an endpoint is missing.

@@ -169,7 +169,7 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) fn find<'a>(
+pub(in crate::api) fn find<'a>(
     table: &'a Table,
     vhost: &str,
     name: &str,

@@ -18,6 +18,7 @@ use crate::route::{Route, delete, get, post, put};
 use warren_api_types::doctor::ParkedQueues;
 use warren_api_types::preview::Preview;
 
+const TRAFFIC: Query = Query::flag("traffic", "Add the messages that each binding has matched");
 const DRY_RUN: Query = Query::flag("dry_run", "Only report the effects");
 const DISABLE_STATS: Query = Query::flag(
     "disable_stats",
@@ -110,19 +111,25 @@ fn binding_routes() -> Vec<Route> {
     vec![
         get("/api/exchanges/{vhost}/{exchange}/bindings/source", bindings::list_by_source, Vhost, Linearizable)
             .describe("List bindings from an exchange", List(schemas::binding))
+            .query([TRAFFIC])
             .allow_missing_vhost(),
         get("/api/exchanges/{vhost}/{exchange}/bindings/destination", bindings::list_to_exchange, Vhost, Linearizable)
             .describe("List bindings to an exchange", List(schemas::binding))
+            .query([TRAFFIC])
             .allow_missing_vhost(),
         get("/api/queues/{vhost}/{queue}/bindings", bindings::list_to_queue, Vhost, Linearizable)
             .describe("List bindings to a queue", List(schemas::binding))
+            .query([TRAFFIC])
             .allow_missing_vhost(),
         get("/api/bindings", bindings::list, User, Linearizable)
-            .describe("List bindings", List(schemas::binding)),
+            .describe("List bindings", List(schemas::binding))
+            .query([TRAFFIC]),
         get("/api/bindings/{vhost}", bindings::list, Vhost, Linearizable)
-            .describe("List bindings in a virtual host", List(schemas::binding)),
+            .describe("List bindings in a virtual host", List(schemas::binding))
+            .query([TRAFFIC]),
         get("/api/bindings/{vhost}/e/{source}/{kind}/{destination}", bindings::list_between, Vhost, Linearizable)
             .describe("List bindings between a source and a destination", List(schemas::binding))
+            .query([TRAFFIC])
             .allow_missing_vhost(),
         post("/api/bindings/{vhost}/e/{source}/{kind}/{destination}", bindings::post, Vhost, Linearizable)
             .describe("Create a binding", Bound)

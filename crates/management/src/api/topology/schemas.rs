@@ -73,7 +73,7 @@ fn declared() -> Schema {
 
 #[rustfmt::skip]
 pub(crate) fn binding() -> Schema {
-    object()
+    crate::api::traffic::usage::with_usage(object())
         .field("source vhost destination destination_type routing_key properties_key", text())
         .field("arguments", table())
         .named("Binding")

@@ -93,6 +93,8 @@ pub struct NodeInfo {
     pub replica_lags: Option<Vec<ReplicaLag>>,
     /// Exchanges to which the node's clients recently published unroutable messages.
     pub unroutable: Vec<UnroutableMessages>,
+    /// Exchanges that did not exist when the node's clients recently published to them.
+    pub missing_exchanges: Vec<UnroutableMessages>,
     /// The largest deleted queues whose dead letters make no progress.
     pub stuck_dead_letters: Vec<StuckDeadLetters>,
     /// The messages that the node's queue leaders have discarded, by the name of the reason.
@@ -147,6 +149,8 @@ pub struct NodeInfo {
 pub struct CrowdedConnection {
     /// The connection's name.
     pub name: String,
+    /// The name that the application has given to it.
+    pub client_name: Option<String>,
     /// Its user.
     pub user: String,
     /// Its open channels.
@@ -236,6 +240,7 @@ impl Admin {
         let listed = found.into_iter().take(CrowdedConnection::LISTED_MAX);
         let described = listed.map(|(entry, channels)| CrowdedConnection {
             name: entry.info.name.clone(),
+            client_name: entry.info.client_name(),
             user: entry.info.user.clone(),
             channels,
         });
@@ -310,6 +315,7 @@ impl Admin {
                 .map(|(reason, messages)| (reason.name().to_owned(), messages))
                 .collect(),
             losses: self.counters.losses.recent(Instant::now()),
+            missing_exchanges: self.counters.missing_exchanges.recent(Instant::now()),
             unroutable: self.counters.unroutable.recent(Instant::now()),
             integrity: self.integrity(),
             identity: self.identity(),

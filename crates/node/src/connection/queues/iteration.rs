@@ -36,6 +36,7 @@ impl QueueClient {
         self.start_logging(session);
         if let Some(entry) = self.handles.registry.get(self.id.number) {
             self.publisher.firehose.connection = entry.info.name.clone();
+            self.publisher.client_name = entry.info.client_name();
         }
         self.events.enable();
         self.follow_event_bindings(session, true);

@@ -69,19 +69,28 @@ impl From<&ConsumerInfo> for ConsumerOutline {
 }
 
 impl ConnectionInfo {
-    pub(crate) fn outline(&self) -> ConnectionOutline {
+    /// Returns the client property `connection_name`, shortened to the length of other names.
+    pub fn client_name(&self) -> Option<String> {
+        let name = self.full_client_name()?;
+        Some(name[..name.floor_char_boundary(u8::MAX.into())].to_owned())
+    }
+
+    fn full_client_name(&self) -> Option<String> {
         let properties = Table::parse(&self.client_properties).unwrap_or_default();
-        let client_name = match properties.get("connection_name") {
+        match properties.get("connection_name") {
             Some(Value::LongStr(name)) => Some(String::from_utf8_lossy(name).into_owned()),
             Some(_) | None => None,
-        };
+        }
+    }
+
+    pub(crate) fn outline(&self) -> ConnectionOutline {
         let channels = self.live.iter().flat_map(|live| &live.channels);
         let consumers = self.live.iter().flat_map(|live| &live.consumers);
         let publishers = self.live.iter().flat_map(|live| &live.stream_publishers);
         ConnectionOutline {
             number: self.number,
             name: self.name.clone(),
-            client_name,
+            client_name: self.full_client_name(),
             user: self.user.clone(),
             vhost: self.vhost.clone(),
             protocol: self.protocol,

@@ -29,6 +29,8 @@ const REJECTED_MAX: usize = ROUTES_MAX;
 /// Maximum number of destination queues and onward exchanges over all cached routes, which is about
 /// a megabyte.
 const HOPS_MAX: usize = 64 * 1024;
+/// Maximum number of matched bindings over all cached routes, for which the session keeps ids.
+const BINDINGS_MAX: usize = 2 * HOPS_MAX;
 /// Routes with more bytes of `CC` and `BCC` keys than this are not cached.
 const CC_KEYS_BYTES_MAX: usize = 512;
 /// Maximum number of queues whose deduplication headers are cached.
@@ -121,6 +123,8 @@ pub(in crate::publish) struct RouteCache {
     last: usize,
     /// Total number of hops in all cached routes.
     hops: usize,
+    /// Total number of their matched bindings.
+    bindings: usize,
     /// The deduplication headers of destinations. Most publishers need none, so they are added on use.
     key_headers: HashMap<QueueId, Box<str>>,
     /// Total size of those headers and of the keys of all cached routes.
@@ -168,22 +172,34 @@ impl RouteCache {
         Some(entry.route())
     }
 
-    /// Caches a route that [`Self::find`] has missed, if there is room.
+    /// Returns the number of the route that was last found or inserted.
+    #[inline]
+    pub(in crate::publish) fn last_number(&self) -> u32 {
+        self.last as u32
+    }
+
+    /// Counts the matched bindings of the route that was just inserted against the cache's size.
+    pub(in crate::publish) fn add_bindings(&mut self, count: usize) {
+        self.bindings += count;
+    }
+
+    /// Caches a route that [`Self::find`] has missed, if there is room, and returns its number. Routes
+    /// are numbered from zero since the cache was last cleared.
     pub(in crate::publish) fn insert(
         &mut self,
         version: u64,
         route_key: RouteKey<'_>,
         route: CachedRoute<'_>,
-    ) {
+    ) -> Option<u32> {
         if route_key.cc_keys.len() > CC_KEYS_BYTES_MAX {
-            return;
+            return None;
         }
         if self.version != version || self.rejected >= REJECTED_MAX {
             self.clear(version);
         }
         if !self.has_room() {
             self.rejected += 1;
-            return;
+            return None;
         }
         self.rejected = 0;
         self.hops += route.hops.len() + route.onward.len();
@@ -204,6 +220,7 @@ impl RouteCache {
         self.index.insert_unique(hash, self.last as u32, |&i| {
             hasher.hash_one(routes[i as usize].route_key())
         });
+        Some(self.last_number())
     }
 
     /// Returns the deduplication header of a destination. `look_up` reads it from the routing table.
@@ -225,7 +242,7 @@ impl RouteCache {
 
     fn has_room(&self) -> bool {
         let routes_max = (self.reused * ROUTES_PER_REUSED).clamp(ROUTES_MIN, ROUTES_MAX);
-        self.routes.len() < routes_max && self.hops < HOPS_MAX
+        self.routes.len() < routes_max && self.hops < HOPS_MAX && self.bindings < BINDINGS_MAX
     }
 
     fn clear(&mut self, version: u64) {
@@ -235,6 +252,7 @@ impl RouteCache {
         self.key_headers.clear();
         self.last = 0;
         self.hops = 0;
+        self.bindings = 0;
         self.key_bytes = 0;
         self.reused = 0;
         self.rejected = 0;

@@ -8,7 +8,7 @@ use crate::commands::listing::ListOptions;
 use crate::failure::Failure;
 
 /// Default columns of `channel list`.
-pub const COLUMNS: [&str; 9] = [
+pub const COLUMNS: [&str; 10] = [
     "name",
     "node",
     "user",
@@ -18,6 +18,7 @@ pub const COLUMNS: [&str; 9] = [
     "messages_unacknowledged",
     "messages_unconfirmed",
     "prefetch_count",
+    "user_provided_name",
 ];
 const WIDE_ONLY: [&str; 3] = ["node", "confirm", "messages_unconfirmed"];
 

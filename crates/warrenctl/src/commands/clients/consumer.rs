@@ -7,7 +7,7 @@ use crate::commands::{Context, listing};
 use crate::failure::Failure;
 
 /// Default columns of `consumer list`.
-pub const COLUMNS: [&str; 9] = [
+pub const COLUMNS: [&str; 10] = [
     "queue.vhost",
     "queue.name",
     "consumer_tag",
@@ -17,6 +17,7 @@ pub const COLUMNS: [&str; 9] = [
     "exclusive",
     "prefetch_count",
     "active",
+    "user_provided_name",
 ];
 const WIDE_ONLY: [&str; 3] = ["channel_details.node", "ack_required", "exclusive"];
 

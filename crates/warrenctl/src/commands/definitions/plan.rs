@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
 use warren_api_types::plan::{AppliedPlan, DefinitionsPlan, KeptObject, PrunedStore};
+use warren_api_types::traffic::{ReroutedKey, TrafficCheck};
 
 use super::file::DefinitionsFile;
 use super::{DEFINITIONS_TIMEOUT, interrupt};
@@ -247,6 +248,7 @@ fn describe(plan: &DefinitionsPlan, scope: &Scope) -> String {
     let mut lines = Vec::from_iter(plan.pruned.iter().filter_map(PrunedStore::loss));
     lines.extend(plan.outside_match.iter().cloned());
     lines.extend(plan.warnings.iter().map(|text| format!("warning: {text}")));
+    lines.extend(describe_traffic(&plan.traffic));
     lines.extend(list_kept(&plan.kept));
     let notes = plan.without_effect.iter();
     lines.extend(notes.map(|note| format!("no effect: {}: {}", note.object, note.what)));
@@ -282,6 +284,34 @@ fn describe(plan: &DefinitionsPlan, scope: &Scope) -> String {
     text += &preview::describe_losses(&effects.queues);
     text.extend(lines.iter().map(|line| cell_of(line) + "\n"));
     text
+}
+
+fn describe_traffic(check: &TrafficCheck) -> Vec<String> {
+    let mut lines = Vec::from_iter(check.rerouted_keys.iter().map(describe_rerouted));
+    let more = check.more_rerouted_keys;
+    lines.extend((more > 0).then(|| format!("and {more} more keys would reach other queues")));
+    lines.extend(
+        check
+            .not_judged
+            .iter()
+            .map(|note| format!("not judged: {note}")),
+    );
+    lines
+}
+
+fn describe_rerouted(key: &ReroutedKey) -> String {
+    let (lost, new) = (key.lost_queues.join("', '"), key.new_queues.join("', '"));
+    let effect = match (&key.lost_queues[..], &key.new_queues[..]) {
+        _ if key.unroutable => format!("reach no queue instead of '{lost}'"),
+        (_, []) => format!("no longer reach '{lost}'"),
+        ([], _) => format!("also reach '{new}'"),
+        _ => format!("reach '{new}' instead of '{lost}'"),
+    };
+    let messages = output::count(key.messages as usize, "message");
+    format!(
+        "key '{}' to exchange '{}' ({messages}) would {effect}",
+        key.routing_key, key.exchange
+    )
 }
 
 /// Names the first objects that stay for each reason. A busy virtual host has many temporary queues.

@@ -1,11 +1,12 @@
 //! `warrenctl routing`: checks that all nodes have the same routing table, explains how a message is
-//! routed, tests a file's routing, and lists and undoes changes.
+//! routed, tests a file's routing, records tests from traffic, and lists and undoes changes.
 
 pub(super) mod changed_objects;
 mod diff;
 mod digest;
 mod explain;
 mod history;
+mod record;
 mod route_tree;
 pub(super) mod test;
 mod undo;
@@ -49,6 +50,12 @@ Example: warrenctl routing diff node1 node3"
 Example: warrenctl routing test shop.json"
     )]
     Test(test::Options),
+    /// Print the recently seen routing keys and their queues as routing_tests.
+    ///
+    /// The tests are YAML, or JSON with -o json. They omit the temporary queues of clients, and pass with an
+    /// export of the virtual host. Traffic that they do not cover is reported on standard error.
+    #[command(after_help = "Example: warrenctl routing record --vhost shop --exchange orders")]
+    Record(record::Options),
     /// Show who changed which exchange, queue, binding or policy, newest first.
     #[command(after_help = "Example: warrenctl routing history --queue orders --since 2h")]
     History(history::Options),
@@ -68,6 +75,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Diff(options) => diff::run(context, options),
         Verb::Explain(options) => explain::run(context, options),
         Verb::Test(options) => test::run(options, context.format),
+        Verb::Record(options) => record::run(context, options),
         Verb::History(options) => history::run(context, options),
         Verb::Undo(options) => undo::run(context, options),
     }

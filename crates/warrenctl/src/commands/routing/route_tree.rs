@@ -133,6 +133,7 @@ impl<'a> RouteTree<'a> {
                 (None, false) => " (no leader)".to_owned(),
                 (Some(node), false) => format!(" on {}", cell_of(node)),
             };
+            target.extend(queue.full.as_ref().map(|_| " (full)"));
         }
         let mut condition = quoted(&binding.routing_key);
         if binding
@@ -159,10 +160,17 @@ fn result(response: &Explanation) -> String {
         .iter()
         .filter(|queue| queue.left_out != Some(true));
     let reached = output::count(reached.count(), "queue");
-    match response.steps.iter().any(|step| step.random) {
+    let routed = match response.steps.iter().any(|step| step.random) {
         true => format!("Can reach {reached}, depending on a random choice."),
         false => format!("Routed to {reached}."),
-    }
+    };
+    let full = response.queues.iter().filter_map(|queue| {
+        let (name, limit) = (quoted(&queue.name), cell_of(queue.full.as_ref()?));
+        Some(format!(
+            " Queue {name} is full ({limit}) and rejects the message, so the publisher gets a nack."
+        ))
+    });
+    routed + &full.take(BINDINGS_MAX).collect::<String>()
 }
 
 fn exchange_label(step: &Step) -> String {

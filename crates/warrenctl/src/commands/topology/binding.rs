@@ -3,27 +3,18 @@
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
+use super::binding_list;
 use crate::client::{Method, exchange_segment, segment};
 use crate::commands::listing;
-use crate::commands::listing::ListOptions;
 use crate::commands::{Context, arguments};
 use crate::failure::Failure;
-
-const COLUMNS: [&str; 6] = [
-    "vhost",
-    "source",
-    "destination_type",
-    "destination",
-    "routing_key",
-    "arguments",
-];
 
 /// Subcommands of `warrenctl binding`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List bindings.
-    #[command(after_help = "Example: warrenctl binding list --vhost /")]
-    List(ListOptions),
+    /// List bindings, with the messages that each has matched.
+    #[command(after_help = "Example: warrenctl binding list --exchange orders --unused 7d")]
+    List(binding_list::Options),
     /// Bind a queue or an exchange to an exchange.
     #[command(after_help = "Example: warrenctl binding declare events orders --key orders.#")]
     Declare(BindingArgs),
@@ -79,7 +70,7 @@ impl BindingArgs {
 /// Runs a `binding` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::List(options) => listing::list(context, "bindings", options, &COLUMNS, &[]),
+        Verb::List(options) => binding_list::run(context, options),
         Verb::Declare(binding) => {
             let body = json!({
                 "routing_key": binding.key,

@@ -1,9 +1,10 @@
-//! `warrenctl exchange`: lists, shows, declares, updates and deletes exchanges.
+//! `warrenctl exchange`: lists, shows, watches, declares, updates and deletes exchanges.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::update::{self, Update};
+use super::{show, watch};
 use crate::client::{Method, Request, exchange_segment, segment};
 use crate::commands::links::backlog::Links;
 use crate::commands::listing;
@@ -31,9 +32,15 @@ pub enum Verb {
     /// List exchanges.
     #[command(after_help = "Example: warrenctl exchange list --vhost /")]
     List(ListOptions),
-    /// Show an exchange.
+    /// Show an exchange with its bindings and its most frequent routing keys.
     #[command(after_help = "Example: warrenctl exchange show amq.topic")]
     Show(VhostResource),
+    /// Print the messages that pass an exchange, with the bindings that match them.
+    ///
+    /// Routing, returns and confirms are not affected. Under load, the command shows a sample. It needs the
+    /// permission to bind # to the exchange.
+    #[command(after_help = "Example: warrenctl exchange watch events --count 10")]
+    Watch(watch::Options),
     /// Declare an exchange; an equivalent existing exchange is left unchanged.
     #[command(
         after_help = "Example: warrenctl exchange declare events --type topic --argument alternate-exchange=lost"
@@ -108,7 +115,8 @@ fn suggest_type(failure: Failure, kind: &str) -> Failure {
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => listing::list(context, "exchanges", options, &COLUMNS, &WIDE_ONLY),
-        Verb::Show(exchange) => context.show(&path(exchange)),
+        Verb::Show(exchange) => show::exchange(context, &path(exchange)),
+        Verb::Watch(options) => watch::run(context, options, &path(&options.exchange)),
         Verb::Declare(declare) => {
             let body = json!({
                 "type": declare.kind,

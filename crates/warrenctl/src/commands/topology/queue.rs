@@ -273,7 +273,7 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => list(context, options),
-        Verb::Show(queue) => context.show(&queue.path("queues")),
+        Verb::Show(queue) => super::show::queue(context, &queue.path("queues")),
         Verb::Declare(declare) => {
             let body = json!({
                 "durable": !declare.transient,

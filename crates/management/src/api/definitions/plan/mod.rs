@@ -12,6 +12,7 @@ mod missing_exchanges;
 mod report;
 
 use super::import::IMPORT_TIMEOUT;
+use crate::api::traffic;
 use crate::auth::access::{self, Access};
 use crate::error::Error;
 use crate::names::parse_pattern;
@@ -52,15 +53,14 @@ struct Planned {
 pub(crate) async fn plan(
     State(node): NodeState,
     Extension(bounds): Extension<ResourceLimits>,
+    Extension(caller): Extension<Access>,
     PathParams(vhost): PathParams<String>,
     parameters: QueryParams,
     Upload(body): Upload,
 ) -> Result<Json<DefinitionsPlan>, Error> {
-    Ok(Json(
-        make_plan(&node, &bounds, &vhost, &parameters, body)
-            .await?
-            .report,
-    ))
+    let mut planned = make_plan(&node, &bounds, &vhost, &parameters, body).await?;
+    traffic::plan::check(&node, &caller, &planned.change, &mut planned.report).await;
+    Ok(Json(planned.report))
 }
 
 pub(crate) async fn apply(

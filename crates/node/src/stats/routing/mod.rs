@@ -1,0 +1,51 @@
+//! Measures routing on this node: the messages of each binding, the frequent keys of each exchange,
+//! and samples of the messages of watched exchanges. None of it is replicated or stored.
+//!
+//! Sessions record their routes in [`hits`], which credits [`bindings`] and [`keys`]. The module
+//! `admin::traffic` adds up the reports of all nodes.
+
+pub(crate) mod ages;
+pub(crate) mod bindings;
+pub(crate) mod hits;
+pub(crate) mod internal;
+pub(crate) mod keys;
+pub(crate) mod last_minute;
+pub(crate) mod sample;
+pub(crate) mod watch;
+
+use ages::Ages;
+use bindings::BindingCounters;
+use hits::Ledgers;
+use keys::KeyBudget;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::time::Instant;
+use warren_routing::Table;
+use watch::WatchSlots;
+
+/// A node's measurements of routing.
+pub(crate) struct RoutingTraffic {
+    pub(crate) ages: Mutex<Ages>,
+    pub(crate) bindings: Mutex<BindingCounters>,
+    pub(crate) ledgers: Ledgers,
+    pub(crate) watch_slots: Arc<WatchSlots>,
+    key_budget: Arc<KeyBudget>,
+}
+
+impl RoutingTraffic {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            ages: Mutex::new(Ages::new(&Table::new(), now)),
+            bindings: Mutex::new(BindingCounters::new(0, now)),
+            ledgers: Ledgers::default(),
+            watch_slots: Arc::default(),
+            key_budget: Arc::default(),
+        }
+    }
+
+    /// Starts counting afresh for a table that was loaded or received, whose bindings have new ids.
+    pub(crate) fn restart(&self, table: &Table, now: Instant) {
+        *self.ages.lock() = Ages::new(table, now);
+        *self.bindings.lock() = BindingCounters::new(table.index(), now);
+    }
+}
