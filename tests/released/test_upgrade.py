@@ -263,6 +263,23 @@ def test_connections_are_selected_and_counted_across_releases(tmp_path: Path) ->
                 assert api.get("connections", row["owner_pid_details"]["name"])["node"] == node
 
 
+def test_released_node_is_not_observed(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 2, shards=2)
+    cluster.nodes[0].binary = released_server("40bca2c")
+    with cluster, cluster.nodes[1].connect() as connection:
+        channel, api = connection.channel(), cluster.api(2)
+        channel.confirm_delivery()
+        channel.queue_declare("q", exclusive=True)
+        channel.queue_bind("q", "amq.fanout")
+        assert api.post("exchanges", "/", "amq.fanout", "watch")["unobserved_nodes"] == ["node1"]
+        channel.basic_publish("amq.fanout", "", b"")
+        row = api.request("GET", "bindings", query="traffic=true")[1][-1]
+        assert (row["matched"], row["unused_seconds"]) == (1, None)
+        assert "node1 cannot be observed" in warrenctl(cluster.nodes[1], "binding", "list").stderr
+        assert "newer release" in warrenctl(cluster.nodes[0], "binding", "list", "--unused", "1s", status=65).stderr
+        assert "Bindings from this exchange" in warrenctl(cluster.nodes[0], "exchange", "show", "amq.fanout").stdout
+
+
 @pytest.mark.timeout(600)
 def test_upgrade_as_in_the_manual(tmp_path: Path) -> None:
     """Runs the manual's commands for the upgrade and for both ways back, each with the warrenctl that is installed at the time."""

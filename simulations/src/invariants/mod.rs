@@ -54,6 +54,7 @@ pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, 
 pub(crate) use message_groups::MessageGroups;
 pub use messages::{Delivery, Messages};
 pub use no_ack_losses::NoAckRisk;
+pub(crate) use routing::binding_counts::BindingCounts;
 pub use routing::declares::{Declares, Fact};
 pub use routing::digests::Digests;
 pub use routing::exclusives::Exclusives;
@@ -78,7 +79,11 @@ pub(crate) const PAGE_FILES: &str = "page-files";
 pub(crate) const UPDATE: &str = "update";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 56] = [
+pub const ALL: [(&str, &str); 57] = [
+    (
+        BindingCounts::NAME,
+        "a confirmed message counts for the bindings that it matched, and a watch shows or skips it, unless a node is reported as not observed",
+    ),
     (
         discards::NAME,
         "messages are counted as discarded only for reasons that the run's workloads and faults can cause",

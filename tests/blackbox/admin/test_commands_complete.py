@@ -89,6 +89,7 @@ CASES = {
     "ring retire": Case("0 --yes", **NONE), "ring recover": Case("0 --yes", **NONE),
     "routing digest": Case(code=UNAVAILABLE), "routing diff": Case(code=UNAVAILABLE), "routing explain": Case("amq.topic k"),
     "routing history": Case(), "routing undo": Case("0 --yes", **NONE), "routing test": Case("{folder}/tested.yaml", **ALONE),
+    "routing record": Case(), "exchange watch": Case("amq.topic --duration 0.1"),
     "exchange list": Case(), "exchange show": Case("amq.topic"), "exchange declare": Case(f"e {IN}"), "exchange delete": Case(f"gone --yes {IN}", first=(EXCHANGE,)),
     "queue list": Case(), "queue show": Case(f"q {IN}"), "queue declare": Case(f"q2 {IN}"), "queue delete": Case(f"gone --yes {IN}", first=(QUEUE,)),
     "queue update": Case(f"gone --argument note=1 {IN}", first=(QUEUE,)), "exchange update": Case(f"gone --argument note=1 {IN}", first=(EXCHANGE,)),

@@ -532,6 +532,25 @@ def backup_and_restore(driver: Driver) -> None:
     backups.restore(node, backup, "--append")
 
 
+@workload("Find unused bindings", "See the frequent keys", "Watch an exchange")
+def distinct_keys_of_watched_exchanges(driver: Driver) -> None:
+    """Sends a million distinct keys of the maximum length, and then large bodies, to exchanges whose viewers read nothing."""
+    api, channel, exchanges = driver.cluster.api(1), driver.channel(), [f"x{number}" for number in range(8)]
+    driver.declare("sink", durable=False, arguments={"x-max-length": 0})
+    for exchange in exchanges:
+        driver.control.exchange_declare(exchange, "topic")
+        driver.control.queue_bind("sink", exchange, "routed.#")
+    placeholder = "0" * 240
+    templates = [channel.publish_bytes(exchange, f"{word}.{placeholder}") for exchange in exchanges for word in ("routed", "unroutable")]
+    for first in range(0, 1_000_000, 20_000):
+        for exchange in exchanges:
+            api.post("exchanges", driver.vhost, exchange, "watch")
+        assert driver.flood(exchanges[0], "routed", size=256 * KIB, total=4 * MIB)
+        messages = [templates[number % len(templates)].replace(placeholder.encode(), b"%0240d" % number) for number in range(first, first + 20_000)]
+        assert driver.send(channel, [messages[at : at + 2000] for at in range(0, len(messages), 2000)])
+    assert api.get("exchanges", driver.vhost, exchanges[0], "traffic")["more_keys"]
+
+
 @workload()
 def routing_history(driver: Driver) -> None:
     padding = "p" * (32 * KIB)
@@ -554,10 +573,10 @@ BOUNDED = {
     ),
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages", "The management link"),
     "It is a header that stands for a property, and counts with its message.": ("x-message-id", "x-correlation-id", "x-group-id"),
-    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams", "Find blocked groups", "HTTP", "Losses", "Full targets"),
+    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Find out why a message did not arrive", "Check a change against traffic", "Operating streams", "Find blocked groups", "HTTP", "Losses", "Full targets"),
     "It is a fixed set of counters for each queue, and a log of bounded length.": ("Discarded messages",),
     "The section describes no state of a node.": (
-        *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
+        *("Example", "Limits", "Required permissions", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
         *("What clients see during a failure", "Addresses", "Addresses and load balancers", "What cannot change"),
     ),
 }

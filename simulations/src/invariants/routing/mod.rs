@@ -1,5 +1,6 @@
 //! The invariants of the routing table and of exchanges.
 
+pub(super) mod binding_counts;
 pub(super) mod declares;
 pub(super) mod digests;
 pub(super) mod exclusives;
