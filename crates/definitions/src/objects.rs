@@ -1,6 +1,6 @@
 //! Parses the exchanges, queues and bindings of a definitions file.
 
-use crate::exact_arguments::parse_arguments;
+use crate::exact_arguments::{EXACT_ARGUMENTS_FIELD, parse_arguments};
 use crate::{Fields, Invalid};
 use serde_json::{Map, Value};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
@@ -10,7 +10,16 @@ use warren_routing::{STREAM, Table};
 /// The argument that names a queue's type.
 pub const QUEUE_TYPE: &str = "x-queue-type";
 /// The field with a binding's key.
-pub(crate) const ROUTING_KEY: &str = "routing_key";
+const ROUTING_KEY: &str = "routing_key";
+/// The fields of a binding.
+pub(crate) const BINDING_FIELDS: [&str; 6] = [
+    "vhost",
+    "source",
+    "destination",
+    "destination_type",
+    ROUTING_KEY,
+    "arguments",
+];
 /// The queue type that RabbitMQ exports where none is set.
 pub const UNSET: &str = "undefined";
 /// The type of the queues of RabbitMQ's MQTT plugin.
@@ -83,11 +92,28 @@ pub fn parse_binding(
 /// A missing key is empty, as in RabbitMQ. A null one is probably `#`, which starts a YAML comment.
 fn parse_binding_key(body: Fields<'_>) -> Result<String, Invalid> {
     match body.0.get(ROUTING_KEY) {
-        None => Ok(String::new()),
+        None => check_key_is_omitted(body).map(|()| String::new()),
         Some(Value::Null) => Err(Invalid::new(
             "routing_key has no value; in YAML, quote a key that is empty or starts with #",
         )),
         Some(_) => body.name(ROUTING_KEY),
+    }
+}
+
+/// Refuses a binding whose key may be misspelled or misplaced. With the empty key it would match nothing.
+fn check_key_is_omitted(body: Fields<'_>) -> Result<(), Invalid> {
+    let is_known = |name: &str| BINDING_FIELDS.contains(&name) || name == EXACT_ARGUMENTS_FIELD;
+    if let Some(name) = body.0.keys().find(|name| !is_known(name)) {
+        return Err(Invalid::new(format!(
+            "{ROUTING_KEY} is missing, and the field '{name}' is unknown"
+        )));
+    }
+    let arguments = body.0.get("arguments");
+    match arguments.and_then(|arguments| arguments.get(ROUTING_KEY)) {
+        Some(_) => Err(Invalid::new(format!(
+            "{ROUTING_KEY} is missing; move it out of 'arguments'"
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -6,7 +6,7 @@
 
 use crate::Invalid;
 use crate::exact_arguments::EXACT_ARGUMENTS_FIELD;
-use crate::objects::{MQTT, QUEUE_TYPE, ROUTING_KEY, UNSET, normalize_queue_type};
+use crate::objects::{BINDING_FIELDS, MQTT, QUEUE_TYPE, UNSET, normalize_queue_type};
 use serde_json::{Map, Value};
 use warren_routing::{QUORUM, STREAM};
 
@@ -58,15 +58,6 @@ pub fn prepare_entry(list: &str, entry: &mut Value) -> Result<Vec<String>, Inval
         return Err(Invalid::new("the name is empty"));
     }
     let mut ignored = ignored_fields(list, fields)?;
-    // The binding would get the empty key, and a prune would remove the one that was meant.
-    if list == "bindings"
-        && !fields.contains_key(ROUTING_KEY)
-        && let Some(name) = ignored.first()
-    {
-        return Err(Invalid::new(format!(
-            "{ROUTING_KEY} is missing, and the field '{name}' is unknown"
-        )));
-    }
     if list == "queues" {
         ignored.extend((!apply_queue_type(entry)?).then(|| "type".to_owned()));
     }
@@ -160,14 +151,7 @@ fn ignored_fields(list: &str, entry: &Map<String, Value>) -> Result<Vec<String>,
             "auto_delete",
             "arguments",
         ],
-        "bindings" => &[
-            "vhost",
-            "source",
-            "destination",
-            "destination_type",
-            "routing_key",
-            "arguments",
-        ],
+        "bindings" => &BINDING_FIELDS,
         _ => &[
             "vhost",
             "name",

@@ -221,10 +221,12 @@ def test_plan_warns_of_dead_letter_and_alternate_exchanges_that_do_not_exist(sit
 
 
 def test_binding_without_a_key_has_the_empty_one_unless_that_looks_like_a_mistake(site):
-    def apply(rest, status):
+    def apply(rest, status, verb="apply"):
         text = f"queues:\n- name: q\nbindings:\n- source: amq.topic\n  destination: q\n  destination_type: queue\n{rest}"
-        return warrenctl(site.node, "definitions", "apply", "-", "--vhost", site.vhost, "--yes", stdin=text, status=status).stderr
+        return warrenctl(site.node, "definitions", verb, "-", "--vhost", site.vhost, "--yes", stdin=text, status=status).stderr
 
+    assert "the field 'routingKey' is unknown" in apply("  routingKey: eu.paid\n", 65, "import")
+    assert "move it out of 'arguments'" in apply("  arguments:\n    routing_key: eu.paid\n", 65)
     assert "quote a key that is empty or starts with #" in apply("  routing_key: #\n", 65)
     assert "the field 'key' is unknown" in apply("  key: eu.paid\n", 65)
     apply("", 0)
