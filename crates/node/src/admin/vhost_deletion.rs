@@ -89,17 +89,22 @@ fn delete_next_queues(
 ) -> Vec<Command> {
     let (mut batch, mut records) = (Vec::new(), 0);
     for queue in table.queues_after(vhost, after) {
-        records += table.queue_deletion_records(queue.id);
-        if records > records_max && !batch.is_empty() {
-            break;
-        }
         batch.push(Command::DeleteQueue {
             vhost: vhost.to_owned(),
             name: queue.name.to_owned(),
             only: Some(queue.id),
             session,
         });
-        queue.name.clone_into(after);
+        records += 1 + table.queue_binding_count(queue.id);
+        if records >= records_max {
+            break;
+        }
+    }
+    while batch.len() > 1 && table.is_large_entry(&batch, records_max) {
+        batch.truncate(batch.len() / 2);
+    }
+    if let Some(Command::DeleteQueue { name, .. }) = batch.last() {
+        name.clone_into(after);
     }
     batch
 }

@@ -27,12 +27,6 @@ impl Table {
         let mut results = commands.iter().map(|command| budget.spend_on(command));
         results.any(|result| result.is_err())
     }
-
-    /// Returns the records that the deletion of a queue adds to an entry, unless it also deletes an
-    /// exchange. These are the command, the queue, its list of bindings, and each binding.
-    pub fn queue_deletion_records(&self, id: QueueId) -> usize {
-        3 + self.queue_binding_count(id)
-    }
 }
 
 /// The records that an entry may still visit.

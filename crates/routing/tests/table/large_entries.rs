@@ -57,15 +57,6 @@ fn deletion_is_large_by_what_it_removes() {
 }
 
 #[test]
-fn deletion_of_a_queue_is_large_above_its_stated_records() {
-    let world = with_bindings(10);
-    let id = world.table.queue("/", "q").unwrap().id;
-    let records = world.table.queue_deletion_records(id);
-    let is_large = |max| world.table.is_large_entry(&[delete_queue("q")], max);
-    assert_eq!([is_large(records - 1), is_large(records)], [true, false]);
-}
-
-#[test]
 fn unbind_is_large_if_it_deletes_an_exchange_with_many_bindings() {
     let mut world = with_bindings(0);
     let inner = DeclareExchange {
