@@ -183,10 +183,8 @@ pub(super) async fn commit_import(
     // queue would then have the file's new bindings, but not those that were left out.
     if result.is_ok() && lacks_a_binding(node, &all).await {
         let repeated = commit_definitions(node, &actor, &all, Logged::Everything).await;
-        result = repeated.map_err(|_| {
-            Error::unavailable(
-                "the import was applied, but some of its bindings were deleted at the same time; it is safe to retry",
-            )
+        result = repeated.map_err(|error| {
+            error.with_context("the import was applied, but a client has deleted some of its bindings, and a second import failed")
         });
     }
     run_blocking(move || drop(all)).await;
