@@ -164,6 +164,7 @@ def test_default_table_shows_why_and_where_a_message_was_dead_lettered(node, ch)
 
     dead = declare(ch, bodies=[b"plain"])
     assert "death_reason" not in table()[0]
+    assert table("--columns", "death_reason") == [["death_reason"], ["-"]]
     queue = declare(ch, {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead}, [b"failed"])
     ch.reject(ch.get(queue, no_ack=False).delivery_tag, requeue=False)
     eventually(lambda: len(peek(node, dead)) == 2, TIMEOUT_S)

@@ -45,6 +45,13 @@ def test_queue_list_filters_by_name_and_shows_the_type(node):
     assert "--match" in warrenctl(node, "queue", "list", "--match", "(", status=USAGE).stderr
 
 
+def test_queue_list_omits_the_type_rather_than_shorten_a_name(node):
+    name = "invoices.europe.north.retry.1"
+    warrenctl(node, "queue", "declare", name)
+    heading, row = warrenctl(node, "queue", "list", "--match", "^invoices").stdout.splitlines()
+    assert name in row.split() and "type" not in heading.split()
+
+
 def test_queue_list_mentions_parked_messages(node):
     def listed(*options):
         return warrenctl(node, "queue", "list", "--match", "^work$", *options)

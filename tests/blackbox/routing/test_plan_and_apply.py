@@ -241,6 +241,7 @@ def test_yaml_export_describes_the_same_topology(site, tmp_path):
     assert len(json.loads(file.read_text())["queues"]) == 2
     warrenctl(site.node, "definitions", "export", file, "--yaml", "--vhost", site.vhost, "--yes")
     assert "queues:" in file.read_text().splitlines()
+    assert "name it .yaml" in warrenctl(site.node, "definitions", "export", tmp_path / "site.json", "--yaml", status=64).stderr
     warrenctl(site.node, "definitions", "plan", file, "--vhost", site.vhost, "--prune", "--exit-code")
     warrenctl(site.node, "definitions", "import", file, "--vhost", other.vhost, "--yes")
     assert other.queues() == ["007", "no"] and [binding["routing_key"] for binding in other.export()["bindings"]] == ["#", "#"]

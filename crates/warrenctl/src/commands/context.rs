@@ -118,6 +118,13 @@ impl Context {
         table.to_string()
     }
 
+    /// Returns whether the default table would shorten none of its cells.
+    pub fn fits(columns: &[&str], wide_only: &[&str], rows: &[Value]) -> bool {
+        let mut columns = columns.to_vec();
+        columns.retain(|column| !wide_only.contains(column));
+        !Table::from_objects(&columns, rows).fit()
+    }
+
     /// Prints `response` as JSON or CSV, or else the result of `text`, which may call `table`.
     pub fn print_text(
         &self,

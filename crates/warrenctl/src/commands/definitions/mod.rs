@@ -172,6 +172,11 @@ pub fn export(
     path: &str,
     format: ExportFormat,
 ) -> Result<(), Failure> {
+    let extension = file.and_then(|file| file.extension());
+    if format == ExportFormat::Yaml && extension.is_some_and(|it| it.eq_ignore_ascii_case("json")) {
+        let reason = "an import would read this file as JSON; name it .yaml, or omit --yaml";
+        return Err(Failure::Usage(reason.to_owned()));
+    }
     let mut response = context.with_progress("exporting definitions", || {
         context.client.send_request(&Request {
             timeout: Some(DEFINITIONS_TIMEOUT),

@@ -26,6 +26,8 @@ const COLUMNS: [&str; 7] = [
     "reason",
 ];
 const WIDE_ONLY: [&str; 1] = ["properties"];
+/// Leaves room for the payload in a table with further columns.
+const CROWDED_WIDE_ONLY: [&str; 3] = ["exchange", "payload_bytes", "properties"];
 
 /// Arguments of `message peek`.
 #[derive(Debug, clap::Args)]
@@ -154,8 +156,12 @@ pub fn peek(context: &Context, options: &Search) -> Result<(), Failure> {
     let (shown, columns) = (&options.shown, &COLUMNS[..COLUMNS.len() - 1]);
     if options.selection.is_empty() {
         let (path, mut messages) = fetch(context, shown, "messages")?;
-        let columns = deaths::add_columns(context, &mut messages, columns);
-        return context.print_narrowed_list(&messages, &path, &columns, &WIDE_ONLY);
+        let all = deaths::add_columns(context, &mut messages, columns);
+        let wide_only: &[&str] = match all.len() > columns.len() {
+            true => &CROWDED_WIDE_ONLY,
+            false => &WIDE_ONLY,
+        };
+        return context.print_narrowed_list(&messages, &path, &all, wide_only);
     }
     options.selection.mention_wildcards(context);
     let (path, body) = (
@@ -167,13 +173,10 @@ pub fn peek(context: &Context, options: &Search) -> Result<(), Failure> {
     if outcome.is_err() && found.is_empty() {
         return outcome;
     }
-    let (columns, wide_only) = (
-        [columns, &["id"]].concat(),
-        ["exchange", "payload_bytes", "properties"],
-    );
+    let columns = [columns, &["id"]].concat();
     let mut found = amqp10::readable(context.format, found.into());
     let columns = deaths::add_columns(context, &mut found, &columns);
-    context.print_narrowed_list(&found, &path, &columns, &wide_only)?;
+    context.print_narrowed_list(&found, &path, &columns, &CROWDED_WIDE_ONLY)?;
     outcome
 }
 

@@ -1,4 +1,4 @@
-//! Adds the reason and the source queue of dead letters to the default table of `message peek`.
+//! Adds the reason and the source queue of dead letters to the tables of `message peek`.
 
 use serde_json::Value;
 
@@ -16,7 +16,10 @@ pub(super) fn add_columns<'a>(
     columns: &[&'a str],
 ) -> Vec<&'a str> {
     let mut columns = columns.to_vec();
-    if context.format != Format::Table || context.quiet {
+    let is_requested = |chosen: &String| COLUMNS.iter().any(|(column, _)| column == chosen);
+    if context.columns.iter().any(is_requested) {
+        columns.extend(COLUMNS.map(|(column, _)| column));
+    } else if !matches!(context.format, Format::Table | Format::Wide) || context.quiet {
         return columns;
     }
     for row in messages.as_array_mut().into_iter().flatten() {

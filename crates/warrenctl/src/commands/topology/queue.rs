@@ -15,7 +15,7 @@ use super::update::{self, QueueUpdate};
 use crate::cli::Format;
 use crate::client::{Method, Request, exchange_segment, segment};
 use crate::commands::links::backlog::Links;
-use crate::commands::listing::{ListOptions, VhostResource};
+use crate::commands::listing::{self, ListOptions, VhostResource};
 use crate::commands::message::{browse, delayed};
 use crate::commands::{Context, arguments, cluster};
 use crate::failure::Failure;
@@ -321,7 +321,12 @@ fn list(context: &Context, options: &List) -> Result<(), Failure> {
     if matches!(context.format, Format::Table | Format::Wide) && !context.quiet {
         columns.extend(TABLE_COLUMNS);
     }
-    context.print_narrowed_list(&response, &path, &columns, &WIDE_ONLY)?;
+    // Whole names matter more than the type.
+    let mut wide_only = WIDE_ONLY.to_vec();
+    if !Context::fits(&columns, &wide_only, listing::rows(&response, &path)?) {
+        wide_only.push("type");
+    }
+    context.print_narrowed_list(&response, &path, &columns, &wide_only)?;
     // The column would leave too little room for the names.
     let rows = response.as_array().into_iter().flatten();
     let with_parked = rows
