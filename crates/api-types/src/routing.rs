@@ -105,6 +105,10 @@ pub struct RoutedQueue {
     /// The length limit that the queue has reached. Present only if it therefore rejects publishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<String>,
+    /// The largest body that the queue accepts now. Present only if it is not full, and rejects publishes
+    /// beyond `max-length-bytes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub room_bytes: Option<u64>,
 }
 
 /// An exchange that a message passes.

@@ -56,9 +56,9 @@ pub struct TopologyDestination {
     pub bindings: usize,
     /// The first binding keys.
     pub keys: Vec<String>,
-    /// The messages that these bindings have matched.
+    /// The messages that these bindings have matched. Null instead of 0 if some use of them is not counted.
     #[serde(default)]
-    pub matched: u64,
+    pub matched: Option<u64>,
     /// The messages per second that they match.
     #[serde(default)]
     pub match_rate: f64,

@@ -36,7 +36,7 @@ pub struct ExchangeTraffic {
     pub routed_keys: Vec<KeyCount>,
     /// The most frequent keys of the other messages.
     pub unroutable_keys: Vec<KeyCount>,
-    /// Whether there were further keys, in which case the counts are lower bounds.
+    /// Whether there were further keys, in which case the counts are estimates.
     pub more_keys: bool,
 }
 
@@ -71,6 +71,8 @@ pub struct WatchedMessages {
     pub skipped: u64,
     /// The nodes whose messages are missing.
     pub unobserved_nodes: Vec<String>,
+    /// Further reasons why messages are missing.
+    pub notes: Vec<String>,
     /// Pass this to the next poll, within ten seconds.
     pub cursor: String,
 }

@@ -159,6 +159,7 @@ export type Binding = {
   arguments: Fields;
   properties_key: string;
   matched?: number | null;
+  uncounted?: string | null;
   match_rate?: number | null;
   idle_seconds?: number | null;
   observed_seconds?: number | null;
@@ -631,6 +632,7 @@ export type RoutedQueue = {
   node: string | null;
   left_out?: boolean;
   full?: string;
+  room_bytes?: number;
 };
 export type RoutingChange = {
   id: number;
@@ -800,7 +802,7 @@ export type TopologyDestination = {
   is_exchange: boolean;
   bindings: number;
   keys: string[];
-  matched: number;
+  matched: number | null;
   match_rate: number;
   rate: number;
   messages: number;
@@ -854,6 +856,7 @@ export type WatchedMessages = {
   messages: WatchedMessage[];
   skipped: number;
   unobserved_nodes: string[];
+  notes: string[];
   cursor: string;
 };
 export type WatchedPublisher = {

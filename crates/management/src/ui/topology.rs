@@ -18,7 +18,7 @@ use warren_api_types::topology::{
 };
 use warren_model::QueueId;
 use warren_model::queue_settings::DeadLetterTarget;
-use warren_node::traffic::{BindingScope, BindingTraffic};
+use warren_node::traffic::{BindingScope, BindingTraffic, UncountedUse};
 use warren_node::{Node, QueueCounts};
 use warren_routing::{BindingCopy, BindingFilter, DELAYED, DELAYED_TYPE, ExchangeView, Table};
 
@@ -133,7 +133,7 @@ pub(crate) async fn get(
         exchanges.truncate(EXCHANGES_MAX);
         for exchange in &mut exchanges {
             exchange.destinations =
-                busiest_destinations(bindings_of(&exchange.name), &index, &traffic, label);
+                busiest_destinations(&node, bindings_of(&exchange.name), &index, &traffic, label);
         }
         let mut dead_letters =
             dead_letter_sources(&node, &dead_letter_targets, &exchanges, &counts);
@@ -282,6 +282,7 @@ fn by_destination(bindings: &[BindingCopy]) -> impl Iterator<Item = &[BindingCop
 /// Summarizes the busiest destinations of one exchange: first by the traffic of their bindings, and then
 /// by their own. Among idle ones, exchanges come first.
 fn busiest_destinations(
+    node: &Node,
     bindings: &[BindingCopy],
     index: &ActivityIndex,
     traffic: &BindingTraffic,
@@ -306,12 +307,13 @@ fn busiest_destinations(
             .then(by_kind)
     });
     let summarize = |(match_rate, matched, activity, same): (_, _, Activity, &[BindingCopy])| {
+        let is_counted = UncountedUse::of(&node.metadata().table().read(), &same[0]).is_none();
         TopologyDestination {
             name: same[0].destination.to_string(),
             is_exchange: same[0].to_exchange,
             bindings: same.len(),
             keys: same.iter().take(KEYS_MAX).map(label).collect(),
-            matched,
+            matched: (matched > 0 || is_counted).then_some(matched),
             match_rate,
             rate: activity.rate,
             messages: activity.messages,

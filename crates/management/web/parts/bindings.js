@@ -46,7 +46,7 @@ export class Bindings {
     const { listing } = this;
     const isLong = page.total_count > listing.size;
     const hasActivity = page.items.some(({ rate }) => rate !== undefined);
-    const hasCounts = page.items.some((row) => !("group" in row) && row.matched != null);
+    const hasCounts = page.items.some((row) => !("group" in row) && row.match_rate != null);
     const body = listing.table(page, "bindings", [
       { title: isSource ? "To" : "From", cell: (row) => this.#peer(row) },
       { title: "Routing key", cell: ofBinding((b) => code(b.routing_key)) },
@@ -143,8 +143,9 @@ const ofBinding = (cell) => (/** @type {BindingRow} */ row) =>
  * Says when a binding last matched. Without a match, only the observed period counts as unused.
  * @param {Binding} binding
  */
-function lastMatch({ matched, idle_seconds: idle, observed_seconds: observed }) {
+function lastMatch({ matched, uncounted, idle_seconds: idle, observed_seconds: observed }) {
   if (idle != null) return idle < 2 ? "now" : `${duration(idle * 1000)} ago`;
+  if (uncounted) return h("span", "muted", "unknown");
   if (matched == null) return "–";
   const period = observed == null ? "unknown" : `none in ${duration(Math.max(1, observed) * 1000)}`;
   return h("span", "muted", period);

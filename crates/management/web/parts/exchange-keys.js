@@ -28,7 +28,7 @@ export function keysCard(vhost, exchange, traffic) {
         cell: (key) => h("a", { href: trace(key.routing_key) }, code(key.routing_key)),
       },
       { title: "Outcome", cell: (key) => outcome(key.isRouted) },
-      { title: traffic.more_keys ? "Messages, at least" : "Messages", count: (k) => k.messages },
+      { title: traffic.more_keys ? "Messages, about" : "Messages", count: (k) => k.messages },
       { title: "Last seen", cell: (key) => new Date(key.last_seen).toLocaleString(), wide: true },
     ]),
     h("span", "muted", observedPeriod(traffic.observation)),

@@ -10,6 +10,7 @@ import { table } from "./table.js";
 import { button, card, code, link, notice, pairs } from "./widgets.js";
 
 const POLL_MS = 1000;
+const REPLY_TO = "amq.rabbitmq.reply-to";
 const ROWS_MAX = 50;
 const PAYLOAD_BYTES_MAX = 200;
 
@@ -80,6 +81,7 @@ export class ExchangeWatch {
         !!this.#failure && notice("bad", "Failed to watch the exchange", this.#failure),
         missing.length > 0 &&
           notice("warn", "Some messages are missing", `${missing.join(", ")} cannot be observed.`),
+        ...(this.#page?.notes ?? []).map((note) => notice("warn", "Messages may be missing", note)),
         table(this.#messages, this.#run ? waiting : "No messages.", [
           { title: "Routing key", cell: (m) => code(m.routing_key) },
           { title: "From", cell: (m) => origin(m, name), wide: true },
@@ -116,7 +118,9 @@ function bindings({ bindings, binding_count: count }) {
 /** @param {string} vhost @param {WatchedRoute} route */
 function queues(vhost, { queues, queue_count: count }) {
   if (!count) return outcome(false);
-  const links = queues.map((queue) => link("queues", vhost, queue));
+  const links = queues.map((queue) =>
+    queue === REPLY_TO ? "direct reply" : link("queues", vhost, queue),
+  );
   return h("span", "row", links, more(count - links.length));
 }
 

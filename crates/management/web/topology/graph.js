@@ -175,7 +175,7 @@ export class Graph {
       label,
       highlighted: !!match,
       rate: end.match_rate,
-      matched: end.matched,
+      matched: end.matched ?? undefined,
       why: (match ?? results[0])?.why ?? end.keys.join(", "),
     });
     // The default exchange's bindings are implicit.

@@ -1,10 +1,11 @@
 //! Shows a publisher's messages to those who watch an exchange. It changes nothing about a publish.
 
 use super::routing::routes::{Hop, RouteKey};
-use super::{OutgoingMessage, Publisher, PublishingUser};
+use super::{OutgoingMessage, Publisher, PublishingUser, replies};
 use crate::stats::routing::sample::{RoutedMessage, Sender};
 use crate::stats::traffic::RouteExchanges;
 use warren_routing::{Publish, Table, cc_keys};
+use warren_session::REPLY_TO;
 
 impl Publisher {
     /// Offers a message with a cached route to the watches. The cache has no bindings, so this routes the
@@ -41,9 +42,29 @@ impl Publisher {
         exchanges: RouteExchanges<'_>,
         hops: &[Hop],
     ) {
+        // Whoever knows a reply address can send replies to its client.
+        let is_address = |key: &&[u8]| publish.exchange.is_empty() && replies::parse(key).is_some();
+        let masked = publish.routing_keys.iter().map(|key| {
+            if is_address(key) {
+                REPLY_TO.as_bytes()
+            } else {
+                *key
+            }
+        });
+        let keys = publish.routing_keys;
+        let is_in_headers = keys.iter().skip(1).any(is_address);
         let message = RoutedMessage {
             table,
-            publish,
+            publish: Publish {
+                routing_keys: &Vec::from_iter(masked),
+                properties: if is_in_headers {
+                    &[]
+                } else {
+                    publish.properties
+                },
+                ..publish
+            },
+            is_reply: keys.iter().any(is_address),
             body,
             route: &self.route,
             reaches: &|queue| hops.binary_search_by_key(&queue, |hop| hop.queue).is_ok(),

@@ -298,6 +298,9 @@ impl Publisher {
         let counters = &self.handles.counters;
         counters.unroutable.add(&mut self.unroutable, at);
         self.hits.flush(at);
+        if self.traffic.has_counts() {
+            counters.traffic.release_expired_keys(at);
+        }
         if !self.traffic.flush(at) {
             self.forget_routes();
         }
@@ -454,6 +457,7 @@ impl Publisher {
                 &keys
             },
             is_routed: is_reply || !hops.is_empty(),
+            is_dead_letter: false,
             cached_as,
         };
         self.traffic

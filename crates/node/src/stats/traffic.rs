@@ -11,7 +11,7 @@
 use crate::stats::meter::{MessageStats, Meter, count_and_rate};
 use crate::stats::publish_totals::PublishTotals;
 use crate::stats::routing::hits::{NewRoute, SessionHits, Stop};
-use crate::stats::routing::keys::ExchangeKeys;
+use crate::stats::routing::keys::{ExchangeKeys, KeyBudget, Sighting};
 use crate::stats::routing::last_minute::{LastMinute, STEPS};
 use crate::stats::routing::sample::RoutedMessage;
 use crate::stats::routing::watch::Watch;
@@ -20,11 +20,16 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{AddAssign, Bound, Sub};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use tokio::time::Instant;
 use warren_routing::{Route, Table};
 
 /// A session's exchange cache is cleared when it exceeds the longest route by this size.
 const CACHED_EXCHANGES_MAX: usize = 4096;
+/// The least time between two searches for expired keys.
+const KEY_SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Messages into and out of an exchange. Outgoing messages count once per queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,16 +62,32 @@ pub(crate) struct ExchangeAccount {
     /// `None` after the exchange is deleted.
     meters: Mutex<Option<(Meter<ExchangeCounts>, LastMinute)>>,
     pub(crate) keys: Mutex<ExchangeKeys>,
+    key_budget: Arc<KeyBudget>,
+    /// Whether the last unroutable key, and the last routed one, found its sketch full.
+    overflows: [AtomicBool; 2],
     pub(crate) watch: Watch,
 }
 
 impl ExchangeAccount {
-    fn new(now: Instant) -> Self {
+    fn new(now: Instant, key_budget: Arc<KeyBudget>) -> Self {
         Self {
             meters: Mutex::new(Some((Meter::new(now), LastMinute::new(now)))),
             keys: Mutex::default(),
+            key_budget,
+            overflows: Default::default(),
             watch: Watch::default(),
         }
+    }
+
+    pub(crate) fn record_key(&self, sighting: Sighting<'_>, at: Instant) {
+        let overflows = !self.keys.lock().record(sighting, at, &self.key_budget);
+        self.overflows[usize::from(sighting.is_routed)].store(overflows, Relaxed);
+    }
+
+    /// Returns whether the exchange has more keys of this kind than it can keep. Takes no lock.
+    #[inline]
+    pub(crate) fn has_too_many_keys(&self, is_routed: bool) -> bool {
+        self.overflows[usize::from(is_routed)].load(Relaxed)
     }
 
     /// Idle sessions may hold the account for long, so this releases its keys.
@@ -94,31 +115,57 @@ impl ExchangeAccount {
 
 /// The counts of the exchanges that this node's clients publish to, keyed by virtual host and name.
 #[derive(Debug, Default)]
-pub(crate) struct ExchangeTraffic(RwLock<BTreeMap<(String, String), Arc<ExchangeAccount>>>);
+pub(crate) struct ExchangeTraffic {
+    accounts: RwLock<BTreeMap<(String, String), Arc<ExchangeAccount>>>,
+    /// The budgets of the virtual hosts are siblings of this one.
+    key_budget: KeyBudget,
+    next_key_sweep: Mutex<Option<Instant>>,
+}
 
 impl ExchangeTraffic {
     /// Returns an exchange's account, creating it if needed. The exchange must be in the routing
     /// table, and the caller must hold the table's lock.
     pub(crate) fn account(&self, vhost: &str, exchange: &str) -> Arc<ExchangeAccount> {
         let key = (vhost.to_owned(), exchange.to_owned());
-        if let Some(account) = self.0.read().get(&key) {
+        if let Some(account) = self.accounts.read().get(&key) {
             return account.clone();
         }
-        let new = || Arc::new(ExchangeAccount::new(Instant::now()));
-        self.0.write().entry(key).or_insert_with(new).clone()
+        let mut all = self.accounts.write();
+        // The accounts of a virtual host share one budget, which ends with the last of them.
+        let first = all.range((vhost.to_owned(), String::new())..).next();
+        let budget = match first.filter(|((of, _), _)| of == vhost) {
+            Some((_, account)) => account.key_budget.clone(),
+            None => Arc::new(self.key_budget.sibling()),
+        };
+        let new = || Arc::new(ExchangeAccount::new(Instant::now(), budget));
+        all.entry(key).or_insert_with(new).clone()
+    }
+
+    /// Releases the slots of expired keys, if that is due. Publishers call this, because only they need
+    /// the slots.
+    pub(crate) fn release_expired_keys(&self, now: Instant) {
+        let Some(mut next) = self.next_key_sweep.try_lock() else {
+            return;
+        };
+        if next.is_none_or(|next| next <= now) {
+            *next = Some(now + KEY_SWEEP_INTERVAL);
+            for account in self.accounts.read().values() {
+                account.keys.lock().release_expired(now);
+            }
+        }
     }
 
     /// Discards the counts of a deleted exchange.
     pub(crate) fn remove(&self, vhost: &str, exchange: &str) {
         let key = (vhost.to_owned(), exchange.to_owned());
-        if let Some(account) = self.0.write().remove(&key) {
+        if let Some(account) = self.accounts.write().remove(&key) {
             account.close();
         }
     }
 
     /// Discards the counts of all exchanges for which `exists` returns false.
     pub(crate) fn retain(&self, exists: impl Fn(&str, &str) -> bool) {
-        self.0.write().retain(|(vhost, exchange), account| {
+        self.accounts.write().retain(|(vhost, exchange), account| {
             let stays = exists(vhost, exchange);
             if !stays {
                 account.close();
@@ -134,7 +181,7 @@ impl ExchangeTraffic {
         limit: usize,
     ) -> Vec<(String, String, MessageStats)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let all = self.0.read();
+        let all = self.accounts.read();
         let range = all.range((from, Bound::Unbounded)).take(limit);
         range
             .map(|((vhost, name), account)| (vhost.clone(), name.clone(), stats(account)))
@@ -149,7 +196,7 @@ impl ExchangeTraffic {
 
     /// Returns an exchange's account, if it has one.
     pub(crate) fn find(&self, vhost: &str, exchange: &str) -> Option<Arc<ExchangeAccount>> {
-        self.0
+        self.accounts
             .read()
             .get(&(vhost.to_owned(), exchange.to_owned()))
             .cloned()
@@ -161,7 +208,7 @@ impl ExchangeTraffic {
         vhost: &str,
         from: &str,
     ) -> Option<(String, Arc<ExchangeAccount>)> {
-        let all = self.0.read();
+        let all = self.accounts.read();
         let ((of, name), account) = all.range((vhost.to_owned(), from.to_owned())..).next()?;
         (of == vhost).then(|| (name.clone(), account.clone()))
     }
@@ -212,6 +259,7 @@ pub(crate) struct CountedMessage<'a> {
     /// The routing key, followed by those from `CC` and `BCC`.
     pub(crate) keys: &'a [&'a [u8]],
     pub(crate) is_routed: bool,
+    pub(crate) is_dead_letter: bool,
     /// The route's number in the session's cache, if it was added there.
     pub(crate) cached_as: Option<u32>,
 }
@@ -300,6 +348,7 @@ impl SessionTraffic {
             version: table.index(),
             key: message.keys.first().copied().unwrap_or_default(),
             has_cc_keys: message.keys.len() > 1,
+            is_dead_letter: message.is_dead_letter,
             bindings: table.matched_bindings(route),
             stops: stops.map(|(account, leads_on)| Stop {
                 account,
@@ -342,6 +391,11 @@ impl SessionTraffic {
         };
     }
 
+    /// Returns whether a message was counted since the last flush.
+    pub(crate) fn has_counts(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
     /// Adds the local counts to the node's meters. Returns false if the session must clear its
     /// route cache, because an exchange was deleted or too many are cached.
     #[must_use]
@@ -375,6 +429,14 @@ mod tests {
     fn totals(traffic: &ExchangeTraffic, exchange: &str) -> Option<(u64, u64)> {
         let stats = traffic.stats_of("/", exchange);
         Some((stats.get("publish_in")?.total, stats["publish_out"].total))
+    }
+
+    #[test]
+    fn exchanges_of_one_vhost_share_a_key_budget() {
+        let traffic = ExchangeTraffic::default();
+        let [b1, a, b2] = [("b", "y"), ("a", "x"), ("b", "x")]
+            .map(|(vhost, name)| traffic.account(vhost, name).key_budget.clone());
+        assert!(Arc::ptr_eq(&b1, &b2) && !Arc::ptr_eq(&a, &b1));
     }
 
     #[test]

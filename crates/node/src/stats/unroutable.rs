@@ -65,7 +65,7 @@ impl UnroutableBatch {
 pub(crate) struct UnroutableLog(Mutex<VecDeque<(Instant, UnroutableMessages)>>);
 
 impl UnroutableLog {
-    /// Counts a publish to an exchange that does not exist.
+    /// Counts a publish, or the attach of an AMQP 1.0 sender, to an exchange that does not exist.
     pub(crate) fn add_refused(&self, vhost: &str, exchange: &str, sender: Sender) {
         let refused = UnroutableMessages {
             vhost: vhost.to_owned(),

@@ -13,7 +13,7 @@ use warren_routing::{QueueView, STREAM, Table, check_exchange_deletion};
 
 /// Maximum partitions of one super stream.
 pub const PARTITIONS_MAX: usize = 1000;
-pub(crate) const PARTITION_ORDER: &str = "x-stream-partition-order";
+const PARTITION_ORDER: &str = "x-stream-partition-order";
 const LOCATOR: &str = "queue-leader-locator";
 /// The arguments of a new stream, without the prefix `x-`, and whether each is a number.
 const ARGUMENTS: [(&str, bool); 6] = [
@@ -66,9 +66,7 @@ pub fn partitions<'a>(table: &'a Table, vhost: &str, name: &str) -> Option<Vec<Q
         let Destination::Queue(queue) = &binding.destination else {
             return None;
         };
-        let stream = table
-            .queue(vhost, queue)
-            .filter(|view| view.kind == STREAM)?;
+        let stream = partition(table, vhost, queue)?;
         let order = FieldTable::parse(binding.arguments)
             .ok()?
             .get(PARTITION_ORDER);
@@ -78,6 +76,12 @@ pub fn partitions<'a>(table: &'a Table, vhost: &str, name: &str) -> Option<Vec<Q
     let mut partitions: Vec<_> = partitions.collect();
     partitions.sort_by_key(|(order, _)| *order);
     Some(partitions.into_iter().map(|(_, stream)| stream).collect())
+}
+
+/// Returns the partition that a binding to `queue` defines. Every bound stream is one, even without
+/// `x-stream-partition-order`.
+pub(crate) fn partition<'a>(table: &'a Table, vhost: &str, queue: &str) -> Option<QueueView<'a>> {
+    table.queue(vhost, queue).filter(|view| view.kind == STREAM)
 }
 
 pub(crate) async fn create(

@@ -261,6 +261,7 @@ fn explain_encodes_query_parameters() {
         node: Some("node1".into()),
         left_out: None,
         full: None,
+        room_bytes: None,
     };
     let explanation = Explanation {
         queues: vec![queue],

@@ -36,7 +36,10 @@ impl BindingCounts {
             .watch_exchange(&actor, ("/", &exchange), cursor, TIMEOUT)
             .await
             .ok()?;
-        watched.observation.period()?;
+        watched
+            .observation
+            .period()
+            .filter(|_| watched.busy_nodes.is_empty())?;
         let scope = BindingScope::From("/".to_owned(), exchange.clone());
         let traffic = admin.binding_traffic(&scope, TIMEOUT).await;
         let table = node.metadata().table().read();

@@ -88,7 +88,7 @@ fn missing_exchange(total: u64, last: &UnroutableMessages, shows_client: bool) -
             });
     let summary = format!(
         "Exchange '{exchange}' does not exist in vhost '{vhost}', but was sent {}, most recently {} ago{}. \
-         Such a publish fails, and closes its channel.",
+         Such a publish fails, and closes its channel or link.",
         count(total, "message"),
         duration(last.age_ms / 1000),
         client.unwrap_or_default(),

@@ -29,9 +29,9 @@ pub(crate) async fn explain(
         let ids = bounded.iter().map(|queue| queue.id).collect();
         let counts = node.admin().queue_counts(Some(ids), PEER_TIMEOUT).await;
         for queue in bounded {
-            let counted = counts.queues.get(&queue.id);
-            explanation.queues[queue.position].full =
-                counted.and_then(|(counts, stats)| queue.reached_limit(counts, stats));
+            if let Some((counts, stats)) = counts.queues.get(&queue.id) {
+                queue.describe_room(counts, stats, &mut explanation.queues[queue.position]);
+            }
         }
     }
     Ok(Json(explanation))
@@ -46,18 +46,21 @@ struct BoundedQueue {
 }
 
 impl BoundedQueue {
-    fn reached_limit(&self, counts: &MessageCounts, stats: &QueueStats) -> Option<String> {
+    fn describe_room(&self, counts: &MessageCounts, stats: &QueueStats, queue: &mut RoutedQueue) {
         // With a limit of zero, a consumer can still take a message at once.
         if counts.ready == 0 && counts.consumers > 0 {
-            return None;
+            return;
         }
-        // The next message is presumably as large as the others.
         let bytes = stats.details().ready_bytes;
-        let next_bytes = bytes + bytes / counts.ready.max(1);
         let length = self.settings.length_max.filter(|max| counts.ready >= *max);
-        let size = self.settings.bytes_max.filter(|max| next_bytes > *max);
+        let size = self.settings.bytes_max.filter(|max| bytes >= *max);
         let length = length.map(|max| format!("max-length {max}"));
-        length.or(size.map(|max| format!("max-length-bytes {max}")))
+        queue.full = length.or(size.map(|max| format!("max-length-bytes {max}")));
+        queue.room_bytes = self
+            .settings
+            .bytes_max
+            .filter(|_| queue.full.is_none())
+            .map(|max| max - bytes);
     }
 }
 
@@ -108,6 +111,7 @@ fn explain_route(
             node: owner.map(|owner| owner.name.clone()),
             left_out: user.map(|user| node.access().skips_queue(&table, user, vhost, name)),
             full: None,
+            room_bytes: None,
         }
     });
     let queues: Vec<RoutedQueue> = queues.collect();

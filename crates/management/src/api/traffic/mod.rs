@@ -3,6 +3,7 @@
 //! Counts are visible to every user of a virtual host. Keys and bodies are user data, and require
 //! `AccessControl::check_observation` for their exchange in each request.
 
+mod dead_letters;
 mod exchange;
 pub(crate) mod plan;
 mod recent_keys;

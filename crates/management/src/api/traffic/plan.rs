@@ -1,6 +1,7 @@
 //! Compares a plan with real traffic: the bindings in use that it removes, and the recent keys that it
 //! sends elsewhere. The result is advice, and is not part of the plan's id.
 
+use super::dead_letters::DeadLetterChanges;
 use super::recent_keys::{Gap, RecentKeys, shown_name};
 use crate::api::doctor::text::{count, duration};
 use crate::auth::access::Access;
@@ -14,8 +15,9 @@ use warren_api_types::traffic::{ReroutedKey, TrafficCheck};
 use warren_model::Definition;
 use warren_model::topology::TopologyChange;
 use warren_node::Node;
-use warren_node::traffic::{BindingScope, KEY_RETENTION};
+use warren_node::traffic::{BindingScope, KEY_RETENTION, UncountedUse};
 use warren_routing::plan::{KeyDestinations, RoutingForecast};
+use warren_routing::{BindingCopy, Table};
 
 /// Maximum number of bindings in use that get a warning, and of the queues in a list.
 const NAMED_MAX: usize = 20;
@@ -34,54 +36,80 @@ pub(crate) async fn check(
     if change.remove.is_empty() && !change.put.iter().any(may_reroute) {
         return;
     }
-    let (warnings, recent) = tokio::join!(
+    let ((warnings, partitions), recent) = tokio::join!(
         warn_of_used_bindings(node, change),
         RecentKeys::collect(node, access, &change.vhost, None),
     );
     plan.warnings.extend(warnings);
-    if recent.counts.is_empty() {
-        // A plan that only adds to an idle virtual host needs no note on the period.
-        if !change.remove.is_empty() || !recent.gaps.is_empty() {
-            plan.traffic.not_judged = recent.gaps.describe(&recent.observation);
-        }
-        return;
+    let changes_settings =
+        change.put.iter().chain(&change.remove).any(|definition| {
+            matches!(definition, Definition::Policy(_) | Definition::Arguments(_))
+        });
+    // A plan that only adds to an idle virtual host needs no note on the period.
+    let needs_notes =
+        !(recent.counts.is_empty() && recent.gaps.is_empty() && change.remove.is_empty());
+    if !recent.counts.is_empty() || changes_settings {
+        let (node, change) = (node.clone(), change.clone());
+        let (traffic, warnings) = run_blocking(move || {
+            let table = node.metadata().table().read().clone();
+            compare(&RoutingForecast::new(table), &change, recent, needs_notes)
+        })
+        .await;
+        plan.traffic = traffic;
+        plan.warnings.extend(warnings);
+    } else if needs_notes {
+        plan.traffic.not_judged = recent.gaps.describe(&recent.observation);
     }
-    let (node, change) = (node.clone(), change.clone());
-    plan.traffic = run_blocking(move || {
-        let table = node.metadata().table().read().clone();
-        compare(&RoutingForecast::new(table), &change, recent)
-    })
-    .await;
+    plan.traffic.not_judged.extend(partitions);
 }
 
-async fn warn_of_used_bindings(node: &Node, change: &TopologyChange) -> Vec<String> {
+/// Returns the warnings, and a note on the removed bindings that stream clients may use.
+async fn warn_of_used_bindings(
+    node: &Node,
+    change: &TopologyChange,
+) -> (Vec<String>, Option<String>) {
     if !change
         .remove
         .iter()
         .any(|definition| matches!(definition, Definition::Binding(_)))
     {
-        return Vec::new();
+        return (Vec::new(), None);
     }
     let scope = BindingScope::Vhost(change.vhost.clone());
     let traffic = node.admin().binding_traffic(&scope, PEER_TIMEOUT).await;
-    let mut used = Vec::new();
+    let (mut used, mut partitions) = (Vec::new(), Vec::new());
     for definition in &change.remove {
         tokio::task::consume_budget().await;
+        let table = node.metadata().table().read();
         if let Definition::Binding(binding) = definition
-            && let Some(copy) = node.metadata().table().read().binding(binding)
-            && let Some(matches) = traffic.matches(&copy)
-            && matches.idle_s < KEY_RETENTION.as_secs()
+            && let Some(copy) = table.binding(binding)
         {
-            used.push((copy, matches));
+            match traffic.matches(&copy) {
+                Some(matches) if matches.idle_s < KEY_RETENTION.as_secs() => {
+                    used.push((copy, matches))
+                }
+                _ if UncountedUse::of(&table, &copy) == Some(UncountedUse::Partition) => {
+                    partitions.push(copy)
+                }
+                Some(_) | None => {}
+            }
         }
     }
+    let partitions = partitions.first().map(|first| {
+        let others = match partitions.len() as u64 - 1 {
+            0 => String::new(),
+            others => format!(" and {}", count(others, "other")),
+        };
+        format!(
+            "whether stream clients use binding {}{others}, because they publish to the stream directly",
+            describe_binding(first)
+        )
+    });
     used.sort_by_key(|(_, matches)| Reverse(matches.count));
     let named = used.iter().take(NAMED_MAX).map(|(binding, matches)| {
         format!(
-            "binding {} -> {} [{}] is in use: it has matched {}, most recently {} ago",
-            binding.source,
-            binding.destination,
-            String::from_utf8_lossy(&binding.key),
+            "binding {} is in use: it has matched {}, most recently {} ago",
+            describe_binding(binding),
             count(matches.count, "message"),
             duration(matches.idle_s),
         )
@@ -89,26 +117,72 @@ async fn warn_of_used_bindings(node: &Node, change: &TopologyChange) -> Vec<Stri
     let more = used.len().saturating_sub(NAMED_MAX) as u64;
     let more =
         (more > 0).then(|| format!("the plan removes {} in use", count(more, "further binding")));
-    named.chain(more).collect()
+    (named.chain(more).collect(), partitions)
 }
 
-fn compare(before: &RoutingForecast, change: &TopologyChange, recent: RecentKeys) -> TrafficCheck {
+fn describe_binding(binding: &BindingCopy) -> String {
+    let key = String::from_utf8_lossy(&binding.key);
+    format!("{} -> {} [{key}]", binding.source, binding.destination)
+}
+
+/// Warns of the removed exchanges to which clients publish. They need not have any bindings.
+fn warn_of_used_exchanges(
+    [before, after]: [&Table; 2],
+    vhost: &str,
+    recent: &RecentKeys,
+) -> Vec<String> {
+    let removed = recent.counts.iter().filter(|(name, _)| {
+        before.exchange(vhost, name).is_some() && after.exchange(vhost, name).is_none()
+    });
+    let warnings = removed.filter_map(|(name, keys)| {
+        let published = keys.iter().filter(|(key, _)| {
+            !recent.dead_lettered.contains(&(name.clone(), (*key).clone()))
+        });
+        let messages: u64 = published.map(|(_, messages)| messages).sum();
+        (messages > 0).then(|| format!(
+            "exchange '{name}' is in use: it has recently received {}, and its publishers would get 404",
+            count(messages, "message")
+        ))
+    });
+    warnings.collect()
+}
+
+/// Returns the comparison and further warnings. `needs_notes` is whether to describe the gaps.
+fn compare(
+    before: &RoutingForecast,
+    change: &TopologyChange,
+    recent: RecentKeys,
+    needs_notes: bool,
+) -> (TrafficCheck, Vec<String>) {
+    let Some(after) = before.after(change) else {
+        let note = "all routing keys, because the plan does not apply to the present table";
+        let check = TrafficCheck {
+            not_judged: Vec::from_iter(needs_notes.then(|| note.to_owned())),
+            ..TrafficCheck::default()
+        };
+        return (check, Vec::new());
+    };
+    let dead_letters = DeadLetterChanges::new(before.table(), after.table(), &change.vhost);
+    let (mut warnings, mut not_judged) = dead_letters.judge([before, &after], &change.vhost);
+    warnings.extend(warn_of_used_exchanges(
+        [before.table(), after.table()],
+        &change.vhost,
+        &recent,
+    ));
     let RecentKeys {
         counts,
+        dead_lettered,
         mut gaps,
         observation,
     } = recent;
-    let Some(after) = before.after(change) else {
-        return TrafficCheck {
-            not_judged: vec![
-                "all routing keys, because the plan does not apply to the present table".to_owned(),
-            ],
-            ..TrafficCheck::default()
-        };
-    };
     let (mut rerouted, mut routed_queues) = (Vec::new(), 0);
     for (exchange, keys) in counts {
         for (key, messages) in keys {
+            if dead_letters.ends(&exchange, &key)
+                && dead_lettered.contains(&(exchange.clone(), key.clone()))
+            {
+                continue;
+            }
             if routed_queues >= ROUTED_QUEUES_MAX {
                 gaps.add(Gap::MoreKeys, &exchange);
                 break;
@@ -148,9 +222,13 @@ fn compare(before: &RoutingForecast, change: &TopologyChange, recent: RecentKeys
     });
     let more_rerouted_keys = rerouted.len().saturating_sub(KEYS_MAX) as u64;
     rerouted.truncate(KEYS_MAX);
-    TrafficCheck {
+    if needs_notes {
+        not_judged.extend(gaps.describe(&observation));
+    }
+    let check = TrafficCheck {
         rerouted_keys: rerouted,
         more_rerouted_keys,
-        not_judged: gaps.describe(&observation),
-    }
+        not_judged,
+    };
+    (check, warnings)
 }

@@ -106,6 +106,8 @@ pub(super) struct RecentKeys {
     /// The number of messages by first exchange and key. A message that passes several exchanges counts
     /// for the first, from which its whole route follows.
     pub(super) counts: BTreeMap<String, BTreeMap<String, u64>>,
+    /// The exchanges and keys in `counts` that only dead letters have had.
+    pub(super) dead_lettered: BTreeSet<(String, String)>,
     pub(super) gaps: Gaps,
     pub(super) observation: Observation,
 }
@@ -123,6 +125,7 @@ impl RecentKeys {
             .exchange_traffic(vhost, only, PEER_TIMEOUT)
             .await;
         let (mut counts, mut gaps) = (BTreeMap::<String, BTreeMap<_, u64>>::new(), Gaps::default());
+        let mut dead_lettered = BTreeSet::new();
         for (exchange, report) in reports {
             tokio::task::consume_budget().await;
             let mut seen = report.seen;
@@ -147,6 +150,10 @@ impl RecentKeys {
                     gaps.add(gap, &exchange);
                 }
             }
+            let published = seen.keys.iter().filter(|key| key.is_published);
+            let published = BTreeSet::from_iter(published.map(|key| &key.key));
+            let others = seen.keys.iter().filter(|key| !published.contains(&key.key));
+            dead_lettered.extend(others.map(|key| (exchange.clone(), key.key.clone())));
             let of_exchange = counts.entry(exchange.clone()).or_default();
             for key in seen.keys {
                 match key.key.contains(char::REPLACEMENT_CHARACTER) {
@@ -157,6 +164,7 @@ impl RecentKeys {
         }
         Self {
             counts,
+            dead_lettered,
             gaps,
             observation,
         }

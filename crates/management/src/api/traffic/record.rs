@@ -44,6 +44,7 @@ fn record(routing: &RoutingForecast, vhost: &str, recent: RecentKeys) -> Recorde
         counts,
         mut gaps,
         observation,
+        ..
     } = recent;
     let (table, mut routing_tests, mut listed_queues) = (routing.table(), Vec::new(), 0);
     for (name, keys) in counts {

@@ -6,7 +6,7 @@ use crate::route::schema::{Schema, count, number, text};
 use crate::server::listing::FieldSink;
 use std::sync::Arc;
 use warren_node::Node;
-use warren_node::traffic::{BindingScope, BindingTraffic};
+use warren_node::traffic::{BindingScope, BindingTraffic, UncountedUse};
 use warren_routing::BindingCopy;
 
 /// The counts for a listing of bindings.
@@ -35,8 +35,12 @@ impl UsageFields {
                 .binding_usage(&table, &self.traffic, binding)
         };
         let matches = usage.and_then(|usage| usage.matches);
-        fields.put("matched", || {
-            usage.map(|_| matches.map_or(0, |matches| matches.count))
+        fields.put("matched", || usage?.count());
+        fields.put("uncounted", || {
+            Some(match usage?.uncounted? {
+                UncountedUse::Partition => "stream",
+                UncountedUse::Replay => "replay",
+            })
         });
         fields.put("match_rate", || {
             usage.map(|_| matches.map_or(0.0, |matches| matches.rate))
@@ -54,7 +58,8 @@ impl UsageFields {
 #[rustfmt::skip]
 pub(crate) fn with_usage(binding: Schema) -> Schema {
     binding
-        .explained("matched", count().nullable(), "The messages that the binding has matched on the observed nodes; null for the default exchange")
+        .explained("matched", count().nullable(), "The messages that the binding has matched on the observed nodes; null for the default exchange, and instead of 0 if some use is uncounted")
+        .explained("uncounted", text().nullable(), "The use that the count omits: `stream` for the publishes of stream clients, or `replay` for remembered messages")
         .explained("match_rate", number().nullable(), "The messages per second that it matches")
         .explained("last_matched", text().nullable(), "The time of its last match, in RFC 3339 format")
         .explained("idle_seconds", count().nullable(), "The seconds since its last match")

@@ -18,6 +18,7 @@ use warren_api_types::traffic::{
 };
 use warren_node::traffic::{MatchedBinding, Sample, WatchError};
 use warren_protocol::Properties;
+use warren_routing::{EVENT_EXCHANGE, TRACE_EXCHANGE, Table};
 
 pub(super) async fn poll(
     State(node): NodeState,
@@ -42,6 +43,11 @@ pub(super) async fn poll(
         WatchError::TooMany => Error::unavailable(error.to_string()),
         WatchError::InvalidCursor => Error::bad_request(error.to_string()),
     })?;
+    let busy = watched.busy_nodes.iter().map(|node| {
+        format!("{node} watches too many other exchanges, so its messages are missing")
+    });
+    let silence = explain_silence(&node.metadata().table().read(), &vhost, name);
+    let notes = busy.chain(silence).collect();
     let messages = watched.samples.into_iter().map(|(node, mut sample)| {
         sample.body.truncate(truncate.unwrap_or(usize::MAX));
         describe(sample, node, access.is_administrator())
@@ -54,8 +60,23 @@ pub(super) async fn poll(
             .unobserved()
             .map(str::to_owned)
             .collect(),
+        notes,
         cursor: watched.cursor,
     }))
+}
+
+/// Explains why the broker publishes nothing to a system exchange. A watch does not change that.
+fn explain_silence(table: &Table, vhost: &str, name: &str) -> Option<String> {
+    let condition = match name {
+        EVENT_EXCHANGE if table.source_binding_count(vhost, name) == 0 => "it has a binding",
+        TRACE_EXCHANGE if !table.needs_trace_copies(vhost) => {
+            "it has a binding and the firehose is on"
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "the broker publishes to {name} only while {condition}"
+    ))
 }
 
 fn describe(sample: Sample, node: String, is_administrator: bool) -> WatchedMessage {

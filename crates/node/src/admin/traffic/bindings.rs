@@ -4,13 +4,13 @@
 
 use super::{Matches, Observation, TrafficRequest, TrafficResponse};
 use crate::admin::Admin;
+use crate::streams::super_streams;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_model::command::Destination;
-use warren_protocol::Table as FieldTable;
 use warren_routing::{BindingCopy, BindingFilter, Table};
 
 /// The number of slots that are read under one lock of the routing table.
@@ -86,14 +86,45 @@ pub struct BindingUsage {
     /// The period, up to now, in which the binding has existed and all nodes have counted. It is `None`
     /// if a node is not observed.
     pub observed: Option<Duration>,
-    /// Whether clients use the binding without sending messages through it.
-    pub is_partition: bool,
+    /// The use that `matches` omits.
+    pub uncounted: Option<UncountedUse>,
+}
+
+/// A way to use a binding without routing a message through it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UncountedUse {
+    /// Stream clients look the binding up, and then publish to its stream directly.
+    Partition,
+    /// Its exchange replays remembered messages to it.
+    Replay,
+}
+
+impl UncountedUse {
+    /// Returns the uncounted use that a binding may have.
+    pub fn of(table: &Table, binding: &BindingCopy) -> Option<Self> {
+        let BindingCopy {
+            vhost,
+            source,
+            destination,
+            ..
+        } = binding;
+        if !binding.to_exchange && super_streams::partition(table, vhost, destination).is_some() {
+            return Some(Self::Partition);
+        }
+        table.has_history(vhost, source).then_some(Self::Replay)
+    }
 }
 
 impl BindingUsage {
+    /// Returns the number of counted messages, or `None` if zero would be misleading.
+    pub fn count(&self) -> Option<u64> {
+        let count = self.matches.map(|matches| matches.count);
+        count.or(self.uncounted.is_none().then_some(0))
+    }
+
     /// Returns the period, up to now, in which the binding has certainly not been used.
     pub fn unused(&self) -> Option<Duration> {
-        let observed = self.observed.filter(|_| !self.is_partition)?;
+        let observed = self.observed.filter(|_| self.uncounted.is_none())?;
         Some(self.matches.map_or(observed, |matches| {
             observed.min(Duration::from_secs(matches.idle_s))
         }))
@@ -143,13 +174,10 @@ impl Admin {
             .ages
             .lock()
             .of_binding(id, created, traffic.asked);
-        let arguments = FieldTable::parse(&binding.arguments).unwrap_or_default();
         Some(BindingUsage {
             matches: traffic.matches(binding),
             observed: traffic.observation.period().map(|period| period.min(age)),
-            is_partition: arguments
-                .get(crate::streams::super_streams::PARTITION_ORDER)
-                .is_some(),
+            uncounted: UncountedUse::of(table, binding),
         })
     }
 

@@ -37,6 +37,7 @@ impl ExchangeReport {
                 kept.count = kept.count.saturating_add(other.count);
                 kept.idle_s = kept.idle_s.min(other.idle_s);
                 kept.is_first |= other.is_first;
+                kept.is_published |= other.is_published;
             }
             is_same
         });

@@ -13,7 +13,7 @@ pub use crate::stats::routing::bindings::Matches;
 pub use crate::stats::routing::keys::{KEY_RETENTION, SeenKey, SeenKeys};
 pub use crate::stats::routing::last_minute::RATE_STEP;
 pub use crate::stats::routing::sample::{MatchedBinding, Sample, Sender};
-pub use bindings::{BindingScope, BindingTraffic, BindingUsage};
+pub use bindings::{BindingScope, BindingTraffic, BindingUsage, UncountedUse};
 pub use exchanges::ExchangeReport;
 pub use watch::{WatchError, Watched};
 

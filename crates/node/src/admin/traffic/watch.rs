@@ -42,6 +42,8 @@ pub struct Watched {
     pub cursor: String,
     /// The nodes that were watched.
     pub observation: Observation,
+    /// The nodes that have responded, but watch too many other exchanges.
+    pub busy_nodes: Vec<String>,
 }
 
 impl Admin {
@@ -85,7 +87,12 @@ impl Admin {
         let (mut samples, mut skipped) = (Vec::new(), 0_u64);
         let table = self.cluster.metadata().table().read();
         cursors.retain(|id, _| table.node(NodeId(*id)).is_some());
+        let mut busy_nodes = Vec::new();
         for (node, page) in pages {
+            if page.is_refused {
+                busy_nodes.push(table.name_or_id(node));
+                continue;
+            }
             cursors.insert(node.0, page.cursor);
             skipped = skipped.saturating_add(page.skipped);
             samples.extend(
@@ -102,6 +109,7 @@ impl Admin {
             skipped,
             cursor,
             observation,
+            busy_nodes,
         })
     }
 
@@ -111,8 +119,13 @@ impl Admin {
         exchange: &str,
         cursor: Option<WatchCursor>,
     ) -> Option<WatchPage> {
-        let account = self.renew_watch(vhost, exchange).ok()?;
-        account.watch.read(cursor, account.published())
+        match self.renew_watch(vhost, exchange) {
+            Ok(account) => account.watch.read(cursor, account.published()),
+            Err(error) => (error == WatchError::TooMany).then(|| WatchPage {
+                is_refused: true,
+                ..WatchPage::default()
+            }),
+        }
     }
 
     fn renew_watch(&self, vhost: &str, exchange: &str) -> Result<Arc<ExchangeAccount>, WatchError> {

@@ -10,6 +10,7 @@ pub(super) mod exclusives;
 use super::identity::ClientIdentity;
 use crate::auth::permissions::Access;
 use crate::stats::churn::ChurnEvent;
+use crate::stats::routing::sample::Sender;
 use warren_host::{DeclareCheck, QueueDescription, Topology, is_reply_address};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{QueueRef, Refusal, ShardId};
@@ -86,7 +87,21 @@ impl Topology for ClientIdentity {
         match found {
             Some(view) if view.internal => Err(RouteError::Internal { vhost, exchange }.refusal()),
             Some(_) => Ok(()),
-            None => Err(RouteError::NoExchange { vhost, exchange }.refusal()),
+            None => {
+                drop(table);
+                let entry = self.handles.registry.get(self.id.number);
+                let sender = Sender {
+                    user: self.user().to_owned(),
+                    connection: entry.as_ref().map(|entry| entry.info.name.clone()),
+                    client_name: entry.and_then(|entry| entry.info.client_name()),
+                    dead_letter_queue: None,
+                };
+                self.handles
+                    .counters
+                    .missing_exchanges
+                    .add_refused(&vhost, &exchange, sender);
+                Err(RouteError::NoExchange { vhost, exchange }.refusal())
+            }
         }
     }
 

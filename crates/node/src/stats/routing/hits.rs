@@ -5,7 +5,8 @@
 //! credits them once per second, before its routes are evicted, and before a report. A session that
 //! falls idle thus needs no timer.
 //!
-//! A route that is not cached is credited in the same iteration.
+//! A route that is not cached is credited in the same iteration. Its bindings are counted exactly. Its key
+//! is sampled if the session is busy and the exchange has more keys than it can keep.
 
 use super::RoutingTraffic;
 use super::keys::Sighting;
@@ -25,6 +26,10 @@ const CREDIT_INTERVAL: Duration = Duration::from_secs(1);
 const NOTES_MAX: usize = 1024;
 /// The number of ledgers that a report credits before it lets other tasks run.
 const LEDGERS_PER_TURN: usize = 64;
+/// The number of uncached routes in each iteration whose keys are always recorded.
+const UNSAMPLED_MAX: u32 = 16;
+/// One in this many of the further keys is recorded in a sketch that overflows.
+const SAMPLE_WEIGHT: u32 = 16;
 
 /// An exchange on a route.
 #[derive(Clone, Copy)]
@@ -40,6 +45,8 @@ pub(crate) struct NewRoute<'a, B, S> {
     pub(crate) version: u64,
     pub(crate) key: &'a [u8],
     pub(crate) has_cc_keys: bool,
+    /// The routes of dead letters are never cached.
+    pub(crate) is_dead_letter: bool,
     /// The bindings that matched.
     pub(crate) bindings: B,
     /// The exchanges, starting with the first.
@@ -57,6 +64,10 @@ pub(crate) struct SessionHits {
     /// The bindings of the other messages, in the table of `uncached_version`.
     uncached: Vec<BindingId>,
     uncached_version: u64,
+    /// The number of uncached routes since the last flush.
+    uncached_routes: u32,
+    /// The state of the generator that samples keys. A fixed stride would miss keys that come in a cycle.
+    random: u32,
     /// The time of this iteration, once it was needed.
     now: Option<Instant>,
 }
@@ -70,6 +81,8 @@ impl SessionHits {
             cached: Vec::new(),
             uncached: Vec::new(),
             uncached_version: 0,
+            uncached_routes: 0,
+            random: 0,
             now: None,
         }
     }
@@ -113,18 +126,27 @@ impl SessionHits {
         route: NewRoute<'_, impl Iterator<Item = BindingId>, impl Iterator<Item = Stop<'a>>>,
     ) {
         let now = *self.now.get_or_insert_with(Instant::now);
+        self.uncached_routes = self.uncached_routes.saturating_add(1);
+        self.random = self
+            .random
+            .wrapping_mul(1_664_525)
+            .wrapping_add(1_013_904_223);
+        let may_sample = self.uncached_routes > UNSAMPLED_MAX && !route.has_cc_keys;
         for (index, Stop { account, is_routed }) in route.stops.enumerate() {
+            let is_sampled = may_sample && account.has_too_many_keys(is_routed);
+            if is_sampled && self.random > u32::MAX / SAMPLE_WEIGHT {
+                continue;
+            }
             let sighting = Sighting {
                 key: route.key,
-                messages: 1,
+                messages: if is_sampled { SAMPLE_WEIGHT } else { 1 },
                 is_routed,
                 is_first: index == 0,
+                is_dead_letter: route.is_dead_letter,
+                is_sampled,
                 has_cc_keys: route.has_cc_keys,
             };
-            account
-                .keys
-                .lock()
-                .record(sighting, now, &self.node.key_budget);
+            account.record_key(sighting, now);
         }
         if self.uncached_version != route.version || self.uncached.len() >= NOTES_MAX {
             self.credit_uncached(now);
@@ -136,7 +158,7 @@ impl SessionHits {
     /// Makes the counts visible to reports. Call this at the end of each iteration.
     #[inline]
     pub(crate) fn flush(&mut self, now: Instant) {
-        self.now = None;
+        (self.now, self.uncached_routes) = (None, 0);
         self.credit_uncached(now);
         if !self.cached.is_empty()
             && let Some((_, ledger)) = &self.ledger
@@ -287,9 +309,11 @@ impl Ledger {
                     messages,
                     is_routed: *is_routed,
                     is_first: index == 0,
+                    is_dead_letter: false,
+                    is_sampled: false,
                     has_cc_keys: route.has_cc_keys,
                 };
-                account.keys.lock().record(sighting, at, &node.key_budget);
+                account.record_key(sighting, at);
             }
         }
     }
@@ -328,6 +352,7 @@ fn capacity_bytes<T>(list: &Vec<T>) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stats::traffic::ExchangeTraffic;
 
     fn id(slot: u32) -> BindingId {
         BindingId {
@@ -341,10 +366,60 @@ mod tests {
             version: 1,
             key: b"k",
             has_cc_keys: false,
+            is_dead_letter: false,
             bindings: slots.iter().copied().map(id),
             stops: std::iter::empty(),
         };
         session.count_new(route, number);
+    }
+
+    #[test]
+    fn flood_of_keys_is_sampled_and_frequent_key_is_estimated() {
+        let (now, account) = (
+            Instant::now(),
+            &ExchangeTraffic::default().account("/", "x"),
+        );
+        let node = Arc::new(RoutingTraffic::new(now));
+        let mut session = SessionHits::new(node.clone());
+        let mut send = |key: &str, is_routed| {
+            let route = NewRoute {
+                version: 1,
+                key: key.as_bytes(),
+                has_cc_keys: false,
+                is_dead_letter: false,
+                bindings: std::iter::once(id(0)),
+                stops: std::iter::once(Stop { account, is_routed }),
+            };
+            session.count_new(route, None);
+        };
+        for number in 0..100_000 {
+            send(&number.to_string(), true);
+            if number % 4 == 0 {
+                send("frequent", true);
+            }
+        }
+        send("typo", false);
+        drop(session);
+        let mut keys = account.keys.lock().report(now).keys;
+        assert_eq!((&*keys[0].key, keys[0].count), ("typo", 1));
+        let oldest = keys
+            .iter()
+            .filter_map(|key| key.key.parse::<u32>().ok())
+            .min();
+        assert!(oldest < Some(99_700), "every key was recorded: {oldest:?}");
+        keys.retain(|key| key.count > 1);
+        assert!(
+            keys.len() == 1 && keys[0].count.abs_diff(25_000) < 2500,
+            "{keys:?}"
+        );
+        assert_eq!(
+            node.bindings
+                .lock()
+                .get(id(0), Instant::now())
+                .unwrap()
+                .count,
+            125_001
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -57,6 +57,7 @@ impl InternalTraffic {
                 body: message.body,
                 route,
                 reaches: &|_| true,
+                is_reply: false,
                 sender: Sender {
                     dead_letter_queue: message.dead_letter_queue.map(str::to_owned),
                     ..Sender::default()
@@ -68,6 +69,7 @@ impl InternalTraffic {
         let counted = CountedMessage {
             keys: publish.routing_keys,
             is_routed: route.queues.len() > route.histories().len(),
+            is_dead_letter: message.dead_letter_queue.is_some(),
             cached_as: None,
         };
         self.exchanges

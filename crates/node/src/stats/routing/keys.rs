@@ -3,11 +3,13 @@
 //! The sketch is a variant of Misra and Gries's algorithm. Each slot has a weight, which its key's
 //! messages increase. A key without a slot decreases the weight of the next slot in turn, and takes the
 //! slot if that exhausts it. A key with more than about 1/64 of the messages therefore keeps its slot, and
-//! the other slots hold recent keys. A count starts when its key gets a slot, so it is a lower bound.
+//! the other slots hold recent keys. A count starts when its key gets a slot, so it is a lower bound,
+//! unless it includes sampled messages.
 //!
 //! Only a message's own key is recorded, never those of `CC` and `BCC`.
 //!
 //! Cost: one hash and a scan of 256 bytes per key. A node has a fixed budget for all its sketches.
+//! A virtual host takes a slot only while it has fewer than remain free, which leaves room for others.
 
 use hashbrown::DefaultHashBuilder;
 use serde::{Deserialize, Serialize};
@@ -29,18 +31,49 @@ const STALE: Duration = Duration::from_secs(600);
 /// Keys are reported for this long after their last message.
 pub const KEY_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-/// The number of slots that a node's sketches use beyond [`SLOTS_MIN`] each.
+/// A virtual host's part of the slots that a node's sketches use beyond [`SLOTS_MIN`] each.
 #[derive(Debug, Default)]
-pub(super) struct KeyBudget(AtomicUsize);
+pub(crate) struct KeyBudget {
+    of_node: Arc<AtomicUsize>,
+    of_vhost: AtomicUsize,
+}
+
+impl KeyBudget {
+    /// Returns the budget of another virtual host of the same node.
+    pub(crate) fn sibling(&self) -> Self {
+        Self {
+            of_node: self.of_node.clone(),
+            of_vhost: AtomicUsize::new(0),
+        }
+    }
+
+    fn take(&self) -> bool {
+        let own = self.of_vhost.load(Relaxed);
+        let take = |used| (used + own < NODE_SLOTS_MAX).then_some(used + 1);
+        let is_taken = self.of_node.fetch_update(Relaxed, Relaxed, take).is_ok();
+        if is_taken {
+            self.of_vhost.fetch_add(1, Relaxed);
+        }
+        is_taken
+    }
+
+    fn release(&self, slots: usize) {
+        self.of_node.fetch_sub(slots, Relaxed);
+        self.of_vhost.fetch_sub(slots, Relaxed);
+    }
+}
 
 /// Messages with one key that have passed an exchange.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sighting<'a> {
+pub(crate) struct Sighting<'a> {
     pub(super) key: &'a [u8],
     pub(super) messages: u32,
-    pub(super) is_routed: bool,
+    pub(crate) is_routed: bool,
     /// Whether their route started at this exchange.
     pub(super) is_first: bool,
+    pub(super) is_dead_letter: bool,
+    /// Whether this is one message that stands for `messages`, which may have had other keys.
+    pub(super) is_sampled: bool,
     pub(super) has_cc_keys: bool,
 }
 
@@ -54,7 +87,9 @@ pub struct SeenKey {
     pub is_routed: bool,
     /// Whether any was published or dead-lettered to this exchange, and not passed on by another.
     pub is_first: bool,
-    /// A lower bound for the number of messages.
+    /// Whether any of those was not a dead letter.
+    pub is_published: bool,
+    /// The number of messages, which is an estimate if the exchange has had further keys.
     pub count: u64,
     /// The seconds since the last message.
     pub idle_s: u64,
@@ -82,12 +117,27 @@ pub(crate) struct ExchangeKeys {
 }
 
 impl ExchangeKeys {
-    pub(super) fn record(&mut self, sighting: Sighting<'_>, at: Instant, budget: &Arc<KeyBudget>) {
-        if !self.sketches[usize::from(sighting.is_routed)].record(sighting, at, budget) {
+    /// Returns false if this key or another one has no slot as a result.
+    pub(crate) fn record(
+        &mut self,
+        sighting: Sighting<'_>,
+        at: Instant,
+        budget: &Arc<KeyBudget>,
+    ) -> bool {
+        let has_room = self.sketches[usize::from(sighting.is_routed)].record(sighting, at, budget);
+        if !has_room {
             self.last_omission = Some(at);
         }
         if sighting.has_cc_keys {
             self.last_cc_keys = Some(at);
+        }
+        has_room
+    }
+
+    /// Returns the slots of the keys that are no longer reported to the budget.
+    pub(crate) fn release_expired(&mut self, now: Instant) {
+        for sketch in &mut self.sketches {
+            sketch.retain(|slot| now - slot.last < KEY_RETENTION);
         }
     }
 
@@ -100,6 +150,7 @@ impl ExchangeKeys {
                 key: String::from_utf8_lossy(&slot.key).into_owned(),
                 is_routed,
                 is_first: slot.is_first,
+                is_published: slot.is_published,
                 count: slot.count,
                 idle_s: (now - slot.last).as_secs(),
             }));
@@ -130,6 +181,7 @@ struct Slot {
     weight: u64,
     last: Instant,
     is_first: bool,
+    is_published: bool,
 }
 
 impl Sketch {
@@ -139,16 +191,18 @@ impl Sketch {
             self.hasher.hash_one(sighting.key) as u32,
             u64::from(sighting.messages),
         );
+        let is_published = sighting.is_first && !sighting.is_dead_letter;
         let new_slot = |mut key: Vec<u8>| {
             key.clear();
             key.reserve_exact(sighting.key.len());
             key.extend_from_slice(sighting.key);
             Slot {
                 key,
-                count: messages,
+                count: if sighting.is_sampled { 1 } else { messages },
                 weight: messages,
                 last: at,
                 is_first: sighting.is_first,
+                is_published,
             }
         };
         if let Some(slot) = self.find(hash, sighting.key) {
@@ -156,6 +210,7 @@ impl Sketch {
             slot.weight += messages;
             slot.last = slot.last.max(at);
             slot.is_first |= sighting.is_first;
+            slot.is_published |= is_published;
             return true;
         }
         if self.reserve_slot(budget) {
@@ -186,17 +241,27 @@ impl Sketch {
         if !(SLOTS_MIN..SLOTS_MAX).contains(&self.slots.len()) {
             return self.slots.len() < SLOTS_MIN;
         }
-        let used = &self.budget.get_or_insert_with(|| budget.clone()).0;
-        let take = |used| (used < NODE_SLOTS_MAX).then_some(used + 1);
-        used.fetch_update(Relaxed, Relaxed, take).is_ok()
+        self.budget.get_or_insert_with(|| budget.clone()).take()
+    }
+
+    fn retain(&mut self, keeps: impl Fn(&Slot) -> bool) {
+        let before = self.slots.len();
+        let mut slots = self.slots.iter();
+        self.hashes.retain(|_| slots.next().is_some_and(&keeps));
+        self.slots.retain(keeps);
+        if self.slots.len() < before {
+            self.hashes.shrink_to_fit();
+            self.slots.shrink_to_fit();
+            if let Some(budget) = &self.budget {
+                budget.release(before.max(SLOTS_MIN) - self.slots.len().max(SLOTS_MIN));
+            }
+        }
     }
 }
 
 impl Drop for Sketch {
     fn drop(&mut self) {
-        if let Some(budget) = &self.budget {
-            budget.0.fetch_sub(self.slots.len() - SLOTS_MIN, Relaxed);
-        }
+        self.retain(|_| false);
     }
 }
 
@@ -216,6 +281,8 @@ mod tests {
             messages: 1,
             is_routed,
             is_first: true,
+            is_dead_letter: false,
+            is_sampled: false,
             has_cc_keys: false,
         };
         keys.record(sighting, at, budget);
@@ -246,18 +313,36 @@ mod tests {
     }
 
     #[test]
-    fn sketches_share_the_budget_and_return_it() {
-        let (now, budget) = (Instant::now(), Arc::<KeyBudget>::default());
-        let filled = |_| {
-            let mut keys = ExchangeKeys::default();
-            (0..SLOTS_MAX).for_each(|key| see(&mut keys, &key.to_string(), true, now, &budget));
-            keys
+    fn vhosts_share_the_budget_and_return_it() {
+        let (now, first) = (Instant::now(), Arc::<KeyBudget>::default());
+        let second = Arc::new(first.sibling());
+        let fill = |budget: &Arc<KeyBudget>| {
+            Vec::from_iter((0..300).map(|_| {
+                let mut keys = ExchangeKeys::default();
+                (0..SLOTS_MAX).for_each(|key| see(&mut keys, &key.to_string(), true, now, budget));
+                keys
+            }))
         };
-        let exchanges: Vec<_> = (0..1000).map(filled).collect();
-        let slots = exchanges.iter().map(|keys| keys.report(now).keys.len());
-        assert_eq!(slots.sum::<usize>(), NODE_SLOTS_MAX + 1000 * SLOTS_MIN);
-        assert!(!exchanges[0].report(now).has_more && exchanges[999].report(now).has_more);
-        drop(exchanges);
-        assert_eq!(budget.0.load(Relaxed), 0);
+        let (mut early, late) = (fill(&first), fill(&second));
+        for (exchanges, share) in [(&early, 2), (&late, 4)] {
+            let slots = exchanges.iter().map(|keys| keys.report(now).keys.len());
+            assert_eq!(
+                slots.sum::<usize>(),
+                NODE_SLOTS_MAX / share + 300 * SLOTS_MIN
+            );
+            assert!(!exchanges[0].report(now).has_more && exchanges[299].report(now).has_more);
+        }
+        drop(late);
+
+        let later = now + KEY_RETENTION;
+        see(&mut early[0], "7", true, later, &first);
+        for keys in &mut early {
+            keys.release_expired(later);
+        }
+        assert_eq!(first.of_node.load(Relaxed), 0);
+        see(&mut early[0], "7", true, later, &first);
+        assert_eq!(early[0].report(later).keys[0].count, 3);
+        drop(early);
+        assert_eq!(first.of_node.load(Relaxed), 0);
     }
 }

@@ -16,7 +16,6 @@ pub(crate) mod watch;
 use ages::Ages;
 use bindings::BindingCounters;
 use hits::Ledgers;
-use keys::KeyBudget;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -29,7 +28,6 @@ pub(crate) struct RoutingTraffic {
     pub(crate) bindings: Mutex<BindingCounters>,
     pub(crate) ledgers: Ledgers,
     pub(crate) watch_slots: Arc<WatchSlots>,
-    key_budget: Arc<KeyBudget>,
 }
 
 impl RoutingTraffic {
@@ -39,7 +37,6 @@ impl RoutingTraffic {
             bindings: Mutex::new(BindingCounters::new(0, now)),
             ledgers: Ledgers::default(),
             watch_slots: Arc::default(),
-            key_budget: Arc::default(),
         }
     }
 

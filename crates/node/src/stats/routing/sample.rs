@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use warren_model::QueueId;
 use warren_protocol::Properties;
 use warren_routing::{BindingCopy, Publish, Route, Table, cc_keys};
+use warren_session::REPLY_TO;
 
 const BODY_BYTES_MAX: usize = 1024;
 const PROPERTIES_BYTES_MAX: usize = 4096;
@@ -35,6 +36,8 @@ pub(crate) struct RoutedMessage<'a> {
     pub(crate) route: &'a Route,
     /// Returns whether a queue on the route gets the message.
     pub(crate) reaches: &'a dyn Fn(QueueId) -> bool,
+    /// Whether it also goes to a direct reply address, which counts as one queue.
+    pub(crate) is_reply: bool,
     pub(crate) sender: Sender,
     pub(crate) time_ms: u64,
 }
@@ -117,10 +120,12 @@ impl Sample {
             queues: path
                 .queues
                 .keys()
+                .copied()
+                .chain(message.is_reply.then_some(REPLY_TO))
                 .take(NAMED_MAX)
-                .map(|name| (*name).to_owned())
+                .map(str::to_owned)
                 .collect(),
-            queue_count: path.queues.len() as u64,
+            queue_count: path.queues.len() as u64 + u64::from(message.is_reply),
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Viewers poll. A poll starts or renews the watch, and grants it credit for a number of samples that
 //! is proportional to the time since the previous poll. Publishers take samples only against that credit.
+//! The sample of a wide route can leave a debt, during which no message is routed again.
 //! A watch ends [`LEASE`] after its last poll. All viewers read one buffer, each from its own cursor.
 //!
 //! Cost: one atomic load per message and exchange. A node has at most [`WATCHES_MAX`] buffers of
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::AtomicI32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -20,7 +21,9 @@ use tokio::time::Instant;
 const LEASE: Duration = Duration::from_secs(10);
 /// The time in which a watch earns one sample.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
-const CREDIT_MAX: u32 = 100;
+const CREDIT_MAX: i32 = 100;
+/// A sample costs one more credit for this many matched bindings, because it follows them all.
+const BINDINGS_PER_CREDIT: usize = 256;
 const BUFFER_BYTES_MAX: usize = 256 << 10;
 const WATCHES_MAX: usize = 32;
 /// One tenant must leave room for the others.
@@ -45,6 +48,9 @@ pub(crate) struct WatchPage {
     /// The number of messages that have no sample.
     pub(crate) skipped: u64,
     pub(crate) cursor: WatchCursor,
+    /// Whether the node has too many watches to start this one. The other fields are then empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_refused: bool,
 }
 
 /// The number of watches in each virtual host.
@@ -79,7 +85,7 @@ impl Drop for WatchSlot {
 /// The watch of one exchange, which is usually inactive.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    credit: AtomicU32,
+    credit: AtomicI32,
     active: Mutex<Option<Box<ActiveWatch>>>,
 }
 
@@ -106,11 +112,7 @@ impl Watch {
 
     /// Takes a sample of the message if there is credit for one.
     pub(crate) fn offer(&self, message: &RoutedMessage<'_>) {
-        if self
-            .credit
-            .fetch_update(Relaxed, Relaxed, |credit| credit.checked_sub(1))
-            .is_err()
-        {
+        if !self.charge(message.table.matched_bindings(message.route).len()) {
             return;
         }
         let Some(exchange) = self
@@ -127,6 +129,13 @@ impl Watch {
         }
     }
 
+    /// Pays for the sample of a route that has matched this many bindings. Returns false without credit.
+    fn charge(&self, bindings: usize) -> bool {
+        let cost = i32::try_from(1 + bindings / BINDINGS_PER_CREDIT).unwrap_or(i32::MAX);
+        let pay = |credit| (credit > 0).then(|| credit - cost);
+        self.credit.fetch_update(Relaxed, Relaxed, pay).is_ok()
+    }
+
     /// Starts or renews the watch. Returns whether it has started, in which case the caller must run
     /// [`Self::expire`], or `None` if the node has too many watches.
     pub(crate) fn renew(
@@ -138,8 +147,8 @@ impl Watch {
         let (now, mut active) = (Instant::now(), self.active.lock());
         if let Some(watch) = &mut *active {
             let earned = (now - watch.credited_until).as_millis() / SAMPLE_INTERVAL.as_millis();
-            let earned = u32::try_from(earned).unwrap_or(u32::MAX);
-            watch.credited_until += SAMPLE_INTERVAL * earned;
+            let earned = i32::try_from(earned).unwrap_or(i32::MAX);
+            watch.credited_until += SAMPLE_INTERVAL * earned.unsigned_abs();
             watch.expires = now + LEASE;
             let room = CREDIT_MAX.saturating_sub(self.credit.load(Relaxed));
             self.credit.fetch_add(earned.min(room), Relaxed);
@@ -202,6 +211,7 @@ impl Watch {
         Some(WatchPage {
             samples: watch.samples.range(first..).cloned().collect(),
             skipped: published.saturating_sub(accounted),
+            is_refused: false,
             cursor: WatchCursor {
                 watch: watch.id,
                 next: watch.taken,
@@ -241,6 +251,7 @@ mod tests {
             body: &[0; 100_000],
             route: &Route::default(),
             reaches: &|_| true,
+            is_reply: false,
             sender: Default::default(),
             time_ms: 0,
         };
@@ -272,6 +283,19 @@ mod tests {
         watch.expire().await;
         assert_eq!(last_poll.elapsed(), LEASE);
         assert!(!watch.wants_sample() && slots.0.lock().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wide_route_is_sampled_less_often() {
+        let (watch, slots) = (Watch::default(), Arc::default());
+        let mut samples = 0;
+        for _ in 0..20 {
+            watch.renew(("/", "x"), &slots, 1);
+            samples += (0..100).filter(|_| watch.charge(50_000)).count();
+            assert!(!watch.wants_sample());
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(samples, 6);
     }
 
     #[test]

@@ -165,7 +165,14 @@ fn result(response: &Explanation) -> String {
         false => format!("Routed to {reached}."),
     };
     let full = response.queues.iter().filter_map(|queue| {
-        let (name, limit) = (quoted(&queue.name), cell_of(queue.full.as_ref()?));
+        let name = quoted(&queue.name);
+        if let Some(room) = queue.room_bytes {
+            let room = output::count(room as usize, "byte");
+            return Some(format!(
+                " Queue {name} has room for {room}, and rejects a larger message."
+            ));
+        }
+        let limit = cell_of(queue.full.as_ref()?);
         Some(format!(
             " Queue {name} is full ({limit}) and rejects the message, so the publisher gets a nack."
         ))

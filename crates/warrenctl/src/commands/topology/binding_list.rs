@@ -43,7 +43,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let path = options.checked_path(context)?;
     let mut response = context.client.get(&path, &[("traffic", "true")])?;
     let rows = listing::rows(&response, &path)?;
-    let mut note = None;
+    let mut notes = Vec::new();
     if let Some(period) = options.unused {
         if rows.iter().any(|row| row.get("matched").is_none()) {
             return Err(Failure::Data(
@@ -58,24 +58,30 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         if undecided > 0 {
             let bindings = output::count_as(undecided, "binding has", "bindings have");
             let reason = describe_gap(&observation(context)?, wanted_s);
-            note = Some(format!(
+            notes.push(format!(
                 "not listed: {bindings} matched nothing, but {reason}"
+            ));
+        }
+        let uncounted = rows
+            .iter()
+            .filter(|row| row["uncounted"].is_string())
+            .count();
+        if uncounted > 0 {
+            let bindings = output::count(uncounted, "binding");
+            notes.push(format!(
+                "not listed: {bindings} with uncounted use by stream clients or replays"
             ));
         }
         let unused = rows
             .iter()
             .filter(|row| row["unused_seconds"].as_u64() >= Some(wanted_s));
         response = unused.cloned().collect();
-    } else if rows
-        .iter()
-        .any(|row| row["matched"].is_u64() && row["observed_seconds"].is_null())
-    {
-        note = describe_unobserved(&observation(context)?)
-            .map(|reason| format!("the counts are incomplete: {reason}"));
+    } else if !context.quiet {
+        notes = describe_counts(context, rows, None)?;
     }
     context.print_list(&response, "/api/bindings", &COLUMNS)?;
-    if let Some(note) = note {
-        output::write_status(&note);
+    for note in notes {
+        output::write_status(&output::cell_of(&note));
     }
     Ok(())
 }
@@ -109,10 +115,53 @@ impl Options {
 /// Returns whether a binding has no known match in the period, but was not observed throughout it.
 fn is_undecided(row: &Value, wanted_s: u64) -> bool {
     row["matched"].is_u64()
+        && row["uncounted"].is_null()
         && row["idle_seconds"]
             .as_u64()
             .is_none_or(|idle_s| idle_s >= wanted_s)
         && row["observed_seconds"].as_u64() < Some(wanted_s)
+}
+
+/// Returns notes on what the counts of these bindings cover. Requests the observation if it is not `known`.
+pub(super) fn describe_counts(
+    context: &Context,
+    rows: &[Value],
+    known: Option<&Observation>,
+) -> Result<Vec<String>, Failure> {
+    let has_counts = rows.iter().any(|row| row["matched"].is_u64());
+    let observation = match known {
+        Some(known) => known.clone(),
+        None if has_counts => observation(context)?,
+        None => Observation::default(),
+    };
+    let newest = observation.nodes.iter().min_by_key(|node| node.seconds);
+    let period = observation.seconds.zip(newest).map(|(seconds, node)| {
+        let period = format_period(seconds);
+        format!(
+            "the counts are complete for the last {period}, since {} began to count",
+            node.name
+        )
+    });
+    let missing = describe_unobserved(&observation)
+        .map(|reason| format!("the counts are incomplete: {reason}"));
+    let omissions = [
+        (
+            "stream",
+            "the counts omit stream clients, which publish to a bound stream directly",
+        ),
+        (
+            "replay",
+            "the counts omit the replays of remembered messages",
+        ),
+    ];
+    let omissions = omissions
+        .into_iter()
+        .filter(|(kind, _)| rows.iter().any(|row| row["uncounted"] == *kind));
+    Ok(missing
+        .or(period)
+        .into_iter()
+        .chain(omissions.map(|(_, note)| note.to_owned()))
+        .collect())
 }
 
 fn observation(context: &Context) -> Result<Observation, Failure> {
@@ -141,7 +190,7 @@ fn describe_gap(observation: &Observation, wanted_s: u64) -> String {
 }
 
 /// Names the nodes whose counts are missing, if there are any.
-pub(super) fn describe_unobserved(observation: &Observation) -> Option<String> {
+fn describe_unobserved(observation: &Observation) -> Option<String> {
     let missing = observation
         .nodes
         .iter()
@@ -160,7 +209,7 @@ pub(super) fn describe_missing_nodes(names: &[String]) -> Option<String> {
 }
 
 /// Formats a period as a value for `--unused`, rounded down.
-pub(super) fn format_period(seconds: u64) -> String {
+fn format_period(seconds: u64) -> String {
     let units = [(86_400, "d"), (3600, "h"), (60, "m")];
     let unit = units.into_iter().find(|(length, _)| {
         seconds >= 2 * length || (seconds > 0 && seconds.is_multiple_of(*length))

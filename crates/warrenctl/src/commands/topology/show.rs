@@ -1,9 +1,9 @@
 //! `warrenctl queue show` and `exchange show`: an object with its bindings, and an exchange's keys.
 
 use serde_json::{Value, json};
-use warren_api_types::traffic::ExchangeTraffic;
+use warren_api_types::traffic::{ExchangeTraffic, Observation};
 
-use super::binding_list::{describe_unobserved, format_period};
+use super::binding_list::describe_counts;
 use crate::commands::Context;
 use crate::failure::Failure;
 use crate::output::{self, cell_of};
@@ -35,6 +35,7 @@ pub fn queue(context: &Context, path: &str) -> Result<(), Failure> {
         ends: &["source"],
     };
     text += &list.add_to(&mut object, context, path)?;
+    text += &describe_coverage(context, &object, None)?;
     context.print_text(&object, || text)
 }
 
@@ -64,6 +65,7 @@ pub fn exchange(context: &Context, path: &str) -> Result<(), Failure> {
     {
         Ok(traffic) => {
             text += &describe_keys(context, &traffic);
+            text += &describe_coverage(context, &object, Some(&traffic.observation))?;
             object["traffic"] = traffic.json;
         }
         // Release 1.0.0 lacks the route.
@@ -117,7 +119,6 @@ fn describe_keys(context: &Context, traffic: &ExchangeTraffic) -> String {
             text += &format!("\nMost frequent {title} keys:\n{table}");
         }
     }
-    let observation = &traffic.observation;
     let notes = [
         traffic
             .keys_refused
@@ -125,17 +126,28 @@ fn describe_keys(context: &Context, traffic: &ExchangeTraffic) -> String {
             .map(|reason| format!("Keys are not shown: {reason}.")),
         traffic
             .more_keys
-            .then(|| "There were further keys, so the counts of keys are lower bounds.".to_owned()),
-        describe_unobserved(observation)
-            .map(|reason| format!("The counts are incomplete: {reason}.")),
-        observation
-            .seconds
-            .map(|seconds| format!("All nodes have counted for {}.", format_period(seconds))),
+            .then(|| "There were further keys, so the counts of keys are estimates.".to_owned()),
     ];
-    let notes: String = notes
-        .iter()
-        .flatten()
-        .map(|note| cell_of(note) + "\n")
-        .collect();
-    format!("{text}\n{notes}")
+    text + &paragraph(notes.into_iter().flatten())
+}
+
+/// Describes what the counts of the bindings in `object` cover.
+fn describe_coverage(
+    context: &Context,
+    object: &Value,
+    known: Option<&Observation>,
+) -> Result<String, Failure> {
+    let lists = ["bindings", "bindings_to"].map(|field| object[field].as_array());
+    let rows = Vec::from_iter(lists.into_iter().flatten().flatten().cloned());
+    let notes = describe_counts(context, &rows, known)?;
+    Ok(paragraph(notes.iter().map(|note| format!("Note: {note}."))))
+}
+
+fn paragraph(notes: impl Iterator<Item = String>) -> String {
+    let lines: String = notes.map(|note| cell_of(&note) + "\n").collect();
+    if lines.is_empty() {
+        lines
+    } else {
+        format!("\n{lines}")
+    }
 }

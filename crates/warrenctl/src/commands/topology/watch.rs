@@ -101,6 +101,7 @@ struct Gaps {
     skipped: u64,
     noted: Option<Instant>,
     unobserved_nodes: Vec<String>,
+    notes: Vec<String>,
 }
 
 impl Gaps {
@@ -113,6 +114,10 @@ impl Gaps {
             output::write_status(&format!("showing a sample: skipped {skipped}"));
             self.noted = Some(Instant::now());
         }
+        for note in page.notes.iter().filter(|note| !self.notes.contains(note)) {
+            output::write_status(&output::cell_of(note));
+        }
+        self.notes.clone_from(&page.notes);
         if self.unobserved_nodes != page.unobserved_nodes {
             self.unobserved_nodes.clone_from(&page.unobserved_nodes);
             let missing = describe_missing_nodes(&self.unobserved_nodes);
