@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 import pytest
 
 from amqp import Connection
-from amqp10_client import Client
+from amqp10_client import Client, Detached
 from amqp10_types import Message
 from launcher import TIMEOUT_S, Cluster
 from programs import WARRENCTL, warrenctl
@@ -216,6 +216,70 @@ def test_plan_is_checked_against_traffic(cluster, vhost, ch, ctl):
     assert plan["traffic"]["rerouted_keys"] == [] and "order.new" not in json.dumps(plan)
 
 
+def planned(cluster, vhost, ctl, edit):
+    """Returns the plan for an export that `edit` has changed."""
+    file = cluster.api(1).get("definitions", vhost)
+    edit(file)
+    return ctl("definitions", "plan", "-", "--prune", stdin=json.dumps(file)).stdout
+
+
+def test_plan_routes_the_new_target_of_dead_letters(cluster, vhost, ch, ctl):
+    settings = {"message-ttl": 0, "dead-letter-exchange": "amq.direct", "dead-letter-routing-key": "old"}
+    cluster.api(2).put("policies", vhost, "brief", body={"pattern": "^brief$", "apply-to": "queues", "definition": settings})
+    ch.queue_declare("brief")
+    ch.queue_bind("mail", "amq.direct", "old")
+    send(ch, "", "brief")
+    await_equal(lambda: keys_of(cluster.api(1), vhost, "amq.direct"), [{"old": 1}, {}])
+
+    def plan(key, binding_key):
+        def edit(file):
+            file["policies"][0]["definition"] = {name: value for name, value in (settings | {"dead-letter-routing-key": key}).items() if value is not None}
+            next(row for row in file["bindings"] if row["source"] == "amq.direct")["routing_key"] = binding_key
+
+        return planned(cluster, vhost, ctl, edit)
+
+    lost_key = "key 'old' to exchange 'amq.direct'"
+    assert "warning: the dead letters of queue 'brief' would reach no queue instead of 'mail'" in plan("typo", "old")
+    assert "not judged: the dead letters of queue 'brief'" in plan(None, "old")
+    assert lost_key in plan("old", "new")
+    renamed = plan("new", "new")
+    assert lost_key not in renamed and "the dead letters of" not in renamed
+    send(ch, "amq.direct", "old")
+    assert lost_key in plan("new", "new")
+
+
+def test_plan_warns_of_a_removed_exchange_without_bindings(cluster, vhost, ch, ctl):
+    ch.exchange_declare("nobody", "topic")
+    send(ch, "nobody", "k")
+    await_equal(lambda: keys_of(cluster.api(1), vhost, "nobody"), [{}, {"k": 1}])
+    plan = planned(cluster, vhost, ctl, lambda file: file.update(exchanges=[row for row in file["exchanges"] if row["name"] != "nobody"]))
+    assert "exchange 'nobody' is in use: it has recently received 1 message, and its publishers would get 404" in plan
+
+
+def test_use_by_stream_clients_and_replays_is_unknown(cluster, vhost, channels, ctl):
+    ch = channels[0]
+    ch.queue_declare("log", arguments={"x-queue-type": "stream"})
+    ch.queue_bind("log", "amq.direct", "eu")
+    ch.exchange_declare("prices", "x-lvc")
+    ch.queue_declare("q")
+    ch.queue_bind("q", "prices", "gold")
+    ch.queue_bind("q", "amq.direct", "idle")
+
+    def unused():
+        return [row["routing_key"] for row in json.loads(ctl("binding", "list", "--unused", "1s", "-o", "json").stdout)]
+
+    assert eventually(unused, TIMEOUT_S) == ["idle"]
+    assert "2 bindings with uncounted use" in ctl("binding", "list", "--unused", "1s").stderr
+    listed = ctl("binding", "list", "-o", "json")
+    rows = {row["routing_key"]: (row["matched"], row["uncounted"]) for row in json.loads(listed.stdout) if row["source"]}
+    assert rows == {"eu": (None, "stream"), "gold": (None, "replay"), "idle": (0, None)}
+    assert "omit stream clients" in listed.stderr and "omit the replays" in listed.stderr
+    ends = next(row["ends"] for row in cluster.api(1).get("topology", vhost)["exchanges"] if row["name"] == "amq.direct")
+    assert {end["name"]: end["matched"] for end in ends} == {"log": None, "q": 0}
+    plan = planned(cluster, vhost, ctl, lambda file: file.update(bindings=[]))
+    assert "not judged: whether stream clients use binding amq.direct -> log [eu], because" in plan
+
+
 def test_recorded_tests_pass_with_an_export(cluster, vhost, ch, ctl):
     ch.exchange_declare("front", "direct", arguments={"alternate-exchange": "notices"})
     for options in ({"exclusive": True}, {"auto_delete": True}):
@@ -277,6 +341,25 @@ def test_watch_command_prints_messages_of_an_inner_exchange(cluster, vhost, ch, 
     assert "no exchange 'shpo'" in ctl("trace", "--exchange", "shpo", status=65).stderr
 
 
+def test_watch_shows_a_direct_reply_without_its_address(cluster, vhost, channels, ch):
+    pseudo_queue = "amq.rabbitmq.reply-to"
+    ch.consume(pseudo_queue, no_ack=True)
+    send(ch, "", "work", properties={"reply_to": pseudo_queue})
+    (request,) = cluster.api(1).post("queues", vhost, "work", "get", body={"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"})
+    address, watch = request["properties"]["reply_to"], Watch(cluster.api(1), vhost, "amq.default")
+    send(channels[2], "", address, address)
+    send(channels[2], "", "work", headers={"CC": [address]})
+    shown = watch.poll()
+    assert [(message["routing_key"], message["route"]["queues"]) for message in shown] == [(pseudo_queue, [pseudo_queue])] * 2 + [("work", ["work", pseudo_queue])]
+    assert address not in json.dumps(shown)
+
+
+def test_watch_says_why_messages_are_missing(cluster, vhost, ctl):
+    events = warrenctl(cluster.nodes[0], "exchange", "watch", "amq.rabbitmq.event", "--duration", "0.1")
+    assert "only while it has a binding" in events.stderr
+    assert "the firehose is on" in ctl("exchange", "watch", "amq.rabbitmq.trace", "--duration", "0.1").stderr
+
+
 def test_keys_and_bodies_need_the_permission_to_bind(cluster, vhost, ch):
     name, user = add_user(cluster, vhost, "^(shop|amq.default)$")
     admin, watch = Watch(cluster.api(1), vhost, "shop"), Watch(user, vhost, "shop")
@@ -313,6 +396,10 @@ def test_explanations_name_the_cause(cluster, vhost, channels, ch, ctl):
     send(ch, "notices", "")
     assert "Queue 'invoices' is full (max-length 1)" in ctl("routing", "explain", "notices", "").stdout
     assert "queue 'invoices' is full" in ctl("message", "publish", "--exchange", "notices", "--payload", "x", status=69).stderr
+    ch.queue_declare("scans", arguments={"x-max-length-bytes": 10, "x-overflow": "reject-publish"})
+    send(ch, "", "scans")
+    explained = ctl("routing", "explain", "amq.default", "scans").stdout
+    assert "Queue 'scans' has room for 4 bytes" in explained and "full" not in explained
     assert "only a topic exchange has wildcards" in ctl("routing", "explain", "amq.direct", "order.new").stdout
     assert "'x-tenant' is ignored unless x-match is all-with-x" in ctl("routing", "explain", "amq.headers", "", "--header", "x-tenant=acme").stdout
 
@@ -325,12 +412,15 @@ def test_explanations_name_the_cause(cluster, vhost, channels, ch, ctl):
     assert ["'shpo'" in summary and "connection 'app3'" in summary for summary in missing()] == [True]
     ch.exchange_declare("shpo")
     assert missing() == []
+    with Client(cluster.amqp(1), vhost=vhost) as client, pytest.raises(Detached, match="not-found"):
+        client.session().sender("/exchanges/absent/k")
+    assert ["'absent'" in summary and "user 'guest' on connection" in summary for summary in missing()] == [True]
     ch.consume("work")
     assert "app2" in ctl("consumer", "list").stdout and "app2" in ctl("channel", "list").stdout
 
 
 def test_unknown_is_not_unused(cluster, vhost, ctl):
-    """Restarts a node, and is therefore the last test."""
+    """Restarts a node, and therefore follows the tests that compare counts."""
 
     def unused(period):
         result = ctl("binding", "list", "--unused", period, "-o", "json")
@@ -352,6 +442,23 @@ def test_unknown_is_not_unused(cluster, vhost, ctl):
     cluster.kill(3)
     listed, note = eventually(lambda: unused("1s"), TIMEOUT_S)
     assert listed == [] and "3 bindings have matched nothing, but node3 cannot be observed" in note
+    assert "the counts are incomplete: node3 cannot be observed" in ctl("queue", "show", "q").stdout
     cluster.start(3)
     eventually(lambda: "since node3 began to count" in unused("1h")[1], TIMEOUT_S)
     assert unused("1h")[0] == []
+    for command in (["binding", "list"], ["queue", "show", "q"], ["exchange", "show", "amq.direct"]):
+        result = ctl(*command)
+        assert "since node3 began to count" in result.stdout + result.stderr
+
+
+def test_peer_at_its_watch_limit_is_named(cluster, vhost):
+    """A restart ends the watches of one node, while the others keep theirs."""
+    names = [f"x{number}" for number in range(9)]
+    for name in names:
+        cluster.api(1).put("exchanges", vhost, name, body={"type": "fanout"})
+    cluster.kill(3)
+    for name in names[:8]:
+        cluster.api(1).post("exchanges", vhost, name, "watch")
+    cluster.start(3)
+    page = eventually(lambda: cluster.api(3).post("exchanges", vhost, names[8], "watch"), TIMEOUT_S)
+    assert page["unobserved_nodes"] == [] and "node1 watches too many other exchanges" in page["notes"][0]
