@@ -42,7 +42,7 @@ impl Publisher {
         exchanges: RouteExchanges<'_>,
         hops: &[Hop],
     ) {
-        // Whoever knows a reply address can send replies to its client.
+        // A reply address is secret, because it lets anyone send replies to its client.
         let is_address = |key: &&[u8]| publish.exchange.is_empty() && replies::parse(key).is_some();
         let masked = publish.routing_keys.iter().map(|key| {
             if is_address(key) {

@@ -122,7 +122,7 @@ fn is_undecided(row: &Value, wanted_s: u64) -> bool {
         && row["observed_seconds"].as_u64() < Some(wanted_s)
 }
 
-/// Returns notes on what the counts of these bindings cover. Requests the observation if it is not `known`.
+/// Returns notes on the gaps in these bindings' counts. Requests the observation if it is not `known`.
 pub(super) fn describe_counts(
     context: &Context,
     rows: &[Value],

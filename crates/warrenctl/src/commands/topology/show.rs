@@ -131,7 +131,7 @@ fn describe_keys(context: &Context, traffic: &ExchangeTraffic) -> String {
     text + &paragraph(notes.into_iter().flatten())
 }
 
-/// Describes what the counts of the bindings in `object` cover.
+/// Describes the gaps in the counts of the bindings in `object`.
 fn describe_coverage(
     context: &Context,
     object: &Value,
