@@ -44,7 +44,8 @@ pub(crate) async fn run(
     // SIGHUP reloads certificates. Register a handler now, so that the signal does not terminate
     // the process when the certificate watcher is not running.
     let _hangup = signal(SignalKind::hangup())?;
-    // The file may be a pipe that never ends. Without a handler, a signal ends that wait.
+    // The file may be a pipe that never ends. Without a handler, a signal ends that wait, except in a
+    // container's first process.
     let first_process_stop = (std::process::id() == 1).then(stop_signal).transpose()?;
     let definitions = StartupDefinitions::read(&file)?;
     let mut stop = std::pin::pin!(first_process_stop.map_or_else(stop_signal, Ok)?);
