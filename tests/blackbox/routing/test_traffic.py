@@ -244,14 +244,26 @@ def test_plan_routes_the_new_target_of_dead_letters(cluster, vhost, ch, ctl):
     assert lost_key in plan("old", "new")
     renamed = plan("new", "new")
     assert lost_key not in renamed and "the dead letters of" not in renamed
+
+    def retire(file):
+        file["policies"] = []
+        file["queues"] = [row for row in file["queues"] if row["name"] != "brief"]
+        file["bindings"] = [row for row in file["bindings"] if row["source"] != "amq.direct"]
+
+    retired = planned(cluster, vhost, ctl, retire)
+    assert lost_key not in retired and "the dead letters of queue 'brief' would" not in retired
+    ch.queue_declare("keyless", arguments={"x-dead-letter-exchange": "amq.direct"})
+    beside_keyless = plan("new", "new")
+    assert lost_key not in beside_keyless and "not judged: keys of dead letters to exchange 'amq.direct'" in beside_keyless
     send(ch, "amq.direct", "old")
     assert lost_key in plan("new", "new")
 
 
-def test_plan_warns_of_a_removed_exchange_without_bindings(cluster, vhost, ch, ctl):
+@pytest.mark.parametrize("key", ["k", "\ufffd"], ids=["listed key", "unlisted key"])
+def test_plan_warns_of_a_removed_exchange_without_bindings(cluster, vhost, ch, ctl, key):
     ch.exchange_declare("nobody", "topic")
-    send(ch, "nobody", "k")
-    await_equal(lambda: keys_of(cluster.api(1), vhost, "nobody"), [{}, {"k": 1}])
+    send(ch, "nobody", key)
+    await_equal(lambda: keys_of(cluster.api(1), vhost, "nobody"), [{}, {key: 1}])
     plan = planned(cluster, vhost, ctl, lambda file: file.update(exchanges=[row for row in file["exchanges"] if row["name"] != "nobody"]))
     assert "exchange 'nobody' is in use: it has recently received 1 message, and its publishers would get 404" in plan
 
@@ -278,6 +290,9 @@ def test_use_by_stream_clients_and_replays_is_unknown(cluster, vhost, channels, 
     assert {end["name"]: end["matched"] for end in ends} == {"log": None, "q": 0}
     plan = planned(cluster, vhost, ctl, lambda file: file.update(bindings=[]))
     assert "not judged: whether stream clients use binding amq.direct -> log [eu], because" in plan
+    ch.exchange_bind("amq.direct", "amq.topic", "front")
+    (front,) = json.loads(ctl("binding", "list", "--exchange", "amq.topic", "-o", "json").stdout)
+    assert (front["matched"], front["uncounted"]) == (None, "stream")
 
 
 def test_recorded_tests_pass_with_an_export(cluster, vhost, ch, ctl):

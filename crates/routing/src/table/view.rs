@@ -303,6 +303,32 @@ impl Table {
         found
     }
 
+    /// Returns whether bindings lead from an exchange to a stream, whatever their keys. Follows at most
+    /// `bindings_max` bindings.
+    pub fn leads_to_stream(&self, vhost: &str, exchange: &str, bindings_max: usize) -> bool {
+        let first = self
+            .find_vhost(vhost)
+            .and_then(|number| self.find_exchange(number, exchange.as_bytes()));
+        let (mut sources, mut remaining) = (VecDeque::from_iter(first), bindings_max);
+        while let Some(source) = sources.pop_front() {
+            let head = self.exchanges[source].outgoing.head;
+            for number in self
+                .bindings
+                .iter(BindingList::Source, head)
+                .take(remaining)
+            {
+                remaining -= 1;
+                let destination = self.bindings.get(number).destination;
+                let queue = destination.as_queue().map(|slot| self.queue_view(slot));
+                if queue.is_some_and(|queue| queue.kind == queue_arguments::STREAM) {
+                    return true;
+                }
+                sources.extend(destination.as_exchange());
+            }
+        }
+        false
+    }
+
     /// Visits the bindings with arguments among `count` slots from `first`, in all virtual hosts.
     /// Returns the slot at which to continue, if any remain.
     pub fn visit_bindings_with_arguments(

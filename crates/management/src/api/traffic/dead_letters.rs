@@ -6,6 +6,7 @@
 use super::recent_keys::shown_name;
 use crate::api::doctor::text::count;
 use std::collections::{BTreeMap, BTreeSet};
+use warren_model::topology::TopologyChange;
 use warren_routing::plan::{KeyDestinations, RoutingForecast};
 use warren_routing::{QueueView, Table};
 
@@ -22,19 +23,36 @@ type Target = (String, Option<Vec<u8>>);
 pub(super) struct DeadLetterChanges {
     /// The targets that some queue has afterwards.
     planned: BTreeSet<Target>,
-    /// The queues that lose a target, by old and new target.
+    /// The targets that some queue had, and then loses or is pruned with.
+    ended: BTreeSet<Target>,
+    /// The remaining queues that lose a target, by old and new target.
     changed: BTreeMap<Target, BTreeMap<Option<Target>, Vec<String>>>,
 }
 
+/// Whether dead letters with one key still reach an exchange after a plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyFuture {
+    Continues,
+    Ends,
+    /// Some queues stop sending it, and others dead-letter to the exchange with their messages' own keys.
+    Unknown,
+}
+
 impl DeadLetterChanges {
-    pub(super) fn new(before: &Table, after: &Table, vhost: &str) -> Self {
-        let mut changes = Self::default();
+    pub(super) fn new(before: &Table, after: &Table, change: &TopologyChange) -> Self {
+        let (mut changes, vhost) = (Self::default(), &change.vhost);
+        let pruned = BTreeSet::from_iter(&change.pruned_queues);
         for queue in after.queues(vhost) {
             let new = target(after, &queue);
             let old = before
                 .queue(vhost, queue.name)
                 .and_then(|queue| target(before, &queue));
+            if pruned.contains(&queue.id) {
+                changes.ended.extend(old);
+                continue;
+            }
             if let Some(old) = old.filter(|old| Some(old) != new.as_ref()) {
+                changes.ended.insert(old.clone());
                 let by_new = changes.changed.entry(old).or_default();
                 by_new
                     .entry(new.clone())
@@ -46,13 +64,17 @@ impl DeadLetterChanges {
         changes
     }
 
-    /// Returns whether the plan stops all dead letters with this key to this exchange.
-    pub(super) fn ends(&self, exchange: &str, key: &str) -> bool {
-        let targets = [Some(key.as_bytes().to_vec()), None].map(|key| (exchange.to_owned(), key));
-        targets
-            .iter()
-            .any(|target| self.changed.contains_key(target))
-            && !targets.iter().any(|target| self.planned.contains(target))
+    pub(super) fn future_of(&self, exchange: &str, key: &str) -> KeyFuture {
+        let [fixed, own] =
+            [Some(key.as_bytes().to_vec()), None].map(|key| (exchange.to_owned(), key));
+        let has_ended = self.ended.contains(&fixed) || self.ended.contains(&own);
+        if !has_ended || self.planned.contains(&fixed) {
+            KeyFuture::Continues
+        } else if self.planned.contains(&own) {
+            KeyFuture::Unknown
+        } else {
+            KeyFuture::Ends
+        }
     }
 
     /// Returns warnings of dead letters that would lose a queue, and notes on those that are not judged.

@@ -1,7 +1,7 @@
 //! Compares a plan with real traffic: the bindings in use that it removes, and the recent keys that it
 //! sends elsewhere. The result is advice, and is not part of the plan's id.
 
-use super::dead_letters::DeadLetterChanges;
+use super::dead_letters::{DeadLetterChanges, KeyFuture};
 use super::recent_keys::{Gap, RecentKeys, shown_name};
 use crate::api::doctor::text::{count, duration};
 use crate::auth::access::Access;
@@ -48,10 +48,10 @@ pub(crate) async fn check(
     // A plan that only adds to an idle virtual host needs no note on the period.
     let needs_notes =
         !(recent.counts.is_empty() && recent.gaps.is_empty() && change.remove.is_empty());
-    if !recent.counts.is_empty() || changes_settings {
+    if !recent.counts.is_empty() || !recent.published.is_empty() || changes_settings {
         let (node, change) = (node.clone(), change.clone());
         let (traffic, warnings) = run_blocking(move || {
-            let table = node.metadata().table().read().clone();
+            let table = node.metadata().table().cloned();
             compare(&RoutingForecast::new(table), &change, recent, needs_notes)
         })
         .await;
@@ -131,18 +131,14 @@ fn warn_of_used_exchanges(
     vhost: &str,
     recent: &RecentKeys,
 ) -> Vec<String> {
-    let removed = recent.counts.iter().filter(|(name, _)| {
+    let removed = recent.published.iter().filter(|(name, _)| {
         before.exchange(vhost, name).is_some() && after.exchange(vhost, name).is_none()
     });
-    let warnings = removed.filter_map(|(name, keys)| {
-        let published = keys.iter().filter(|(key, _)| {
-            !recent.dead_lettered.contains(&(name.clone(), (*key).clone()))
-        });
-        let messages: u64 = published.map(|(_, messages)| messages).sum();
-        (messages > 0).then(|| format!(
+    let warnings = removed.map(|(name, messages)| {
+        format!(
             "exchange '{name}' is in use: it has recently received {}, and its publishers would get 404",
-            count(messages, "message")
-        ))
+            count(*messages, "message")
+        )
     });
     warnings.collect()
 }
@@ -162,7 +158,7 @@ fn compare(
         };
         return (check, Vec::new());
     };
-    let dead_letters = DeadLetterChanges::new(before.table(), after.table(), &change.vhost);
+    let dead_letters = DeadLetterChanges::new(before.table(), after.table(), change);
     let (mut warnings, mut not_judged) = dead_letters.judge([before, &after], &change.vhost);
     warnings.extend(warn_of_used_exchanges(
         [before.table(), after.table()],
@@ -174,13 +170,16 @@ fn compare(
         dead_lettered,
         mut gaps,
         observation,
+        ..
     } = recent;
     let (mut rerouted, mut routed_queues) = (Vec::new(), 0);
     for (exchange, keys) in counts {
         for (key, messages) in keys {
-            if dead_letters.ends(&exchange, &key)
-                && dead_lettered.contains(&(exchange.clone(), key.clone()))
-            {
+            let future = match dead_lettered.contains(&(exchange.clone(), key.clone())) {
+                true => dead_letters.future_of(&exchange, &key),
+                false => KeyFuture::Continues,
+            };
+            if future == KeyFuture::Ends {
                 continue;
             }
             if routed_queues >= ROUTED_QUEUES_MAX {
@@ -201,7 +200,9 @@ fn compare(
                 continue;
             };
             routed_queues += old.len() + new.len();
-            if old != new {
+            if old != new && future == KeyFuture::Unknown {
+                gaps.add(Gap::DeadLetterSource, &exchange);
+            } else if old != new {
                 rerouted.push(ReroutedKey {
                     exchange: shown_name(&exchange).to_owned(),
                     routing_key: key,

@@ -16,6 +16,7 @@ const NAMED_MAX: usize = 5;
 pub(super) enum Gap {
     NotPermitted,
     DependsOnMessage,
+    DeadLetterSource,
     MoreKeys,
     CcKeys,
     BinaryKeys,
@@ -30,6 +31,9 @@ impl Gap {
             Self::DependsOnMessage => {
                 format!("messages to {exchanges} that are routed by headers or properties")
             }
+            Self::DeadLetterSource => format!(
+                "keys of dead letters to {exchanges} that would take another route, if a queue still sends them"
+            ),
             Self::MoreKeys => format!("the less frequent keys of {exchanges}"),
             Self::CcKeys => format!("the CC and BCC keys of messages to {exchanges}"),
             Self::BinaryKeys => format!("keys of {exchanges} that are not UTF-8"),
@@ -108,6 +112,8 @@ pub(super) struct RecentKeys {
     pub(super) counts: BTreeMap<String, BTreeMap<String, u64>>,
     /// The exchanges and keys in `counts` that only dead letters have had.
     pub(super) dead_lettered: BTreeSet<(String, String)>,
+    /// The number of messages from clients by first exchange, whether or not the user may see their keys.
+    pub(super) published: BTreeMap<String, u64>,
     pub(super) gaps: Gaps,
     pub(super) observation: Observation,
 }
@@ -125,13 +131,17 @@ impl RecentKeys {
             .exchange_traffic(vhost, only, PEER_TIMEOUT)
             .await;
         let (mut counts, mut gaps) = (BTreeMap::<String, BTreeMap<_, u64>>::new(), Gaps::default());
-        let mut dead_lettered = BTreeSet::new();
+        let (mut dead_lettered, mut published) = (BTreeSet::new(), BTreeMap::new());
         for (exchange, report) in reports {
             tokio::task::consume_budget().await;
             let mut seen = report.seen;
             seen.keys.retain(|key| key.is_first);
             if seen.keys.is_empty() {
                 continue;
+            }
+            let from_clients = seen.keys.iter().filter(|key| key.is_published);
+            for key in from_clients.clone() {
+                *published.entry(exchange.clone()).or_default() += key.count;
             }
             if node
                 .access()
@@ -150,9 +160,11 @@ impl RecentKeys {
                     gaps.add(gap, &exchange);
                 }
             }
-            let published = seen.keys.iter().filter(|key| key.is_published);
-            let published = BTreeSet::from_iter(published.map(|key| &key.key));
-            let others = seen.keys.iter().filter(|key| !published.contains(&key.key));
+            let from_clients = BTreeSet::from_iter(from_clients.map(|key| &key.key));
+            let others = seen
+                .keys
+                .iter()
+                .filter(|key| !from_clients.contains(&key.key));
             dead_lettered.extend(others.map(|key| (exchange.clone(), key.key.clone())));
             let of_exchange = counts.entry(exchange.clone()).or_default();
             for key in seen.keys {
@@ -165,6 +177,7 @@ impl RecentKeys {
         Self {
             counts,
             dead_lettered,
+            published,
             gaps,
             observation,
         }

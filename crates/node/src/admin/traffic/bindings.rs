@@ -17,6 +17,8 @@ use warren_routing::{BindingCopy, BindingFilter, Table};
 const CHUNK_SLOTS: u32 = 512;
 /// A response ends with the chunk in which it reaches this number of rows.
 const PAGE_ROWS: usize = 10_000;
+/// The number of bindings that are searched for a stream behind a binding to an exchange.
+const ONWARD_BINDINGS_MAX: usize = 64;
 
 /// The bindings whose counts are collected. The first field is the virtual host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -108,7 +110,11 @@ impl UncountedUse {
             destination,
             ..
         } = binding;
-        if !binding.to_exchange && super_streams::partition(table, vhost, destination).is_some() {
+        let leads_to_stream = match binding.to_exchange {
+            true => table.leads_to_stream(vhost, destination, ONWARD_BINDINGS_MAX),
+            false => super_streams::partition(table, vhost, destination).is_some(),
+        };
+        if leads_to_stream {
             return Some(Self::Partition);
         }
         table.has_history(vhost, source).then_some(Self::Replay)
