@@ -466,6 +466,7 @@ def test_unknown_is_not_unused(cluster, vhost, ctl):
         assert "since node3 began to count" in result.stdout + result.stderr
 
 
+@pytest.mark.suite("scenarios")
 def test_peer_at_its_watch_limit_is_named(cluster, vhost):
     """A restart ends the watches of one node, while the others keep theirs."""
     names = [f"x{number}" for number in range(9)]
