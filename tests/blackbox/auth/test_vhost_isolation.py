@@ -59,6 +59,7 @@ BODIES = {
     "NewMessage": {"properties": {}, "routing_key": "key", "payload": "forged", "payload_encoding": "string"},
     "NewGet": {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"},
     "NewConsume": {"close": True},
+    "WatchRequest": {"truncate": 100},
     "NewMove": {"queue": "moved"},
     "NewReturn": {"dry_run": False},
     "NewSearch": {"min_age_ms": 0},

@@ -69,6 +69,7 @@ CHANGES = {
     ("post", "/api/operator-policies/{vhost}/{name}/preview"): {"pattern": "", "definition": {"max-length": 0}},
     ("post", "/api/parameters/{component}/{vhost}/{name}/preview"): {"value": {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "other"}},
     ("post", "/api/exchanges/{vhost}/{exchange}/publish"): MESSAGE,
+    ("post", "/api/exchanges/{vhost}/{exchange}/watch"): {"truncate": 100},
     ("post", "/api/queues/{vhost}/{queue}/get"): GET,
     ("post", "/api/queues/{vhost}/{queue}/messages/search"): {"min_age_ms": 0},
     ("post", "/api/queues/{vhost}/{queue}/messages/delete"): {"message_id": "none"},

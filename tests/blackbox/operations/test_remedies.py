@@ -64,8 +64,8 @@ def commands(finding: dict[str, Any]) -> list[list[str]]:
 def test_every_command_is_accepted(node: Node, tmp_path: Path) -> None:
     code = source("management/src/api/doctor/*.rs")
     lines = {re.sub(r"\{.*?\}", "1", line) for line in re.findall(r"`warrenctl ([^`]+)`", code)}
-    built = re.findall(r'\b(?:command|run)\(\s*"([^"]+)"(?:,[^,]+,\s*&\[(.+?)\])?', code)
-    lines |= {f"{verb} -p /" + " name" * len(names.split(",")) for verb, names in built}
+    built = re.findall(r'\b(?:command|run)\(\s*"([^"]+)"(?:,[^,]+,\s*(&\[.*?\]))?', code)
+    lines |= {f"{verb} -p /" + " name" * (0 if names == "&[]" else len(names.split(","))) for verb, names in built}
     assert len(lines) > 30, lines
     rejected = {}
     for line in sorted(lines):
