@@ -110,9 +110,7 @@ impl Context {
         if self.format != Format::Table || self.quiet {
             return Table::from_objects(columns, rows).to_string();
         }
-        let mut columns = columns.to_vec();
-        columns.retain(|column| !wide_only.contains(column));
-        let mut table = Table::from_objects(&columns, rows);
+        let mut table = narrow_table(columns, wide_only, rows);
         self.has_shortened_cells
             .fetch_or(table.fit(), Ordering::Relaxed);
         table.to_string()
@@ -120,9 +118,7 @@ impl Context {
 
     /// Returns whether the default table would shorten none of its cells.
     pub fn fits(columns: &[&str], wide_only: &[&str], rows: &[Value]) -> bool {
-        let mut columns = columns.to_vec();
-        columns.retain(|column| !wide_only.contains(column));
-        !Table::from_objects(&columns, rows).fit()
+        !narrow_table(columns, wide_only, rows).fit()
     }
 
     /// Prints `response` as JSON or CSV, or else the result of `text`, which may call `table`.
@@ -230,4 +226,11 @@ impl Context {
             "not confirmed, no changes made; use --yes to skip the prompt".to_owned(),
         ))
     }
+}
+
+/// Returns the table without the columns in `wide_only`.
+fn narrow_table(columns: &[&str], wide_only: &[&str], rows: &[Value]) -> Table {
+    let mut columns = columns.to_vec();
+    columns.retain(|column| !wide_only.contains(column));
+    Table::from_objects(&columns, rows)
 }

@@ -31,7 +31,7 @@ pub(super) async fn get(
     let permit = bounds.acquire_plan_permit().await?;
     let recent = RecentKeys::collect(&node, &access, &vhost, only).await;
     let record = move || {
-        let (_permit, table) = (permit, node.metadata().table().read().clone());
+        let (_permit, table) = (permit, node.metadata().table().cloned());
         let mut routing = RoutingForecast::new(table);
         routing.remove_client_queues(&vhost);
         record(&routing, &vhost, recent)
