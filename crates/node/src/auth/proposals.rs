@@ -92,7 +92,7 @@ impl Proposer {
     }
 }
 
-/// What remains to be done once a proposal has its result.
+/// The state that is needed to record and audit a proposal's result.
 struct Tracking {
     proposer: Proposer,
     /// Most declares have no audit record, and their futures should not carry the room for one.

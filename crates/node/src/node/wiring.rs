@@ -480,7 +480,7 @@ impl Loopback for NodeCallbacks {
 }
 
 impl Node {
-    /// Tells all workers that these queues have left the routing table.
+    /// Notifies all workers that these queues have left the routing table.
     fn announce_removal(&self, change: QueueChange, ids: &[QueueId]) {
         if !ids.is_empty() {
             let ids = Arc::<[QueueId]>::from(ids);

@@ -9,7 +9,7 @@ use warren_model::QueueId;
 /// Maximum queues of one slice.
 const QUEUES_PER_SLICE: usize = 256;
 
-/// What an entry has done to some queues.
+/// An entry's effect on a list of queues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum QueueChange {
     Created,

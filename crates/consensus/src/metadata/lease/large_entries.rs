@@ -11,7 +11,7 @@ use crate::metadata::MetadataCore;
 use crate::raft::messages::Notification;
 
 impl MetadataCore {
-    /// Notifies the peers if this node is applying a large entry. A node without a lease delays nobody.
+    /// Notifies the peers if this node is applying a large entry. Without a lease, it delays no result.
     pub(super) fn report_large_entry(&self) {
         if !self.machine.table().is_applying_large_entry() {
             return;

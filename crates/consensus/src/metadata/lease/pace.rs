@@ -67,7 +67,7 @@ impl PaceTracker {
         }
     }
 
-    /// Gives the node until `due` to apply what it lacks, unless it lags already.
+    /// Gives the node until `due` to apply its backlog, unless it lags already.
     pub(super) fn postpone(&mut self, due: Instant) {
         let is_lagging = self.is_lagging();
         if let Some(backlog) = self.backlog.as_mut().filter(|_| !is_lagging) {

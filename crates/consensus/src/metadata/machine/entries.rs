@@ -47,13 +47,14 @@ struct Proposals {
 struct CheckedEntry {
     /// The proposals to apply.
     fresh: Proposals,
+    /// Kept so that a repeated import is freed on the blocking pool, with the rest of the entry.
     duplicates: Vec<Command>,
     /// The decision on each of the entry's proposals, or `None` for a fresh one.
     decisions: Vec<Option<Decision>>,
     dedup_changes: Vec<KeyChange>,
 }
 
-/// What an entry has done to a table.
+/// The results of applying an entry to a table.
 struct Effects {
     outcomes: Vec<CommandOutcome>,
     applied: ApplyOutput,
@@ -255,7 +256,7 @@ impl Proposals {
 }
 
 impl Effects {
-    /// Encodes what `table` has just applied for the history and for the state store.
+    /// Encodes the changes that `table` has just applied, for the history and for the state store.
     fn new(
         table: &Table,
         limits: LogLimits,
