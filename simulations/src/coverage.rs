@@ -74,11 +74,17 @@ pub enum Case {
     Paging,
     /// A publish was confirmed while a node had the disk alarm.
     ConfirmDuringAlarm,
+    /// The metadata leader finished the sweep of a large deletion.
+    Sweep,
+    /// A node started with a table that had hidden objects.
+    InterruptedSweep,
+    /// A node installed a snapshot of a table that had hidden objects.
+    SweepSnapshot,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 22] = [
+    const ALL: [(Self, &'static str, &'static str); 25] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -120,6 +126,13 @@ impl Case {
         (Self::ElectionDelay, "election-delay", "delaying elections"),
         (Self::BlockedVhost, "blocked-vhost", "reached its max-bytes"),
         (Self::Paging, "paging", "has paged"),
+        (Self::SweepSnapshot, "sweep-snapshot", "is_sweeping=true"),
+        (Self::Sweep, "sweep", "records of a large deletion"),
+        (
+            Self::InterruptedSweep,
+            "interrupted-sweep",
+            "starts during a sweep",
+        ),
         (
             Self::ConfirmDuringAlarm,
             "confirm-during-alarm",

@@ -241,6 +241,8 @@ impl FeatureLevel {
     pub const PENDING_CHANGES: FeatureLevel = FeatureLevel(11);
     /// Nodes apply large entries of the metadata log beside their routing, and notify each other of that.
     pub const LARGE_ENTRIES: FeatureLevel = FeatureLevel(11);
+    /// Enables [`Command::Sweep`], and the records of its step size and of hidden objects.
+    pub const SWEEPS: FeatureLevel = FeatureLevel(11);
     /// Nodes count the direct replies between them, and compare the counts after a link has failed.
     pub const REPLY_COUNTS: FeatureLevel = FeatureLevel(11);
     /// Enables [`VhostLimit::MaxBytes`], and requests for the bytes that count towards it.
@@ -336,6 +338,7 @@ impl Command {
             Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,
             Command::ChangeLink(change) => change.action.level(),
             Command::Attributed(attributed) => attributed.level(),
+            Command::Sweep(_) => FeatureLevel::SWEEPS,
             Command::Undo(_) => FeatureLevel::ROUTING_HISTORY,
             Command::Apply(_) => FeatureLevel::TOPOLOGY_CHANGES,
             Command::Authored(_) => FeatureLevel::LINK_AUTHORS,

@@ -41,5 +41,6 @@ pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 pub use outcome::{CommandOutcome, Refusal};
 pub use queue_settings::QueueSettings;
 pub use table::{
-    author, change, command, consumer_group, definition, link, outcome, ring, topology, update,
+    author, change, command, consumer_group, definition, link, outcome, ring, sweep, topology,
+    update,
 };

@@ -218,6 +218,8 @@ pub struct Settings {
     /// A change of the routing table that visits more records than this is large. See
     /// [`warren_consensus::Config::entry_records_max`]. Simulations lower it.
     pub entry_records_max: usize,
+    /// [`warren_consensus::Config::snapshot_every`]. Simulations lower it.
+    pub metadata_snapshot_every: u64,
     /// The round-trip time between nodes that heartbeats, elections and leases allow for.
     pub round_trip_max: RoundTripMax,
     /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
@@ -346,6 +348,7 @@ impl Default for Settings {
             append_entries_max: warren_consensus::ShardsConfig::APPEND_ENTRIES_MAX,
             shared_body_bytes_min: 1024,
             entry_records_max: warren_consensus::Config::ENTRY_RECORDS_MAX,
+            metadata_snapshot_every: warren_consensus::Config::SNAPSHOT_EVERY,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
             segmentation_offload: true,

@@ -20,7 +20,8 @@
 //! # Cost
 //!
 //! Applying a command takes time proportional to the number of objects it adds or removes,
-//! regardless of table size. Routing takes time proportional to the number of matching bindings
+//! regardless of table size. A large deletion only hides its objects, and [`Table::next_sweep`] removes
+//! them in steps. Routing takes time proportional to the number of matching bindings
 //! (for a headers exchange, all its bindings). A binding takes about 150 bytes.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -35,6 +36,7 @@ mod policy;
 mod record;
 mod record_scope;
 mod route;
+mod sweep;
 mod table;
 mod text;
 mod update;
@@ -69,6 +71,7 @@ pub use policy::stream_arguments::stream_consumer;
 pub use record::RoutingRecordError;
 pub use record::describe::{RecordDescription, describe_record};
 pub use record::events::ChangeEvent;
+pub use record::restore::TableLoader;
 pub use record_scope::{is_binding_record, is_record_in_scope};
 pub use route::cc_keys;
 pub use route::explain::{BindingExplanation, ReachedVia, RouteExplanation, RouteStep};

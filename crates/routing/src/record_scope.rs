@@ -16,7 +16,7 @@ pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&
     match Record::decode(key, value) {
         Ok(Record::Exchange(exchange)) => exchange.vhost == vhost,
         Ok(Record::History { vhost: of, .. }) => of == vhost,
-        Ok(Record::PreviousArguments(of, target, _)) => {
+        Ok(Record::PreviousArguments(of, target, _) | Record::Hidden(of, Some(target))) => {
             of == vhost
                 && match target {
                     Destination::Queue(name) => queue.is_none_or(|queue| queue == name),

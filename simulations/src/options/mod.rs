@@ -93,6 +93,8 @@ pub(crate) struct Tuning {
     pub(crate) shared_body_bytes_min: usize,
     pub(crate) stripe_bytes: usize,
     pub(crate) entry_records_max: usize,
+    /// The number of entries after which the metadata log is purged.
+    pub(crate) metadata_snapshot_every: u64,
     pub(crate) paging: PagingLimits,
     pub(crate) grace_period: Duration,
     /// Whether each node keeps non-durable exchanges from a random one of its starts on.
@@ -192,6 +194,7 @@ impl Options {
                 shared_body_bytes_min: defaults.shared_body_bytes_min,
                 stripe_bytes: defaults.stripe_bytes,
                 entry_records_max: defaults.entry_records_max,
+                metadata_snapshot_every: defaults.metadata_snapshot_every,
                 paging: defaults.paging,
                 grace_period: defaults.grace_period,
                 may_keep_exchanges: false,

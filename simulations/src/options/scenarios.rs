@@ -400,6 +400,17 @@ pub const SCENARIOS: &[Scenario] = &[
         script: greedy_tenants,
     },
     Scenario {
+        name: "large-changes",
+        description: "nodes crash, and take snapshots and backups, during large deletions and imports",
+        reaches: &[
+            Subject::Case(Case::Sweep),
+            Subject::Case(Case::InterruptedSweep),
+            Subject::Case(Case::SweepSnapshot),
+        ],
+        seconds: 12,
+        script: large_changes,
+    },
+    Scenario {
         name: "full-disk",
         description: "one disk of three is full, and publishes must still be confirmed",
         reaches: &[Subject::Case(Case::ConfirmDuringAlarm)],
@@ -869,6 +880,20 @@ fn saturated_disks(options: &mut Options) {
     (habits.think, habits.disconnect_probability) = (Duration::from_millis(300), 0.0);
     // The fault's parameter is 0, which selects the lowest bandwidth.
     add_fault(options, FaultKind::SaturatedDisks, 0, 1..28);
+}
+
+/// Each node fails once, so one of the faults strikes the leader that sweeps.
+fn large_changes(options: &mut Options) {
+    use Workload::{Apply, Backup, Exclusive, Hash, Topology, Undo, Vhost};
+    options.nodes = 3;
+    options.workloads = vec![
+        Vhost, Vhost, Vhost, Backup, Undo, Apply, Exclusive, Hash, Topology,
+    ];
+    options.tuning.entry_records_max = options.draws().pick("step size", &[1, 2, 4]);
+    options.tuning.metadata_snapshot_every = 40;
+    add_fault(options, FaultKind::Kill, 0, 2..4);
+    add_fault(options, FaultKind::PowerLoss, 1, 6..7);
+    add_fault(options, FaultKind::Kill, 2, 9..11);
 }
 
 fn greedy_tenants(options: &mut Options) {

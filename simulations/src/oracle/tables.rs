@@ -25,12 +25,14 @@ impl Oracle {
         let table = node.metadata().table().read();
         let (now, name) = (self.now(), node_name(number));
         let mut changes = None;
+        let starts_in_sweep;
         let mut verdicts: Vec<(&'static str, Result<(), String>)> = Vec::new();
         {
             let mut state = self.state();
             let state = &mut *state;
             let seen = &mut state.nodes[number];
             seen.observations += 1;
+            starts_in_sweep = seen.index.is_none() && table.has_hidden_objects();
             let moved = seen.index != Some(table.index());
             let full_check = seen.observations.is_multiple_of(128);
             if seen.routes != routes || seen.epoch != table.epoch() {
@@ -96,6 +98,9 @@ impl Oracle {
         }
         if let Some(changes) = changes {
             self.record("fault", changes);
+        }
+        if starts_in_sweep {
+            self.record(&name, "starts during a sweep");
         }
         for (invariant, verdict) in verdicts {
             self.report_if_failed(invariant, verdict);

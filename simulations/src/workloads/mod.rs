@@ -65,7 +65,7 @@ pub enum Workload {
     Shovel,
     /// Appends to a private stream with repeated publishing ids, and reads it.
     Stream,
-    /// Deletes private virtual hosts in batches, while another node replaces them.
+    /// Fills and deletes private virtual hosts, while another node replaces them.
     Vhost,
     /// Publishes delayed messages to a private queue, and lists and cancels them.
     Cancel,

@@ -1,18 +1,22 @@
-//! The virtual host workload: empties private virtual hosts in batches, as the deletion of a large one
-//! does. Meanwhile, another node may delete the same virtual host and create it again.
+//! The virtual host workload: imports private virtual hosts, replaces an exchange in them, and deletes them as
+//! the HTTP API deletes a large one. Meanwhile, another node may delete the same virtual host and create it again.
 //! The event exchange moves to each new virtual host.
 
 use super::WorkloadContext;
 use crate::cluster::node_task::run_on;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::command::{DeclareQueue, QueueLocation};
-use warren_model::{Command, QueueId};
+use warren_model::command::{
+    ApplyTo, Binding, DeclareExchange, DeclareQueue, Destination, Policy, QueueLocation,
+};
+use warren_model::{Command, CommandOutcome, Definition, QueueId};
 use warren_node::Node;
 use warren_node::audit::Actor;
+use warren_protocol::{OwnedTable, OwnedValue};
 
 const NAME: &str = "read-your-declares";
 const QUEUES: usize = 6;
+const EXCHANGE: &str = "x";
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
@@ -25,11 +29,23 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         let created = run_on(&ctx.cluster, node, move |node| create(node, name.clone()));
         if let Some(queues) = created.await {
             ctx.cover_workload();
+            let (node, name) = (ctx.any_node(), vhost.clone());
+            let task = move |node| replace_exchange(node, name.clone());
+            if let Some(inherited @ 1..) = run_on(&ctx.cluster, node, task).await {
+                let description =
+                    format_args!("a new exchange in '{vhost}' has {inherited} bindings");
+                ctx.oracle.report_violation(NAME, description);
+            }
             empty_and_replace(ctx, &vhost, queues).await;
         }
-        let node = ctx.any_node();
+        let (node, swept) = (ctx.any_node(), vhost.clone());
         run_on(&ctx.cluster, node, move |node| delete(node, vhost.clone())).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
+        // Small steps could otherwise fall further behind in every round.
+        run_on(&ctx.cluster, node, move |node| {
+            wait_swept(node, swept.clone())
+        })
+        .await;
     }
 }
 
@@ -49,7 +65,8 @@ async fn empty_and_replace(ctx: &mut WorkloadContext, vhost: &str, queues: Vec<Q
     };
     let (left, replacements) = futures::future::join(emptied, replaced).await;
     if let Some(left @ 1..) = left {
-        let description = format_args!("emptying virtual host '{vhost}' left {left} queues");
+        let description =
+            format_args!("emptying virtual host '{vhost}' left {left} queues too many");
         ctx.oracle.report_violation(NAME, description);
     }
     for (_, node) in ctx.oracle.running() {
@@ -73,8 +90,8 @@ async fn create(node: Arc<Node>, vhost: String) -> Option<Vec<QueueId>> {
     let move_events = warren_routing::Table::event_vhost_command(&vhost);
     metadata.propose(move_events, PROPOSAL_TIMEOUT).await.ok()?;
     let shards: Vec<_> = metadata.table().read().active_shards().collect();
-    let declare = |(number, shard)| {
-        let command = Command::DeclareQueue(DeclareQueue {
+    let queue = |(number, shard)| {
+        Definition::Queue(DeclareQueue {
             vhost: vhost.clone(),
             name: format!("q{number}"),
             durable: true,
@@ -84,13 +101,66 @@ async fn create(node: Arc<Node>, vhost: String) -> Option<Vec<QueueId>> {
             arguments: Vec::new(),
             session: node.own_session(),
             location: QueueLocation::Shard(shard),
-        });
-        metadata.propose(command, PROPOSAL_TIMEOUT)
+        })
     };
-    let declares = (0..QUEUES).zip(shards.into_iter().cycle()).map(declare);
-    futures::future::try_join_all(declares).await.ok()?;
+    let binding = |source: &str, number| {
+        Definition::Binding(Binding {
+            vhost: vhost.clone(),
+            source: source.into(),
+            destination: Destination::Queue(format!("q{number}")),
+            key: Vec::new(),
+            arguments: Vec::new(),
+            session: node.own_session(),
+        })
+    };
+    let mut definitions = vec![Definition::Exchange(exchange(&vhost))];
+    definitions.extend((0..QUEUES).zip(shards.into_iter().cycle()).map(queue));
+    for source in [EXCHANGE, "amq.fanout", "amq.topic"] {
+        definitions.extend((0..QUEUES).map(|number| binding(source, number)));
+    }
+    let policy = Command::PutPolicy(Policy {
+        vhost: vhost.clone(),
+        operator: false,
+        name: "all".into(),
+        pattern: String::new(),
+        apply_to: ApplyTo::Queues,
+        priority: 0,
+        definition: OwnedTable::from_iter([("max-length", OwnedValue::I64(10))]).to_bytes(),
+    });
+    for command in [Command::Import { definitions }, policy] {
+        metadata.propose(command, PROPOSAL_TIMEOUT).await.ok()?;
+    }
     let table = metadata.table().read();
     Some(table.queues(&vhost).map(|queue| queue.id).collect())
+}
+
+fn exchange(vhost: &str) -> DeclareExchange {
+    DeclareExchange {
+        vhost: vhost.into(),
+        name: EXCHANGE.into(),
+        kind: "topic".into(),
+        durable: true,
+        auto_delete: false,
+        internal: false,
+        arguments: Vec::new(),
+    }
+}
+
+/// Deletes the exchange, declares it again during its sweep, and returns the number of its bindings.
+async fn replace_exchange(node: Arc<Node>, vhost: String) -> Option<usize> {
+    let delete = Command::DeleteExchange {
+        vhost: vhost.clone(),
+        name: EXCHANGE.into(),
+        if_unused: false,
+    };
+    for command in [delete, Command::DeclareExchange(exchange(&vhost))] {
+        let proposed = node.metadata().propose(command, PROPOSAL_TIMEOUT).await;
+        proposed
+            .ok()
+            .filter(|proposed| proposed.outcome == CommandOutcome::Done)?;
+    }
+    let table = node.metadata().table().read();
+    Some(table.bindings_of_source(&vhost, EXCHANGE).count())
 }
 
 pub(super) async fn delete(node: Arc<Node>, name: String) -> Option<()> {
@@ -99,17 +169,29 @@ pub(super) async fn delete(node: Arc<Node>, name: String) -> Option<()> {
     deleted.ok().map(drop)
 }
 
+async fn wait_swept(node: Arc<Node>, name: String) -> Option<()> {
+    let put = Command::PutVhost { name };
+    node.metadata().wait_swept(&put, PROPOSAL_TIMEOUT).await;
+    Some(())
+}
+
 async fn replace(node: Arc<Node>, vhost: String) -> Option<Vec<QueueId>> {
     delete(node.clone(), vhost.clone()).await?;
     create(node, vhost).await
 }
 
-/// Empties the virtual host that has `queues`. If that is reported as complete, returns how many are left.
+/// Empties the virtual host that has `queues` as far as an upgrade requires. If that is reported as complete,
+/// returns how many are left beyond those that one entry may delete.
 async fn empty(node: Arc<Node>, vhost: String, queues: Vec<QueueId>) -> Option<usize> {
     let table = node.metadata().table();
     // A task that starts after the replacement would be right to empty the new virtual host.
-    table.read().queue_by_id(*queues.first()?)?;
+    let first = table.read().queue(&vhost, "q0").map(|queue| queue.id);
+    first.filter(|id| queues.contains(id))?;
     let actor = Actor::default();
     let is_complete = node.admin().empty_vhost(&vhost, &actor).await.ok()?;
-    is_complete.then(|| table.read().queues(&vhost).count())
+    let table = table.read();
+    let left = table
+        .queue_count_of(&vhost)
+        .saturating_sub(node.settings().entry_records_max);
+    (is_complete && table.sweep_step().is_none()).then_some(left)
 }

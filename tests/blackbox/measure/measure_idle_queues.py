@@ -273,14 +273,19 @@ def restart(run: Measurement) -> None:
 
 def change_all_queues(run: Measurement) -> None:
     api = run.cluster.api(1)
+
+    def can_declare_again() -> bool:
+        with contextlib.suppress(ApiError, TimeoutError):
+            return api.request("PUT", "vhosts", VHOST, body={}, timeout=TIMEOUT_S)[0] < 300
+        return False
+
     with run.step("set a policy for all queues"):
         api.request("PUT", "policies", VHOST, "all", body={"pattern": "", "definition": {"max-length": 1000}}, timeout=TIMEOUT_S)
         wait_until_closed(run.cluster)
     with run.step("delete the virtual host"):
-        # The deletion may outlast the request.
-        with contextlib.suppress(ApiError, TimeoutError):
-            api.request("DELETE", "vhosts", VHOST, timeout=TIMEOUT_S)
-        eventually(lambda: len(api.get("vhosts")) == 1, 3 * TIMEOUT_S, "the virtual host is gone")
+        api.request("DELETE", "vhosts", VHOST, timeout=TIMEOUT_S)
+        # The virtual host is gone at once, but its name is free only when its records are.
+        eventually(can_declare_again, 3 * TIMEOUT_S, "the virtual host has been swept")
         time.sleep(GARBAGE_SEARCH_S)
 
 

@@ -69,6 +69,7 @@ pub struct Config {
     pub log_kept: u64,
     /// An entry that may visit more records than this is applied to a clone of the table, on
     /// [`Self::blocking`].
+    /// It is also the step size that this node, as the leader, sets for the sweep of large deletions.
     pub entry_records_max: usize,
     /// Where reads and writes of the storage run.
     pub blocking: BlockingPool,
@@ -85,6 +86,8 @@ pub struct Config {
 impl Config {
     /// The default of [`Self::entry_records_max`]. So many records take a few milliseconds.
     pub const ENTRY_RECORDS_MAX: usize = 2048;
+    /// The default of [`Self::snapshot_every`].
+    pub const SNAPSHOT_EVERY: u64 = 50_000;
 
     /// Returns a configuration with default timings and this node as the only seed.
     #[must_use]
@@ -120,7 +123,7 @@ impl Config {
             lag_max: Timing::LAG_MAX,
             grace_period: Timing::GRACE_PERIOD,
             keep_non_durable_exchanges: false,
-            snapshot_every: 50_000,
+            snapshot_every: Self::SNAPSHOT_EVERY,
             log_kept: 5_000,
             entry_records_max: Self::ENTRY_RECORDS_MAX,
             lease_clock: LeaseClock::SYSTEM,

@@ -89,8 +89,8 @@ pub(crate) struct MetadataCore {
     pub(crate) unresponsive_leader: Mutex<Option<NodeId>>,
     /// The peers that are currently connected.
     pub(crate) links: Mutex<BTreeMap<NodeId, Hello>>,
-    /// Wake the bootstrap, presence and duties tasks when they may have work.
-    pub(crate) wakeups: [Notify; 3],
+    /// Wake the bootstrap, presence, duties and sweeper tasks when they may have work.
+    pub(crate) wakeups: [Notify; 4],
     /// The incarnation under which this node should be up: the one it started with, or a renewed
     /// one.
     pub(crate) incarnation: AtomicU64,
@@ -122,6 +122,8 @@ pub(crate) const BOOTSTRAP: usize = 0;
 pub(crate) const PRESENCE: usize = 1;
 /// Index of the leader's duties task in `wakeups`.
 pub(crate) const DUTIES: usize = 2;
+/// Index of the leader's sweeper task in `wakeups`.
+pub(crate) const SWEEPER: usize = 3;
 /// The longest pause of the bootstrap, presence and duties tasks. They normally run at every second
 /// tick of the node heartbeats.
 pub(crate) const TASK_POLL_INTERVAL: Duration = Duration::from_millis(150);
@@ -185,6 +187,7 @@ impl Metadata {
         core.start_task(|core| async move { core.bootstrap().await });
         core.start_task(|core| async move { core.maintain_presence().await });
         core.start_task(|core| async move { core.run_leader_duties().await });
+        core.start_task(|core| async move { core.run_sweeper().await });
     }
 
     /// Returns this node's routing table.

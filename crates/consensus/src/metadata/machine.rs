@@ -46,7 +46,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_routing::changes::ChangeLog;
-use warren_routing::{NodeRecord, Table};
+use warren_routing::{NodeRecord, Table, TableLoader};
 use warren_storage::{Space, StateStore, StorageError};
 
 use crate::metadata::MetadataHooks;
@@ -348,7 +348,7 @@ fn restore(
     records: impl Iterator<Item = Result<(Bytes, Bytes), OpenError>>,
 ) -> Result<RestoredState, OpenError> {
     let mut position = AppliedState::default();
-    let mut table_records = Vec::new();
+    let mut table = TableLoader::default();
     let mut verifier = RecordVerifier::default();
     let (mut history, mut first_staged) = (changes::HistoryLoader::default(), None);
     for record in records {
@@ -373,7 +373,7 @@ fn restore(
                 position.membership = record.into_stored()?;
             }
             Some(&CHANGES) => history.add(&key, &value),
-            Some(&TABLE) => table_records.push((key[1..].to_vec(), value.to_vec())),
+            Some(&TABLE) => table.add(&key[1..], &value),
             Some(_) if Dedup::is_key(&key) => position.dedup.restore(&key, &value)?,
             Some(_) | None => {
                 return Err(Malformed::new("applied state", format!("unknown key {key:?}")).into());
@@ -384,7 +384,8 @@ fn restore(
     position.history = history.finish()?;
     position.written = position.applied;
     let index = position.applied.map_or(0, |id| id.index);
-    let table = Table::restore(table_records.into_iter(), index)
+    let table = table
+        .finish(index)
         .map_err(|e| OpenError::Table(e.to_string()))?;
     verifier.check_presence(table.level())?;
     if let Some(id) = position.applied {
@@ -465,6 +466,12 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         *self.position.lock() = restored.position;
         // The next move is compared with the snapshot's addresses, which are now the stored ones.
         self.access_sync.update_addresses(&restored.table);
+        let (index, is_sweeping) = (restored.table.index(), restored.table.has_hidden_objects());
+        tracing::info!(
+            index,
+            is_sweeping,
+            "received a snapshot of the routing table"
+        );
         self.hooks.replacing(&restored.table);
         let replaced = self.table.replace(restored.table);
         if let Some(id) = meta.last_log_id {

@@ -21,13 +21,14 @@ mod serve;
 mod shared_table;
 mod snapshots;
 mod status;
+mod sweeper;
 mod transfer;
 mod withdrawal;
 
 pub use config::{Config, OpenError, PeerRefusal, ProposeError};
 pub use handle::Metadata;
 pub(crate) use handle::MetadataCore;
-use handle::{BOOTSTRAP, DUTIES, PRESENCE};
+use handle::{BOOTSTRAP, DUTIES, PRESENCE, SWEEPER};
 pub use hooks::MetadataHooks;
 pub use identity::WrongName;
 pub use proposer::Proposed;

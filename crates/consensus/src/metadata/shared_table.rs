@@ -60,7 +60,7 @@ struct RecentChanges {
 
 impl RecentChanges {
     fn record_changes(&mut self, index: u64, applied: &ApplyOutput) {
-        if self.changes.len() + applied.changes.len() > RECENT_MAX {
+        if self.changes.len() + applied.changes.len() > RECENT_MAX || applied.has_hidden_records() {
             self.mark_all_changed(index);
             return;
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use warren_model::{Command, Definition};
+use warren_model::{Command, CommandOutcome, Definition, SessionId};
 
 use super::cluster::{MetadataCluster, bind, declare, declare_ok, eventually, has_queue};
 use crate::{BlockingPool, Config};
@@ -78,5 +78,48 @@ async fn node_that_loses_power_in_a_large_entry_applies_it_again() {
     declare_ok(world.at("a"), "later").await;
     assert!(has_queue(world.at("c"), "later"));
     assert_eq!(world.at("c").table().read().binding_count(), BINDINGS);
+    world.assert_equal().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_deletion_is_swept_and_its_undo_is_a_large_entry() {
+    let world = cluster().await;
+    let (node, table) = (world.at("a"), world.at("c").table());
+    node.propose(import(), DEADLINE).await.unwrap();
+    let place = table.read().queue("/", "q").map(|queue| queue.place);
+    let delete = Command::DeleteQueue {
+        vhost: "/".into(),
+        name: "q".into(),
+        only: None,
+        session: SessionId::default(),
+    };
+    let deleted = node.propose(delete, DEADLINE).await.unwrap();
+    assert_eq!(table.read().binding_count(), 0);
+    eventually("c has swept", || {
+        (!table.read().has_hidden_objects()).then_some(())
+    })
+    .await;
+    assert!(
+        table.version() >= deleted.index + 2,
+        "the sweep took one step"
+    );
+
+    let current = node.table().cloned();
+    let plan = node.read_changes(move |reader| {
+        let id = reader.retained().end - 1;
+        let departures = reader.departures_since(id)?;
+        reader.find_map(id..id + 1, |_, change| {
+            current.plan_undo(id, &change, &departures, |_| place).ok()
+        })
+    });
+    let undo = Command::Undo(plan.await.unwrap().unwrap().undo.into());
+    let undone = node.propose(undo, DEADLINE);
+    eventually("the undo has reached c", || {
+        table.is_applying_large_entry().then_some(())
+    })
+    .await;
+    assert_eq!(table.read().binding_count(), 0);
+    assert_eq!(undone.await.unwrap().outcome, CommandOutcome::Done);
+    assert_eq!(table.read().binding_count(), BINDINGS);
     world.assert_equal().await;
 }

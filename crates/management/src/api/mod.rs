@@ -60,6 +60,7 @@ async fn propose_change_as(
     actor: Actor,
     command: Command,
 ) -> Result<CommandOutcome, Error> {
+    node.metadata().wait_swept(&command, CHANGE_TIMEOUT).await;
     let proposed = node.propose_for(&|| actor.clone(), command, CHANGE_TIMEOUT);
     match proposed.await {
         Ok(proposed) => match proposed.outcome {

@@ -46,7 +46,7 @@ pub enum Cause {
     Restart,
     /// A shovel moved all the messages that it was meant to.
     ShovelFinished,
-    /// The command is one of the batches that empty a large virtual host.
+    /// The command is one of the batches that empty a large virtual host during an upgrade.
     VhostDeleted,
     /// The cluster was rebuilt from a survivor.
     ForcedRecovery,
@@ -210,6 +210,7 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::Barrier
             | Self::Replay(_)
+            | Self::Sweep(_)
             | Self::ChangeConsumerGroup(_)
             | Self::Ring(_)
             | Self::Attributed(_) => return None,

@@ -224,6 +224,8 @@ pub enum Command {
     UpdateArguments(Box<crate::update::ArgumentUpdate>),
     /// Applies a planned change of a topology atomically.
     Apply(Box<crate::topology::TopologyChange>),
+    /// Removes some records of large deletions, or sets how many.
+    Sweep(Box<crate::sweep::SweepCommand>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by

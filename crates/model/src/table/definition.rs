@@ -148,6 +148,7 @@ impl TryFrom<Command> for Definition {
             | Command::Import { .. }
             | Command::Barrier
             | Command::Replay(_)
+            | Command::Sweep(_)
             | Command::RaiseLevel { .. } => return Err(Box::new(command)),
         })
     }

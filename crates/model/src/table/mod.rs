@@ -8,5 +8,6 @@ pub mod definition;
 pub mod link;
 pub mod outcome;
 pub mod ring;
+pub mod sweep;
 pub mod topology;
 pub mod update;

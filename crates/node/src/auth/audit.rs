@@ -340,6 +340,7 @@ impl AuditAction {
             | Command::Barrier
             | Command::Attributed(_)
             | Command::Replay(_)
+            | Command::Sweep(_)
             | Command::RaiseLevel { .. } => None,
             // The encoding of a barrier at older feature levels.
             Command::DeleteQueue { only: Some(id), .. } if *id == QueueId::default() => None,

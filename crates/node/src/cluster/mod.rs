@@ -6,6 +6,7 @@
 //! and [`inbox`]. [`clock`] keeps the time on which the nodes agree.
 
 pub(crate) mod batch_group;
+mod batched_deletion;
 pub(crate) mod broadcast;
 pub(crate) mod clock;
 pub(crate) mod directory;

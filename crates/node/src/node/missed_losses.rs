@@ -3,7 +3,7 @@
 //! A snapshot does not record why a queue is gone. A node that needs one has had no lease, so none of its
 //! in-memory queues counts as deleted by its clients. Replicated messages are left to their shards' leaders.
 //!
-//! Cost: one pass over the queues of the old table.
+//! Cost: one pass over this node's own in-memory and exclusive queues.
 
 use warren_model::NodeId;
 use warren_model::command::QueueLocation;
@@ -11,7 +11,7 @@ use warren_routing::{QueueView, Table, TableEvent};
 
 /// Returns the events that the missed entries had for the in-memory and exclusive queues of `local`.
 pub(super) fn events(old: &Table, new: &Table, local: NodeId) -> Vec<TableEvent> {
-    let queues = old.vhosts().flat_map(|vhost| old.queues(vhost));
+    let queues = old.node_local_queues(local);
     let is_gone = |queue: &QueueView<'_>| {
         queue.id.created_at() <= new.index() && new.queue_by_id(queue.id).is_none()
     };

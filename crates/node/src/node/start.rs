@@ -180,6 +180,8 @@ impl Node {
         group.schedule = schedule.clone();
         group.grace_period = config.settings.grace_period;
         group.entry_records_max = config.settings.entry_records_max;
+        group.snapshot_every = config.settings.metadata_snapshot_every;
+        group.log_kept = group.log_kept.min(group.snapshot_every / 10);
         group.keep_non_durable_exchanges = config.settings.keep_non_durable_exchanges;
         group.shards = config.shards;
         group.max_level = config.max_feature_level;

@@ -1,4 +1,5 @@
 //! Derives the changes of a log entry from its record changes, without temporary queues and secrets.
+//! A large deletion is recorded when it hides its objects, and not when they are swept.
 //!
 //! Cost: a lookup and a copy per record, and a sort per change. Beyond the size limit of a change,
 //! and in the batches that empty a virtual host, records are only counted.
@@ -8,6 +9,7 @@ use super::filter::{KeyNames, read_vhost};
 use super::format::{Change, ChangeHeader, ChangeSummary, ObjectChange};
 use super::log::LogLimits;
 use crate::record::{self, QueueValue, Reader, Record, kind};
+use crate::sweep::{EndKind, HiddenRecords};
 use crate::{ApplyOutput, RecordChange, Table};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -45,24 +47,35 @@ impl EntryChanges {
         let all = commands.iter().zip(attributions);
         let mut all = all
             .zip(applied.changes_by_command.iter().cloned())
+            .enumerate()
             .peekable();
-        while let Some(((command, attribution), mut range)) = all.next() {
+        while let Some((position, ((command, attribution), mut range))) = all.next() {
+            range.start += applied.swept.get(&position).unwrap_or(&0);
+            let mut hidden = Vec::from_iter(applied.hidden.get(&position));
             let Some(mut header) = attribution.as_ref().and_then(|by| header(command, by)) else {
                 continue;
             };
             let objects = if header.cause == Cause::VhostDeleted.name() {
                 // One change per queue would displace the rest of the history.
-                while let Some((_, next)) = all.next_if(|((_, next), _)| *next == attribution) {
+                while let Some((position, (_, next))) =
+                    all.next_if(|(_, ((_, next), _))| *next == attribution)
+                {
+                    hidden.extend(applied.hidden.get(&position));
                     range.end = next.end;
                 }
                 header.action = "vhost.delete";
                 None
             } else {
-                entry.objects(command, range.clone(), limits.change_bytes)
+                entry.objects(
+                    command,
+                    range.clone(),
+                    hidden.first().copied(),
+                    limits.change_bytes,
+                )
             };
             let summary = objects
                 .is_none()
-                .then(|| summarize(&applied.changes[range]));
+                .then(|| summarize(&applied.changes[range], &hidden));
             let objects = objects.unwrap_or_default();
             if summary.iter().any(|summary| !summary.counts.is_empty())
                 || objects.iter().any(ObjectChange::is_visible)
@@ -133,19 +146,21 @@ impl<'a> AppliedEntry<'a> {
         &mut self,
         command: &Command,
         range: std::ops::Range<usize>,
+        hidden: Option<&'a HiddenRecords>,
         bytes_max: usize,
     ) -> Option<Vec<ObjectChange<'a>>> {
+        let hidden = hidden.map_or(Some(&[][..]), HiddenRecords::deletions)?;
         let (mut objects, mut bytes, records) = (Vec::new(), 0, self.records);
-        for at in range.clone() {
-            let record = &records[at];
-            if is_recorded_kind(record) && !self.is_temporary(record, range.start) {
-                let object = to_object(record, command);
-                bytes += object.encoded_len();
-                if bytes > bytes_max {
-                    return None;
-                }
-                objects.push(object);
+        let changed = records[range.clone()].iter();
+        let changed = changed
+            .filter(|record| is_recorded_kind(record) && !self.is_temporary(record, range.start));
+        for record in changed.chain(hidden) {
+            let object = to_object(record, command);
+            bytes += object.encoded_len();
+            if bytes > bytes_max {
+                return None;
             }
+            objects.push(object);
         }
         // A restored table deletes bindings in another order than one that was built incrementally.
         objects.sort_by(|a, b| a.key.cmp(&b.key));
@@ -188,8 +203,8 @@ impl<'a> AppliedEntry<'a> {
                 *was_exclusive
             }
             Some(_) | None => table
-                .find_vhost(&wanted.0)
-                .and_then(|vhost| table.find_queue(vhost, wanted.1.as_bytes()))
+                .stored_vhost(&wanted.0)
+                .and_then(|vhost| table.stored_end(EndKind::Queue, vhost, &wanted.1))
                 .is_some_and(|slot| table.queues[slot].exclusive.is_some()),
         }
     }
@@ -284,8 +299,14 @@ fn is_cascade_to_exchange(key: &[u8], command: &Command) -> bool {
     )
 }
 
-fn summarize(records: &[RecordChange]) -> ChangeSummary {
+fn summarize(records: &[RecordChange], hidden: &[&HiddenRecords]) -> ChangeSummary {
     let (mut summary, mut rest) = (ChangeSummary::default(), records);
+    for ChangeSummary { counts, vhosts } in hidden.iter().map(|hidden| hidden.summary()) {
+        for (kind, count) in counts {
+            *summary.counts.entry(*kind).or_default() += count;
+        }
+        summary.vhosts.extend(vhosts.iter().cloned());
+    }
     while let Some(RecordChange { key, .. }) = rest.first() {
         let mut reader = Reader(key);
         let vhost = read_vhost(&mut reader);

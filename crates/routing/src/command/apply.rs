@@ -6,8 +6,10 @@
 //! ids.
 
 use crate::command::import;
+use crate::sweep::HiddenRecords;
 use crate::table::Table;
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use warren_model::command::QueueLocation;
 use warren_model::{
     Command, CommandOutcome, Definition, FeatureLevel, NodeId, QueueId, Refusal, ShardId,
@@ -26,6 +28,24 @@ pub struct ApplyOutput {
     pub events: Vec<TableEvent>,
     /// For each command, the range of `changes` that it made.
     pub changes_by_command: Vec<std::ops::Range<usize>>,
+    /// The records that commands have hidden, by the command's position.
+    pub(crate) hidden: BTreeMap<usize, HiddenRecords>,
+    /// How many of a command's first changes removed hidden records, by the command's position.
+    pub(crate) swept: BTreeMap<usize, usize>,
+}
+
+impl ApplyOutput {
+    /// Returns whether objects were deleted whose records are not among [`Self::changes`].
+    pub fn has_hidden_records(&self) -> bool {
+        !self.hidden.is_empty()
+    }
+
+    /// Returns the records that the current command has hidden.
+    pub(crate) fn hidden_records(&mut self) -> &mut HiddenRecords {
+        self.hidden
+            .entry(self.changes_by_command.len())
+            .or_default()
+    }
 }
 
 /// A write or deletion of one record.
@@ -100,8 +120,8 @@ pub enum TableEvent {
         /// The exchange's name.
         name: String,
     },
-    /// A virtual host was deleted, and its connections must be closed. This event follows those for
-    /// its queues and exchanges.
+    /// A virtual host was deleted, and its connections must be closed. The events for the queues and
+    /// exchanges of a large one follow in later entries.
     VhostDeleted {
         /// The virtual host's name.
         name: String,
@@ -197,7 +217,15 @@ impl Table {
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
             let first_change = applied.changes.len();
-            outcomes.push(if let Some(definitions) = &created_definitions(command) {
+            let freed = self.remove_predecessors(command, applied);
+            if let swept @ 1.. = applied.changes.len() - first_change {
+                applied
+                    .swept
+                    .insert(applied.changes_by_command.len(), swept);
+            }
+            outcomes.push(if let Err(refusal) = freed {
+                CommandOutcome::Refused(refusal)
+            } else if let Some(definitions) = &created_definitions(command) {
                 let queues = import::queue_count(definitions, self.level());
                 if queues > spare {
                     CommandOutcome::Retry
@@ -320,6 +348,10 @@ impl Table {
             Command::Barrier => Ok(()),
             Command::Replay(step) => {
                 self.apply_replay_step(step, applied);
+                Ok(())
+            }
+            Command::Sweep(command) => {
+                self.apply_sweep(command, applied);
                 Ok(())
             }
             Command::ChangeConsumerGroup(change) => self.change_consumer_group(change, applied),

@@ -284,26 +284,35 @@ impl Table {
     }
 
     pub(crate) fn try_check_bind(&self, binding: &Binding) -> Result<CheckResult, Refusal> {
+        Ok(match self.ends_of_new_binding(binding)? {
+            Some(_) => CheckResult::New,
+            None => CheckResult::Equivalent(CommandOutcome::Done),
+        })
+    }
+
+    /// Checks a bind. Returns the slots of its source and destination, or `None` if the binding exists.
+    pub(crate) fn ends_of_new_binding(
+        &self,
+        binding: &Binding,
+    ) -> Result<Option<(u32, DestinationSlot)>, Refusal> {
         let ends = self.resolve_ends(binding)?;
         let Some(source) = ends.source else {
             return Err(text::no_exchange(&binding.vhost, &binding.source));
         };
-        if ends.destination.is_none() {
+        let Some(destination) = ends.destination else {
             return Err(match &binding.destination {
                 Destination::Queue(name) => text::no_queue(&binding.vhost, name),
                 Destination::Exchange(name) => text::no_exchange(&binding.vhost, name),
             });
-        }
+        };
         if let Destination::Exchange(name) = &binding.destination {
             check_bindable(&binding.vhost, name)?;
         }
         self.exchanges[source]
             .matcher
             .check_binding(&binding.key, arguments::parse(&binding.arguments)?)?;
-        match self.find_binding(binding)? {
-            Some(_) => Ok(CheckResult::Equivalent(CommandOutcome::Done)),
-            None => Ok(CheckResult::New),
-        }
+        let existing = self.find_binding_between(source, destination, binding)?;
+        Ok(existing.is_none().then_some((source, destination)))
     }
 
     /// Predicts the result of `queue.unbind` or `exchange.unbind`. A missing binding, source or

@@ -137,12 +137,8 @@ impl Table {
         binding: &Binding,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        if self.try_check_bind(binding)? != CheckResult::New {
+        let Some((source, destination)) = self.ends_of_new_binding(binding)? else {
             return Ok(());
-        }
-        let ends = self.resolve_ends(binding)?;
-        let (Some(source), Some(destination)) = (ends.source, ends.destination) else {
-            return Err(text::no_exchange(&binding.vhost, &binding.source));
         };
         let arguments = arguments::canonical(arguments::parse(&binding.arguments)?);
         let number = self.index_binding(source, destination, &binding.key, &arguments);
@@ -213,6 +209,15 @@ impl Table {
         let (Some(source), Some(destination)) = (ends.source, ends.destination) else {
             return Ok(None);
         };
+        self.find_binding_between(source, destination, binding)
+    }
+
+    pub(crate) fn find_binding_between(
+        &self,
+        source: u32,
+        destination: DestinationSlot,
+        binding: &Binding,
+    ) -> Result<Option<u32>, Refusal> {
         let arguments = arguments::canonical(arguments::parse(&binding.arguments)?);
         let (Some(key), Some(arguments)) =
             (self.names.find(&binding.key), self.names.find(&arguments))
@@ -285,6 +290,11 @@ impl Exchange {
             matcher,
             history: None,
         })
+    }
+
+    /// Whether the exchange is deleted with its last binding, and has none.
+    pub fn is_unused(&self) -> bool {
+        self.auto_delete && self.outgoing.len == 0
     }
 
     pub fn to_value(&self) -> Vec<u8> {

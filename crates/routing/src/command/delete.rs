@@ -1,19 +1,21 @@
 //! Applies the commands that delete queues, exchanges and virtual hosts.
 //!
 //! Deletion cascades within the same command: it removes the object's bindings, then any
-//! auto-delete exchange that lost its last binding, and so on.
+//! auto-delete exchange that lost its last binding, and so on. If an object has too many records, or hidden
+//! bindings, the command only hides it for the [sweep](crate::sweep).
 //!
 //! Cost: proportional to the number of deleted objects. Deleting a queue walks its own binding
 //! list, never those of the exchanges.
 
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::command::check::check_exchange_deletion;
-
 use crate::record;
+use crate::sweep::EndKind;
 use crate::table::Table;
 use crate::table::bindings::{BindingList, DestinationSlot};
 use crate::table::slab::NONE;
 use crate::text;
+use crate::vhost::system_exchanges::is_system_exchange;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use warren_model::{CommandOutcome, NodeId, QueueId, Refusal, SessionId};
@@ -105,14 +107,18 @@ impl Table {
         let Some(vhost) = self.find_vhost(name) else {
             return Ok(());
         };
-        let queues: Vec<QueueId> = self.vhosts[vhost]
-            .queues
-            .values()
-            .map(|slot| self.queues[*slot].id)
-            .collect();
-        self.delete_queues(&queues, applied);
-        while let Some(slot) = self.vhosts[vhost].exchanges.values().next().copied() {
-            self.delete_exchange(slot, applied);
+        let hides = self.hidden.has_ends_in(vhost)
+            || self.hidden.exceeds_step(self.stored_records_in(vhost));
+        if !hides {
+            let slots = self.vhosts[vhost].queues.values();
+            let queues = Vec::from_iter(slots.map(|slot| self.queues[*slot].id));
+            // The contents go at once, although a binding between two exchanges counts for both.
+            let step = self.hidden.replace_step(None);
+            self.delete_queues(&queues, applied);
+            while let Some(slot) = self.vhosts[vhost].exchanges.values().next().copied() {
+                self.delete_exchange(slot, applied);
+            }
+            self.hidden.replace_step(step);
         }
         let granted = self.permissions().filter(|granted| granted.vhost == name);
         let users: Vec<String> = granted.map(|granted| granted.user.clone()).collect();
@@ -125,40 +131,81 @@ impl Table {
         self.erase_parameters(name, applied);
         self.erase_vhost_details(vhost, applied);
         self.erase_vhost_creation(vhost, applied);
-        self.vhosts.remove(vhost);
-        self.vhost_numbers.remove(name);
-        self.erase(applied, record::vhost_key(name), &record::empty_value());
+        match hides {
+            true => self.hide_vhost(vhost, applied),
+            false => self.erase_vhost(vhost, applied),
+        }
         applied.events.push(TableEvent::VhostDeleted {
             name: name.to_owned(),
         });
         Ok(())
     }
 
+    /// Erases the last record of a virtual host, and frees its slot.
+    pub(crate) fn erase_vhost(&mut self, number: u32, applied: &mut ApplyOutput) {
+        let name = self.vhosts.remove(number).name;
+        self.vhost_numbers.remove(&name);
+        self.erase(applied, record::vhost_key(&name), &record::empty_value());
+    }
+
     /// Deletes queues in the given order. Unknown ids are skipped.
     pub(crate) fn delete_queues(&mut self, ids: &[QueueId], applied: &mut ApplyOutput) {
+        let slots = ids.iter().filter_map(|id| self.find_queue_id(*id));
+        let records = slots.map(|slot| 1 + self.queues[slot].incoming.len as usize);
+        let is_large = self.hidden.exceeds_step(records.sum());
         for id in ids {
             let Some(slot) = self.find_queue_id(*id) else {
                 continue;
             };
-            let mut unused = Vec::new();
-            while let Some(binding) = first(self.queues[slot].incoming.head) {
-                self.drop_binding(binding, &mut unused, applied);
+            let (incoming, mut unused) = (self.queues[slot].incoming, Vec::new());
+            // A queue without bindings is one record, and so would be its mark.
+            match incoming.hidden > 0 || (is_large && incoming.len > 0) {
+                true => self.hide_queue(slot, &mut unused, applied),
+                false => self.erase_queue(slot, &mut unused, applied),
             }
-            self.erase_consumer_groups(*id, applied);
-            let queue = self.unindex_queue(slot);
-            let vhost = self.vhost_name(queue.vhost).to_string();
-            let name = queue.name.to_string();
-            let key = record::queue_key(&vhost, &name);
-            self.set_previous_arguments(&key, None, applied);
-            self.erase(applied, key, &record::queue_value(&queue.as_record()));
-            applied.events.push(TableEvent::QueueDeleted {
-                id: queue.id,
-                vhost,
-                name,
-                place: queue.place,
-            });
             self.delete_unused(unused, applied);
         }
+    }
+
+    /// Erases the records of a queue and its bindings, whether or not they are hidden.
+    pub(crate) fn erase_queue(
+        &mut self,
+        slot: u32,
+        unused: &mut Vec<u32>,
+        applied: &mut ApplyOutput,
+    ) {
+        while let Some(binding) = first(self.queues[slot].incoming.head) {
+            self.drop_binding(binding, unused, applied);
+        }
+        let queue = &self.queues[slot];
+        let key = record::queue_key(self.vhost_name(queue.vhost), &queue.name);
+        match self.hidden.remove(EndKind::Queue, queue.vhost, &queue.name) {
+            true => self.erase(applied, record::hidden_key(&key), &record::empty_value()),
+            false => self.retire_queue(slot, applied),
+        }
+        let queue = self.queues.remove(slot);
+        self.erase(applied, key, &record::queue_value(&queue.as_record()));
+    }
+
+    /// Ends a queue for the rest of the node. Only its slot and its own record remain.
+    pub(crate) fn retire_queue(&mut self, slot: u32, applied: &mut ApplyOutput) {
+        let queue = &self.queues[slot];
+        let (id, place) = (queue.id, queue.place);
+        let (vhost, name) = (
+            self.vhost_name(queue.vhost).to_string(),
+            queue.name.to_string(),
+        );
+        self.erase_consumer_groups(id, applied);
+        self.unindex_queue(slot);
+        if !self.previous_arguments.is_empty() {
+            self.set_previous_arguments(&record::queue_key(&vhost, &name), None, applied);
+        }
+        applied.events.push(TableEvent::QueueDeleted {
+            id,
+            vhost,
+            name,
+            place,
+        });
     }
 
     pub(crate) fn delete_exchange(&mut self, slot: u32, applied: &mut ApplyOutput) {
@@ -190,22 +237,61 @@ impl Table {
     }
 
     fn delete_one_exchange(&mut self, slot: u32, unused: &mut Vec<u32>, applied: &mut ApplyOutput) {
+        if self.is_hidden_exchange(slot) {
+            return;
+        }
+        let exchange = &self.exchanges[slot];
+        let (outgoing, incoming) = (exchange.outgoing, exchange.incoming);
+        let hides = outgoing.hidden + incoming.hidden > 0
+            || self
+                .hidden
+                .exceeds_step(1 + outgoing.stored_len() + incoming.stored_len());
+        // The broker creates a system exchange again without a command that names it.
+        match hides && !is_system_exchange(exchange.name.as_bytes()) {
+            true => self.hide_exchange(slot, unused, applied),
+            false => self.erase_exchange(slot, unused, applied),
+        }
+    }
+
+    /// Erases the records of an exchange and its bindings, whether or not they are hidden.
+    pub(crate) fn erase_exchange(
+        &mut self,
+        slot: u32,
+        unused: &mut Vec<u32>,
+        applied: &mut ApplyOutput,
+    ) {
         while let Some(binding) = first(self.exchanges[slot].outgoing.head) {
             self.drop_binding(binding, unused, applied);
         }
         while let Some(binding) = first(self.exchanges[slot].incoming.head) {
             self.drop_binding(binding, unused, applied);
         }
-        self.delete_history(slot, applied);
-        let exchange = self.unindex_exchange(slot);
-        let vhost = self.vhost_name(exchange.vhost).to_string();
-        let key = record::exchange_key(&vhost, &exchange.name);
-        self.set_previous_arguments(&key, None, applied);
+        let exchange = &self.exchanges[slot];
+        let key = record::exchange_key(self.vhost_name(exchange.vhost), &exchange.name);
+        match self
+            .hidden
+            .remove(EndKind::Exchange, exchange.vhost, &exchange.name)
+        {
+            true => self.erase(applied, record::hidden_key(&key), &record::empty_value()),
+            false => self.retire_exchange(slot, applied),
+        }
+        let exchange = self.exchanges.remove(slot);
         self.erase(applied, key, &exchange.to_value());
-        applied.events.push(TableEvent::ExchangeDeleted {
-            vhost,
-            name: exchange.name.to_string(),
-        });
+    }
+
+    /// Like [`Self::retire_queue`], for an exchange.
+    pub(crate) fn retire_exchange(&mut self, slot: u32, applied: &mut ApplyOutput) {
+        self.delete_history(slot, applied);
+        self.unindex_exchange(slot);
+        let exchange = &self.exchanges[slot];
+        let (vhost, name) = (
+            self.vhost_name(exchange.vhost).to_string(),
+            exchange.name.to_string(),
+        );
+        self.set_previous_arguments(&record::exchange_key(&vhost, &name), None, applied);
+        applied
+            .events
+            .push(TableEvent::ExchangeDeleted { vhost, name });
     }
 
     /// Deletes a binding. If it was the last binding of an auto-delete exchange, adds that exchange
@@ -225,15 +311,16 @@ impl Table {
         if !self.erase_pending(number, applied) {
             self.remove_from_matcher(number);
         }
+        let was_hidden = self.bindings.is_hidden(number);
         let exchange = &mut self.exchanges[source];
         self.bindings
             .unlink(BindingList::Source, &mut exchange.outgoing.head, number);
-        exchange.outgoing.len -= 1;
-        if exchange.auto_delete && exchange.outgoing.len == 0 {
+        exchange.outgoing.count_removal(was_hidden);
+        if !was_hidden && exchange.is_unused() {
             unused.push(source);
         }
         let bound = self.incoming_mut(destination);
-        bound.len -= 1;
+        bound.count_removal(was_hidden);
         let mut head = bound.head;
         self.bindings
             .unlink(BindingList::Destination, &mut head, number);

@@ -44,11 +44,11 @@ struct Exceeded;
 impl Budget<'_> {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the other commands change a few records"
+        reason = "the other commands change a few records, or one step of the sweep"
     )]
     fn spend_on(&mut self, command: &Command) -> Result<(), Exceeded> {
-        self.spend(1)?;
         let table = self.table;
+        self.spend(1 + table.predecessor_records(command))?;
         let exchange = |vhost: &str, name: &str| {
             table.find_exchange(table.find_vhost(vhost)?, name.as_bytes())
         };

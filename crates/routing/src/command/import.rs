@@ -264,6 +264,8 @@ impl Table {
 
     fn roll_back(&mut self, undo: Vec<Undo<'_>>) {
         let discarded = &mut ApplyOutput::default();
+        // The new records are never stored, so none of them may be left to the sweep.
+        let step = self.hidden.replace_step(None);
         for undo_step in undo.into_iter().rev() {
             match undo_step {
                 Undo::Command(command) => {
@@ -291,6 +293,7 @@ impl Table {
             discarded.changes.clear();
             discarded.events.clear();
         }
+        self.hidden.replace_step(step);
     }
 
     /// Returns the error that describes how an existing exchange or queue conflicts with

@@ -19,7 +19,6 @@ use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
 use crate::table::queue::Queue;
-use crate::table::slab::NONE;
 use warren_model::command::{NodeUp, Placement, QueueLocation};
 use warren_model::{
     CommandOutcome, FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId, mutant,
@@ -449,6 +448,15 @@ impl Table {
         }
         self.set_lagging(node, false, applied);
         self.remove_group_members_on(node, applied);
+        self.delete_lost_queues(&self.queues_of_incarnation(node, incarnation), applied);
+    }
+
+    /// Returns the exclusive and in-memory queues of an incarnation, sorted by id.
+    pub(crate) fn queues_of_incarnation(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Vec<QueueId> {
         let exclusive = self.exclusive_queues_of(node, incarnation);
         let in_memory = self
             .memory_queues
@@ -458,7 +466,7 @@ impl Table {
         let mut queues: Vec<QueueId> = exclusive.chain(in_memory).copied().collect();
         queues.sort_unstable();
         queues.dedup();
-        self.delete_lost_queues(&queues, applied);
+        queues
     }
 
     /// Returns the node that has a queue's messages or its owner, if that node is silent or down.
@@ -535,8 +543,8 @@ impl Table {
 
     /// Deletes all non-durable queues, and the non-durable exchanges unless a member keeps them.
     fn drop_transients(&mut self, applied: &mut ApplyOutput) {
-        let vhosts: Vec<u32> = self.vhost_numbers.values().copied().collect();
-        for vhost in vhosts {
+        let vhosts = self.vhosts().filter_map(|name| self.find_vhost(name));
+        for vhost in Vec::from_iter(vhosts) {
             let queues = self.vhosts[vhost]
                 .queues
                 .values()
@@ -556,7 +564,7 @@ impl Table {
                 applied.events.push(TableEvent::ExchangeLost {
                     vhost: self.vhost_name(vhost).to_string(),
                     name: exchange.name.to_string(),
-                    was_bound: exchange.outgoing.head != NONE,
+                    was_bound: exchange.outgoing.len > 0,
                 });
             }
             for slot in exchanges {

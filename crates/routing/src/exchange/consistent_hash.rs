@@ -370,6 +370,10 @@ impl ExchangeType for ConsistentHash {
         ))
     }
 
+    fn picks_one(&self) -> bool {
+        true
+    }
+
     fn reads_message(&self) -> bool {
         match self.input {
             HashInput::RoutingKey => false,

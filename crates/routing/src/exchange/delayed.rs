@@ -77,6 +77,10 @@ impl ExchangeType for Delayed {
         self.0.is_random()
     }
 
+    fn picks_one(&self) -> bool {
+        self.0.picks_one()
+    }
+
     fn level(&self) -> FeatureLevel {
         self.0.level().max(FeatureLevel::QUEUE_SETTINGS)
     }

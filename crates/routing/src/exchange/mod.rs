@@ -133,6 +133,11 @@ pub(crate) trait ExchangeType: Sized {
         false
     }
 
+    /// Whether the exchange picks one destination, so that each binding affects whether the others match.
+    fn picks_one(&self) -> bool {
+        self.is_random()
+    }
+
     /// The lowest feature level at which all nodes support the type.
     fn level(&self) -> FeatureLevel {
         FeatureLevel::FIRST
@@ -207,6 +212,10 @@ macro_rules! exchange_types {
             #[inline]
             pub fn is_random(&self) -> bool {
                 match self { $(Self::$variant(matcher) => matcher.is_random(),)+ }
+            }
+
+            pub fn picks_one(&self) -> bool {
+                match self { $(Self::$variant(matcher) => matcher.picks_one(),)+ }
             }
 
             pub fn level(&self) -> FeatureLevel {

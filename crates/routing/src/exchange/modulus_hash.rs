@@ -94,6 +94,10 @@ impl ExchangeType for ModulusHash {
         Ok((matched, why))
     }
 
+    fn picks_one(&self) -> bool {
+        true
+    }
+
     fn level(&self) -> FeatureLevel {
         FeatureLevel::SINGLE_DESTINATION_EXCHANGES
     }

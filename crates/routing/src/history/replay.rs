@@ -93,6 +93,14 @@ impl Table {
         })
     }
 
+    /// Returns whether the binding in slot `number` is not live yet.
+    pub(crate) fn is_pending(&self, number: u32) -> bool {
+        let history = self.exchanges[self.bindings.get(number).source]
+            .history
+            .as_ref();
+        history.is_some_and(|history| history.round_of(number).is_some())
+    }
+
     /// Returns whether the binding exists but is not live yet.
     pub fn awaits_replay(&self, binding: &Binding) -> bool {
         self.history_by_name(&binding.vhost, &binding.source)

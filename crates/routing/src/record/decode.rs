@@ -171,6 +171,8 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
         kind::VHOST_DETAILS => Record::VhostDetails(k.text()?.into_owned(), read_vhost_details(v)?),
         kind::VHOST_CREATION => Record::VhostCreation(k.text()?.into_owned(), v.u64()?),
         kind::PREVIOUS_ARGUMENTS => read_previous_arguments(k, v)?,
+        kind::HIDDEN => read_hidden(k)?,
+        kind::SWEEP_STEP => Record::SweepStep(u32::from_be_bytes(v.array()?)),
         kind::PARAMETER => Record::Parameter(read_parameter_key(k)?, v.sized_text()?),
         kind::LINK => Record::Link(read_parameter_key(k)?, read_link(v)?),
         kind::AUTHOR => Record::Author(
@@ -197,6 +199,17 @@ fn read_previous_arguments<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option
         _ => return None,
     };
     Some(Record::PreviousArguments(vhost, target, v.rest()))
+}
+
+fn read_hidden<'a>(k: &mut Reader<'a>) -> Option<Record<'a>> {
+    let (object, vhost) = (k.u8()?, k.text()?.into_owned());
+    let end = match object {
+        kind::VHOST => None,
+        kind::EXCHANGE => Some(Destination::Exchange(k.text()?.into_owned())),
+        kind::QUEUE => Some(Destination::Queue(k.text()?.into_owned())),
+        _ => return None,
+    };
+    Some(Record::Hidden(vhost, end))
 }
 
 fn read_binding<'a>(k: &mut Reader<'a>) -> Option<BindingKey<'a>> {

@@ -99,6 +99,15 @@ fn describe(record: Record<'_>) -> RecordDescription {
             ];
             ("consumer_group", fields)
         }
+        Record::Hidden(vhost, end) => {
+            let mut fields = vec![("vhost", vhost)];
+            fields.extend(end.map(|end| match end {
+                Destination::Exchange(name) => ("exchange", name),
+                Destination::Queue(name) => ("queue", name),
+            }));
+            ("deleted", fields)
+        }
+        Record::SweepStep(step) => ("sweep_step", vec![("records", step.to_string())]),
         Record::Draining(node) => ("draining", vec![("node", node.to_string())]),
         Record::User(user) => (
             "user",

@@ -181,6 +181,15 @@ pub(crate) fn previous_arguments_value(arguments: &[u8]) -> Vec<u8> {
     prefixed(VERSION, arguments)
 }
 
+/// `object` is the key of a virtual host, an exchange or a queue.
+pub(crate) fn hidden_key(object: &[u8]) -> Vec<u8> {
+    prefixed(kind::HIDDEN, object)
+}
+
+pub(crate) fn sweep_step_value(step: u32) -> Vec<u8> {
+    prefixed(VERSION, &step.to_be_bytes())
+}
+
 pub(crate) fn binding_key(binding: &BindingKey<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(
         12 + binding.vhost.len()
@@ -426,7 +435,8 @@ fn limits_value<L: Copy>(limits: &Limits<L>, code: impl Fn(L) -> u8) -> Vec<u8> 
 }
 
 pub(super) fn key(kind: u8, names: &[&str]) -> Vec<u8> {
-    let mut out = vec![kind];
+    let mut out = Vec::with_capacity(names.iter().fold(1, |len, name| len + name.len() + 2));
+    out.push(kind);
     for name in names {
         put_name(&mut out, name.as_bytes());
     }
@@ -434,9 +444,9 @@ pub(super) fn key(kind: u8, names: &[&str]) -> Vec<u8> {
 }
 
 fn put_name(out: &mut Vec<u8>, name: &[u8]) {
-    for byte in name {
-        out.push(*byte);
-        if *byte == 0 {
+    for part in name.split_inclusive(|byte| *byte == 0) {
+        out.extend_from_slice(part);
+        if part.last() == Some(&0) {
             out.push(0xff);
         }
     }

@@ -30,7 +30,7 @@ use crate::vhost::limits::Limits;
 use crate::vhost::links::LinkState;
 
 /// The format version of record values. Only version 1 exists.
-const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 
 /// Record kinds, stored in the first byte of a key.
 pub(crate) mod kind {
@@ -70,6 +70,8 @@ pub(crate) mod kind {
     pub const PREVIOUS_ARGUMENTS: u8 = 34;
     pub const CONSUMER_GROUP: u8 = 45;
     pub const KEEPS_EXCHANGES: u8 = 46;
+    pub const HIDDEN: u8 = 47;
+    pub const SWEEP_STEP: u8 = 48;
 }
 
 /// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer
@@ -155,6 +157,9 @@ pub(crate) enum Record<'a> {
     /// A binding that is not live yet, and its round of replay.
     Replay(BindingKey<'a>, u64),
     ConsumerGroup(crate::ConsumerGroup),
+    /// The mark of a deleted virtual host, or of a deleted queue or exchange in it.
+    Hidden(String, Option<Destination>),
+    SweepStep(u32),
 }
 
 #[derive(Clone, Copy)]

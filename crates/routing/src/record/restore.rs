@@ -9,14 +9,59 @@
 use crate::arguments;
 use crate::exchange::Exchange;
 use crate::record::{self, BindingKey, Record, RoutingRecordError};
+use crate::sweep::EndKind;
 use crate::table::Table;
-use crate::table::bindings::{DestinationSlot, ListHead};
+use crate::table::bindings::{BindingList, DestinationSlot, ListHead};
 use crate::table::queue::Queue;
 
 const NO_USER: &str = "its user is missing";
 
+/// Rebuilds a table like [`Table::restore`], one record at a time, so that the records need no copy.
+#[derive(Debug, Default)]
+pub struct TableLoader {
+    table: Table,
+    /// The greatest key so far.
+    last_key: Vec<u8>,
+    /// Reported last, so that the caller's checksum detects damage first.
+    failure: Option<RoutingRecordError>,
+}
+
+impl TableLoader {
+    /// Adds the next record in the order of the keys.
+    pub fn add(&mut self, key: &[u8], value: &[u8]) {
+        if self.failure.is_none() {
+            self.failure = self.try_add(key, value).err();
+        }
+    }
+
+    /// Returns the table as of log index `index`.
+    ///
+    /// # Errors
+    /// As for [`Table::restore`].
+    pub fn finish(mut self, index: u64) -> Result<Table, RoutingRecordError> {
+        self.failure.map_or(Ok(()), Err)?;
+        self.table.index = index;
+        self.table.recompile_policies();
+        Ok(self.table)
+    }
+
+    fn try_add(&mut self, key: &[u8], value: &[u8]) -> Result<(), RoutingRecordError> {
+        let is_new_key = *key > *self.last_key;
+        if is_new_key {
+            key.clone_into(&mut self.last_key);
+        }
+        let loaded = self.table.load(Record::decode(key, value)?, is_new_key);
+        loaded.map_err(|reason| RoutingRecordError::Inconsistent {
+            key: key.escape_ascii().to_string(),
+            reason,
+        })?;
+        self.table.digest.add(key, value);
+        Ok(())
+    }
+}
+
 impl Table {
-    /// Returns all records, sorted by key.
+    /// Returns all records, sorted by key. They include the hidden ones and their marks.
     pub fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         let cluster = self
             .cluster
@@ -86,29 +131,40 @@ impl Table {
             .chain(self.previous_argument_records())
             .chain(self.consumer_group_records())
             .chain(self.ring.exchange_keeper_records())
+            .chain(self.sweep_records())
     }
 
     fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         let numbers = || self.vhost_numbers.values().copied();
         let exchanges = numbers().flat_map(|number| {
             let vhost = &self.vhosts[number];
-            vhost.exchanges.iter().map(|(name, slot)| {
-                (
-                    record::exchange_key(&vhost.name, name),
-                    self.exchanges[*slot].to_value(),
-                )
-            })
+            self.stored_ends(EndKind::Exchange, number)
+                .map(|(name, slot)| {
+                    (
+                        record::exchange_key(&vhost.name, name),
+                        self.exchanges[*slot].to_value(),
+                    )
+                })
         });
         let queues = numbers().flat_map(|number| {
             let vhost = &self.vhosts[number];
-            vhost.queues.iter().map(|(name, slot)| {
-                (
-                    record::queue_key(&vhost.name, name),
-                    record::queue_value(&self.queues[*slot].as_record()),
-                )
-            })
+            self.stored_ends(EndKind::Queue, number)
+                .map(|(name, slot)| {
+                    (
+                        record::queue_key(&vhost.name, name),
+                        record::queue_value(&self.queues[*slot].as_record()),
+                    )
+                })
         });
-        let bindings = numbers().flat_map(|number| self.binding_numbers(Some(number)));
+        let sources = numbers().flat_map(|number| self.stored_ends(EndKind::Exchange, number));
+        let bindings = sources.flat_map(|(_, slot)| {
+            let head = self.exchanges[*slot].outgoing.head;
+            self.sort_bindings(
+                self.bindings
+                    .iter_stored(BindingList::Source, head)
+                    .collect(),
+            )
+        });
         exchanges
             .chain(queues)
             .chain(bindings.map(|number| (self.binding_record_key(number), record::empty_value())))
@@ -123,24 +179,14 @@ impl Table {
         records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
         index: u64,
     ) -> Result<Self, RoutingRecordError> {
-        let mut table = Self {
-            index,
-            ..Self::default()
-        };
-        for (key, value) in records {
-            let loaded = table.load(Record::decode(&key, &value)?);
-            loaded.map_err(|reason| RoutingRecordError::Inconsistent {
-                key: key.escape_ascii().to_string(),
-                reason,
-            })?;
-            table.digest.add(&key, &value);
-        }
-        table.recompile_policies();
-        Ok(table)
+        let mut loader = TableLoader::default();
+        records.for_each(|(key, value)| loader.add(&key, &value));
+        loader.finish(index)
     }
 
-    /// Adds a stored record, or returns why it is inconsistent with the table.
-    fn load(&mut self, record: Record<'_>) -> Result<(), &'static str> {
+    /// Adds a stored record, or returns why it is inconsistent with the table. With `is_new_key`, it
+    /// cannot be a duplicate, which saves three lookups for a binding.
+    fn load(&mut self, record: Record<'_>, is_new_key: bool) -> Result<(), &'static str> {
         match record {
             Record::Cluster { id, shards } => {
                 reject_duplicate(self.cluster.replace((id, shards)).is_some())
@@ -201,7 +247,7 @@ impl Table {
                 });
                 Ok(())
             }
-            Record::Binding(binding) => self.load_binding(&binding),
+            Record::Binding(binding) => self.load_binding(&binding, is_new_key),
             Record::History {
                 vhost,
                 exchange,
@@ -227,6 +273,10 @@ impl Table {
                 )
             }
             Record::ConsumerGroup(group) => self.load_consumer_group(group),
+            Record::Hidden(vhost, end) => self.load_hidden(&vhost, end),
+            Record::SweepStep(step) => {
+                reject_duplicate(self.hidden.replace_step(Some(step)).is_some())
+            }
             Record::Policy(policy) => self.load_policy(policy),
             Record::TopicPermission(permission) => {
                 let before = self.accounts.grant_topic(permission).map_err(|_| NO_USER)?;
@@ -275,7 +325,11 @@ impl Table {
         self.find_vhost(name).ok_or("its virtual host is missing")
     }
 
-    fn load_binding(&mut self, binding: &BindingKey<'_>) -> Result<(), &'static str> {
+    fn load_binding(
+        &mut self,
+        binding: &BindingKey<'_>,
+        is_new_key: bool,
+    ) -> Result<(), &'static str> {
         let vhost = self.loaded_vhost(&binding.vhost)?;
         let source = self
             .find_exchange(vhost, binding.source.as_bytes())
@@ -297,13 +351,15 @@ impl Table {
             .matcher
             .check_binding(&binding.key, arguments)
             .map_err(|_| "it is not valid for its exchange's type")?;
-        if let (Some(key), Some(arguments)) = (
-            self.names.find(&binding.key),
-            self.names.find(&binding.arguments),
-        ) && self
-            .bindings
-            .find(source, destination, key, arguments)
-            .is_some()
+        if !is_new_key
+            && let (Some(key), Some(arguments)) = (
+                self.names.find(&binding.key),
+                self.names.find(&binding.arguments),
+            )
+            && self
+                .bindings
+                .find(source, destination, key, arguments)
+                .is_some()
         {
             return Err("it is a duplicate");
         }

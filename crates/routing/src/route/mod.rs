@@ -447,6 +447,11 @@ impl Table {
         exchange
             .matcher
             .route(&lookup, &mut out.scratch, &mut out.matched)?;
+        if exchange.outgoing.hidden > 0 {
+            // Not every matcher finds its bindings through a list, which skips the hidden ones.
+            out.matched
+                .retain(|number| !self.bindings.is_hidden(*number));
+        }
         if out.matched.len() == first {
             if let Some(alternate) = self.alternate(visit.slot) {
                 out.forward(visit, alternate);

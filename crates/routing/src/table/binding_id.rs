@@ -53,7 +53,7 @@ impl Table {
 
     /// Returns the [`BindingCopy::fingerprint`] of a binding, if it still exists.
     pub fn binding_fingerprint(&self, id: BindingId) -> Option<u64> {
-        let binding = self.bindings.try_get(id.slot);
+        let binding = self.visible_binding(id.slot);
         let binding = binding.filter(|binding| binding.serial.get() == id.serial)?;
         let (source, destination) = (&self.exchanges[binding.source], binding.destination);
         Some(fingerprint(

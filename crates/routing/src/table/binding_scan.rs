@@ -142,7 +142,7 @@ impl Table {
         let until = end.min(first.saturating_add(batch_size));
         let numbers = (first..until).filter(|number| match filter {
             Some(filter) => self.matches_filter(*number, filter),
-            None => self.bindings.try_get(*number).is_some(),
+            None => self.visible_binding(*number).is_some(),
         });
         numbers.map(|number| self.id_of(number)).for_each(visit);
         (until < end).then_some(until)

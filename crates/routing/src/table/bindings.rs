@@ -5,7 +5,7 @@
 //! type may use for matching.
 //!
 //! Invariant: a binding is in its source list, its destination list and the identity index exactly
-//! while it is in the slab.
+//! while it is in the slab. That includes a [hidden](crate::sweep) binding, which listings and counts omit.
 //!
 //! Cost: 44 bytes per binding, plus about 10 in the identity index. Removal takes constant time, so
 //! deleting a queue costs time proportional to its own bindings.
@@ -78,12 +78,37 @@ pub(crate) enum BindingList {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ListHead {
     pub head: u32,
+    /// The number of bindings that are not hidden.
     pub len: u32,
+    pub hidden: u32,
+}
+
+impl ListHead {
+    /// Returns the number of bindings, including the hidden ones.
+    pub fn stored_len(self) -> usize {
+        self.len as usize + self.hidden as usize
+    }
+
+    pub fn count_hiding(&mut self) {
+        self.len -= 1;
+        self.hidden += 1;
+    }
+
+    pub fn count_removal(&mut self, was_hidden: bool) {
+        match was_hidden {
+            true => self.hidden -= 1,
+            false => self.len -= 1,
+        }
+    }
 }
 
 impl Default for ListHead {
     fn default() -> Self {
-        Self { head: NONE, len: 0 }
+        Self {
+            head: NONE,
+            len: 0,
+            hidden: 0,
+        }
     }
 }
 
@@ -94,11 +119,28 @@ pub(crate) struct Bindings {
     /// Identifies this slab by pointer, so that a scan can detect that the table was replaced.
     slab_token: Arc<()>,
     inserted: u64,
+    /// A bit for each slot, set if its binding is hidden. Unlike a flag in the slab, it copies no page.
+    hidden: Vec<u64>,
+    hidden_count: usize,
 }
 
 impl Bindings {
     pub fn len(&self) -> usize {
-        self.slab.len()
+        self.slab.len() - self.hidden_count
+    }
+
+    #[inline]
+    pub fn is_hidden(&self, number: u32) -> bool {
+        let word = self.hidden.get(number as usize / 64);
+        word.is_some_and(|word| word & (1 << (number % 64)) != 0)
+    }
+
+    pub fn hide(&mut self, number: u32) {
+        debug_assert!(!self.is_hidden(number));
+        let word = number as usize / 64;
+        self.hidden.resize(self.hidden.len().max(word + 1), 0);
+        self.hidden[word] |= 1 << (number % 64);
+        self.hidden_count += 1;
     }
 
     #[inline]
@@ -106,9 +148,9 @@ impl Bindings {
         &self.slab[number]
     }
 
-    /// Returns the binding in slot `number`, or `None` if the slot is free.
+    /// Returns the binding in slot `number`, or `None` if the slot is free or the binding is hidden.
     pub fn try_get(&self, number: u32) -> Option<&Binding> {
-        self.slab.get(number)
+        self.slab.get(number).filter(|_| !self.is_hidden(number))
     }
 
     /// Returns the number of bindings that were ever inserted.
@@ -158,6 +200,13 @@ impl Bindings {
 
     /// Removes a binding. The caller must have unlinked it from all lists.
     pub fn remove(&mut self, number: u32) -> Binding {
+        if self.is_hidden(number) {
+            self.hidden[number as usize / 64] &= !(1 << (number % 64));
+            self.hidden_count -= 1;
+            if self.hidden_count == 0 {
+                self.hidden = Vec::new();
+            }
+        }
         let binding = self.slab.remove(number);
         self.identities.remove_number(identity(&binding), number);
         binding
@@ -210,6 +259,12 @@ impl Bindings {
     }
 
     pub fn iter(&self, list: BindingList, head: u32) -> impl Iterator<Item = u32> + '_ {
+        self.iter_stored(list, head)
+            .filter(|number| !self.is_hidden(*number))
+    }
+
+    /// Like [`Self::iter`], but includes the hidden bindings.
+    pub fn iter_stored(&self, list: BindingList, head: u32) -> impl Iterator<Item = u32> + '_ {
         let mut next = head;
         std::iter::from_fn(move || {
             let number = next;

@@ -24,6 +24,7 @@ use crate::command::apply::{ApplyOutput, RecordChange};
 use crate::command::members::PlacementRecord;
 use crate::exchange::Exchange;
 use crate::policy::Policies;
+use crate::sweep::HiddenObjects;
 use crate::table::accounts::Accounts;
 use crate::table::bindings::{Bindings, DestinationSlot};
 use crate::table::digest::Digest;
@@ -66,6 +67,7 @@ pub struct Table {
     pub(crate) parameters: BTreeMap<ParameterKey, String>,
     pub(crate) links: Links,
     pub(crate) globals: BTreeMap<String, String>,
+    /// Includes the hidden virtual hosts.
     pub(crate) vhost_numbers: BTreeMap<Arc<str>, u32>,
     pub(crate) vhosts: Slab<Vhost, 1>,
     pub(crate) exchanges: Slab<Exchange, 4>,
@@ -90,6 +92,7 @@ pub struct Table {
     pub(crate) previous_arguments: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) names: Interner,
     pub(crate) bindings: Bindings,
+    pub(crate) hidden: HiddenObjects,
 }
 
 /// A virtual host, with the slots of its exchanges and queues sorted by name.
@@ -184,7 +187,7 @@ impl Table {
 
     /// Returns the number of bindings in all virtual hosts.
     pub fn binding_count(&self) -> usize {
-        self.bindings.len()
+        self.bindings.len() - self.binding_count_of_hidden_vhosts()
     }
 
     /// Returns the number of bindings whose source is `exchange`.
@@ -196,24 +199,26 @@ impl Table {
 
     /// Returns the number of bindings in a virtual host. This visits its exchanges.
     pub fn binding_count_of(&self, vhost: &str) -> usize {
-        let slots = self
-            .find_vhost(vhost)
-            .map(|number| self.vhosts[number].exchanges.values());
-        let lists = slots
-            .into_iter()
-            .flatten()
-            .map(|slot| self.exchanges[*slot].outgoing);
-        lists.map(|list| list.len as usize).sum()
+        self.find_vhost(vhost)
+            .map_or(0, |number| self.binding_count_in(number))
+    }
+
+    pub(crate) fn binding_count_in(&self, vhost: u32) -> usize {
+        let slots = self.vhosts[vhost].exchanges.values();
+        slots
+            .map(|slot| self.exchanges[*slot].outgoing.len as usize)
+            .sum()
     }
 
     /// Returns the number of queues in all virtual hosts.
     pub fn queue_count(&self) -> usize {
-        self.queues.len() - self.histories.len()
+        self.queues.len() - self.histories.len() - self.hidden_queue_count()
     }
 
     #[inline]
     pub(crate) fn find_vhost(&self, name: &str) -> Option<u32> {
-        self.vhost_numbers.get(name).copied()
+        self.stored_vhost(name)
+            .filter(|number| !self.hidden.has_vhost(*number))
     }
 
     pub(crate) fn vhost(&self, name: &str) -> Result<u32, Refusal> {
@@ -303,14 +308,13 @@ impl Table {
         slot
     }
 
-    /// Removes an exchange from the indexes. It must have no bindings.
-    pub(crate) fn unindex_exchange(&mut self, slot: u32) -> Exchange {
-        let exchange = self.exchanges.remove(slot);
+    /// Removes an exchange from the indexes. It keeps its slot, and may have only hidden bindings.
+    pub(crate) fn unindex_exchange(&mut self, slot: u32) {
+        let exchange = &self.exchanges[slot];
         debug_assert!(exchange.outgoing.len == 0 && exchange.incoming.len == 0);
         self.exchange_index
             .remove_number(name_hash(exchange.vhost, exchange.name.as_bytes()), slot);
         self.vhosts[exchange.vhost].exchanges.remove(&exchange.name);
-        exchange
     }
 
     /// Adds a new queue, which has no bindings yet, to the indexes.
@@ -357,9 +361,9 @@ impl Table {
         self.queue_ids.remove_number(id_hash(queue.id), slot);
     }
 
-    /// Removes a queue from the indexes. It must have no bindings.
-    pub(crate) fn unindex_queue(&mut self, slot: u32) -> Queue {
-        let mut queue = self.queues.remove(slot);
+    /// Removes a queue from the indexes. It keeps its slot, and may have only hidden bindings.
+    pub(crate) fn unindex_queue(&mut self, slot: u32) {
+        let queue = &mut self.queues[slot];
         debug_assert!(queue.incoming.len == 0);
         self.queue_index
             .remove_number(name_hash(queue.vhost, queue.name.as_bytes()), slot);
@@ -372,8 +376,7 @@ impl Table {
             remove_id(&mut self.memory_queues, &(node, incarnation), queue.id);
         }
         self.ring.count_queue(queue.place, -1);
-        set_group_size(&mut self.group_sizes, &mut queue, 0);
-        queue
+        set_group_size(&mut self.group_sizes, queue, 0);
     }
 
     /// Adds a new record to the digest and reports the change.

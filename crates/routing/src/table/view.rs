@@ -129,6 +129,15 @@ impl Table {
         (exclusive.count(), others.count())
     }
 
+    /// Returns the queues that are in a node's memory or exclusive to its sessions, sorted by id.
+    pub fn node_local_queues(&self, id: NodeId) -> impl Iterator<Item = QueueView<'_>> {
+        let member = self.members.get(id);
+        let ids = member.map(|member| self.queues_of_incarnation(id, member.incarnation));
+        ids.into_iter()
+            .flatten()
+            .filter_map(|id| self.queue_by_id(id))
+    }
+
     /// Returns the shards whose placement includes a replica on the node.
     pub fn placed_on(&self, id: NodeId) -> impl Iterator<Item = (ShardId, &PlacementRecord)> + '_ {
         let all = self.placements.iter();
@@ -155,7 +164,9 @@ impl Table {
 
     /// Names of the virtual hosts.
     pub fn vhosts(&self) -> impl Iterator<Item = &str> {
-        self.vhost_numbers.keys().map(|name| &**name)
+        let all = self.vhost_numbers.iter();
+        all.filter(|(_, number)| !self.hidden.has_vhost(**number))
+            .map(|(name, _)| &**name)
     }
 
     /// Returns whether the virtual host exists.
@@ -166,8 +177,7 @@ impl Table {
     /// Returns a pointer that identifies a virtual host. It differs for a later virtual host of the same
     /// name, and in a table that was restored from a snapshot.
     pub fn vhost_token(&self, name: &str) -> Option<Arc<str>> {
-        let (token, _) = self.vhost_numbers.get_key_value(name)?;
-        Some(token.clone())
+        Some(self.vhost_name(self.find_vhost(name)?).clone())
     }
 
     /// Looks up a user by name.
@@ -340,7 +350,7 @@ impl Table {
         let end = self.bindings.slot_bound();
         let until = end.min(first.saturating_add(count));
         for number in first..until {
-            let binding = self.bindings.try_get(number);
+            let binding = self.visible_binding(number);
             if binding.is_some_and(|binding| !self.names.get(binding.arguments).is_empty()) {
                 visit(self.binding_view(number));
             }
@@ -424,7 +434,10 @@ impl Table {
     }
 
     pub(crate) fn sorted_bindings(&self, list: BindingList, head: u32) -> Vec<u32> {
-        let mut numbers: Vec<u32> = self.bindings.iter(list, head).collect();
+        self.sort_bindings(self.bindings.iter(list, head).collect())
+    }
+
+    pub(crate) fn sort_bindings(&self, mut numbers: Vec<u32>) -> Vec<u32> {
         numbers.sort_unstable_by(|a, b| self.compare_bindings(*a, *b));
         numbers
     }

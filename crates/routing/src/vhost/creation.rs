@@ -41,7 +41,8 @@ impl Table {
 
     pub(crate) fn erase_vhost_creation(&mut self, number: u32, applied: &mut ApplyOutput) {
         let key = record::vhost_creation_key(self.vhost_name(number));
-        self.update_record(applied, key, self.vhosts[number].creation.value(), None);
+        let before = std::mem::take(&mut self.vhosts[number].creation);
+        self.update_record(applied, key, before.value(), None);
     }
 
     pub(crate) fn load_vhost_creation(

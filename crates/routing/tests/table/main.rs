@@ -26,6 +26,7 @@ mod recorded;
 mod records;
 mod ring;
 mod single_destination;
+mod sweeps;
 mod updates;
 mod vhost_details;
 mod world;

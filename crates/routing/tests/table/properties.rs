@@ -234,7 +234,7 @@ fn single_command() -> impl Strategy<Value = Command> {
 }
 
 /// Generates single commands and imports. Most of the imports are refused partway through.
-fn command() -> impl Strategy<Value = Command> {
+pub fn command() -> impl Strategy<Value = Command> {
     let definitions =
         prop::collection::vec(single_command(), 1..12).prop_map(|commands| Command::Import {
             definitions: commands
@@ -245,7 +245,7 @@ fn command() -> impl Strategy<Value = Command> {
     prop_oneof![12 => single_command(), 1 => definitions]
 }
 
-fn bootstrapped_table() -> Table {
+pub fn bootstrapped_table() -> Table {
     let mut table = Table::new();
     let bootstrap = Command::BootstrapCluster {
         cluster: 1,

@@ -1,8 +1,12 @@
 //! The `equal-digests` invariant: routing tables at the same applied index are equal on all nodes,
 //! across crashes and restarts. A node whose table a fault has changed must not route with it.
+//! During a sweep, a table must also equal the one that is restored from its records.
 
 use std::collections::BTreeMap;
 use warren_routing::Table;
+
+/// A table is restored at the indexes that are multiples of this.
+const RESTORE_INTERVAL: u64 = 8;
 
 /// The digest observed at each index, and the first node that reported it.
 #[derive(Debug, Default)]
@@ -17,7 +21,20 @@ impl Digests {
 
     /// Checks a node's table after its applied index has changed.
     pub(crate) fn observe(&mut self, node: &str, table: &Table) -> Result<(), String> {
-        self.check_digest(node, table.index(), table.digest())
+        let index = table.index();
+        let is_due = index.is_multiple_of(RESTORE_INTERVAL) && !self.seen.contains_key(&index);
+        if is_due && table.has_hidden_objects() {
+            let state =
+                |table: &Table| (table.digest(), table.queue_count(), table.binding_count());
+            let restored = Table::restore(table.records(), index).map(|table| state(&table));
+            if restored != Ok(state(table)) {
+                return Err(format!(
+                    "at index {index} the table of {node} is restored as {restored:?}, instead of {:?}",
+                    state(table)
+                ));
+            }
+        }
+        self.check_digest(node, index, table.digest())
     }
 
     fn check_digest(&mut self, node: &str, index: u64, digest: [u8; 32]) -> Result<(), String> {

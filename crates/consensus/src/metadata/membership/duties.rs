@@ -2,7 +2,7 @@
 //!
 //! Each pass gives a new cluster its identity, marks nodes as lagging, silent or down, reconciles the Raft
 //! membership with the routing table's nodes, and raises the cluster's feature level once all nodes
-//! support a higher one.
+//! support a higher one. It also starts the sweep of large deletions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,6 +45,7 @@ impl MetadataCore {
             self.update_marks(listening_since).await;
             self.reconcile_membership(listening_since).await;
             self.raise_level().await;
+            self.wake_sweeper().await;
         }
         self.wait_for_wakeup(DUTIES).await;
     }
@@ -68,7 +69,8 @@ impl MetadataCore {
             (level > FeatureLevel::FIRST).then_some(Command::RaiseLevel { level: level.0 });
         let commands = std::iter::once(bootstrap)
             .chain(raised)
-            .chain(self.config.first_commands.iter().cloned());
+            .chain(self.config.first_commands.iter().cloned())
+            .chain(self.set_sweep_step(level));
         for result in self.proposer.propose(commands, COMMIT_TIMEOUT) {
             match result.await {
                 Ok(Ok(proposed)) => self.wait_applied(proposed.index).await,
@@ -124,7 +126,7 @@ impl MetadataCore {
             .unwrap_or(FeatureLevel::FIRST)
     }
 
-    pub(super) async fn propose_while_leading(&self, command: Command) {
+    pub(crate) async fn propose_while_leading(&self, command: Command) {
         self.propose_while_leading_then(command, || {}).await;
     }
 

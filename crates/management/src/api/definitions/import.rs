@@ -220,6 +220,12 @@ async fn commit_definitions(
     let mut failure = Error::unavailable(
         "nothing was imported: cluster membership kept changing; retry the import",
     );
+    for definition in all.iter() {
+        if let Definition::Vhost { name } = definition {
+            let put = Command::PutVhost { name: name.clone() };
+            node.metadata().wait_swept(&put, IMPORT_TIMEOUT).await;
+        }
+    }
     for _ in 0..ATTEMPTS_MAX {
         // A deletion that is still on its way into the log must precede the comparison.
         let barrier = Command::barrier_at(node.metadata().table().level(), "/", node.own_session());

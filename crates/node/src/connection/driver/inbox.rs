@@ -65,6 +65,7 @@ impl InboxMessage {
             Self::Queue(ToSession::Response { .. })
             | Self::Reply { .. }
             | Self::RetryRequest(_)
+            | Self::SweepAwaited
             | Self::LoginChecked(_)
             | Self::NodeLost(_)
             | Self::NodeLinked(_)

@@ -84,6 +84,7 @@ impl QueueClient {
             }
             InboxMessage::ShardRecovered(shard) => self.shard_recovered(session, shard),
             InboxMessage::QueueDeleted(queue) => self.queue_deleted(session, queue),
+            InboxMessage::SweepAwaited => self.release_proposals(),
             InboxMessage::TableReplaced => self.review_watches(),
             // Every iteration checks the alarms and the bindings.
             InboxMessage::AlarmsChanged | InboxMessage::EventBindingsChanged => {}
@@ -181,6 +182,7 @@ impl QueueClient {
 
     /// Releases the session's resources after the connection has ended.
     pub(crate) fn disconnect(&mut self) {
+        self.release_proposals();
         self.send_last_batches();
         self.send_held_back_purges();
         self.handles.alarms.end_turn(self.id);

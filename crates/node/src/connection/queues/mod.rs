@@ -174,7 +174,7 @@ pub(super) struct QueueClient {
     last_internal_request: u64,
     /// Whether the session has declared an exclusive queue.
     exclusive: bool,
-    unsent_proposals: Vec<proposals::UnsentProposal>,
+    unsent_proposals: proposals::UnsentProposals,
     /// Counts in-flight proposals.
     proposals: Arc<InFlightCounter>,
     /// Credit withheld from each consumer while the client is not reading.
@@ -224,7 +224,7 @@ impl QueueClient {
             fences: Vec::new(),
             last_internal_request: INTERNAL_REQUEST,
             exclusive: false,
-            unsent_proposals: Vec::new(),
+            unsent_proposals: proposals::UnsentProposals::default(),
             proposals: Arc::default(),
             withheld: None,
             log: ClientLog::default(),

@@ -1,5 +1,8 @@
 //! A session's changes of the routing table. Those of one iteration are submitted together, so that
 //! pipelined declares share a message to the metadata leader, a log entry and a task.
+//!
+//! A declare waits here while a large deleted object of its name is swept. Later changes keep their order
+//! behind it.
 
 use super::QueueClient;
 use crate::auth::proposals::{COMMAND_TIMEOUT, refusal_for};
@@ -13,7 +16,14 @@ use warren_model::Command;
 use warren_model::command::DeclareQueue;
 
 /// A change that has yet to be submitted, with the channel and the id of its request.
-pub(super) struct UnsentProposal((u16, u64), Command);
+struct UnsentProposal((u16, u64), Command);
+
+/// The changes that have yet to be submitted, in order.
+#[derive(Default)]
+pub(super) struct UnsentProposals {
+    all: Vec<UnsentProposal>,
+    awaits_sweep: bool,
+}
 
 impl QueueClient {
     pub(super) fn propose(&mut self, channel: u16, id: u64, mut command: Command) {
@@ -29,15 +39,45 @@ impl QueueClient {
             })
         );
         self.unsent_proposals
+            .all
             .push(UnsentProposal((channel, id), command));
     }
 
-    /// Submits the collected changes. The session gets each result as soon as it is known.
+    /// Submits the collected changes, unless one of them must wait for a sweep.
     pub(super) fn submit_proposals(&mut self) {
-        if self.unsent_proposals.is_empty() {
+        let unsent = &mut self.unsent_proposals;
+        if unsent.all.is_empty() || unsent.awaits_sweep {
             return;
         }
-        let unsent = std::mem::take(&mut self.unsent_proposals).into_iter();
+        let cluster = &self.handles.cluster;
+        let awaited: Vec<Command> = {
+            let table = cluster.metadata().table().read();
+            let commands = unsent.all.iter().map(|UnsentProposal(_, command)| command);
+            commands
+                .filter(|command| table.awaits_sweep(command))
+                .cloned()
+                .collect()
+        };
+        if awaited.is_empty() {
+            return self.release_proposals();
+        }
+        unsent.awaits_sweep = true;
+        let cluster = cluster.clone();
+        self.identity.spawn_for_inbox(async move {
+            let waits = awaited
+                .iter()
+                .map(|command| cluster.metadata().wait_swept(command, COMMAND_TIMEOUT));
+            futures::future::join_all(waits).await;
+            InboxMessage::SweepAwaited
+        });
+    }
+
+    /// Submits the collected changes at once. The session gets each result as soon as it is known.
+    pub(super) fn release_proposals(&mut self) {
+        let unsent = std::mem::take(&mut self.unsent_proposals).all.into_iter();
+        if unsent.len() == 0 {
+            return;
+        }
         let (requests, commands): (Vec<_>, Vec<_>) = unsent
             .map(|UnsentProposal(request, command)| (request, command))
             .unzip();

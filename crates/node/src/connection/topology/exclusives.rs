@@ -13,11 +13,8 @@ use warren_consensus::ProposeError;
 use warren_host::HostReply;
 use warren_model::change::Cause;
 use warren_model::mutant;
-use warren_model::{Command, FeatureLevel, SessionId};
+use warren_model::{Command, SessionId};
 
-/// Maximum queues deleted per log entry while a node may run a release that stops routing during a
-/// large entry. This many take a few milliseconds.
-const DELETE_BATCH_MAX: usize = 512;
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Delay between attempts for a link's queue. One connection may have thousands of them.
@@ -70,7 +67,7 @@ impl ConnectionHandles {
                 return;
             }
             loop {
-                let deleted = self.delete_exclusive_in_batches(session).await;
+                let deleted = self.end_session(session).await;
                 let in_flight = proposals.any();
                 match deleted {
                     Ok(()) if !in_flight => return,
@@ -87,43 +84,19 @@ impl ConnectionHandles {
 
     /// Deletes a session's current exclusive queues with the command that ends the session. During an
     /// upgrade, batches precede it.
-    async fn delete_exclusive_in_batches(&self, session: SessionId) -> Result<(), ProposeError> {
-        loop {
-            let batch = self.next_deletion_batch(session);
-            if batch.is_empty() {
-                break;
-            }
-            self.cluster
-                .metadata()
-                .propose_all_as(&Cause::ConnectionClosed.into(), batch, COMMAND_TIMEOUT)
-                .await?;
-        }
+    async fn end_session(&self, session: SessionId) -> Result<(), ProposeError> {
+        let origin = Cause::ConnectionClosed.into();
+        self.cluster
+            .shrink_deletion(&origin, session, COMMAND_TIMEOUT, |table| {
+                Box::new(table.exclusive_queues(session))
+            })
+            .await?;
         let end = Command::SessionClosed { session };
         self.cluster
             .metadata()
             .propose(end, COMMAND_TIMEOUT)
             .await?;
         Ok(())
-    }
-
-    /// Returns the next batch of deletions, which is empty if the remaining queues fit in one
-    /// entry.
-    fn next_deletion_batch(&self, session: SessionId) -> Vec<Command> {
-        let table = self.cluster.metadata().table().read();
-        let excess = || table.exclusive_queues(session).nth(DELETE_BATCH_MAX);
-        if table.level() >= FeatureLevel::LARGE_ENTRIES || excess().is_none() {
-            return Vec::new();
-        }
-        table
-            .exclusive_queues(session)
-            .take(DELETE_BATCH_MAX)
-            .map(|queue| Command::DeleteQueue {
-                vhost: queue.vhost.to_owned(),
-                name: queue.name.to_owned(),
-                only: Some(queue.id),
-                session,
-            })
-            .collect()
     }
 }
 
