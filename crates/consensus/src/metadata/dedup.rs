@@ -49,6 +49,10 @@ struct ProposerState {
     record: ProposerRecord,
     /// Runs of results with their first sequence number, oldest first.
     runs: VecDeque<(u64, RunRecord)>,
+    /// The number of fresh proposals in the current entry.
+    fresh: usize,
+    /// How many of those belong to an incarnation that a later proposal of the entry has superseded.
+    superseded: usize,
 }
 
 /// Result of checking a proposal for duplicates and ordering.
@@ -90,12 +94,15 @@ impl Dedup {
                 completed_below: 1,
             },
             runs: VecDeque::new(),
+            fresh: 0,
+            superseded: 0,
         });
         if incarnation < proposer.record.incarnation {
             return DedupVerdict::Decided(Decision::Late);
         }
         if incarnation > proposer.record.incarnation {
             proposer.forget_below(u64::MAX, node, changes);
+            proposer.superseded = proposer.fresh;
             proposer.record = ProposerRecord {
                 incarnation,
                 next: 1,
@@ -117,6 +124,7 @@ impl Dedup {
             return DedupVerdict::Decided(Decision::Early);
         }
         proposer.record.next += 1;
+        proposer.fresh += 1;
         DedupVerdict::Fresh
     }
 
@@ -133,7 +141,11 @@ impl Dedup {
             return Ok(());
         };
         let mut runs: Vec<(u64, RunRecord)> = Vec::new();
-        for (sequence, outcome) in results.into_iter().filter(|(sequence, _)| *sequence > 0) {
+        proposer.fresh = 0;
+        let superseded = std::mem::take(&mut proposer.superseded);
+        // The sequence numbers of an earlier incarnation would be mistaken for those of the current one.
+        let numbered = results.into_iter().filter(|(sequence, _)| *sequence > 0);
+        for (sequence, outcome) in numbered.skip(superseded) {
             match runs.last_mut() {
                 Some((first, run)) if *first + run.outcomes.len() as u64 == sequence => {
                     run.outcomes.push(outcome)
@@ -147,14 +159,15 @@ impl Dedup {
                 )),
             }
         }
-        if runs.is_empty() {
+        if runs.is_empty() && superseded == 0 {
             return Ok(());
         }
         debug_assert!(
             proposer
                 .runs
                 .back()
-                .is_none_or(|(first, run)| first + run.outcomes.len() as u64 <= runs[0].0),
+                .zip(runs.first())
+                .is_none_or(|((first, run), (next, _))| first + run.outcomes.len() as u64 <= *next),
             "a node's proposals must be applied once and in order"
         );
         for (first, run) in &runs {
@@ -183,6 +196,8 @@ impl Dedup {
                 completed_below: 1,
             },
             runs: VecDeque::new(),
+            fresh: 0,
+            superseded: 0,
         });
         match *kind {
             PROPOSER => {
@@ -274,6 +289,25 @@ mod tests {
             index,
             outcome: CommandOutcome::Done,
         })
+    }
+
+    #[test]
+    fn entry_with_two_incarnations_keeps_only_the_results_of_the_later_one() {
+        let (mut dedup, mut changes) = (Dedup::default(), Vec::new());
+        for (incarnation, sequence) in [(1, 7), (2, 1)] {
+            let verdict = dedup.check(
+                NODE,
+                Incarnation(incarnation),
+                sequence,
+                sequence,
+                &mut changes,
+            );
+            assert_eq!(verdict, DedupVerdict::Fresh);
+        }
+        let results = vec![(7, CommandOutcome::Retry), (1, CommandOutcome::Done)];
+        dedup.record(NODE, 5, results, &mut changes).unwrap();
+        let keys = Vec::from_iter(changes.into_iter().map(|(key, _)| key));
+        assert_eq!(keys, [results_key(NODE, 1), proposer_key(NODE)]);
     }
 
     #[test]
