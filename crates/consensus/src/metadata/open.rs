@@ -279,7 +279,7 @@ fn raft_config(config: &Config) -> Result<openraft::Config, OpenError> {
         max_in_snapshot_log_to_keep: config.log_kept,
         // A node that lags beyond the retained log gets a snapshot instead of entries.
         replication_lag_threshold: config.snapshot_every + config.log_kept,
-        purge_batch_size: 256,
+        purge_batch_size: config.snapshot_every.min(256),
         backoff: Some("50ms 100ms 200ms ...500ms".into()),
         ..openraft::Config::default()
     };
