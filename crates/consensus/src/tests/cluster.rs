@@ -39,16 +39,24 @@ pub(crate) struct Node {
     pub(crate) hooks: Arc<RecordingHooks>,
 }
 
-/// Records the indexes passed to the hooks.
+/// Records the calls of the hooks.
 #[derive(Default)]
 pub(crate) struct RecordingHooks {
     pub(crate) applied: Mutex<Vec<u64>>,
     pub(crate) replaced: Mutex<Vec<u64>>,
+    /// The number of record changes that were reported with an author.
+    pub(crate) authored_changes: Mutex<usize>,
 }
 
 impl MetadataHooks for RecordingHooks {
     fn applied(&self, index: u64, _: &[warren_routing::TableEvent]) {
         self.applied.lock().push(index);
+    }
+
+    fn report_changes(&self, sequence: u64, changes: &[warren_routing::RecordChange]) {
+        if sequence > 0 {
+            *self.authored_changes.lock() += changes.len();
+        }
     }
 
     fn replaced(&self, index: u64) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use warren_model::change::Origin;
 use warren_model::{Command, CommandOutcome, Definition, SessionId};
 
 use super::cluster::{MetadataCluster, bind, declare, declare_ok, eventually, has_queue};
@@ -122,4 +123,24 @@ async fn large_deletion_is_swept_and_its_undo_is_a_large_entry() {
     assert_eq!(undone.await.unwrap().outcome, CommandOutcome::Done);
     assert_eq!(table.read().binding_count(), BINDINGS);
     world.assert_equal().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn declare_is_not_the_author_of_its_predecessors_removal() {
+    let world = cluster().await;
+    world.at("a").propose(import(), DEADLINE).await.unwrap();
+    let delete = Command::DeleteQueue {
+        vhost: "/".into(),
+        name: "q".into(),
+        only: None,
+        session: SessionId::default(),
+    };
+    let both = vec![delete, declare("q")];
+    let proposed = world
+        .at("b")
+        .propose_all_as(&Origin::default(), both, DEADLINE);
+    proposed.await.unwrap();
+    sleep(DEADLINE).await;
+    // The mark of the old queue, the new queue, and two records from the start of b.
+    assert_eq!(*world.nodes["b"].hooks.authored_changes.lock(), 4);
 }

@@ -50,7 +50,7 @@ impl EntryChanges {
             .enumerate()
             .peekable();
         while let Some((position, ((command, attribution), mut range))) = all.next() {
-            range.start += applied.swept.get(&position).unwrap_or(&0);
+            range.start += applied.swept_by(position);
             let mut hidden = Vec::from_iter(applied.hidden.get(&position));
             let Some(mut header) = attribution.as_ref().and_then(|by| header(command, by)) else {
                 continue;

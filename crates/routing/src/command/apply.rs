@@ -31,13 +31,19 @@ pub struct ApplyOutput {
     /// The records that commands have hidden, by the command's position.
     pub(crate) hidden: BTreeMap<usize, HiddenRecords>,
     /// How many of a command's first changes removed hidden records, by the command's position.
-    pub(crate) swept: BTreeMap<usize, usize>,
+    swept: BTreeMap<usize, usize>,
 }
 
 impl ApplyOutput {
     /// Returns whether objects were deleted whose records are not among [`Self::changes`].
     pub fn has_hidden_records(&self) -> bool {
         !self.hidden.is_empty()
+    }
+
+    /// Returns how many of the first changes of the command at `position` removed objects that another
+    /// command had deleted.
+    pub fn swept_by(&self, position: usize) -> usize {
+        self.swept.get(&position).copied().unwrap_or(0)
     }
 
     /// Returns the records that the current command has hidden.

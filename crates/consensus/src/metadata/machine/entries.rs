@@ -215,7 +215,9 @@ impl MetadataMachine {
     /// Passes the changes that this node must report to the hooks.
     fn report_changes(&self, fresh: &Proposals, applied: &ApplyOutput) {
         let all = fresh.ids.iter().zip(&fresh.commands);
-        for ((proposal, command), range) in all.zip(&applied.changes_by_command) {
+        for (position, ((proposal, command), range)) in
+            all.zip(&applied.changes_by_command).enumerate()
+        {
             let sequence = if matches!(command, Command::NodeDown { node, .. } if *node == proposal.node)
             {
                 let first_up = self.table.read().nodes().find(|n| n.up).map(|n| n.id);
@@ -224,9 +226,13 @@ impl MetadataMachine {
                 let is_own = proposal.node == self.me && proposal.incarnation == self.incarnation;
                 is_own.then_some(proposal.sequence)
             };
-            if let Some(sequence) = sequence.filter(|_| !range.is_empty()) {
-                self.hooks
-                    .report_changes(sequence, &applied.changes[range.clone()]);
+            let Some(sequence) = sequence else { continue };
+            // Whoever declares a hidden name has not deleted its predecessor. Sequence 0 has no author.
+            let (swept, own) = applied.changes[range.clone()].split_at(applied.swept_by(position));
+            for (sequence, changes) in [(0, swept), (sequence, own)] {
+                if !changes.is_empty() {
+                    self.hooks.report_changes(sequence, changes);
+                }
             }
         }
     }
