@@ -61,6 +61,8 @@ impl Host for QueueClient {
             HostRequest::AwaitCleanup(object) => self.identity.await_cleanup(channel, id, object),
             HostRequest::DeleteTemporary(name) => {
                 self.flush();
+                // The queue's declare may be waiting behind one that awaits a sweep.
+                self.release_proposals();
                 self.identity.delete_temporary(channel, id, name);
             }
             HostRequest::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
