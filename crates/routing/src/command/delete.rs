@@ -53,7 +53,7 @@ impl Table {
     }
 
     pub(crate) fn take_over_queue(&mut self, node: NodeId, id: QueueId, applied: &mut ApplyOutput) {
-        if let Some(slot) = self.find_queue_id(id).filter(|_| self.is_silent(node)) {
+        if let Some(slot) = self.visible_queue(id).filter(|_| self.is_silent(node)) {
             let queue = &self.queues[slot];
             let (name, owner) = (queue.name.to_string(), queue.exclusive);
             applied.events.push(TableEvent::QueueTakenOver {
@@ -68,7 +68,7 @@ impl Table {
 
     /// Deletes queues because their node is silent or down, and reports them as lost.
     pub(crate) fn delete_lost_queues(&mut self, ids: &[QueueId], applied: &mut ApplyOutput) {
-        for slot in ids.iter().filter_map(|id| self.find_queue_id(*id)) {
+        for slot in ids.iter().filter_map(|id| self.visible_queue(*id)) {
             let queue = &self.queues[slot];
             if let Some(node) = self.absent_node_of(queue) {
                 applied.events.push(self.loss_of(queue, Some(node)));
@@ -148,13 +148,13 @@ impl Table {
         self.erase(applied, record::vhost_key(&name), &record::empty_value());
     }
 
-    /// Deletes queues in the given order. Unknown ids are skipped.
+    /// Deletes queues in the given order. Skips unknown ids, and the queues of hidden virtual hosts.
     pub(crate) fn delete_queues(&mut self, ids: &[QueueId], applied: &mut ApplyOutput) {
-        let slots = ids.iter().filter_map(|id| self.find_queue_id(*id));
+        let slots = ids.iter().filter_map(|id| self.visible_queue(*id));
         let records = slots.map(|slot| 1 + self.queues[slot].incoming.len as usize);
         let is_large = self.hidden.exceeds_step(records.sum());
         for id in ids {
-            let Some(slot) = self.find_queue_id(*id) else {
+            let Some(slot) = self.visible_queue(*id) else {
                 continue;
             };
             let (incoming, mut unused) = (self.queues[slot].incoming, Vec::new());

@@ -2,7 +2,8 @@
 //! records. The metadata group applies such an entry to a clone of the table, on another thread.
 //!
 //! The prediction errs on the large side. It never affects the result of an entry, so nodes need not
-//! agree on it.
+//! agree on it. A deletion counts the hidden bindings of its objects too, because a declare in the same
+//! entry would remove them.
 //!
 //! Cost: at most that number of records are visited.
 
@@ -61,16 +62,16 @@ impl Budget<'_> {
             }
             Command::DeleteExchange { vhost, name, .. } => {
                 exchange(vhost, name).map_or(Ok(()), |slot| {
-                    self.spend(table.exchanges[slot].outgoing.len as usize)?;
+                    self.spend(table.exchanges[slot].outgoing.stored_len())?;
                     self.unbind_all(table.exchanges[slot].incoming)
                 })
             }
             Command::Unbind(binding) => {
-                let source = exchange(&binding.vhost, &binding.source);
-                match source.and_then(|slot| self.cascade_from(slot)) {
-                    Some(incoming) => self.unbind_all(incoming),
-                    None => Ok(()),
-                }
+                let Some(source) = exchange(&binding.vhost, &binding.source) else {
+                    return Ok(());
+                };
+                self.cascade_from(source)?
+                    .map_or(Ok(()), |incoming| self.unbind_all(incoming))
             }
             Command::DeleteVhost { name } => self.delete_vhost(name),
             Command::PutPolicy(policy) => self.visit_objects(&policy.vhost),
@@ -129,8 +130,7 @@ impl Budget<'_> {
         self.visit_objects(name)?;
         self.spend(table.accounts.iter().len())?;
         self.spend(table.parameters(name).take(self.records_max).count())?;
-        let mut exchanges = table.vhosts[vhost].exchanges.values();
-        exchanges.try_for_each(|slot| self.spend(table.exchanges[*slot].outgoing.len as usize))
+        self.spend(table.stored_records_in(vhost))
     }
 
     fn delete_queues(&mut self, ids: impl IntoIterator<Item = QueueId>) -> Result<(), Exceeded> {
@@ -146,19 +146,23 @@ impl Budget<'_> {
     fn unbind_all(&mut self, incoming: ListHead) -> Result<(), Exceeded> {
         let (bindings, mut lists) = (&self.table.bindings, vec![incoming]);
         while let Some(list) = lists.pop() {
-            self.spend(1 + list.len as usize)?;
+            self.spend(1 + list.stored_len())?;
             for number in bindings.iter(BindingList::Destination, list.head) {
-                lists.extend(self.cascade_from(bindings.get(number).source));
+                lists.extend(self.cascade_from(bindings.get(number).source)?);
             }
         }
         Ok(())
     }
 
     /// Returns the bindings to an exchange, if a small entry could delete it with its last binding.
-    fn cascade_from(&mut self, source: u32) -> Option<ListHead> {
+    fn cascade_from(&mut self, source: u32) -> Result<Option<ListHead>, Exceeded> {
         let exchange = &self.table.exchanges[source];
         let may_go = exchange.auto_delete && exchange.outgoing.len as usize <= self.records_max;
-        (may_go && self.sources.insert(source)).then_some(exchange.incoming)
+        if !may_go || !self.sources.insert(source) {
+            return Ok(None);
+        }
+        self.spend(exchange.outgoing.hidden as usize)?;
+        Ok(Some(exchange.incoming))
     }
 
     fn visit_objects(&mut self, vhost: &str) -> Result<(), Exceeded> {

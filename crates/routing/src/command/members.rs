@@ -543,8 +543,7 @@ impl Table {
 
     /// Deletes all non-durable queues, and the non-durable exchanges unless a member keeps them.
     fn drop_transients(&mut self, applied: &mut ApplyOutput) {
-        let vhosts = self.vhosts().filter_map(|name| self.find_vhost(name));
-        for vhost in Vec::from_iter(vhosts) {
+        for vhost in Vec::from_iter(self.visible_vhosts()) {
             let queues = self.vhosts[vhost]
                 .queues
                 .values()

@@ -123,7 +123,9 @@ impl Table {
         applied: &mut ApplyOutput,
     ) {
         let mut count = 0;
-        for (list, chain) in self.lists_of(kind, slot) {
+        for side in 0..2 {
+            // Removing an exchange's binding to itself can change the head of its other list.
+            let (list, chain) = self.lists_of(kind, slot)[side];
             for number in Vec::from_iter(self.bindings.iter(list, chain.head)) {
                 let source = self.bindings.get(number).source;
                 // A source that stays in use would pick the hidden binding, and lose the message.

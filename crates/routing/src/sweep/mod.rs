@@ -6,7 +6,8 @@
 //! deletes everything at once.
 //!
 //! A hidden object keeps its slot and its record, and has a second record that marks it. No lookup by name
-//! finds it. The queues of a hidden virtual host keep their ids and messages until their step.
+//! finds it. The queues of a hidden virtual host keep their ids and messages until their step, even if
+//! their session, node or shard ends first.
 //!
 //! # Invariants
 //!
@@ -26,6 +27,7 @@ use crate::table::Table;
 use crate::table::bindings::{Binding, BindingList, DestinationSlot, ListHead};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_model::QueueId;
 use warren_model::command::Destination;
 
 /// The kinds of objects at the ends of bindings, in the order of their records.
@@ -141,6 +143,18 @@ impl Table {
             self.hidden.vhosts.is_empty()
                 || !self.hidden.has_vhost(self.exchanges[binding.source].vhost)
         })
+    }
+
+    /// Returns the slot of a queue, unless the queue or its virtual host has been deleted.
+    pub(crate) fn visible_queue(&self, id: QueueId) -> Option<u32> {
+        self.find_queue_id(id)
+            .filter(|slot| !self.hidden.has_vhost(self.queues[*slot].vhost))
+    }
+
+    /// Returns the slots of the virtual hosts that are not hidden, in the order of their names.
+    pub(crate) fn visible_vhosts(&self) -> impl Iterator<Item = u32> {
+        let all = self.vhost_numbers.values().copied();
+        all.filter(|number| !self.hidden.has_vhost(*number))
     }
 
     pub(crate) fn is_hidden_exchange(&self, slot: u32) -> bool {

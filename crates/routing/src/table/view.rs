@@ -98,7 +98,7 @@ impl Table {
     /// Returns whether any non-durable object outlives a single node, that is, a non-durable
     /// exchange or a non-durable queue in a shard.
     pub fn has_replicated_transients(&self) -> bool {
-        let mut vhosts = self.vhost_numbers.values().map(|slot| &self.vhosts[*slot]);
+        let mut vhosts = self.visible_vhosts().map(|slot| &self.vhosts[slot]);
         vhosts.any(|vhost| {
             let mut exchanges = vhost.exchanges.values().map(|slot| &self.exchanges[*slot]);
             let mut queues = vhost.queues.values().map(|slot| &self.queues[*slot]);
@@ -120,12 +120,13 @@ impl Table {
             return (0, 0);
         };
         let all = self.memory_queues.get(&(id, member.incarnation));
-        let is_exclusive = |queue: &&QueueId| {
-            let slot = self.find_queue_id(**queue);
-            slot.is_some_and(|slot| self.queues[slot].exclusive.is_some())
-        };
-        let others = all.into_iter().flatten().filter(|id| !is_exclusive(id));
+        let slots = all
+            .into_iter()
+            .flatten()
+            .filter_map(|id| self.visible_queue(*id));
+        let others = slots.filter(|slot| self.queues[*slot].exclusive.is_none());
         let exclusive = self.exclusive_queues_of(id, member.incarnation);
+        let exclusive = exclusive.filter_map(|id| self.visible_queue(*id));
         (exclusive.count(), others.count())
     }
 
@@ -164,9 +165,8 @@ impl Table {
 
     /// Names of the virtual hosts.
     pub fn vhosts(&self) -> impl Iterator<Item = &str> {
-        let all = self.vhost_numbers.iter();
-        all.filter(|(_, number)| !self.hidden.has_vhost(**number))
-            .map(|(name, _)| &**name)
+        self.visible_vhosts()
+            .map(|number| &**self.vhost_name(number))
     }
 
     /// Returns whether the virtual host exists.
@@ -360,8 +360,8 @@ impl Table {
 
     /// Returns the queues stored at a location, including history queues. Scans all queues.
     pub fn queues_at(&self, place: QueueLocation) -> impl Iterator<Item = QueueId> {
-        let vhosts = self.vhost_numbers.values();
-        let slots = vhosts.flat_map(|vhost| self.vhosts[*vhost].queues.values());
+        let vhosts = self.visible_vhosts();
+        let slots = vhosts.flat_map(|vhost| self.vhosts[vhost].queues.values());
         let histories = self
             .histories
             .keys()

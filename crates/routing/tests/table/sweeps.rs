@@ -3,15 +3,18 @@
 use crate::properties::{bootstrapped_table, command};
 use crate::recorded::RecordedTable;
 use crate::world::{
-    OTHER, TableFixture, binding, delete_exchange, delete_queue, exchange, node_down, node_up,
-    queue, session,
+    OTHER, TableFixture, args, binding, delete_exchange, delete_queue, exchange, node_down,
+    node_up, queue, session, text,
 };
 use proptest::prelude::*;
-use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
+use warren_model::command::{
+    ApplyTo, Binding, DeclareExchange, DeclareQueue, Destination, Policy, QueueLocation,
+};
 use warren_model::sweep::SweepCommand;
-use warren_model::{Command, CommandOutcome, Definition, FeatureLevel};
+use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, NodeId, ShardId};
+use warren_protocol::OwnedValue;
 use warren_routing::changes::LogLimits;
-use warren_routing::{ApplyOutput, Publish, Route, Table, is_record_in_scope};
+use warren_routing::{ApplyOutput, Publish, Route, Table, TableEvent, is_record_in_scope};
 
 const SWEEP_STEP: u8 = 48;
 
@@ -207,6 +210,111 @@ fn history_ends_when_its_exchange_or_vhost_is_hidden() {
         assert_eq!(world.table.pending_replays().count(), 0);
         sweep(&mut world);
     }
+}
+
+#[test]
+fn pending_binding_of_an_exchange_to_itself_leaves_no_other_binding_visible() {
+    let mut world = with_ten_queues("x", "x-recent-history");
+    world.bind_exchange("amq.direct", "", "x");
+    world.bind_exchange("x", "", "x");
+    world.run_ok(delete_exchange("x"));
+    assert_eq!(world.binding_count(), 0);
+    sweep(&mut world);
+}
+
+#[test]
+fn deletion_is_large_by_the_hidden_bindings_that_a_redeclare_would_remove() {
+    let mut world = with_ten_queues("x", "direct");
+    world.run_ok(Command::DeclareExchange(DeclareExchange {
+        auto_delete: true,
+        ..exchange("auto", "direct")
+    }));
+    world.bind("auto", "", "q1").exchange("gone", "direct");
+    for key in (0..100).map(|number| number.to_string()) {
+        world.bind("auto", &key, "q0").bind("gone", &key, "q2");
+    }
+    world.run(delete_queue("q0"));
+    world.run_ok(delete_exchange("gone"));
+    for deletion in [
+        delete_exchange("auto"),
+        Command::Unbind(binding("auto", "", "q1")),
+        delete_queue("q1"),
+        delete_queue("q2"),
+        Command::DeleteVhost { name: "/".into() },
+    ] {
+        let is_large = world
+            .table
+            .is_large_entry(std::slice::from_ref(&deletion), 90);
+        assert!(is_large, "{deletion:?}");
+    }
+    assert!(!world.table.is_large_entry(&[delete_queue("q3")], 90));
+}
+
+#[test]
+fn policies_of_a_hidden_vhost_request_no_replicas() {
+    let mut world = with_ten_queues("x", "direct");
+    world.run(Command::DeclareQueue(DeclareQueue {
+        arguments: args([("x-queue-type", text("quorum"))]),
+        ..queue("quorum")
+    }));
+    world.run_ok(Command::PutPolicy(Policy {
+        vhost: "/".into(),
+        operator: false,
+        name: "five".into(),
+        pattern: ".*".into(),
+        apply_to: ApplyTo::Queues,
+        priority: 0,
+        definition: args([("target-group-size", OwnedValue::I64(5))]),
+    }));
+    assert_eq!(world.table.group_size(ShardId(0)), 5);
+    world.run_ok(Command::DeleteVhost { name: "/".into() });
+    assert_eq!(world.table.group_size(ShardId(0)), 0);
+    sweep(&mut world);
+}
+
+/// Returns a table whose hidden virtual host has an auto-delete exchange and an exclusive queue of node 2.
+fn with_hidden_vhost() -> TableFixture {
+    let (mut world, session) = (with_ten_queues("x", "direct"), session(2, 1));
+    world.run_ok(node_up(2, 1));
+    world.run_ok(Command::DeclareExchange(DeclareExchange {
+        auto_delete: true,
+        durable: false,
+        ..exchange("auto", "direct")
+    }));
+    world.run(Command::DeclareQueue(DeclareQueue {
+        exclusive: true,
+        session,
+        ..queue("private")
+    }));
+    world.run_ok(Command::Bind(Binding {
+        session,
+        ..binding("auto", "", "private")
+    }));
+    world.run_ok(Command::DeleteVhost { name: "/".into() });
+    world
+}
+
+#[test]
+fn end_of_a_session_or_node_deletes_nothing_in_a_hidden_vhost() {
+    let session = session(2, 1);
+    for end in [Command::SessionClosed { session }, node_down(2, 1)] {
+        let mut world = with_hidden_vhost();
+        let mut recorded = RecordedTable::new(world.table.clone(), LogLimits::default());
+        recorded.run(std::slice::from_ref(&end));
+        assert_eq!(recorded.log.newest(), 0, "{end:?}");
+        world.run_ok(end);
+        let is_loss = |event: &TableEvent| matches!(event, TableEvent::QueueLost { .. });
+        assert!(!world.events.iter().any(is_loss));
+        sweep(&mut world);
+    }
+}
+
+#[test]
+fn no_shard_or_node_lists_the_queues_of_a_hidden_vhost() {
+    let table = with_hidden_vhost().table;
+    assert_eq!(table.queues_at(QueueLocation::Shard(ShardId(0))).count(), 0);
+    assert_eq!(table.count_node_local_queues(NodeId(2)), (0, 0));
+    assert!(!table.has_replicated_transients());
 }
 
 #[test]
