@@ -447,7 +447,7 @@ impl Table {
             self.erase(applied, key, &record::policy_value(policy));
             self.erase_author(&author::policy_key(&policy.vhost, &policy.name), applied);
         }
-        // The queues of a hidden virtual host remain, and must request what they would in a restored table.
+        // The queues of a hidden virtual host remain, and must have the same group sizes as after a restore.
         let sets_size =
             |policy: &&Policy| sets_key(policy, GROUP_SIZE) || sets_key(policy, CLUSTER_SIZE);
         self.refresh_policy_caches(vhost, policies.all().find(sets_size));

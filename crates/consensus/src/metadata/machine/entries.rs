@@ -227,7 +227,7 @@ impl MetadataMachine {
                 is_own.then_some(proposal.sequence)
             };
             let Some(sequence) = sequence else { continue };
-            // Whoever declares a hidden name has not deleted its predecessor. Sequence 0 has no author.
+            // The author of a declare has not deleted its predecessor. Sequence 0 has no author.
             let (swept, own) = applied.changes[range.clone()].split_at(applied.swept_by(position));
             for (sequence, changes) in [(0, swept), (sequence, own)] {
                 if !changes.is_empty() {
