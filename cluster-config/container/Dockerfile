@@ -35,7 +35,8 @@ ENV WARREN_CONFIG=/etc/warren/warren.toml
 USER 10001:10001
 WORKDIR /var/lib/warren
 VOLUME /var/lib/warren
-# AMQP, HTTP, metrics and peer connections.
+# AMQP, HTTP, metrics and peer connections. Other listeners are off until a variable such as
+# WARREN_MQTT_LISTEN=0.0.0.0:1883 opens one, and -p publishes it.
 EXPOSE 5672 15672 15692 7671/udp
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s \
     CMD ["warrenctl", "--quiet", "check", "is-in-service"]

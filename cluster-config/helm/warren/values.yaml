@@ -42,6 +42,12 @@ stream:
   # Opens the stream protocol on 5552, for clients inside the Kubernetes cluster.
   enabled: false
 
+# Each of these opens the first port, and with `clientTls` also the second.
+mqtt: {enabled: false}        # 1883, 8883
+stomp: {enabled: false}       # 61613, 61614
+webMqtt: {enabled: false}     # 15675, 15676
+webStomp: {enabled: false}    # 15674, 15673
+
 # Definitions that the nodes import at startup.
 definitions:
   # YAML, or JSON text from `--set-file definitions.content=FILE`. A change restarts the pods.

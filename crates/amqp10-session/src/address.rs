@@ -1,16 +1,15 @@
 //! The addresses of sources and targets, in both of RabbitMQ's formats.
 //!
 //! An address of version 2 begins with `/queues/` or `/exchanges/`, and its segments are
-//! percent-encoded. Any other address has version 1, in which only `%2F` is decoded. Every name and
+//! percent-encoded. Any other address has version 1, which [`warren_host::Address`] parses. Every name and
 //! key that leaves this module is UTF-8 of at most [`NAME_MAX`] bytes, as AMQP 0-9-1 requires.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode, percent_encode};
 use std::borrow::Cow;
+use warren_host::{Address as AddressV1, AddressError as ErrorV1, NAME_MAX};
 
 /// The broker's terminus on a management link.
 pub(crate) const MANAGEMENT: &[u8] = b"/management";
-/// Maximum length in bytes of a name or routing key.
-pub(crate) const NAME_MAX: usize = 255;
 
 const QUEUES: &str = "/queues/";
 const EXCHANGES: &str = "/exchanges/";
@@ -74,20 +73,16 @@ impl Address {
     }
 
     fn parse_v1(address: &str) -> Result<Self, AddressError> {
-        let decode = |segment: &str| match segment {
-            "" => Err(AddressError::UnknownFormat),
-            _ => within_limit(segment.replace("%2F", "/")),
-        };
         let exchange = |name, key| Self::ExchangeV1 { name, key };
-        Ok(match address.splitn(5, '/').collect::<Vec<_>>()[..] {
-            [queue] | ["", "queue", queue] => Self::DeclaredQueue(single_line(decode(queue)?)?),
-            ["", "amq", "queue", queue] => Self::Queue(decode(queue)?),
-            ["", "queue"] => exchange(String::new(), None),
-            ["", "exchange", name] | ["", "exchange", name, ""] => exchange(decode(name)?, None),
-            ["", "exchange", name, key] => exchange(decode(name)?, Some(decode(key)?)),
-            ["", "topic", key] => exchange("amq.topic".to_owned(), Some(decode(key)?)),
-            _ => return Err(AddressError::UnknownFormat),
-        })
+        match AddressV1::parse(address) {
+            Ok(AddressV1::Queue(name)) => Ok(Self::Queue(name.into())),
+            Ok(AddressV1::DeclaredQueue(name)) => Ok(Self::DeclaredQueue(name.into())),
+            Ok(AddressV1::Exchange { name, key }) => Ok(exchange(name.into(), key.map(Into::into))),
+            Ok(AddressV1::Topic(key)) => Ok(exchange("amq.topic".to_owned(), Some(key.into()))),
+            Err(ErrorV1::UnknownFormat) => Err(AddressError::UnknownFormat),
+            Err(ErrorV1::TooLong) => Err(AddressError::TooLong),
+            Err(ErrorV1::LineBreak) => Err(AddressError::LineBreak),
+        }
     }
 }
 

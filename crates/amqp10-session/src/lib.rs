@@ -7,8 +7,8 @@
 //!
 //! # Usage
 //!
-//! In each iteration, the host calls [`Connection::set_pressure`], [`Connection::resume`],
-//! [`Connection::input`] and finally [`warren_host::QueueSession::flush_confirms`]. It completes
+//! In each iteration, the host calls the methods of [`warren_host::DuplexSession`], and finally
+//! [`warren_host::QueueSession::flush_confirms`]. It completes
 //! requests and publishes through [`warren_host::QueueSession`], and delivers messages through
 //! [`warren_host::ConsumerSession`].
 //!
@@ -51,5 +51,5 @@ mod terminus;
 mod unconfirmed;
 
 pub use config::Config;
-pub use connection::{Connection, Pressure};
+pub use connection::Connection;
 pub use status::{IncomingLinkStatus, OutgoingLinkStatus, SessionStatus};

@@ -26,13 +26,6 @@ pub(crate) const ATTACH_BYTES_MAX: u64 = 16 << 20;
 pub(crate) const ATTACH_BYTES_RESERVED: u64 = 256 << 10;
 /// The total size of partly received messages, unless two of the largest messages are more.
 pub(crate) const PARTIAL_BYTES_MAX: u64 = 64 << 20;
-/// The total size of the links' backlogs at which input pauses.
-pub(crate) const BACKLOG_BYTES_MAX: u64 = 8 << 20;
-/// The same during an alarm. It holds a window of full frames, so that the settlements and flows
-/// behind them are still read.
-pub(crate) const ALARM_BACKLOG_BYTES_MAX: u64 = 64 << 20;
-/// The same while the node's connections together buffer too much.
-pub(crate) const EXHAUSTED_BACKLOG_BYTES_MAX: u64 = 64 << 10;
 /// The total size of direct replies and management responses that wait for the client.
 pub(crate) const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 /// The total size of deliveries waiting for a window at which streams add no more.

@@ -5,9 +5,8 @@
 //! handle by their lower sequence numbers.
 
 use crate::error::Failure;
-use std::collections::BTreeMap;
 use warren_amqp10::{OwnedMap, ReceiverSettleMode, condition};
-use warren_host::{PublishOutcome, RejectReason};
+use warren_host::{CombinedOutcome, PendingPublishes, PublishOutcome, RejectReason};
 
 /// The outcome of a message that the client sent.
 #[derive(Debug)]
@@ -52,22 +51,20 @@ pub(crate) struct PendingPublish {
     /// The delivery id, unless the client has settled the message.
     pub(crate) delivery_id: Option<UnsettledId>,
     pub(crate) bytes: u64,
-    pub(crate) outcomes_left: u32,
-    /// The result of the outcomes so far. It starts as `Released`.
+    /// `Released`, until a queue rejects the message or all have reported.
     pub(crate) outcome: Outcome,
 }
 
-/// The pending publishes by sequence number. A list would grow behind the entry of a slow queue.
+/// The pending publishes, and their total size.
 #[derive(Debug, Default)]
 pub(crate) struct Unconfirmed {
-    publishes: BTreeMap<u64, PendingPublish>,
-    last_sequence: u64,
+    publishes: PendingPublishes<PendingPublish>,
     bytes: u64,
 }
 
 impl Unconfirmed {
     pub(crate) fn next_sequence(&self) -> u64 {
-        self.last_sequence + 1
+        self.publishes.next_sequence()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -75,10 +72,9 @@ impl Unconfirmed {
     }
 
     /// Adds the publish that has the next sequence number.
-    pub(crate) fn push(&mut self, publish: PendingPublish) {
-        self.last_sequence += 1;
+    pub(crate) fn push(&mut self, outcomes: u32, publish: PendingPublish) {
         self.bytes += publish.bytes;
-        self.publishes.insert(self.last_sequence, publish);
+        self.publishes.push(outcomes, publish);
     }
 
     /// Records one queue's outcome. Returns the publish if that was its last.
@@ -87,20 +83,17 @@ impl Unconfirmed {
         sequence: u64,
         outcome: PublishOutcome<'_>,
     ) -> Option<PendingPublish> {
-        let publish = self.publishes.get_mut(&sequence)?;
-        match (outcome, &publish.outcome) {
-            (PublishOutcome::QueueDeleted | PublishOutcome::Neutral, _)
-            | (_, Outcome::Rejected(_)) => {}
-            (PublishOutcome::Accepted, _) => publish.outcome = Outcome::Accepted,
-            (PublishOutcome::Rejected { reason, queue }, _) => {
-                publish.outcome = Outcome::refused_by(queue, reason);
-            }
+        if let PublishOutcome::Rejected { reason, queue } = outcome
+            && let Some(publish) = self.publishes.get_mut(sequence)
+            && !matches!(publish.outcome, Outcome::Rejected(_))
+        {
+            publish.outcome = Outcome::refused_by(queue, reason);
         }
-        publish.outcomes_left -= 1;
-        if publish.outcomes_left > 0 {
-            return None;
+        let (mut publish, combined) = self.publishes.record(sequence, outcome)?;
+        if combined == CombinedOutcome::Accepted {
+            publish.outcome = Outcome::Accepted;
         }
         self.bytes -= publish.bytes;
-        self.publishes.remove(&sequence)
+        Some(publish)
     }
 }

@@ -21,6 +21,7 @@ pub mod definitions;
 pub mod doctor;
 pub mod history;
 pub mod links;
+pub mod listeners;
 pub mod local;
 pub mod login;
 pub mod migration;

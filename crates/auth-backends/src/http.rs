@@ -154,8 +154,9 @@ impl Authorizer for ServiceUser {
                 exchange,
                 key,
                 access,
+                client_id,
             } => {
-                let form = form
+                let mut form = form
                     .with("vhost", vhost)
                     .with("resource", "topic")
                     .with("name", exchange)
@@ -163,6 +164,9 @@ impl Authorizer for ServiceUser {
                     .with("routing_key", key)
                     .with("variable_map.username", &self.name)
                     .with("variable_map.vhost", vhost);
+                if let Some(client_id) = client_id {
+                    form = form.with("variable_map.client_id", client_id);
+                }
                 (service.topic.as_ref(), form)
             }
         };

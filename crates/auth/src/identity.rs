@@ -96,5 +96,7 @@ pub enum Question {
         key: String,
         /// Write for a publish, read for a binding.
         access: Access,
+        /// The client id of an MQTT connection.
+        client_id: Option<String>,
     },
 }

@@ -73,7 +73,8 @@ pub struct Scope {
 impl Scope {
     /// Whether the messages of `queue` are in the scope.
     pub fn has_queue(&self, queue: &QueueInfo) -> bool {
-        let is_named = |name: &String| *name == queue.name && queue.kind != QueueKind::History;
+        let has_name = matches!(queue.kind, QueueKind::Queue | QueueKind::Stream(_));
+        let is_named = |name: &String| has_name && *name == queue.name;
         self.vhost
             .as_ref()
             .is_none_or(|vhost| *vhost == queue.vhost)

@@ -17,7 +17,7 @@ pub mod scratch;
 pub mod strict;
 
 pub use fields::Fields;
-pub use warren_routing::plan::{QueueLifetime, dependent_exchanges};
+pub use warren_routing::plan::{QueueLifetime, dependent_exchanges, is_subscription_queue};
 
 /// The reason why a value in a file or request is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

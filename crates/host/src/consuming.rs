@@ -9,6 +9,15 @@ use std::collections::BTreeMap;
 use warren_model::message::Message;
 use warren_model::{QueueId, Refusal, Settlement};
 
+/// Queue positions use this many bits. In a delivery's position, the host uses the bits above.
+pub const POSITION_BITS: u32 = 48;
+
+/// Returns the part of a delivery's position that is the same whenever the message is delivered.
+#[inline]
+pub fn queue_position(position: u64) -> u64 {
+    position & ((1 << POSITION_BITS) - 1)
+}
+
 /// Connects a session's consumers to their queues. [`crate::HostRequest::Consume`] starts one.
 pub trait Consuming {
     /// Settles the message at `position` that was delivered to `consumer`.
@@ -61,7 +70,7 @@ pub trait Consuming {
 }
 
 /// A session that has consumers. It keeps their unacked messages, which survive a change of a
-/// queue's leader.
+/// queue's leader. The defaults suit a protocol without gets, direct replies, permits or links.
 pub trait ConsumerSession {
     /// Writes a delivery to a consumer. Returns false and drops the delivery if the consumer or its
     /// channel is gone; the queue leader requeues the message when it processes the close.
@@ -72,16 +81,12 @@ pub trait ConsumerSession {
         true
     }
     /// Writes the message that a [`crate::HostRequest::Get`] returned, and completes that request.
-    fn deliver_get(
-        &mut self,
-        channel: u16,
-        id: u64,
-        delivery: &GetDelivery<'_>,
-        host: &mut impl Host,
-    );
+    fn deliver_get(&mut self, _channel: u16, _id: u64, _: &GetDelivery<'_>, _: &mut impl Host) {}
     /// Writes a message to a direct reply-to consumer, whose address is the routing key. Returns false
     /// if the message is dropped, because the consumer is gone or cannot take it.
-    fn deliver_reply(&mut self, consumer: u32, message: &Message<'_>) -> bool;
+    fn deliver_reply(&mut self, _consumer: u32, _: &Message<'_>) -> bool {
+        false
+    }
     /// Calls `each` with the consumer, position and delivery time of every unacked message. The
     /// host reports these to a queue's new leader, which has no record of them.
     fn for_each_unacked(&self, each: impl FnMut(u32, u64, u64));
@@ -96,12 +101,14 @@ pub trait ConsumerSession {
     /// Handles a consumer that its queue has cancelled for exceeding the acknowledgement timeout.
     fn handle_consumer_timeout(&mut self, consumer: u32, timeout_ms: u64, host: &mut impl Host);
     /// Takes the prefetch permits for up to `count` offered messages, and returns their number.
-    fn accept_offer(&mut self, consumer: u32, count: u32) -> u32;
+    fn accept_offer(&mut self, _consumer: u32, _count: u32) -> u32 {
+        0
+    }
     /// Handles a queue leader's request for prefetch permits for a consumer.
-    fn request_permits(&mut self, consumer: u32, host: &mut impl Host);
+    fn request_permits(&mut self, _consumer: u32, _: &mut impl Host) {}
     /// Takes back unused prefetch permits. After a leader change, which may have lost permits, pass
     /// `u32::MAX` to return all of the consumer's permits.
-    fn return_permits(&mut self, consumer: u32, unused: u32, host: &mut impl Host);
+    fn return_permits(&mut self, _consumer: u32, _unused: u32, _: &mut impl Host) {}
     /// Cancels a consumer whose queue or queue leader is gone.
     fn cancel_consumer(&mut self, consumer: u32, host: &mut impl Host);
     /// Like [`Self::cancel_consumer`], for a protocol that reports the cause to its client.

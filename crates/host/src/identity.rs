@@ -30,6 +30,9 @@ pub trait Identity {
     /// which may differ from the one that the client sent. After a renewal, the session must review
     /// its consumers, for example with [`crate::Consuming::review_access`].
     fn adopt(&mut self) -> &str;
+    /// Sets the value of `{client_id}` in the topic permissions of the adopted login.
+    fn set_client_id(&mut self, _client_id: &str) {}
+
     /// Returns whether a permission check has failed only because the host must first ask an
     /// authorization backend. While this is true, no refusal is final.
     fn has_open_questions(&self) -> bool;

@@ -13,20 +13,24 @@
 //! A *channel* is a number under which a session groups its publishes, requests and consumers. The
 //! node gives it no meaning, except that [`CONNECTION_CHANNEL`] is reserved.
 //!
-//! The bookkeeping that sessions have in common is here too, such as [`UnackedTags`] and
-//! [`ConsumerProgress`].
+//! The bookkeeping that sessions have in common is here too, such as [`UnackedTags`],
+//! [`ConsumerProgress`] and [`PendingPublishes`]. A session that keeps reading while its publishes
+//! wait is a [`DuplexSession`].
 //!
 //! The crate does no I/O, and may depend only on `warren-model`. All calls are statically
 //! dispatched.
 
+mod address;
 mod buffered;
 mod close;
 mod consuming;
 mod counts;
+mod duplex;
 mod host;
 mod identity;
 mod links;
 mod operation;
+mod outcomes;
 mod progress;
 mod publishing;
 mod reply_to;
@@ -37,12 +41,17 @@ mod topology;
 mod unacked;
 mod user_name;
 
+pub use address::{Address, AddressError, NAME_MAX};
 pub use buffered::{BufferedBytes, BufferedTotal};
 pub use close::{CloseCause, CloseInitiator};
 pub use consuming::{
     ConsumerDelivery, ConsumerSession, ConsumerStatus, Consuming, GetDelivery, OldestUnacked,
+    POSITION_BITS, queue_position,
 };
 pub use counts::{MessageCounts, SampledCounts};
+pub use duplex::{
+    ALARM_BACKLOG_BYTES_MAX, BACKLOG_BYTES_MAX, DuplexSession, Pressure, PublishAttempt,
+};
 pub use host::{Host, NoLease};
 pub use identity::{AdmissionError, AdmissionErrorKind, Credentials, Identity, LoginError};
 pub use links::{CancelCause, DeliveryHistory, LinkFlow, LinkReport};
@@ -50,12 +59,13 @@ pub use operation::{
     Action, Completion, DeclareMode, Operation, PendingAction, Progress, QueueDeclaration,
     QueueStatus, Step, is_provisional,
 };
+pub use outcomes::{PendingOutcomes, PendingPublishes};
 pub use progress::ConsumerProgress;
 pub use publishing::{
     CombinedOutcome, Publish, PublishOutcome, PublishStatus, Publishing, RejectReason,
 };
 pub use reply_to::{REPLY_TO, is_reply_address};
-pub use request::{CONNECTION_CHANNEL, HostReply, HostRequest};
+pub use request::{CONNECTION_CHANNEL, HostReply, HostRequest, StoredPage};
 pub use session::{ProtocolSession, QueueSession, SessionView, Stage};
 pub use shrink::{BYTES_KEPT, shrink_if_sparse};
 pub use topology::{DeclareCheck, QueueDescription, Topology};

@@ -2,6 +2,7 @@
 
 use warren_model::Refusal;
 use warren_model::message::Native;
+use warren_model::mqtt::Store;
 
 /// Routes a session's publishes.
 pub trait Publishing {
@@ -17,6 +18,18 @@ pub trait Publishing {
     fn stage(&mut self, publish: &Publish<'_>) -> PublishStatus;
     /// Drops a channel's staged publishes.
     fn roll_back(&mut self, channel: u16);
+    /// Writes the value of `key` (1 to 255 bytes) to one of the virtual host's stores. An empty body
+    /// deletes the value, and the `expiration` property is its lifetime. The record has `key` as its
+    /// routing key. [`Store::Retained`] requires the permissions for routing `publish`.
+    ///
+    /// An accepted write is `Routed(1)`, and gets its outcome once it is committed. That is
+    /// [`RejectReason::MaxLength`] if the store is full, which never refuses a deletion or a
+    /// replacement that does not grow. The status is `Busy` while the store is being created.
+    ///
+    /// Alarms and byte limits block only new retained values. An exhausted disk blocks every write.
+    fn store(&mut self, _store: Store, _key: &[u8], _publish: &Publish<'_>) -> PublishStatus {
+        PublishStatus::Unavailable("this host has no stores".to_owned())
+    }
 }
 
 /// A publish, borrowed from the read buffer.

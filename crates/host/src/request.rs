@@ -1,6 +1,9 @@
 //! The operations that a host completes later, and their results.
 
+use warren_model::command::Binding;
 use warren_model::command::Destination;
+use warren_model::mqtt::Store;
+use warren_model::mqtt_client::{ClientClaim, WillFate};
 use warren_model::{Command, CommandOutcome, ConsumerOptions, QueueRef, Refusal, Subscription};
 
 /// The channel that stands for the connection itself. It carries no publishes or consumers, so a
@@ -92,6 +95,30 @@ pub enum HostRequest {
         /// Refuse if the queue has messages.
         if_empty: bool,
     },
+    /// Takes an MQTT client id, and waits until its previous connection has finished. The host releases
+    /// the id when the session ends. Reply: [`HostReply::Bindings`] of the client's queues, or a refusal.
+    ClaimClientId(Box<ClientClaim>),
+    /// Decides what that release does with the will, which is discarded by default. It has no reply.
+    SetWillFate(WillFate),
+    /// Reads one page of a store, after the session's earlier writes to it. Reply:
+    /// [`HostReply::Stored`] or a refusal.
+    ReadStore {
+        /// The store of the session's virtual host.
+        store: Store,
+        /// An MQTT filter over the keys.
+        filter: Vec<u8>,
+        /// The [`StoredPage::next`] of the previous page.
+        after: Option<Vec<u8>>,
+    },
+}
+
+/// A part of the values that match a filter.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StoredPage {
+    /// The message records of unexpired values, sorted by key. Any page may have none.
+    pub records: Vec<Vec<u8>>,
+    /// The `after` of the next page, or `None` if this is the last.
+    pub next: Option<Vec<u8>>,
 }
 
 /// The result of a [`HostRequest`].
@@ -113,6 +140,10 @@ pub enum HostReply {
     /// A get found no message. A message that was found is passed to
     /// [`crate::ConsumerSession::deliver_get`] instead.
     Empty,
+    /// The bindings of some queues.
+    Bindings(Vec<Binding>),
+    /// A page of a store.
+    Stored(StoredPage),
     /// The request was refused.
     Refused(Refusal),
 }

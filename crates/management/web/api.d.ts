@@ -134,6 +134,14 @@ export type Message = {
   reason?: string;
 };
 export type DelayedMessage = Message & { id: string; due_ms: number };
+export type RetainedMessage = Message & { topic: string; qos: number; expires_ms?: number };
+export type RetainedPage = {
+  messages: RetainedMessage[];
+  total?: number;
+  next?: string;
+  /** Set by the UI if the user may not subscribe to the filter. */
+  refusal?: string;
+};
 export type StreamMessage = Message & { offset: number; timestamp_ms: number };
 export type SearchPage = {
   messages: Message[];

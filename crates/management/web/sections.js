@@ -45,6 +45,12 @@ export const GROUPS = [
       icon: "M1 8h6l6-5M7 8l6 5M10 2h4v4M10 14h4v-4",
     },
     {
+      name: "retained",
+      title: "Retained messages",
+      all: async () => (await import("./views/retained.js")).RetainedView,
+      icon: "M4 2h8v12l-4-3-4 3z",
+    },
+    {
       name: "topology",
       title: "Topology",
       all: async () => (await import("./views/topology.js")).TopologyView,

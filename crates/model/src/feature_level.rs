@@ -241,6 +241,8 @@ impl FeatureLevel {
     pub const PENDING_CHANGES: FeatureLevel = FeatureLevel(11);
     /// Nodes apply large entries of the metadata log beside their routing, and notify each other of that.
     pub const LARGE_ENTRIES: FeatureLevel = FeatureLevel(11);
+    /// Enables MQTT and STOMP connections, and the records, commands and requests of MQTT.
+    pub const MQTT_AND_STOMP: FeatureLevel = FeatureLevel(11);
     /// Enables [`Command::Sweep`], and the records of its step size and of hidden objects.
     pub const SWEEPS: FeatureLevel = FeatureLevel(11);
     /// Nodes count the direct replies between them, and compare the counts after a link has failed.
@@ -335,6 +337,7 @@ impl Command {
             Command::UpdateArguments(_) => FeatureLevel::ARGUMENT_UPDATES,
             Command::RaiseLevel { .. } => FeatureLevel(2),
             Command::Barrier => FeatureLevel::BARRIERS,
+            Command::CreateStore(_) | Command::ChangeMqttClient(_) => FeatureLevel::MQTT_AND_STOMP,
             Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,
             Command::ChangeLink(change) => change.action.level(),
             Command::Attributed(attributed) => attributed.level(),

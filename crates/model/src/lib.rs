@@ -24,13 +24,16 @@ pub mod ids;
 pub mod long_id;
 pub mod message;
 pub mod metadata;
+pub mod mqtt;
 pub mod mutant;
 pub mod native_framing;
 pub mod queue_settings;
 pub mod redact;
+pub mod stomp;
 pub mod stream;
 mod table;
 pub mod units;
+pub mod websocket;
 
 pub use backoff::Backoff;
 pub use command::Command;
@@ -41,6 +44,6 @@ pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 pub use outcome::{CommandOutcome, Refusal};
 pub use queue_settings::QueueSettings;
 pub use table::{
-    author, change, command, consumer_group, definition, link, outcome, ring, sweep, topology,
-    update,
+    author, change, command, consumer_group, definition, link, mqtt_client, outcome, ring, sweep,
+    topology, update,
 };

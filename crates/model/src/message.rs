@@ -55,6 +55,8 @@ pub struct Message<'a> {
 pub enum Origin {
     /// AMQP 1.0.
     Amqp10 = 1,
+    /// MQTT; see [`crate::mqtt::native`]. Requires feature level 11.
+    Mqtt = 2,
 }
 
 /// The part of a message that AMQP 0-9-1 properties cannot express: an [`Origin`] byte, followed by

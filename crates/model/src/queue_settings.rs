@@ -51,8 +51,10 @@ pub struct QueueSettings {
     /// The header that holds a message's key, if that is not [`Deduplication::HEADER`].
     pub deduplication_header: Option<Box<str>>,
     /// Whether a message replaces the previous one with the same routing key. Only the history queue of
-    /// an `x-lvc` exchange has this setting.
+    /// an `x-lvc` exchange and the stores have this setting.
     pub keeps_last_values: bool,
+    /// Set if the queue is a [store](crate::mqtt::Store).
+    pub store: Option<crate::mqtt::StoreLimits>,
     /// Whether the queue is a restored copy, in which not even a message's own TTL applies.
     pub is_inert: bool,
 }

@@ -66,6 +66,16 @@ pub struct Config {
     pub event_vhost: Option<String>,
 }
 
+/// The paths in the URLs of a node's WebSocket listeners.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct WebSocketPaths {
+    /// The path for MQTT.
+    pub mqtt: String,
+    /// The path for STOMP.
+    pub stomp: String,
+}
+
 /// The user of a new cluster, with its permissions in the first virtual host.
 #[derive(Clone, Debug)]
 pub struct FirstUser {
@@ -191,6 +201,12 @@ pub struct Settings {
     pub stamp_timestamp: Stamping,
     /// When publishes get this node's name in `x-routed-by`.
     pub stamp_routing_node: Stamping,
+    /// The settings of MQTT connections.
+    pub mqtt: warren_model::mqtt::MqttSettings,
+    /// The settings of STOMP connections.
+    pub stomp: warren_model::stomp::StompSettings,
+    /// The paths of the WebSocket listeners, for display only.
+    pub websocket_paths: WebSocketPaths,
     /// What shovels and federation links may connect to.
     pub links: warren_links::Settings,
     /// Maximum objects of each kind in per-object metrics; 0 disables them. If it is unset, a
@@ -337,6 +353,9 @@ impl Default for Settings {
             open_event_exchange: false,
             stamp_timestamp: Stamping::Off,
             stamp_routing_node: Stamping::Off,
+            mqtt: Default::default(),
+            stomp: Default::default(),
+            websocket_paths: WebSocketPaths::default(),
             links: warren_links::Settings::default(),
             metrics_objects_max: None,
             metrics_require_login: false,

@@ -19,7 +19,7 @@
 //! | `alarms` | memory and disk alarms | [`Alarms`] |
 //! | `publish` | routing, batching and confirms | `Publisher` |
 //! | `streams` | appending to and reading streams | [`streams::Streams`] |
-//! | `connection` | client connections of all protocols | `Protocol`, `QueueClient` |
+//! | `connection` | client connections of all protocols | `Protocol`, `SessionHost` |
 //! | `worker` | the tasks that own queues | `Worker` |
 //! | `placement` | moves of replicas and leadership | `Placer`, [`PlacementView`] |
 //! | `links` | the node's side of shovels and federation | `LinkHost` |
@@ -83,6 +83,7 @@ pub use admin::queues::counts::QueueCounts;
 pub use admin::queues::reorder::ReorderError;
 pub use admin::queues::stored::StoredMessages;
 pub use admin::restore;
+pub use admin::retained;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
 pub use admin::traffic;
 pub use admin::undo::UndoError;
@@ -104,7 +105,7 @@ pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkUpdate};
 pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
 pub use config::{
     Config, FirstUser, LogControl, PagingLimits, ProcessFiles, RingConfig, Runtimes, Settings,
-    Stamping,
+    Stamping, WebSocketPaths,
 };
 pub use connection::registry::{
     ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOrigin, ConnectionOutline,
@@ -143,7 +144,7 @@ pub use stats::deleted_queues::StuckDeadLetters;
 pub use stats::latency::Latency;
 pub use stats::losses::{Loss, LossKind};
 pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
-pub use stats::protocol::ClientProtocol;
+pub use stats::protocol::{Carrier, ClientProtocol};
 pub use stats::publish_totals::PublishTotals;
 pub use stats::queue_rows::QueueStats;
 pub use stats::queue_totals::{MessageTotals, NodeQueueTotals};

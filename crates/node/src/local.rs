@@ -32,6 +32,8 @@ pub(crate) struct LocalNode {
     pub(crate) schedule: Arc<HeartbeatSchedule>,
     /// Whether clients must wait for definitions that are imported at startup.
     pub(crate) importing_definitions: watch::Sender<bool>,
+    /// The listeners of [`Config::listeners`], and those that were opened later.
+    pub(crate) listeners: Mutex<Vec<(String, String)>>,
     /// The incarnation with which this process started.
     pub(crate) first_incarnation: Incarnation,
     incarnation: AtomicU64,
@@ -55,6 +57,7 @@ impl LocalNode {
         Self {
             id,
             memory: Ledger::new(available, watermark, settings.limits.message_max),
+            listeners: Mutex::new(config.listeners.clone()),
             config,
             runtime,
             random: Mutex::new(random),

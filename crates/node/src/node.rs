@@ -189,6 +189,27 @@ impl Node {
         crate::connection::amqp091::serve(self.connections.clone(), stream, origin, session).await;
     }
 
+    /// Returns the protocol and address of each listener that the node's record in the routing table lacks.
+    pub fn other_listeners(&self) -> Vec<(String, String)> {
+        self.cluster.local.listeners.lock().clone()
+    }
+
+    /// Adds a listener that was opened after the start to [`Node::other_listeners`].
+    pub fn report_listener(&self, protocol: &str, address: String) {
+        let mut listeners = self.cluster.local.listeners.lock();
+        listeners.push((protocol.to_owned(), address));
+    }
+
+    /// Serves one MQTT connection until it ends.
+    pub async fn serve_mqtt<S: AsyncRead + AsyncWrite + Unpin>(
+        self: Arc<Self>,
+        stream: S,
+        origin: ConnectionOrigin,
+        carrier: crate::Carrier,
+    ) {
+        crate::connection::mqtt::serve(self.connections.clone(), stream, origin, carrier).await;
+    }
+
     /// Makes this node refuse new messaging clients, at most until it restarts, or accept them.
     pub fn set_listeners_suspended(&self, actor: &Actor, is_suspended: bool) {
         self.sockets().set_suspended(is_suspended);
@@ -205,6 +226,16 @@ impl Node {
         listener: &StreamListener,
     ) {
         crate::connection::stream::serve(self.connections.clone(), stream, origin, listener).await;
+    }
+
+    /// Serves one STOMP connection until it ends.
+    pub async fn serve_stomp<S: AsyncRead + AsyncWrite + Unpin>(
+        self: Arc<Self>,
+        stream: S,
+        origin: ConnectionOrigin,
+        carrier: crate::Carrier,
+    ) {
+        crate::connection::stomp::serve(self.connections.clone(), stream, origin, carrier).await;
     }
 
     /// Creates a super stream's exchange, partitions and bindings, or none of them. The caller

@@ -12,6 +12,7 @@
 pub mod link;
 pub mod matcher;
 pub mod search;
+pub mod store;
 pub mod survey;
 
 use crate::load::{LoadRequest, LoadResponse};
@@ -23,6 +24,7 @@ use link::{LinkNotice, LinkRequest};
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 use search::{SearchRequest, SearchStep};
+use store::{StorePage, StoreRead};
 use survey::{Survey, SurveyRequest};
 use warren_model::{
     ConsumerId, ConsumerOptions, Credit, QueueId, SessionId, Settlement, ShardId, Subscription,
@@ -300,6 +302,16 @@ impl QueueRequestKind {
         )
     }
 
+    /// Returns the read of a store, if the request is one.
+    pub fn store_read(&self) -> Option<&StoreRead> {
+        if let QueueRequestKind::Admin(operation) = self
+            && let QueueOperation::ReadStore(read) = &**operation
+        {
+            return Some(read);
+        }
+        None
+    }
+
     /// Returns the consumer or getter that the request attaches to the queue.
     pub fn consumer(&self) -> Option<u32> {
         match self {
@@ -553,6 +565,8 @@ pub enum QueueResponse {
     NeedsCommit,
     /// The response to [`QueueOperation::Search`].
     Searched(Box<SearchStep>),
+    /// The response to [`QueueOperation::ReadStore`].
+    Stored(Box<StorePage>),
 }
 
 /// An administrative operation on a queue. Requires feature level 3.
@@ -607,6 +621,9 @@ pub enum QueueOperation {
         positions: Vec<u64>,
         body_bytes: u64,
     },
+    /// Reads a page of a store, once the writes that its leader has admitted are applied. Response:
+    /// [`QueueResponse::Stored`]. Requires feature level 11.
+    ReadStore(Box<StoreRead>),
 }
 
 /// The blocked message groups of a queue. It is empty for a queue without groups.

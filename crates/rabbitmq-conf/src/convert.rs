@@ -58,6 +58,7 @@ const NO_SETTINGS: &str = "The input has no settings, so the result has only Rab
 const ERLANG_FLAGS: &str = "The flags for the Erlang runtime in RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS and similar variables are ignored.";
 const LOCAL_GUEST: &str =
     "The default password works only from localhost, unless loopback_users.guest is false.";
+const MQTT_STATE: &str = "MQTT's retained messages, wills and clean sessions do not move. Persistent sessions move with the definitions.";
 const DOUBLE_QUOTES: &str =
     "Check the values that have double quotes: as in RabbitMQ, the quotes are part of the value.";
 
@@ -191,6 +192,13 @@ impl Conversion {
 
     pub(crate) fn is_skipped(&self, key: &str) -> bool {
         self.skipped.iter().any(|(setting, _)| setting.key == key)
+    }
+
+    /// Whether a setting that is `prefix` or below it was skipped.
+    pub(crate) fn has_skipped_under(&self, prefix: &str) -> bool {
+        self.skipped
+            .iter()
+            .any(|(setting, _)| setting.is_under(prefix))
     }
 
     /// Returns the value of one of Warren's keys.
@@ -463,7 +471,8 @@ impl Conversion {
         let notes = self
             .notes
             .iter()
-            .chain(self.is_empty.then_some(&NO_SETTINGS));
+            .chain(self.is_empty.then_some(&NO_SETTINGS))
+            .chain(self.uses_mqtt().then_some(&MQTT_STATE));
         let notes = notes.map(|note| (*note).to_owned());
         let notes = notes.chain(self.data_dirs.iter().map(|(name, dir)| {
             format!(

@@ -9,7 +9,7 @@ use crate::term::Term;
 const KEY_BYTES_MAX: usize = 512;
 
 /// Erlang applications, each with the prefix of its keys in `rabbitmq.conf`.
-const APPLICATIONS: [(&str, &str); 20] = [
+const APPLICATIONS: [(&str, &str); 22] = [
     ("kernel", "erlang."),
     ("mnesia", "mnesia_"),
     ("osiris", "stream."),
@@ -30,6 +30,8 @@ const APPLICATIONS: [(&str, &str); 20] = [
     ("rabbitmq_stream", "stream."),
     ("rabbitmq_trust_store", "trust_store."),
     ("rabbitmq_web_dispatch", "http_dispatch."),
+    ("rabbitmq_web_mqtt", "web_mqtt."),
+    ("rabbitmq_web_stomp", "web_stomp."),
 ];
 
 /// The keys that have another name in `rabbitmq.conf`.
@@ -59,13 +61,23 @@ const RENAMED: &[(&str, &str)] = &[
     ("management.ssl.ssl_opts", "management.ssl"),
     ("management.ssl_config", "management.ssl"),
     ("management.tcp_config", "management.tcp"),
+    ("mqtt.ssl_listeners", "mqtt.listeners.ssl"),
+    ("mqtt.tcp_listeners", "mqtt.listeners.tcp"),
     ("prometheus.ssl.ssl_opts", "prometheus.ssl"),
     ("prometheus.ssl_config", "prometheus.ssl"),
     ("prometheus.tcp_config", "prometheus.tcp"),
     ("ssl_listeners", "listeners.ssl"),
+    ("stomp.default_user.login", "stomp.default_user"),
+    ("stomp.default_user.passcode", "stomp.default_pass"),
+    ("stomp.ssl_listeners", "stomp.listeners.ssl"),
+    ("stomp.tcp_listeners", "stomp.listeners.tcp"),
     ("stream.ssl_listeners", "stream.listeners.ssl"),
     ("stream.tcp_listeners", "stream.listeners.tcp"),
     ("tcp_listeners", "listeners.tcp"),
+    ("web_mqtt.ssl_config", "web_mqtt.ssl"),
+    ("web_mqtt.tcp_config", "web_mqtt.tcp"),
+    ("web_stomp.ssl_config", "web_stomp.ssl"),
+    ("web_stomp.tcp_config", "web_stomp.tcp"),
 ];
 const NODES: &str = "cluster_formation.classic_config.nodes";
 
@@ -161,9 +173,14 @@ fn is_unset(key: &str, term: &Term) -> bool {
 /// Returns the translation of a key whose term has a form of its own.
 fn shape(key: &str) -> Option<fn(&Term) -> Option<Lines>> {
     let translation: fn(&Term) -> Option<Lines> = match key {
-        "listeners.tcp" | "listeners.ssl" | "stream.listeners.tcp" | "stream.listeners.ssl" => {
-            |term| Some(or_line(numbered(term, listener)?, "", "none"))
-        }
+        "listeners.tcp"
+        | "listeners.ssl"
+        | "stream.listeners.tcp"
+        | "stream.listeners.ssl"
+        | "mqtt.listeners.tcp"
+        | "mqtt.listeners.ssl"
+        | "stomp.listeners.tcp"
+        | "stomp.listeners.ssl" => |term| Some(or_line(numbered(term, listener)?, "", "none")),
         "loopback_users" => |term| Some(or_line(flags(term)?, "", "none")),
         "default_user_tags" => |term| Some(or_line(flags(term)?, ".administrator", "false")),
         "default_permissions" => |term| fields(term.list()?, &["configure", "write", "read"]),

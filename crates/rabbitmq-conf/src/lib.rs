@@ -18,6 +18,7 @@ mod erlang;
 mod error;
 mod files;
 mod first_boot;
+mod mqtt_stomp;
 mod network;
 mod parse;
 mod plugins;

@@ -10,7 +10,7 @@ use crate::convert::Conversion;
 use crate::parse::Setting;
 use crate::{Error, Plugins, plugins, reasons};
 
-const ANY_ADDRESS: &str = "0.0.0.0";
+pub(crate) const ANY_ADDRESS: &str = "0.0.0.0";
 const PEER_PORT: u16 = 7671;
 /// The prefixes of RabbitMQ's TLS options. Warren has one set for AMQPS and HTTPS.
 const TLS_PREFIXES: [&str; 4] = [
@@ -19,8 +19,9 @@ const TLS_PREFIXES: [&str; 4] = [
     "management.listener.ssl_opts",
     "prometheus.ssl",
 ];
+const WEBSOCKET_TLS_PREFIXES: [&str; 2] = ["web_mqtt.ssl", "web_stomp.ssl"];
 const METRICS_LOGIN: &str = "prometheus.authentication.enabled";
-const NO_CERTIFICATE: &str = "a TLS listener needs a certfile";
+pub(crate) const NO_CERTIFICATE: &str = "a TLS listener needs a certfile";
 
 impl Conversion {
     pub(crate) fn convert_network(&mut self) -> Result<(), Error> {
@@ -29,6 +30,7 @@ impl Conversion {
         self.convert_stream_listeners(has_tls)?;
         self.convert_http_listeners(has_tls)?;
         self.convert_metrics_listeners(has_tls)?;
+        self.convert_mqtt_and_stomp(has_tls);
         self.find_unsupported_discovery();
         self.convert_nodes();
         Ok(())
@@ -40,7 +42,9 @@ impl Conversion {
             let setting = self.settings.get(&format!("{prefix}.{file}"));
             setting.is_some_and(|setting| !setting.value.is_empty())
         };
-        let prefixes = TLS_PREFIXES.into_iter();
+        let of_websockets = WEBSOCKET_TLS_PREFIXES.into_iter();
+        let of_websockets = of_websockets.filter(|_| !self.settings.ignores_websocket_certificates);
+        let prefixes = TLS_PREFIXES.into_iter().chain(of_websockets);
         let prefixes: Vec<&str> = prefixes.filter(|p| has(p, "certfile")).collect();
         let Some(main) = prefixes.first() else {
             return Ok(false);
@@ -139,7 +143,7 @@ impl Conversion {
     }
 
     /// Whether one of the plugins `names` is enabled. If not, skips the settings below `prefix`.
-    fn uses_plugin(&mut self, names: &[&str], prefix: &str) -> bool {
+    pub(crate) fn uses_plugin(&mut self, names: &[&str], prefix: &str) -> bool {
         let Some(plugins) = &self.plugins else {
             return self.settings.has_under(prefix);
         };
@@ -320,7 +324,7 @@ impl Conversion {
 }
 
 /// Converts listeners such as `5672`, `127.0.0.1:5672` and `::1:5672`. `none` has no address.
-fn listen_addresses(settings: &[Setting]) -> Result<Vec<String>, Error> {
+pub(crate) fn listen_addresses(settings: &[Setting]) -> Result<Vec<String>, Error> {
     let (mut addresses, mut bare_ports) = (Vec::new(), Vec::new());
     for setting in settings.iter().filter(|setting| setting.value != "none") {
         let (host, port) = setting
@@ -348,11 +352,11 @@ fn listen_addresses(settings: &[Setting]) -> Result<Vec<String>, Error> {
 }
 
 /// Returns the wildcard addresses for IPv4 and IPv6.
-fn all_interfaces(port: u16) -> [String; 2] {
+pub(crate) fn all_interfaces(port: u16) -> [String; 2] {
     [ANY_ADDRESS, "::"].map(|host| host_port(host, port))
 }
 
-fn host_port(host: &str, port: u16) -> String {
+pub(crate) fn host_port(host: &str, port: u16) -> String {
     match host.trim_matches(['[', ']']).parse() {
         Ok(ip) => SocketAddr::new(ip, port).to_string(),
         Err(_) => format!("{host}:{port}"),

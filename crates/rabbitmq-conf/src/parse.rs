@@ -66,6 +66,7 @@ pub struct Settings {
     pub(crate) has_prometheus: bool,
     /// Other input that has no effect, as `what (where): why`.
     pub(crate) ignored: Vec<String>,
+    pub(crate) ignores_websocket_certificates: bool,
     ignores_erlang_clustering: bool,
     lines_read: usize,
     files_read: usize,
@@ -205,6 +206,12 @@ impl Settings {
     /// read those terms, so the node may already have data as a single broker.
     pub fn ignore_erlang_clustering(&mut self) {
         self.ignores_erlang_clustering = true;
+    }
+
+    /// Keeps the certificates of the WebSocket plugins out of `[client_tls]`. Earlier releases did not
+    /// read those files, so a missing one must not stop an upgraded node.
+    pub fn ignore_websocket_certificates(&mut self) {
+        self.ignores_websocket_certificates = true;
     }
 
     /// Enables the Prometheus plugin in the absence of a list of plugins.

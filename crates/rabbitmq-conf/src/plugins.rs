@@ -1,4 +1,4 @@
-//! Reads `enabled_plugins`, which decides whether the listeners for streams and metrics exist.
+//! Reads `enabled_plugins`, which decides which of the optional listeners exist.
 
 use crate::{Error, Variables, files};
 use std::collections::BTreeSet;
@@ -12,6 +12,10 @@ pub(crate) const PROMETHEUS: &[&str] = &[
     "rabbitmq_federation_prometheus",
     "rabbitmq_shovel_prometheus",
 ];
+/// The plugins that open the MQTT listener. The second depends on the first, and adds WebSockets.
+pub(crate) const MQTT: &[&str] = &["rabbitmq_mqtt", "rabbitmq_web_mqtt"];
+/// The same for STOMP.
+pub(crate) const STOMP: &[&str] = &["rabbitmq_stomp", "rabbitmq_web_stomp"];
 /// The other plugins whose features Warren has.
 const BUILT_IN: &[&str] = &[
     "rabbitmq_amqp1_0",
@@ -45,7 +49,7 @@ pub struct Plugins(pub BTreeSet<String>);
 impl Plugins {
     /// Returns the plugins whose features Warren has.
     pub fn supported() -> impl Iterator<Item = &'static str> {
-        [BUILT_IN, PROMETHEUS, STREAM]
+        [BUILT_IN, PROMETHEUS, STREAM, MQTT, STOMP]
             .into_iter()
             .flatten()
             .copied()

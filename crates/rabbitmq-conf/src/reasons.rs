@@ -220,8 +220,24 @@ const REASONS: &[(&[&str], &str)] = &[
         "it tunes RabbitMQ's storage or replication; Warren keeps durable queues on three replicas in its own format",
     ),
     (
-        &["mqtt.", "web_mqtt.", "stomp.", "web_stomp."],
-        "Warren speaks only AMQP 0-9-1, AMQP 1.0 and the stream protocol",
+        &["mqtt.default_user", "mqtt.default_pass"],
+        "clients without credentials are refused; to admit them, set mqtt.allow_anonymous and auth.anonymous_user",
+    ),
+    (
+        &["mqtt.retained_message_store"],
+        "Warren always replicates retained messages",
+    ),
+    (
+        &["web_mqtt.ssl.", "web_stomp.ssl."],
+        "all listeners use the certificate and the options in [client_tls]",
+    ),
+    (
+        &["mqtt.", "web_mqtt."],
+        "it has no equivalent among the keys of [mqtt] and [web_mqtt]",
+    ),
+    (
+        &["stomp.", "web_stomp."],
+        "it has no equivalent among the keys of [stomp] and [web_stomp]",
     ),
     (
         &["stream."],

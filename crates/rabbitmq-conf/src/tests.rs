@@ -341,3 +341,115 @@ fn indirectly_named_files_are_read() -> Result<(), Box<dyn std::error::Error>> {
     assert_eq!(port.as_deref(), Some("1"));
     Ok(())
 }
+
+/// Returns a converted key as TOML, or an empty string.
+fn converted(text: &str, key: &str) -> Result<String, Error> {
+    let conversion = convert(&[text], &[])?;
+    Ok(conversion
+        .get(key)
+        .map(ToString::to_string)
+        .unwrap_or_default())
+}
+
+#[test]
+fn mqtt_and_stomp_settings_convert() -> Result<(), Error> {
+    let terms = r#"[{rabbitmq_stomp, [{tcp_listeners, [{"10.0.0.1", 1}]}, {default_user, [{login, <<"u">>}]}]},
+        {rabbitmq_web_stomp, [{tcp_config, [{port, 2}]}]}]."#;
+    for (text, key, expected) in [
+        (
+            "mqtt.vhost = v",
+            "mqtt.listen",
+            r#"["0.0.0.0:1883", "[::]:1883"]"#,
+        ),
+        ("mqtt.listeners.tcp = none", "mqtt.listen", ""),
+        (
+            "mqtt.listeners.ssl.1 = ::1:1\nssl_options.certfile = c",
+            "mqtt.tls_listen",
+            r#"["[::1]:1"]"#,
+        ),
+        (
+            "mqtt.subscription_ttl = 1500",
+            "mqtt.session_expiry_max_s",
+            "2",
+        ),
+        (
+            "mqtt.max_session_expiry_interval_seconds = infinity",
+            "mqtt.session_expiry_max_s",
+            "4294967295",
+        ),
+        (
+            "mqtt.durable_queue_type = quorum",
+            "mqtt.quorum_queues",
+            "true",
+        ),
+        (
+            "web_mqtt.proxy_protocol = true",
+            "web_mqtt.trusted_proxies",
+            r#"["any"]"#,
+        ),
+        (
+            "web_mqtt.ws_path = /mqtt",
+            "web_mqtt.listen",
+            r#"["0.0.0.0:15675"]"#,
+        ),
+        (
+            "web_mqtt.ssl.port = 1\nweb_mqtt.ssl.certfile = c",
+            "web_mqtt.tls_listen",
+            r#"["0.0.0.0:1"]"#,
+        ),
+        ("web_stomp.tcp.listener = none", "web_stomp.listen", ""),
+        (
+            "web_stomp.ws_frame = binary",
+            "web_stomp.binary_frames",
+            "true",
+        ),
+        (
+            "web_stomp.allow_origins.1 = https://a",
+            "web_stomp.allow_origins",
+            r#"["https://a"]"#,
+        ),
+        (terms, "stomp.listen", r#"["10.0.0.1:1"]"#),
+        (terms, "stomp.default_user", r#""u""#),
+        (terms, "stomp.default_password", r#""guest""#),
+        (terms, "web_stomp.listen", r#"["0.0.0.0:2"]"#),
+    ] {
+        assert_eq!(converted(text, key)?, expected, "{text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn unusable_mqtt_and_stomp_settings_neither_stop_a_node_nor_admit_clients() -> Result<(), Error> {
+    let with_certificates =
+        "ssl_options.certfile = c\nweb_mqtt.ssl.port = 1\nweb_mqtt.ssl.fail_if_no_peer_cert = true";
+    for (text, key, expected) in [
+        ("mqtt.prefetch = many", "mqtt.prefetch", ""),
+        (
+            "mqtt.allow_anonymous = never",
+            "mqtt.allow_anonymous",
+            "false",
+        ),
+        (
+            "mqtt.default_user = sensor",
+            "mqtt.allow_anonymous",
+            "false",
+        ),
+        ("mqtt.listeners.tcp.1 = 127.0.0.1:port", "mqtt.listen", ""),
+        (
+            "[{rabbitmq_stomp, [{tcp_listeners, [[]]}]}].",
+            "stomp.listen",
+            "",
+        ),
+        ("web_stomp.tcp.ip = no.such.host", "web_stomp.listen", ""),
+        (
+            "web_stomp.allow_origins.1 = a.example",
+            "web_stomp.listen",
+            "",
+        ),
+        (with_certificates, "web_mqtt.tls_listen", ""),
+    ] {
+        assert_eq!(converted(text, key)?, expected, "{text}");
+        assert!(convert(&[text], &[])?.warnings().count() > 0, "{text}");
+    }
+    Ok(())
+}

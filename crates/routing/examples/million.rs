@@ -128,6 +128,7 @@ fn route(mix: Mix, table: &Table, count: u64) {
             vhost: "/",
             exchange: exchange.as_bytes(),
             routing_keys: &[key.as_bytes()],
+            mqtt_topic: None,
             properties: &[],
         };
         if table.route(&publish, &mut route).is_ok() {
@@ -209,6 +210,7 @@ fn hash_exchange(destinations: u64) {
             vhost: "/",
             exchange: b"x-consistent-hash",
             routing_keys: &[&i.to_le_bytes()],
+            mqtt_topic: None,
             properties: &[],
         };
         assert!(table.route(&publish, &mut route).is_ok() && route.queues.len() == 1);

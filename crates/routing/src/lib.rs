@@ -52,6 +52,7 @@ pub use command::consumer_groups::ConsumerGroup;
 pub use command::import::ImportEffect;
 pub use command::import_filter::ImportFilter;
 pub use command::members::{NodeRecord, PlacementRecord};
+pub use command::mqtt_clients::{ClientState, MqttClient};
 pub use exchange::delayed::{DELAYED, DELAYED_TYPE};
 pub use exchange::federation_upstream::{FEDERATION_UPSTREAM, HopFilter, RECEIVED_FROM, Site};
 pub use exchange::is_predeclared;

@@ -9,13 +9,13 @@ pub fn is_binding_record(key: &[u8]) -> bool {
 }
 
 /// Whether a record belongs to a table that has only the exchanges, queues and bindings of `vhost`. With
-/// `queue`, it has only that queue and its bindings. Consumer groups are omitted.
+/// `queue`, it has only that queue and its bindings. Consumer groups and MQTT clients are omitted.
 ///
 /// A corrupt record is selected, so that [`Table::restore`](crate::Table::restore) reports it.
 pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&str>) -> bool {
     match Record::decode(key, value) {
         Ok(Record::Exchange(exchange)) => exchange.vhost == vhost,
-        Ok(Record::History { vhost: of, .. }) => of == vhost,
+        Ok(Record::History { vhost: of, .. } | Record::Store { vhost: of, .. }) => of == vhost,
         Ok(Record::PreviousArguments(of, target, _) | Record::Hidden(of, Some(target))) => {
             of == vhost
                 && match target {
@@ -30,7 +30,7 @@ pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&
             binding.vhost == vhost
                 && queue.is_none_or(|queue| !binding.to_exchange && binding.destination == queue)
         }
-        Ok(Record::ConsumerGroup(_)) => false,
+        Ok(Record::ConsumerGroup(_) | Record::MqttClient(..)) => false,
         Ok(_) | Err(_) => true,
     }
 }

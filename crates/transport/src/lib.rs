@@ -66,7 +66,9 @@ pub use handler::{AdmitError, Handler, ReplyTo};
 pub use handshake::claim::MemberClaim;
 pub use handshake::hello::{Hello, InvalidHello};
 pub use handshake::probe::{ProbeResult, ServiceState, probe_peers};
-pub use handshake::succession::{lineage, shares_lineage, successor_cluster};
+pub use handshake::succession::{
+    is_created_since_1_1, lineage, new_cluster, shares_lineage, successor_cluster,
+};
 pub use link::frame::{Frame, TrafficClass};
 pub use link::striping::Affinity;
 pub use link::traffic::{ClassTraffic, TrafficVolume};

@@ -4,7 +4,7 @@
 //! The check writes nothing and binds no configured port, so it can run while the node is running.
 
 use crate::config::{ConfigError, ConfigFile};
-use crate::data_dir::ownership;
+use crate::data_dir::{member_file, ownership};
 use crate::definitions::StartupDefinitions;
 use crate::listen::tls::{ClientTls, ClientTlsError, read_certificates};
 use std::collections::BTreeMap;
@@ -74,7 +74,11 @@ fn check_client_tls(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
 
 /// Finds two listeners that would bind the same TCP port.
 fn check_listeners(file: &ConfigFile) -> KeyProblem {
+    let is_upgraded = member_file::read(&file.node.data_dir)
+        .is_some_and(|data| !warren_transport::is_created_since_1_1(data.cluster));
     let listeners = file.listeners().into_iter();
+    let listeners =
+        listeners.filter(|(key, ..)| !(is_upgraded && file.is_only_for_new_clusters(key)));
     let all = listeners.flat_map(|(key, _, addresses)| addresses.iter().map(move |a| (key, *a)));
     let mut earlier: Vec<(&str, SocketAddr)> = Vec::new();
     for (key, address) in all.filter(|(_, address)| address.port() != 0) {

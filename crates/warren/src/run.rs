@@ -6,6 +6,7 @@ use crate::data_dir::{
 };
 use crate::definitions::StartupDefinitions;
 use crate::discovery;
+use crate::listen::converted;
 use crate::listen::table::Listeners;
 use crate::listen::tls::ClientTls;
 use crate::open_files;
@@ -130,6 +131,11 @@ pub(crate) async fn run(
         mut api,
         addresses,
     } = Services::start(&node, &file, listeners, client_tls.as_ref(), work);
+    let mut late_listeners = JoinSet::new();
+    late_listeners.spawn_on(
+        converted::serve(node.clone(), file.clone(), client_tls.clone()),
+        work,
+    );
     let marker_renewal = copy_marker::renew_when_complete(node.clone(), file.node.data_dir.clone());
     serving.spawn_on(marker_renewal, work);
     let members = member_file::keep_current(node.clone(), file.node.data_dir.clone());
@@ -163,8 +169,13 @@ pub(crate) async fn run(
             result = Err(refused.into());
             None
         }
+        Some(Ok(Err(unbound))) = late_listeners.join_next() => {
+            result = Err(unbound);
+            None
+        }
     };
     import.abort_all();
+    late_listeners.abort_all();
     serving.abort_all();
     watchdog::limit_shutdown(&node);
     match recovery {

@@ -59,6 +59,7 @@ pub(crate) fn config_dir(config: Option<&Path>) -> PathBuf {
 /// lacks. The record has room for one AMQP and one HTTP address.
 fn other_listeners(file: &ConfigFile) -> Vec<(String, String)> {
     let listeners = file.listeners().into_iter();
+    let listeners = listeners.filter(|(key, ..)| !file.is_only_for_new_clusters(key));
     let others = listeners.flat_map(|(_, protocol, addresses)| {
         let recorded = usize::from(["amqp", "http"].contains(&protocol));
         let addresses = addresses.iter().skip(recorded);
@@ -176,6 +177,12 @@ pub(crate) fn node_config(
             open_event_exchange: file.authorization.open_event_exchange,
             stamp_timestamp: file.interceptors.timestamp,
             stamp_routing_node: file.interceptors.routing_node,
+            mqtt: file.mqtt_settings(),
+            stomp: file.stomp_settings(),
+            websocket_paths: warren_node::WebSocketPaths {
+                mqtt: file.web_mqtt.path.as_str().to_owned(),
+                stomp: file.web_stomp.path.as_str().to_owned(),
+            },
             links: file.links.settings(file.sources.dir()),
             metrics_objects_max: file.http.metrics_objects_max,
             metrics_require_login: file.metrics.require_login,
@@ -202,7 +209,7 @@ pub(crate) fn node_config(
         },
         max_feature_level: warren_model::FeatureLevel::NEWEST,
         first_user: file.first_user(definitions_have_users),
-        first_vhost: file.default.vhost.as_deref().unwrap_or("/").to_owned(),
+        first_vhost: file.vhost_or_default(None),
         event_vhost: file.default.event_vhost.clone(),
     }
 }

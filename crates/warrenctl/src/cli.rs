@@ -289,6 +289,9 @@ pub enum Noun {
     /// Publish, consume, inspect and move messages, for testing and troubleshooting.
     #[command(subcommand)]
     Message(message::Verb),
+    /// List and delete retained MQTT messages.
+    #[command(subcommand)]
+    Retained(message::retained::Verb),
     /// Follow a virtual host's publishes and deliveries as they happen.
     #[command(
         after_help = "Example: warrenctl trace --exchange events --key 'orders.#' --count 10"

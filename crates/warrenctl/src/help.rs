@@ -29,6 +29,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "exchange",
             "binding",
             "message",
+            "retained",
             "policy",
             "operator-policy",
         ],

@@ -96,6 +96,7 @@ CASES = {
     "queue quorum-status": Case(f"q {IN}"), "queue transfer-leader": Case(f"q node2 {IN}"), "queue grow": Case("node2"), "queue shrink": Case("node2 --yes", DATA),
     "queue purge": Case(f"q --yes {IN}"), "queue pause": Case(f"q2 {IN}", first=(f"queue declare q2 {IN}",)), "queue resume": Case(f"q {IN}"), "queue parked": Case(f"q {IN}"),
     "message peek": Case(f"q {IN}"), "message move": Case(f"q q {IN}"), "message return": Case(f"q {IN}"),
+    "retained list": Case(IN), "retained show": Case(f"none {IN}", DATA), "retained delete": Case(f"none --yes {IN}"),
     "message delete": Case(f"q --message-id none --yes {IN}"),
     "message consume": Case(f"q --until-empty {IN}"), "queue delayed": Case(f"q {IN}"), "stream peek": Case(f"s {IN}"),
     "stream tail": Case(f"s {IN}", first=(f"message publish --key s --payload x {IN}",)),
@@ -168,8 +169,9 @@ CASES = {
     "drain": Case("-n nobody", **NONE), "suspend_listeners": Case("-n nobody", **NONE), "resume_listeners": Case(),
     "add_super_stream": Case(f"kept.s {IN}", DATA), "delete_super_stream": Case("gone", **NONE), "stream_status": Case(f"s {IN}"), "list_stream_tracking": Case(f"s {IN}"),
     "list_stream_connections": Case(), "list_stream_publishers": Case(), "list_stream_consumers": Case(), "list_stream_consumer_groups": Case(),
+    "list_mqtt_connections": Case(), "list_web_mqtt_connections": Case(), "list_stomp_connections": Case(),
     "list_stream_group_consumers": Case("--stream s --reference gone", **NONE),
-    "list": Case(), "is_enabled": Case("rabbitmq_shovel"), "enable": Case("rabbitmq_shovel"), "disable": Case("rabbitmq_mqtt"), "set": Case("rabbitmq_mqtt", DATA),
+    "list": Case(), "is_enabled": Case("rabbitmq_shovel"), "enable": Case("rabbitmq_shovel"), "disable": Case("rabbitmq_sharding"), "set": Case("rabbitmq_sharding", DATA),
     "trace": Case(f"--duration 0.1 {IN}"),
 }
 

@@ -20,7 +20,7 @@ import pytest
 import transcript
 from launcher import Node
 from ports import free_ports
-from programs import WARREN, WARRENCTL, isolated, run
+from programs import WARREN, WARRENCTL, XTASK, isolated, run
 from small_disks import MIB, small_disk
 from stream_client import StreamClient
 from targets import HOST, REPOSITORY, Api, eventually
@@ -47,7 +47,9 @@ class DevNode:
         while "http" not in self.urls:
             line = self.process.stdout.readline()
             assert line, self.log.read_text()
-            self.urls[urlsplit(line).scheme] = line.strip()
+            scheme = urlsplit(line).scheme
+            # A WebSocket's URL follows that of its protocol.
+            self.urls[f"web-{list(self.urls)[-1]}" if scheme == "ws" else scheme] = line.strip()
         return self
 
     def port(self, scheme: str) -> int:
@@ -153,7 +155,8 @@ def test_every_url_works_as_soon_as_it_is_printed(launch: Launch) -> None:
     assert "probe" in run(WARRENCTL, "--deadline", "30", "--url", node.urls["http"], "queue", "list").stdout
     assert node.stop() == 0
     assert node.process.stdout.read() == ""
-    assert list(node.urls) == ["amqp", "rabbitmq-stream", "http"]
+    assert list(node.urls) == ["amqp", "rabbitmq-stream", "mqtt", "web-mqtt", "stomp", "web-stomp", "http"]
+    assert [listeners[name] for name in ("mqtt", "http/web-mqtt", "stomp", "http/web-stomp")] == [node.port(name) for name in list(node.urls)[2:6]]
     assert "listening" in node.log.read_text()
 
 
@@ -169,6 +172,30 @@ def test_one_of_ten_simultaneous_nodes_gets_the_default_ports(launch: Launch, pr
         run(*ctl, "queue", "declare", "mine", "--argument", f"x-max-length={node.port('http')}")
     assert [node.stop() for node in nodes] == [0] * 10
     assert not list(temporary.iterdir())
+
+
+def test_busy_mqtt_port_moves_only_that_listener(launch: Launch, private_network: list[str]) -> None:
+    launch("--set", f"amqp.listen={HOST}:0", "--set", f"mqtt.listen={HOST}:1883", within=private_network).wait_ready()
+    node = launch(within=private_network).wait_ready()
+    assert [node.port(name) for name in ("amqp", "web-mqtt", "stomp", "web-stomp", "http")] == [5672, 15685, 61613, 15695, 15672]
+    assert node.port("mqtt") != 1883 and "mqtt.listen" in node.log.read_text()
+
+
+def test_local_cluster_starts_without_a_listener_whose_port_is_busy(launch: Launch, private_network: list[str], tmp_path: Path) -> None:
+    launch("--set", f"amqp.listen={HOST}:0", "--set", f"mqtt.listen={HOST}:1883", within=private_network).wait_ready()
+
+    def xtask(*arguments: str) -> str:
+        command = [*private_network, XTASK, "cluster", *arguments, "--data-dir", tmp_path / "cluster"]
+        result = subprocess.run(command, cwd=REPOSITORY, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=180)
+        assert result.returncode == 0, result
+        return result.stdout
+
+    try:
+        assert "node1 starts without mqtt.listen" in xtask("--no-build", "--nodes", "1", "--detach")
+        listeners = run(*private_network, WARRENCTL, "--deadline", "30", "listeners").stdout
+    finally:
+        xtask("down")
+    assert "port: 1883," not in listeners and all(f"port: {port}," in listeners for port in (61613, 15685, 15695))
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP], ids=lambda number: number.name)

@@ -33,7 +33,7 @@ def test_files_apply_below_warrens_own_settings(tmp_path: Path) -> None:
         "extra/password": "hush\n",
         "conf.d/10-a.conf": f"heartbeat = 12\nstream.listeners.tcp.1 = {HOST}:{stream}\nmqtt.default_pass = hush",
         "conf.d/20-b.conf": f"heartbeat = 13\nprometheus.tcp.ip = {HOST}\nprometheus.tcp.port = {metrics}",
-        "enabled_plugins": "% comment\n[rabbitmq_prometheus,\n 'rabbitmq_stream', rabbitmq_mqtt].\n",
+        "enabled_plugins": "% comment\n[rabbitmq_prometheus,\n 'rabbitmq_stream', rabbitmq_sharding].\n",
         "advanced.config": "[{kernel, [{net_ticktime, 5}]}].",
     }
     node = node_with(tmp_path, files, TEAM="shop", EMPTY="", WARREN_LIMITS_FRAME_MAX="10000", RABBITMQ_DEFAULT_PASS="guest")
@@ -52,7 +52,7 @@ def test_files_apply_below_warrens_own_settings(tmp_path: Path) -> None:
         for path in ("/", "/api/overview"):
             assert requests.get(f"http://{HOST}:{metrics}{path}", auth=("shop-app", "hush"), timeout=30).status_code == 404
         assert str(tmp_path / "etc/conf.d/20-b.conf") in api.get("nodes")[0]["config_files"]
-    assert all(lines_with(node, "ignor", name) for name in ("10-a.conf:3", "rabbitmq_mqtt", "advanced.config", "ERL_ARGS"))
+    assert all(lines_with(node, "ignor", name) for name in ("10-a.conf:3", "rabbitmq_sharding", "advanced.config", "ERL_ARGS"))
     assert "hush" not in node.log
 
 

@@ -197,7 +197,7 @@ def test_plugin_commands_succeed_only_if_state_holds(node: Node, tmp_path: Path)
     file = tmp_path / "enabled_plugins"
     file.write_text("[rabbitmq_stream_management].")
     variables = {"RABBITMQ_ENABLED_PLUGINS_FILE": str(file)}
-    tool(node, "enable", "rabbitmq_prometheus", "rabbitmq_mqtt", status=65, **variables)
+    tool(node, "enable", "rabbitmq_prometheus", "rabbitmq_sharding", status=65, **variables)
     assert file.read_text() == "[rabbitmq_stream_management]."
     assert "restart" in tool(node, "enable", "rabbitmq_prometheus", status=69, **variables).stderr
     tool(node, "disable", "--offline", "rabbitmq_stream", **variables)
@@ -215,7 +215,10 @@ def test_plugin_commands_record_management_and_replace_the_list(node: Node, tmp_
     # The running node serves HTTP only on loopback, and has a stream listener.
     assert after("enable rabbitmq_management", 69) == "[rabbitmq_management]."
     assert {"rabbitmq_stream", "rabbitmq_prometheus"} < set(after("enable --all --offline").strip("[].").split(","))
-    assert after("set rabbitmq_stream rabbitmq_management") == after("set rabbitmq_mqtt", 65) == "[rabbitmq_management,rabbitmq_stream]."
+    assert after("set rabbitmq_stream rabbitmq_management") == after("set rabbitmq_sharding", 65) == "[rabbitmq_management,rabbitmq_stream]."
+    assert after("enable rabbitmq_web_mqtt", 69) == "[rabbitmq_management,rabbitmq_stream,rabbitmq_web_mqtt]."
+    tool(node, "is_enabled", "--offline", "rabbitmq_mqtt", RABBITMQ_ENABLED_PLUGINS_FILE=str(file))
+    assert after("disable rabbitmq_mqtt") == "[rabbitmq_management,rabbitmq_stream]."
     assert after("set", 69) == "[]."
     warrenctl(node, "set", status=64)
 

@@ -64,6 +64,7 @@ BODIES = {
     "NewReturn": {"dry_run": False},
     "NewSearch": {"min_age_ms": 0},
     "NewMessageDeletion": {"min_age_ms": 1},
+    "NewRetainedDeletion": {"filter": "#"},
     "ArgumentUpdate": {"arguments": {"note": "changed"}},
     "Definitions": {"queues": [{"name": "applied"}]},
     "NewTruncation": {"all": True},

@@ -142,7 +142,8 @@ def test_scaling_restarts_no_pod_and_removes_only_drained_nodes(plane: ControlPl
 def test_nodes_run_with_cert_manager_client_tls_streams_and_settings(plane: ControlPlane, kubelet: Kubelet, tmp_path: Path) -> None:
     password, config = "\"a'$(b)\\:{{c}}", {"limits": {"message_bytes_max": 33554432, "memory_watermark": 0.5, "loopback_users": ['a"<b>']}}
     values = {"tls": {"certManager": {"enabled": True}}, "clientTls": {"existingSecret": "warren-peer-tls"}, "stream": {"enabled": True}}
-    plane.helm("install", values | {"config": config, "auth": {"password": password}})
+    protocols = {name: {"enabled": True} for name in ("mqtt", "stomp", "webMqtt", "webStomp")}
+    plane.helm("install", values | protocols | {"config": config, "auth": {"password": password}})
     assert tomllib.loads(plane.request("GET", "configmaps/warren")["data"]["warren.toml"])["limits"] == config["limits"]
     # Issue the certificate in place of cert-manager.
     wanted = plane.get("cert-manager.io", "certificates/warren-peer-tls")["spec"]
@@ -155,7 +156,7 @@ def test_nodes_run_with_cert_manager_client_tls_streams_and_settings(plane: Cont
     plane.shell(script, tmp_path)
     await_rollout(kubelet)
     ports = [port["port"] for port in plane.request("GET", "services/warren")["spec"]["ports"]]
-    assert sorted(ports) == [5551, 5552, 5671, 5672, 15671, 15672]
+    assert sorted(ports) == [1883, 5551, 5552, 5671, 5672, 8883, 15671, 15672, 15673, 15674, 15675, 15676, 61613, 61614]
     for port in ports:
         assert warrenctl(kubelet, f"check port-listener {port}", password)["status"] == "ok"
 

@@ -79,6 +79,7 @@ CHANGES = {
     ("post", "/api/queues/{vhost}/{queue}/parked/return"): None,
     ("delete", "/api/queues/{vhost}/{queue}/parked"): None,
     ("post", "/api/queues/{vhost}/{queue}/delayed/purge"): None,
+    ("post", "/api/retained/{vhost}/delete"): {"filter": "#"},
     ("post", "/api/queues/{vhost}/{queue}/consume"): {"count": 1},
     ("post", "/api/streams/{vhost}/{queue}/truncate"): {"before": 1},
     ("post", "/api/queues/{vhost}/{queue}/update"): {"arguments": {"x-max-length": 1000}},

@@ -35,6 +35,9 @@ from targets import HOST, REPOSITORY, Api, Warren, ended, eventually, from_envir
 #: Timeout for anything that a test waits for, in seconds.
 TIMEOUT_S = 60
 
+#: The sections of the listeners for MQTT and STOMP, each with its port in node1.toml.
+PROTOCOL_PORTS = {"mqtt": 1883, "stomp": 61613, "web_mqtt": 15685, "web_stomp": 15695}
+
 Config = dict[str, Any]
 
 
@@ -69,6 +72,8 @@ class Node:
     The node normally gets `config` as the file node.toml. Tests of the configuration itself pass
     `arguments` instead, which name a file of their own or none. The node then gets `config` as
     environment variables, which override any file.
+
+    With `protocols`, the node also listens on the ports `mqtt`, `stomp`, `web_mqtt` and `web_stomp`.
     """
 
     def __init__(
@@ -78,6 +83,7 @@ class Node:
         *,
         arguments: Sequence[str | Path] | None = None,
         environment: dict[str, str] | None = None,
+        protocols: bool = False,
     ) -> None:
         config = config or {}
         folder.mkdir(parents=True, exist_ok=True)
@@ -92,6 +98,8 @@ class Node:
             "cluster.shards": 1,
             **config,
         }
+        if protocols:
+            self.open_protocols()
         self.arguments, self.environment = arguments, dict(environment or {})
         #: A command that runs the node, such as `unshare`.
         self.within: list[str] = []
@@ -112,6 +120,10 @@ class Node:
             self.stop()
         finally:
             self.stop(signal.SIGKILL)
+
+    def open_protocols(self) -> None:
+        """Adds the four listeners for MQTT and STOMP without TLS to the configuration."""
+        self.mqtt, self.stomp, self.web_mqtt, self.web_stomp = (listen(self, f"{section}.listen") for section in PROTOCOL_PORTS)
 
     def start(self) -> None:
         command, environment = self._prepare()
@@ -195,11 +207,13 @@ class Cluster(Warren):
     """
 
     node_type = Node
+    #: Whether the nodes also listen for MQTT and STOMP; see `Node`.
+    protocols = False
 
-    def __init__(self, folder: Path, size: int = 3, config: Config | None = None, *, shards: int = 12, far: bool = False) -> None:
+    def __init__(self, folder: Path, size: int = 3, config: Config | None = None, *, shards: int = 12, far: bool = False, protocols: bool = False) -> None:
         from_environment().skip_on("rabbitmq", "the test configures its own nodes")
         super().__init__(folder)
-        self.folder, self.shards, self.config = folder, shards, config or {}
+        self.folder, self.shards, self.config, self.protocols = folder, shards, config or {}, protocols
         names = [f"node{number}" for number in range(1, size + 1)]
         if far:
             names[-1] = "far"
@@ -237,7 +251,10 @@ class Cluster(Warren):
         """Returns a node that has this cluster's configuration and CA, but no peers yet."""
         directory = self.folder / (folder or f"stranger-{name}")
         config = {"node.name": name, "node.data_dir": directory / "data", "cluster.name": "own", "cluster.shards": self.shards}
-        return self.node_type(directory, config | self.credentials(name) | self.config)
+        node = self.node_type(directory, config | self.credentials(name) | self.config)
+        if self.protocols:
+            node.open_protocols()
+        return node
 
     def credentials(self, name: str) -> Config:
         """Issues a node's certificate for the peer links, and returns the keys that name it."""
@@ -253,12 +270,12 @@ class Cluster(Warren):
         Each protocol gets consecutive ports, as in the files.
         """
         count = self.size
-        sample = [Warren.amqp_base, Warren.http_base, Warren.quic_base, Warren.stream_base]
+        sample = [Warren.amqp_base, Warren.http_base, Warren.quic_base, Warren.stream_base, *PROTOCOL_PORTS.values()]
         free = consecutive_free_ports(len(sample) * count)
-        self.amqp_base, self.http_base, self.quic_base, self.stream_base = free[::count]
+        self.amqp_base, self.http_base, self.quic_base, self.stream_base, *_ = free[::count]
         ports = dict(zip((str(base + offset) for base in sample for offset in range(count)), free))
         for offset, node in enumerate(self.nodes):
-            node.amqp, node.http, node.quic, _ = free[offset::count]
+            node.amqp, node.http, node.quic, _, node.mqtt, node.stomp, node.web_mqtt, node.web_stomp = free[offset::count]
             node.announced = self.peers[node.name] = node.quic
             text = (directory / f"{node.name}.toml").read_text()
             text = re.sub(rf'(?<="{HOST}:)\d+', lambda port: str(ports.get(port[0], port[0])), text)

@@ -24,6 +24,13 @@ stream:
   tls_listen: 0.0.0.0:5551
   {{- end }}
 {{- end }}
+{{- range $section, $ports := include "warren.protocols" . | fromYaml }}
+{{ $section }}:
+  listen: 0.0.0.0:{{ $ports.plain }}
+  {{- if $hasClientTls }}
+  tls_listen: 0.0.0.0:{{ $ports.tls }}
+  {{- end }}
+{{- end }}
 cluster:
   listen: 0.0.0.0:7671
   peers_dns: _links._udp.{{ include "warren.name" . }}-nodes

@@ -51,10 +51,32 @@ CERTIFICATES: {{ include "warren.certificateSecret" . }}
 {{- end -}}
 {{- end }}
 
+{{/* The ports of the enabled listeners for MQTT and STOMP, by section. Reused values may lack their keys. */}}
+{{- define "warren.protocols" -}}
+{{- if (.Values.mqtt).enabled }}
+mqtt: {plain: 1883, tls: 8883}
+{{- end }}
+{{- if (.Values.stomp).enabled }}
+stomp: {plain: 61613, tls: 61614}
+{{- end }}
+{{- if (.Values.webMqtt).enabled }}
+web_mqtt: {plain: 15675, tls: 15676}
+{{- end }}
+{{- if (.Values.webStomp).enabled }}
+web_stomp: {plain: 15674, tls: 15673}
+{{- end }}
+{{- end }}
+
 {{/* The TCP ports for clients, by name. */}}
 {{- define "warren.clientPorts" -}}
 amqp: 5672
 http: 15672
+{{- range $section, $ports := include "warren.protocols" . | fromYaml }}
+{{ replace "_" "-" $section }}: {{ $ports.plain }}
+{{- if $.Values.clientTls.existingSecret }}
+{{ replace "_" "-" $section }}-tls: {{ $ports.tls }}
+{{- end }}
+{{- end }}
 {{- if .Values.stream.enabled }}
 stream: 5552
 {{- end }}

@@ -9,8 +9,7 @@ use crate::session::host_channel;
 use std::collections::BTreeMap;
 use warren_amqp10::condition;
 use warren_host::{
-    CancelCause, ConsumerDelivery, ConsumerSession, ConsumerStatus, GetDelivery, Host, LinkReport,
-    OldestUnacked,
+    CancelCause, ConsumerDelivery, ConsumerSession, ConsumerStatus, Host, LinkReport, OldestUnacked,
 };
 use warren_model::QueueId;
 use warren_model::message::Message;
@@ -150,18 +149,6 @@ impl ConsumerSession for Connection {
         }
         oldest
     }
-
-    /// AMQP 1.0 has no get.
-    fn deliver_get(&mut self, _: u16, _: u64, _: &GetDelivery<'_>, _: &mut impl Host) {}
-
-    /// Links use link credit instead of permits.
-    fn request_permits(&mut self, _: u32, _: &mut impl Host) {}
-
-    fn accept_offer(&mut self, _: u32, _: u32) -> u32 {
-        0
-    }
-
-    fn return_permits(&mut self, _: u32, _: u32, _: &mut impl Host) {}
 }
 
 impl Connection {

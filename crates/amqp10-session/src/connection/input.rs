@@ -11,8 +11,8 @@ impl Connection {
     /// many were consumed.
     ///
     /// The caller must pass the remaining bytes again when more input arrives, after a reply, and
-    /// after [`Connection::resume`].
-    pub fn input(&mut self, buf: &[u8], host: &mut impl Host) -> usize {
+    /// after [`warren_host::DuplexSession::resume`].
+    pub(super) fn read_frames(&mut self, buf: &[u8], host: &mut impl Host) -> usize {
         self.is_input_stalled = false;
         let mut done = 0;
         while done < buf.len()

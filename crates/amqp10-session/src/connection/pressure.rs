@@ -14,11 +14,9 @@
 //! its own link. Deliveries that wait for the client's window stay unacked in their queue, settled ones too.
 
 use super::{Connection, ConnectionCore};
-use crate::limits::{
-    ALARM_BACKLOG_BYTES_MAX, ATTACH_BYTES_RESERVED, BACKLOG_BYTES_MAX, EXHAUSTED_BACKLOG_BYTES_MAX,
-};
+use crate::limits::ATTACH_BYTES_RESERVED;
 use warren_amqp10::Transfer;
-use warren_host::Host;
+use warren_host::{ALARM_BACKLOG_BYTES_MAX, BACKLOG_BYTES_MAX, DuplexSession, Host, Pressure};
 
 /// The unconfirmed bytes at which the host's window counts as full. The host reports its window only
 /// once per iteration, in which a whole backlog could be published.
@@ -29,22 +27,9 @@ const LINK_RESERVE_BYTES: u64 = 64 << 10;
 /// The reserves of all links together, in addition to one message.
 const RESERVE_BYTES_MAX: u64 = 8 << 20;
 
-/// The reasons why the host wants fewer messages.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Pressure {
-    /// A resource alarm blocks publishes.
-    pub is_alarm: bool,
-    /// The alarm has blocked all publishes for longer than receivers should wait.
-    pub is_alarm_prolonged: bool,
-    /// Too many of the connection's publishes wait for their outcomes.
-    pub is_window_full: bool,
-    /// The node's connections together buffer too much.
-    pub is_memory_exhausted: bool,
-}
-
-impl Connection {
-    /// Updates the host's state. The start and the end of an alarm send a `flow` on each session.
-    pub fn set_pressure(&mut self, pressure: Pressure) {
+impl DuplexSession for Connection {
+    /// The start and the end of an alarm send a `flow` on each session.
+    fn set_pressure(&mut self, pressure: Pressure) {
         let before = std::mem::replace(&mut self.core.pressure, pressure);
         if !pressure.is_alarm_prolonged {
             self.core.blocked.append(&mut self.core.suspended);
@@ -56,28 +41,7 @@ impl Connection {
         }
     }
 
-    /// Returns whether any of the client's work waits for [`Connection::resume`].
-    pub fn has_backlog(&self) -> bool {
-        self.is_input_stalled()
-            || !self.core.blocked.is_empty()
-            || !self.core.suspended.is_empty()
-            || self.has_blocked_partial()
-    }
-
-    /// Returns whether [`Connection::input`] has left a complete frame unprocessed, or messages that
-    /// preceded the client's `close` are still waiting.
-    pub fn is_input_stalled(&self) -> bool {
-        self.is_input_stalled || self.is_close_delayed()
-    }
-
-    /// Returns whether [`Connection::resume`] and [`Connection::input`] should be called now, because
-    /// a reply or an outcome may have ended a wait.
-    pub fn can_resume(&self) -> bool {
-        self.has_host_progressed && self.has_backlog()
-    }
-
-    /// Retries the work that has waited for the host.
-    pub fn resume(&mut self, host: &mut impl Host) {
+    fn resume(&mut self, host: &mut impl Host) {
         self.has_host_progressed = false;
         for id in std::mem::take(&mut self.core.blocked) {
             self.with_link(id, host, |_, _| Ok(()));
@@ -85,8 +49,36 @@ impl Connection {
         self.let_partial_transfers_finish(host);
     }
 
-    /// Publishes the backlogs regardless of the host's window, after the socket has closed.
-    pub fn finish_publishes(&mut self, host: &mut impl Host) {
+    fn input(&mut self, input: &[u8], host: &mut impl Host) -> usize {
+        self.read_frames(input, host)
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.is_input_stalled()
+            || !self.core.blocked.is_empty()
+            || !self.core.suspended.is_empty()
+            || self.has_blocked_partial()
+    }
+
+    /// Input also stalls while messages that preceded the client's `close` are waiting.
+    fn is_input_stalled(&self) -> bool {
+        self.is_input_stalled || self.is_close_delayed()
+    }
+
+    fn can_resume(&self) -> bool {
+        self.has_host_progressed && self.has_backlog()
+    }
+
+    fn shared_bytes(&self) -> u64 {
+        let attaches = self.core.buffered.attaches.get();
+        self.backlog_bytes() + attaches.saturating_sub(ATTACH_BYTES_RESERVED)
+    }
+
+    fn take_delivery_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.core.delivery_bytes)
+    }
+
+    fn finish_publishes(&mut self, host: &mut impl Host) {
         self.core.is_ending = true;
         for channel in self.channels() {
             self.with_session(channel, host, |session, _, _| {
@@ -96,26 +88,17 @@ impl Connection {
         }
         self.resume(host);
     }
+}
 
+impl Connection {
     /// Returns the size of the complete messages that wait for the host.
     pub fn backlog_bytes(&self) -> u64 {
         self.core.buffered.backlog.get()
     }
 
-    /// Returns the memory that counts towards [`Pressure::is_memory_exhausted`].
-    pub fn shared_bytes(&self) -> u64 {
-        let attaches = self.core.buffered.attaches.get();
-        self.backlog_bytes() + attaches.saturating_sub(ATTACH_BYTES_RESERVED)
-    }
-
     /// Returns the size of the messages that wait for the client's session windows.
     pub fn waiting_delivery_bytes(&self) -> u64 {
         self.core.buffered.deliveries.get() + self.core.buffered.responses.get()
-    }
-
-    /// Returns how many bytes of waiting deliveries were written since the last call.
-    pub fn take_delivery_bytes(&mut self) -> usize {
-        std::mem::take(&mut self.core.delivery_bytes)
     }
 
     fn has_blocked_partial(&self) -> bool {
@@ -172,13 +155,10 @@ impl ConnectionCore {
     /// Returns whether there is memory for a transfer, in case it must be buffered.
     #[inline]
     pub(super) fn can_buffer(&self, transfer: &Transfer<'_>, host: &mut impl Host) -> bool {
-        let limit = match (self.pressure.is_memory_exhausted, self.pressure.is_alarm) {
-            (true, _) if transfer.more && !host.can_buffer_content(true) => return false,
-            (true, _) => EXHAUSTED_BACKLOG_BYTES_MAX,
-            (false, true) => ALARM_BACKLOG_BYTES_MAX,
-            (false, false) => BACKLOG_BYTES_MAX,
-        };
-        self.buffered.backlog.get() < limit
+        if self.pressure.is_memory_exhausted && transfer.more && !host.can_buffer_content(true) {
+            return false;
+        }
+        self.buffered.backlog.get() < self.pressure.backlog_bytes_max()
     }
 
     fn may_reject_overflow(&self) -> bool {

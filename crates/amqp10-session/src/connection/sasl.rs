@@ -26,12 +26,12 @@ pub(super) struct Login {
 
 impl Connection {
     /// Sets the user named by the client's TLS certificate, which the host has verified. Call this
-    /// before the first [`Connection::input`].
+    /// before the first [`warren_host::DuplexSession::input`].
     pub fn set_certificate_user(&mut self, user: String) {
         self.login.certificate_user = Some(user);
     }
 
-    /// Completes a login that the host checked asynchronously. Call [`Connection::input`] again
+    /// Completes a login that the host checked asynchronously. Call [`warren_host::DuplexSession::input`] again
     /// afterwards.
     pub fn complete_login(
         &mut self,

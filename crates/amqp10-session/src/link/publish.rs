@@ -13,7 +13,8 @@ use crate::unconfirmed::{Outcome, PendingPublish};
 use std::borrow::Cow;
 use warren_amqp10::{IncomingMessage, MessageError, OwnedMap, Value, condition};
 use warren_host::{
-    Host, Publish, PublishStatus, RejectReason, Topology as _, check_user_id, is_reply_address,
+    Host, HostRequest, Publish, PublishAttempt, RejectReason, Topology as _, check_user_id,
+    is_reply_address,
 };
 use warren_model::Refusal;
 use warren_protocol::{ACCESS_REFUSED, NOT_FOUND};
@@ -24,7 +25,9 @@ enum NotPublished {
     Busy,
     /// The message's queue is being declared.
     Declaring,
-    /// A permission is missing, or not known yet.
+    /// A permission is not known yet.
+    Authorizing,
+    /// A permission is missing.
     Unauthorized(Refusal),
     /// The message is invalid, and the link can continue.
     Rejected(Box<Failure>),
@@ -103,13 +106,15 @@ impl IncomingLink {
         self.unconfirmed += 1;
         self.unconfirmed_bytes += bytes;
         self.owed_outcomes += u32::from(delivery_id.is_some());
-        scope.connection.unconfirmed.push(PendingPublish {
-            handle: scope.handle,
-            delivery_id,
-            bytes,
-            outcomes_left: routed.outcomes,
-            outcome: Outcome::Released,
-        });
+        scope.connection.unconfirmed.push(
+            routed.outcomes,
+            PendingPublish {
+                handle: scope.handle,
+                delivery_id,
+                bytes,
+                outcome: Outcome::Released,
+            },
+        );
         self.watch_queue(scope);
     }
 
@@ -128,7 +133,7 @@ impl IncomingLink {
     }
 }
 
-/// Predicts [`PublishStatus::Busy`], so that the retries of a long wait need not parse the message.
+/// Predicts [`PublishAttempt::RetryLater`], so that the retries of a long wait need not parse the message.
 fn is_host_blocked(scope: &mut LinkScope<'_, impl Host>) -> bool {
     scope.host.may_look_up() == Ok(false)
         || (scope.connection.pressure.is_alarm && !scope.host.can_buffer_content(true))
@@ -165,19 +170,20 @@ fn submit(
         native: message.native(),
         was_buffered: received.was_buffered,
     };
-    let (outcomes, has_queue) = match scope.host.publish(&publish) {
-        PublishStatus::Routed(outcomes) => (outcomes, true),
-        PublishStatus::Remembered(outcomes) => (outcomes, false),
-        // A direct reply is accepted even if its requester is gone.
-        PublishStatus::Unroutable => (0, route.exchange.is_empty() && is_reply_address(&route.key)),
-        PublishStatus::Busy => return Err(NotPublished::Busy),
-        PublishStatus::Unavailable(reason) => return Err(NotPublished::Unavailable(reason)),
-        PublishStatus::Refused(refusal) => return Err(NotPublished::of_refusal(refusal, target)),
-    };
-    Ok(Routed {
-        outcomes,
-        has_queue,
-    })
+    match PublishAttempt::new(scope.host.publish(&publish), scope.host) {
+        PublishAttempt::Taken {
+            outcomes,
+            has_queue,
+        } => Ok(Routed {
+            outcomes,
+            // A direct reply is accepted even if its requester is gone.
+            has_queue: has_queue || (route.exchange.is_empty() && is_reply_address(&route.key)),
+        }),
+        PublishAttempt::RetryLater => Err(NotPublished::Busy),
+        PublishAttempt::RetryAuthorized => Err(NotPublished::Authorizing),
+        PublishAttempt::Unavailable(reason) => Err(NotPublished::Unavailable(reason)),
+        PublishAttempt::Refused(refusal) => Err(NotPublished::of_refusal(refusal, target)),
+    }
 }
 
 #[inline]
@@ -284,6 +290,10 @@ impl NotPublished {
         let rejection = match self {
             Self::Busy => {
                 scope.retry_later();
+                return Ok(false);
+            }
+            Self::Authorizing => {
+                scope.request(HostRequest::Authorize);
                 return Ok(false);
             }
             Self::Declaring => return Ok(false),

@@ -48,7 +48,7 @@ impl<H: Host> LinkScope<'_, H> {
         self.host.request(self.host_channel(), id, request);
     }
 
-    /// Has the link's work retried by [`crate::Connection::resume`].
+    /// Has the link's work retried by [`warren_host::DuplexSession::resume`].
     pub(super) fn retry_later(&mut self) {
         self.connection.blocked.insert(self.id());
     }

@@ -1,9 +1,10 @@
 //! Reads the fields of a management request's body.
 
 use super::error::RequestError;
-use crate::address::{NAME_MAX, within_limit};
+use crate::address::within_limit;
 use std::collections::BTreeSet;
 use warren_amqp10::{Elements, Value, map_to_table};
+use warren_host::NAME_MAX;
 use warren_protocol::Table;
 
 /// Maximum size of converted arguments. It is the default frame size, which limits them in AMQP

@@ -57,9 +57,9 @@ struct Resolution {
 }
 
 impl Resolution {
-    fn new(actions: Vec<Action>) -> Self {
+    fn new(operation: Operation) -> Self {
         Self {
-            operation: Operation::new(actions),
+            operation,
             cleanup: None,
         }
     }

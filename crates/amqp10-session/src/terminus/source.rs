@@ -5,10 +5,9 @@ use crate::address::Address;
 use crate::error::ProtocolError;
 use warren_amqp10::condition;
 use warren_host::{
-    Action, Completion, Host, HostReply, HostRequest, NoLease, Step, is_reply_address,
+    Action, Completion, Host, HostReply, HostRequest, NoLease, Operation, Step, is_reply_address,
 };
 use warren_model::QueueRef;
-use warren_model::command::{Binding, Destination};
 
 /// A resolved source.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -51,7 +50,9 @@ impl ResolveSource {
                 if is_reply_address(&name) =>
             {
                 Self {
-                    resolution: Resolution::new(vec![Action::FindReplyAddress(name.clone())]),
+                    resolution: Resolution::new(Operation::new([Action::FindReplyAddress(
+                        name.clone(),
+                    )])),
                     queue: Some(name),
                     is_browsing: false,
                 }
@@ -130,7 +131,7 @@ impl ResolveSource {
             ));
         }
         Ok(Self {
-            resolution: Resolution::new(Vec::new()),
+            resolution: Resolution::new(Operation::new([])),
             queue: None,
             is_browsing: false,
         })
@@ -151,28 +152,12 @@ impl ResolveSource {
             let mut arguments = warren_protocol::OwnedTable::new();
             declaration.command.arguments = arguments.put("x-queue-mode", "lazy").to_bytes();
         }
-        let binding = Binding {
-            vhost: link.vhost.to_owned(),
-            source: exchange.clone(),
-            destination: Destination::Queue(name.clone()),
-            key: key.into_bytes(),
-            arguments: Vec::new(),
-            session: host.session(),
-        };
-        let setup = [
-            Action::FindExchange(exchange),
-            Action::DeclareQueue(declaration),
-            Action::Bind(binding),
-        ];
-        Self::queue(setup, name)
+        Self::queue(declaration.bound_to(exchange, key), name)
     }
 
     fn queue(setup: impl IntoIterator<Item = Action>, name: String) -> Self {
-        let mut actions = vec![Action::CheckRead(name.clone())];
-        actions.extend(setup);
-        actions.push(Action::CheckConsume(name.clone()));
         Self {
-            resolution: Resolution::new(actions),
+            resolution: Resolution::new(Operation::before_consuming(&name, setup)),
             queue: Some(name),
             is_browsing: false,
         }

@@ -4,7 +4,7 @@ use super::{LinkContext, Resolution, Terminus, declare_if_missing};
 use crate::address::Address;
 use crate::error::ProtocolError;
 use warren_host::{
-    Action, Completion, Host, HostReply, HostRequest, NoLease, Step, Topology as _,
+    Action, Completion, Host, HostReply, HostRequest, NoLease, Operation, Step, Topology as _,
     is_reply_address,
 };
 use warren_model::command::Destination;
@@ -95,7 +95,7 @@ impl ResolveTarget {
 
     fn with_actions(target: Target, actions: impl IntoIterator<Item = Action>) -> Self {
         let check = target.destination().map(Action::CheckPublish);
-        let resolution = Resolution::new(check.into_iter().chain(actions).collect());
+        let resolution = Resolution::new(Operation::new(check.into_iter().chain(actions)));
         Self { resolution, target }
     }
 }

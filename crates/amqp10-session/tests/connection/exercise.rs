@@ -12,9 +12,9 @@ use crate::peer::{
     settled, stored, token_request,
 };
 use warren_amqp10::{DeliveryState, Modified, Transfer};
-use warren_amqp10_session::Pressure;
 use warren_host::{
-    ConsumerSession, ProtocolSession, PublishOutcome, QueueSession, RejectReason, Stage,
+    ConsumerSession, DuplexSession as _, Pressure, ProtocolSession, PublishOutcome, QueueSession,
+    RejectReason, Stage,
 };
 
 const TARGETS: [&str; 8] = [

@@ -8,10 +8,10 @@ use warren_amqp10::{
     End, Flow, Open, OwnedMap, Role, SASL_HEADER, SaslInit, SectionKind, SenderSettleMode, Source,
     Symbols, Target, Transfer, Value,
 };
-use warren_amqp10_session::{Config, Connection, Pressure};
+use warren_amqp10_session::{Config, Connection};
 use warren_host::{
-    ConsumerDelivery, ConsumerSession, DeliveryHistory, HostReply, LinkReport, ProtocolSession,
-    PublishOutcome, QueueSession,
+    ConsumerDelivery, ConsumerSession, DeliveryHistory, DuplexSession as _, HostReply, LinkReport,
+    Pressure, ProtocolSession, PublishOutcome, QueueSession,
 };
 use warren_model::Refusal;
 use warren_model::message::{Message, Native};

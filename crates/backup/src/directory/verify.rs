@@ -112,6 +112,7 @@ impl Backup {
             let list = match info.kind {
                 QueueKind::Queue | QueueKind::Stream(_) => List::Queues,
                 QueueKind::History => List::Exchanges,
+                QueueKind::Retained => return (List::Vhosts, String::new(), info.vhost.clone()),
             };
             (list, info.vhost.clone(), info.name.clone())
         };
@@ -120,7 +121,8 @@ impl Backup {
             return Err(self.damaged(FileName::Queues, "two queues have the same name"));
         }
         self.read_definitions::<ReadError>(&Scope::default(), &mut |list, row| {
-            undefined.remove(&(list, row.vhost, row.name));
+            let vhost = Some(row.vhost).filter(|_| list != List::Vhosts);
+            undefined.remove(&(list, vhost.unwrap_or_default(), row.name));
             Ok(())
         })?;
         undefined.first().map_or(Ok(()), |(_, vhost, name)| {

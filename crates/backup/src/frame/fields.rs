@@ -9,7 +9,7 @@
 //! queue info  number (8) vhost name kind flags (1) [list of TTLs]
 //! flags       1 paused, 2 restoring, 4 has TTLs
 //! TTL         end position (8) milliseconds (8)
-//! kind        0 queue | 1 stream: start (8) first (8) next (8) | 2 history
+//! kind        0 queue | 1 stream: start (8) first (8) next (8) | 2 history | 3 retained
 //! ```
 //!
 //! `present` has one bit for each optional field, lowest bit first. Other structs are their fields,
@@ -191,6 +191,7 @@ impl Field for QueueKind {
             Self::Queue => out.push(0),
             Self::Stream(offsets) => (1u8, offsets).put(out),
             Self::History => out.push(2),
+            Self::Retained => out.push(3),
         }
     }
 
@@ -202,6 +203,7 @@ impl Field for QueueKind {
                 .filter(is_ordered)
                 .map(Self::Stream),
             2 => Some(Self::History),
+            3 => Some(Self::Retained),
             _ => None,
         }
     }

@@ -76,7 +76,7 @@ pub struct BackupHeader {
     pub expected_messages: u64,
 }
 
-/// A queue, a stream or an exchange's history.
+/// A queue, a stream, an exchange's history or a virtual host's retained messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QueueInfo {
     /// The number by which other frames refer to it.
@@ -120,6 +120,8 @@ pub enum QueueKind {
     Stream(StreamOffsets),
     /// The history of an exchange.
     History,
+    /// The retained MQTT messages of a virtual host. Requires feature level 11.
+    Retained,
 }
 
 /// The offsets of a stream, with `start <= first <= next`.

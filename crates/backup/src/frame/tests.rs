@@ -153,6 +153,13 @@ fn restoring_flag_keeps_its_encoding() {
 }
 
 #[test]
+fn retained_kind_keeps_its_encoding() {
+    let frames = vec![queue(2, "store", QueueKind::Retained)];
+    assert!(encode(&frames).ends_with(b"store\x03\0"));
+    assert_eq!(Frame::decode_all(encode(&frames).into()), Ok(frames));
+}
+
+#[test]
 fn decoder_accepts_single_bytes_and_reports_truncation() {
     let (mut decoder, mut frames) = (FrameDecoder::default(), Vec::new());
     for byte in GOLDEN {

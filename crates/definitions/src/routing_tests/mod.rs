@@ -203,6 +203,7 @@ impl<'a> Test<'a> {
             vhost: self.vhost,
             exchange: self.exchange.as_bytes(),
             routing_keys: &Vec::from_iter(keys),
+            mqtt_topic: None,
             properties: &properties_with(&self.headers),
         };
         let (reached, error) = route(&topology.routing, &publish);

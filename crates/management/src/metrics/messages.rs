@@ -83,7 +83,10 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
     write_publish_counters(out, node);
     let name = "rabbitmq_message_size_bytes";
     out.family(name, "histogram", "Body sizes of published messages");
-    for protocol in [ClientProtocol::Amqp091, ClientProtocol::Amqp10] {
+    for protocol in ClientProtocol::ALL
+        .into_iter()
+        .filter(|protocol| *protocol != ClientProtocol::Stream)
+    {
         write_sizes(out, name, node, protocol);
     }
     let name = "warren_queue_writes_denied_total";
@@ -126,9 +129,10 @@ fn write_publish_counters(out: &mut Exposition, node: &Node) {
         "messages_received_confirm_total",
         help,
         |protocol| match protocol {
-            ClientProtocol::Amqp091 | ClientProtocol::Amqp10 => {
-                counters.publish_totals(protocol).to_confirm
-            }
+            ClientProtocol::Amqp091
+            | ClientProtocol::Amqp10
+            | ClientProtocol::Mqtt
+            | ClientProtocol::Stomp => counters.publish_totals(protocol).to_confirm,
             // The stream protocol confirms every publish.
             ClientProtocol::Stream => counters.message_counts(protocol).publish,
         },

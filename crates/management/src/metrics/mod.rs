@@ -25,6 +25,7 @@ mod resources;
 pub(crate) mod routes;
 mod shovels;
 mod storage;
+mod stores;
 mod streams;
 mod telemetry;
 
@@ -47,6 +48,7 @@ pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     streams::write_errors(&mut out, &node);
     resources::write(&mut out, &node, &process);
     queues::write_totals(&mut out, &node.admin().local_queue_totals().await);
+    stores::write(&mut out, &node).await;
     cluster::write(&mut out, &node);
     health::write(&mut out, &node);
     storage::write(&mut out, &node).await;

@@ -104,6 +104,7 @@ const FILES: &[(&str, &str)] = embedded![
     "views/policies.js",
     "views/queue.js",
     "views/queues.js",
+    "views/retained.js",
     "views/ring.js",
     "views/topology.js",
     "views/users.js",

@@ -301,7 +301,7 @@ async fn harmless_unsupported_definitions_are_skipped_and_reported() {
         "exchange 'x/%' in vhost '/': left unchanged: inequivalent arg 'type'".to_owned(),
         "queue 'q' in vhost '/': left unchanged: inequivalent arg 'durable'".to_owned(),
         "queue 'locked' in vhost '/': left unchanged: cannot obtain exclusive access".to_owned(),
-        "queue 's' in vhost '/': not imported: MQTT queues are not supported".to_owned(),
+        "queue 's' in vhost '/': not imported: a clean MQTT session ends with its connection".to_owned(),
         "the binding from '' to 'new' in vhost '/': not imported: the default exchange cannot have explicit bindings".to_owned(),
         format!("the binding from 'none' to 'new' in vhost '/': {missing}"),
         format!("the binding from 'x/%' to 'none' in vhost '/': {missing}"),

@@ -37,7 +37,7 @@ export class ConnectionsView extends View {
   render(page) {
     return [
       heading("Connections", pluralize(page.total_count, "connection")),
-      this.#listing.card(page, "connections", columns(), "address or connection name"),
+      this.#listing.card(page, "connections", columns(), "address, connection name or client id"),
     ];
   }
 }
@@ -83,14 +83,14 @@ const columns = () => [
   },
 ];
 
-/** @extends {View<[Connection, Page<Channel> | AmqpSession[]]>} */
+/** @extends {View<[Connection, Page<Channel> | AmqpSession[] | null]>} */
 export class ConnectionView extends View {
   /** @type {Listing<Channel>} */
   #channels = new Listing(this);
   #rates = new LiveRates("Message rates (per second)", CLIENT_RATES);
   #data = new LiveRates("Data rates (per second)", DATA_RATES, true);
 
-  /** @returns {Promise<[Connection, Page<Channel> | AmqpSession[]]>} */
+  /** @returns {Promise<[Connection, Page<Channel> | AmqpSession[] | null]>} */
   async load() {
     const target = path`connections/${this.names[0]}`;
     /** @type {Connection} */
@@ -98,10 +98,11 @@ export class ConnectionView extends View {
     this.#data.record(connection);
     this.#rates.record(connection.message_stats);
     if (connection.protocol === AMQP_1_0) return [connection, await get(`${target}/sessions`)];
+    if (/MQTT|STOMP/.test(connection.protocol)) return [connection, null];
     return [connection, await this.#channels.load(`${target}/channels`)];
   }
 
-  /** @param {[Connection, Page<Channel> | AmqpSession[]]} data */
+  /** @param {[Connection, Page<Channel> | AmqpSession[] | null]} data */
   render([connection, channels]) {
     const { name, user, vhost } = connection;
     const consequence =
@@ -117,6 +118,8 @@ export class ConnectionView extends View {
       Node: connection.node,
       Protocol: connection.protocol,
       "Container id": connection.container_id ?? false,
+      "Client id":
+        connection.protocol.includes("MQTT") && plain(connection.user_provided_name ?? ""),
       "Connected at": new Date(connection.connected_at).toLocaleString(),
       Authentication: connection.auth_mechanism,
       "SSL / TLS": connection.ssl_protocol ?? "none",
@@ -140,7 +143,8 @@ export class ConnectionView extends View {
       ),
       Array.isArray(channels)
         ? sessionCards(channels, vhost)
-        : card(
+        : !!channels &&
+          card(
             "Channels",
             this.#channels.table(channels, "channels", channelColumns()),
             this.#channels.pager(channels),

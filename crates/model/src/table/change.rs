@@ -178,7 +178,9 @@ impl Command {
             Self::ClearTopicPermissions { .. } => "topic-permission.clear",
             Self::DeclareExchange(_) => "exchange.declare",
             // The end of a session matters only if it deletes auto-delete exchanges.
-            Self::DeleteExchange { .. } | Self::SessionClosed { .. } => "exchange.delete",
+            Self::DeleteExchange { .. }
+            | Self::SessionClosed { .. }
+            | Self::ChangeMqttClient(_) => "exchange.delete",
             Self::DeclareQueue(queue) if queue.exclusive || queue.server_named => return None,
             Self::DeclareQueue(_) => "queue.declare",
             Self::DeleteQueue { .. } => "queue.delete",
@@ -209,6 +211,7 @@ impl Command {
             | Self::DrainNode { .. }
             | Self::RaiseLevel { .. }
             | Self::Barrier
+            | Self::CreateStore(_)
             | Self::Replay(_)
             | Self::Sweep(_)
             | Self::ChangeConsumerGroup(_)

@@ -226,6 +226,10 @@ pub enum Command {
     Apply(Box<crate::topology::TopologyChange>),
     /// Removes some records of large deletions, or sets how many.
     Sweep(Box<crate::sweep::SweepCommand>),
+    /// Gives a virtual host one of its stores, unless it has that store.
+    CreateStore(Box<crate::mqtt::CreateStore>),
+    /// Changes the record of an MQTT connection.
+    ChangeMqttClient(Box<crate::mqtt_client::ClientChange>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by

@@ -147,6 +147,8 @@ impl TryFrom<Command> for Definition {
             | Command::Apply(_)
             | Command::Import { .. }
             | Command::Barrier
+            | Command::CreateStore(_)
+            | Command::ChangeMqttClient(_)
             | Command::Replay(_)
             | Command::Sweep(_)
             | Command::RaiseLevel { .. } => return Err(Box::new(command)),

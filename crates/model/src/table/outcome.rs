@@ -43,6 +43,8 @@ impl Refusal {
     pub const NOT_FOUND: u16 = 404;
     /// The code for another connection's exclusive queue.
     pub const RESOURCE_LOCKED: u16 = 405;
+    /// The code for a limit that other objects have used up.
+    pub const RESOURCE_ERROR: u16 = 506;
 
     /// Creates a refusal with `code` and `text`.
     pub fn new(code: u16, text: impl Into<String>) -> Self {

@@ -479,6 +479,7 @@ fn required_level(operation: &QueueOperation) -> FeatureLevel {
         QueueOperation::Search(_) => FeatureLevel::MESSAGE_SEARCH,
         QueueOperation::Delete { .. } => FeatureLevel::DISCARD_COUNTS,
         QueueOperation::UnparkIfRoom { .. } => FeatureLevel::DISPLACEMENT_CHECKS,
+        QueueOperation::ReadStore(_) => FeatureLevel::MQTT_AND_STOMP,
         QueueOperation::Load(_) => FeatureLevel::BACKUPS,
     }
 }

@@ -15,6 +15,7 @@ pub(crate) mod observe;
 pub(crate) mod queues;
 pub(crate) mod replay;
 pub mod restore;
+pub mod retained;
 pub(crate) mod table_diff;
 pub mod traffic;
 pub(crate) mod undo;

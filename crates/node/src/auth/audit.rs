@@ -335,10 +335,12 @@ impl AuditAction {
             | Command::NodeUp(_)
             | Command::NodeDown { .. }
             | Command::ChangeConsumerGroup(_)
+            | Command::ChangeMqttClient(_)
             | Command::SessionClosed { .. }
             | Command::PlaceShards { .. }
             | Command::Barrier
             | Command::Attributed(_)
+            | Command::CreateStore(_)
             | Command::Replay(_)
             | Command::Sweep(_)
             | Command::RaiseLevel { .. } => None,

@@ -13,6 +13,7 @@ use crate::auth::decisions::Verdict;
 use crate::auth::principal::{Principal, Rights};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 pub(crate) use warren_auth::Access;
 use warren_auth::Question;
 use warren_links::End;
@@ -30,6 +31,9 @@ const TOPICS_MAX: usize = 64;
 /// The prefix of the queue names that the broker generates.
 const GENERATED_PREFIX: &str = "amq.gen-";
 
+const CLIENT_ID: &str = "{client_id}";
+const MATCHES_NOTHING: &str = r"[^\s\S]";
+
 /// A session's cache of compiled patterns. A pattern is recompiled when its text changes in the
 /// routing table.
 #[derive(Debug, Default)]
@@ -37,6 +41,8 @@ pub(super) struct PatternCache {
     patterns: Mutex<[Option<CompiledPattern>; 3]>,
     /// Topic patterns, keyed by exchange and by whether the pattern is for writing.
     topics: Mutex<BTreeMap<(String, bool), CompiledPattern>>,
+    /// The value of `{client_id}` in topic patterns.
+    client_id: Option<Arc<str>>,
 }
 
 /// A pattern's text and its compiled form, which is `None` if the text is invalid.
@@ -278,6 +284,7 @@ impl Principal {
                 vhost,
                 exchange,
                 routing_keys: &[key],
+                mqtt_topic: None,
                 properties: &[],
             };
             let mut route = Route::default();
@@ -408,6 +415,7 @@ impl Principal {
                     exchange: exchange.to_owned(),
                     key: key().into_owned(),
                     access,
+                    client_id: self.client_id.as_deref().map(str::to_owned),
                 }),
             Rights::Scopes(_) | Rights::Remote(_) => Verdict::Allowed,
         };
@@ -507,6 +515,13 @@ fn all_allowed(mut verdicts: impl Iterator<Item = Verdict>) -> Verdict {
 }
 
 impl PatternCache {
+    pub(super) fn of_client(client_id: Arc<str>) -> Self {
+        Self {
+            client_id: Some(client_id),
+            ..Self::default()
+        }
+    }
+
     fn topic_matches(
         &self,
         exchange: &str,
@@ -530,9 +545,17 @@ impl PatternCache {
             });
         if compiled.text != text {
             // Escape the substituted names so that they match literally.
-            let expanded = text
-                .replace("{username}", &regex::escape(user))
-                .replace("{vhost}", &regex::escape(vhost));
+            let expand = |part: &str| {
+                part.replace("{username}", &regex::escape(user))
+                    .replace("{vhost}", &regex::escape(vhost))
+            };
+            let client_id = match self.client_id.as_deref() {
+                None => CLIENT_ID.to_owned(),
+                // The client chooses its id, and could otherwise subscribe to the topics of all others.
+                Some(id) if id.contains(['*', '+', '#']) => MATCHES_NOTHING.to_owned(),
+                Some(id) => regex::escape(id),
+            };
+            let expanded = Vec::from_iter(text.split(CLIENT_ID).map(expand)).join(&client_id);
             let pattern = Pattern::new(&expanded).inspect_err(|error| tracing::warn!(pattern = text, %error, "invalid topic permission pattern; denying access")).ok();
             *compiled = CompiledPattern {
                 text: text.to_owned(),

@@ -35,6 +35,8 @@ pub struct Principal {
     pub(super) rights: Rights,
     /// See [`Identity::can_be_looked_up`].
     pub(super) can_be_looked_up: bool,
+    /// The client id of an MQTT connection.
+    pub(super) client_id: Option<Arc<str>>,
 }
 
 /// Where a principal's permissions come from.
@@ -79,6 +81,7 @@ impl Principal {
             tags: Arc::default(),
             rights: Rights::Internal(Arc::default()),
             can_be_looked_up: false,
+            client_id: None,
         }
     }
 
@@ -94,6 +97,22 @@ impl Principal {
             backend: LOCAL_BACKEND,
             rights: Rights::Scopes(Arc::new(scopes)),
             ..Self::administrator(&format!("uid {uid}"))
+        }
+    }
+
+    /// Returns a principal that may publish anything, for a message whose permissions are already checked.
+    pub(crate) fn authorized_publisher() -> Self {
+        Self {
+            rights: Self::local_operator(0).rights,
+            ..Self::without_rights("")
+        }
+    }
+
+    /// Sets the value of `{client_id}` in topic permissions.
+    pub(crate) fn set_client_id(&mut self, client_id: &str) {
+        let client_id = self.client_id.insert(client_id.into());
+        if let Rights::Internal(patterns) = &mut self.rights {
+            *patterns = Arc::new(PatternCache::of_client(client_id.clone()));
         }
     }
 
@@ -132,6 +151,7 @@ impl Principal {
             tags: Arc::default(),
             rights: Rights::Scopes(Arc::default()),
             can_be_looked_up: false,
+            client_id: None,
         }
     }
 
@@ -155,6 +175,7 @@ impl Principal {
             expires_at: expires_at.and_then(|lifetime| Instant::now().checked_add(lifetime)),
             tags: identity.tags.into(),
             can_be_looked_up: identity.can_be_looked_up,
+            client_id: None,
             rights: match identity.grants {
                 Grants::Scopes(scopes) => Rights::Scopes(scopes),
                 Grants::Remote(authorizer) => {

@@ -28,6 +28,8 @@ pub(crate) enum InboxMessage {
     Stream(Box<StreamEvent>),
     /// One of the session's subscriptions may have gained or must give up its group's turn.
     ConsumerGroupChanged,
+    /// Another connection may have claimed the session's MQTT client id.
+    ClientIdChanged,
     RetryRequest(u64),
     /// The result of verifying the client's login, or a new login on an open connection.
     LoginChecked(Result<(), LoginError>),

@@ -103,7 +103,7 @@ fn describe(key: &'static str, id: SessionId, info: &ConnectionInfo) -> Event {
         .with("pid", id.to_string())
         .with("name", info.name.as_str())
         .with("type", "network")
-        .with("protocol", info.protocol.name())
+        .with("protocol", info.protocol_name())
         .with("auth_mechanism", info.mechanism.as_str())
         .with("timeout", i32::from(info.heartbeat_s))
         .with("frame_max", i64::from(info.frame_max))

@@ -2,9 +2,10 @@
 //! state of one connection.
 //!
 //! A protocol is a state machine in a crate without I/O, and an adapter that runs it here:
-//! [`amqp091`], [`amqp10`] or [`stream`]. The other modules import no protocol and no adapter, which
+//! [`amqp091`], [`amqp10`], [`stomp`] or [`stream`]. The other modules import no protocol and no adapter, which
 //! the rules check of `xtask` enforces:
 //! - [`driver`] is the connection's task: socket, inbox, timers, heartbeats and shutdown.
+//! - [`adapter`] joins the driver, a session that uses queues, and its host.
 //! - [`header`] distinguishes the versions of AMQP, which share their ports.
 //! - [`identity`] has the login, its renewal and expiry, and the connection limits.
 //! - [`topology`] checks permissions and declarations.
@@ -17,6 +18,7 @@
 //! and the running handshake timeout on. The stream protocol uses only the driver and the identity.
 //! A new protocol also needs a variant of `ClientProtocol`, and rows in the server's listener table.
 
+mod adapter;
 pub(crate) mod amqp091;
 pub(crate) mod amqp10;
 mod driver;
@@ -24,9 +26,11 @@ mod events;
 mod header;
 mod identity;
 mod lease;
+pub(crate) mod mqtt;
 mod queues;
 pub(crate) mod registry;
 pub(crate) mod sockets;
+pub(crate) mod stomp;
 pub(crate) mod stream;
 mod topology;
 mod unread;

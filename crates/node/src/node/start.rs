@@ -264,6 +264,7 @@ impl Node {
         let bodies = node.cluster.bodies.clone();
         runtime.spawn_boxed(maintain_body_cache(node.alarms.clone(), bodies));
         runtime.spawn_boxed(crate::admin::replay::run(node.publish.clone()));
+        runtime.spawn_boxed(crate::publish::wills::run(node.publish.clone()));
         runtime.spawn_boxed(broadcast_usage(node.access.clone()));
         runtime.spawn_boxed(watch_vhost_bytes(Arc::downgrade(&node.admin)));
         node.start_recovery_tasks(&runtime);
@@ -329,6 +330,8 @@ impl Node {
             alarms: alarms.clone(),
             recipients: Recipients::default(),
             histories: Default::default(),
+            wills: Default::default(),
+            store_creations: Default::default(),
         });
         let streams = Arc::new(Streams::new(publish.clone()));
         let connections = Arc::new(ConnectionHandles {

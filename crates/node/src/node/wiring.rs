@@ -113,6 +113,11 @@ impl MetadataHooks for NodeCallbacks {
                     }
                 }
                 TableEvent::LinksChanged => node.admin.links.wake(),
+                TableEvent::MqttClientChanged { session } => {
+                    node.messenger
+                        .notify_local_session(*session, InboxMessage::ClientIdChanged);
+                    node.publish.wills.record(*session);
+                }
                 TableEvent::ConsumerGroupChanged { active } => node
                     .messenger
                     .notify_local_session(*active, InboxMessage::ConsumerGroupChanged),
@@ -146,6 +151,7 @@ impl MetadataHooks for NodeCallbacks {
             node.workers.broadcast(|| WorkerMessage::Reconcile);
         }
         if members_changed {
+            node.publish.wills.record_all();
             node.on_members_changed();
         }
     }
@@ -197,6 +203,7 @@ impl MetadataHooks for NodeCallbacks {
             node.follow_recoveries();
             node.follow_limits();
             node.streams().table_replaced();
+            node.publish.wills.record_all();
             node.publish.histories.replay_needed.notify_one();
             node.admin.links.wake();
             node.messenger

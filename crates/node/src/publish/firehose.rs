@@ -182,6 +182,7 @@ impl Publisher {
             vhost,
             exchange: message.exchange,
             routing_keys: &[message.routing_key],
+            mqtt_topic: None,
             properties: message.properties,
         };
         // Another error means that the virtual host has been deleted meanwhile.

@@ -27,9 +27,11 @@ mod routing;
 pub(crate) mod single;
 mod staged;
 mod standalone;
+pub(crate) mod stores;
 #[cfg(test)]
 mod tests;
 mod unrouted;
+pub(crate) mod wills;
 mod window;
 
 pub(crate) use firehose::TracedDelivery;
@@ -125,6 +127,8 @@ pub(crate) struct PublishHandles {
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) recipients: Recipients,
     pub(crate) histories: history::Histories,
+    pub(crate) wills: wills::ClientChanges,
+    pub(crate) store_creations: stores::StoreCreations,
 }
 
 /// Tracks one session's publishes from routing to outcome.

@@ -24,6 +24,7 @@ impl Publisher {
             vhost: user.vhost,
             exchange: message.exchange,
             routing_keys: &keys,
+            mqtt_topic: route_key.topic,
             properties: message.properties,
         };
         let table = self.handles.cluster.metadata().table().read();

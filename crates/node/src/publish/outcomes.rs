@@ -73,8 +73,8 @@ fn explain(table: &Table, failure: ItemOutcome) -> Option<(RejectReason, String)
         ));
     };
     let queue = table.queue_by_id(id)?;
-    let is_full =
-        failure == ItemOutcome::Refused(id) && table.queue_settings(&queue).rejects_publishes();
+    let is_full = failure == ItemOutcome::Refused(id)
+        && (table.store_of(id).is_some() || table.queue_settings(&queue).rejects_publishes());
     let reason = match is_full {
         true => RejectReason::MaxLength,
         false => RejectReason::Unavailable,

@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
 use warren_model::metadata::RecordFlags;
+use warren_model::mqtt::native::routed_topic;
 use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_queue::death::names_queue;
@@ -62,7 +63,8 @@ impl Publisher {
                 publisher.traffic.totals.to_confirm += u64::from(tag.is_some());
                 let vhost = publishing_user.vhost;
                 let receivers = publisher.dispatch(vhost, message, hops, header_routing, tag);
-                if receivers == 0 {
+                // An MQTT topic without subscribers is normal.
+                if receivers == 0 && routed_topic(message.native, message.routing_key).is_none() {
                     let unroutable = &mut publisher.unroutable;
                     unroutable.record(vhost, message.exchange, message.routing_key);
                 }
@@ -271,6 +273,7 @@ impl Publisher {
             vhost,
             exchange: publish.exchange,
             routing_keys: &keys,
+            mqtt_topic: routed_topic(publish.native, publish.routing_key),
             properties: publish.properties,
         };
         let mut route = warren_routing::Route::default();
@@ -321,6 +324,7 @@ impl Publisher {
             exchange: message.exchange,
             key: message.routing_key,
             cc_keys,
+            topic: routed_topic(message.native, message.routing_key),
         };
         let version = self.handles.cluster.metadata().table().version();
         let Some(cached) = self.cache.find(version, route_key) else {
@@ -376,6 +380,7 @@ impl Publisher {
             vhost,
             exchange: message.exchange,
             routing_keys: &keys,
+            mqtt_topic: route_key.topic,
             properties: message.properties,
         };
         if let Err(error) = table.route(&query, &mut self.route) {

@@ -13,17 +13,48 @@ pub enum ClientProtocol {
     Stream,
     /// AMQP 1.0.
     Amqp10,
+    /// MQTT 3.1, 3.1.1 or 5.0.
+    Mqtt,
+    /// STOMP 1.0, 1.1 or 1.2.
+    Stomp,
+}
+
+/// What carries the bytes of an MQTT or STOMP connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Carrier {
+    /// A socket, with or without TLS.
+    Socket,
+    /// The messages of a WebSocket.
+    WebSocket,
+}
+
+impl Carrier {
+    /// Returns the name that the HTTP API shows for a version of a protocol, such as `STOMP 1.2`.
+    pub fn protocol_name(self, version: &str) -> String {
+        match self {
+            Self::Socket => version.to_owned(),
+            Self::WebSocket => format!("Web {version}"),
+        }
+    }
 }
 
 impl ClientProtocol {
     /// All protocols.
-    pub const ALL: [Self; 3] = [Self::Amqp091, Self::Stream, Self::Amqp10];
+    pub const ALL: [Self; 5] = [
+        Self::Amqp091,
+        Self::Stream,
+        Self::Amqp10,
+        Self::Mqtt,
+        Self::Stomp,
+    ];
 
     /// Returns the value of the `protocol` label in metrics, which is RabbitMQ's.
     pub fn metric_label(self) -> &'static str {
         match self {
             Self::Amqp091 => "amqp091",
             Self::Amqp10 => "amqp10",
+            Self::Mqtt => "mqtt",
+            Self::Stomp => "stomp",
             Self::Stream => "stream",
         }
     }
@@ -33,15 +64,18 @@ impl ClientProtocol {
         match self {
             Self::Amqp091 => "AMQP 0-9-1",
             Self::Amqp10 => "AMQP 1-0",
+            Self::Mqtt => "MQTT",
+            Self::Stomp => "STOMP",
             Self::Stream => "stream",
         }
     }
 
     /// Returns the client's number for one of the host's channels. AMQP 1.0 counts from 0, which the
-    /// host reserves.
+    /// host reserves. MQTT and STOMP have no channels.
     pub fn channel_number(self, host_channel: u16) -> u16 {
         match self {
             Self::Amqp091 | Self::Stream => host_channel,
+            Self::Mqtt | Self::Stomp => 0,
             Self::Amqp10 => host_channel.saturating_sub(1),
         }
     }
@@ -50,6 +84,8 @@ impl ClientProtocol {
     pub(crate) fn audit_name(self) -> &'static str {
         match self {
             Self::Amqp091 | Self::Amqp10 => "amqp",
+            Self::Mqtt => "mqtt",
+            Self::Stomp => "stomp",
             Self::Stream => "stream",
         }
     }

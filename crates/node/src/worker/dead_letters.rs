@@ -33,6 +33,7 @@ use tokio::time::{Instant, sleep, timeout};
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
+use warren_model::mqtt::native::routed_topic;
 use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
 use warren_model::{NodeId, QueueId, QueueRef, mutant};
 use warren_queue::death::{DeadLetterPublish, Death, with_exchange_delay};
@@ -172,6 +173,7 @@ fn find_targets(
         vhost,
         exchange: message.exchange,
         routing_keys: &keys.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+        mqtt_topic: routed_topic(message.native, message.routing_key),
         properties: message.properties,
     };
     table
@@ -450,6 +452,7 @@ impl ForwarderTask {
                     vhost: &from.vhost,
                     exchange: message.exchange,
                     routing_keys: &Vec::from_iter(letter.keys.iter().map(Vec::as_slice)),
+                    mqtt_topic: routed_topic(message.native, message.routing_key),
                     properties: message.properties,
                 },
                 body: message.body,

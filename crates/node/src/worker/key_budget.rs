@@ -3,7 +3,7 @@
 //! Consumers cannot free most keys, so keys never raise the memory alarm. Instead, while they exceed
 //! the budget, the queues with the most keys evict their oldest ones. Only a queue's leader can
 //! decide that. The copies on followers count too, so a node that follows large queues leaves less
-//! to those that it leads.
+//! to those that it leads. A store evicts nothing: it refuses new keys instead.
 //!
 //! Cost: a sum over the worker's shards per iteration, and nothing else within the budget.
 

@@ -63,6 +63,8 @@ pub(crate) enum WorkerMessage {
     LimitKeys(u64),
     /// Requests statistics for the given queues.
     Counts(Vec<QueueId>, oneshot::Sender<QueueStatsReport>),
+    /// Requests the number and the bytes of the values in the stores of one kind that the worker leads.
+    StoreSize(warren_model::mqtt::Store, oneshot::Sender<(u64, u64)>),
     /// Requests statistics that cover all queues.
     Report(ReportRequest),
     /// Requests the message counts in the replica of a shard. The sender is dropped if the worker

@@ -274,6 +274,7 @@ impl Worker {
             WorkerMessage::LimitKeys(bytes_max) => self.limit_keys(bytes_max),
             // The requester may have timed out.
             WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(&ids))),
+            WorkerMessage::StoreSize(store, reply) => drop(reply.send(self.store_size(store))),
             WorkerMessage::Report(request) => self.begin_report(request),
             WorkerMessage::StoredCounts(shard, reply) => {
                 if let Some(replica) = self.replicas.get(&shard) {

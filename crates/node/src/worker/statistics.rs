@@ -11,6 +11,8 @@ use super::{QueueGroup, Worker};
 use crate::stats::queue_rows::{GroupReport, QueueStatsReport};
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
+use warren_model::command::QueueLocation;
+use warren_model::mqtt::Store;
 use warren_model::{QueueId, ShardId};
 use warren_queue::stats::QueueSelection;
 use warren_transport::Timing;
@@ -61,6 +63,21 @@ impl Worker {
             queues,
             totals: Vec::new(),
         }
+    }
+
+    /// Returns the number and the bytes of the values in the stores of one kind that this worker leads.
+    pub(super) fn store_size(&self, store: Store) -> (u64, u64) {
+        let table = self.handles.cluster.metadata().table().read();
+        let indexes = table.store_queues(store).filter_map(|queue| {
+            let QueueLocation::Shard(shard) = queue.place else {
+                return None;
+            };
+            self.leaders.get(&QueueGroup::Shard(shard))?;
+            self.replicas.get(&shard)?.state.queue(queue.id)
+        });
+        indexes.fold((0, 0), |(values, bytes), index| {
+            (values + index.live(), bytes + index.bytes())
+        })
     }
 
     pub(super) fn begin_report(&mut self, request: ReportRequest) {

@@ -436,6 +436,29 @@ fn prune_request() -> Vec<u8> {
     })
 }
 
+fn store_messages() -> [(&'static str, Vec<u8>); 2] {
+    let operation = QueueOperation::ReadStore(Box::new(store::StoreRead {
+        filter: "f".into(),
+        after: "a".into(),
+        count: 3,
+    }));
+    let response = QueueResponse::Stored(Box::new(store::StorePage {
+        records: vec!["r".into()],
+        next: Some("n".into()),
+        total: 4,
+    }));
+    [
+        (
+            "read-store-11",
+            request(QueueRequestKind::Admin(operation.into())),
+        ),
+        (
+            "stored-11",
+            to_session(ToSession::Response { id: 5, response }),
+        ),
+    ]
+}
+
 fn search_messages() -> [(&'static str, Vec<u8>); 2] {
     use crate::protocol::search::{ScanOrder, SearchPurpose, SearchRequest, SearchStep, Selector};
     let operation = QueueOperation::Search(Box::new(SearchRequest {
@@ -600,7 +623,8 @@ fn formats_match_golden_bytes() {
         .chain(survey_messages())
         .chain(links::reservations())
         .chain(early_counts())
-        .chain([("prune-10", prune_request())]);
+        .chain([("prune-10", prune_request())])
+        .chain(store_messages());
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

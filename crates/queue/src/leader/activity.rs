@@ -32,7 +32,7 @@ use warren_model::{QueueId, QueueSettings};
 const REVIEW_GRID_MS: u64 = 100;
 /// The time between two slices of reads for statistics.
 const HEAD_READ_INTERVAL: Duration = Duration::from_millis(20);
-/// How many different settings are remembered for sharing between closed queues.
+/// How many different settings are remembered for sharing between queues.
 const SHARED_SETTINGS_MAX: usize = 16;
 
 /// The work that a leader has scheduled for its queues, apart from their timers.
@@ -60,8 +60,9 @@ impl ActivitySchedule {
         self.wanted_heads.remove(&id);
     }
 
-    /// Replaces `settings` by an equal value that other queues use. Policies give many the same.
-    fn share(&mut self, settings: &mut Arc<QueueSettings>) {
+    /// Replaces `settings` by an equal value that other queues use. Policies and MQTT sessions give
+    /// many the same.
+    pub(super) fn share(&mut self, settings: &mut Arc<QueueSettings>) {
         match self.shared_settings.iter().find(|other| *other == settings) {
             Some(shared) => *settings = shared.clone(),
             None => {

@@ -149,6 +149,9 @@ impl QueueLeader {
             DeferredAction::IdleTimerReset(queue) => self.idle_reset_applied(queue, step),
             DeferredAction::StreamQuery(query) => self.answer_stream_query(query, step),
             DeferredAction::PurgeDeleted(queue) => self.purge_deleted(queue, step),
+            DeferredAction::ReadStore(request) => {
+                self.process_request(step.now.monotonic, request, step)
+            }
             DeferredAction::HandOver => step.out.may_hand_over = true,
             DeferredAction::DeleteSealed(deletion) => step.out.deletions.push(*deletion),
             DeferredAction::Delete(request) => self.delete_requested(request, step),

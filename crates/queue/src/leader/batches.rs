@@ -310,7 +310,7 @@ impl QueueLeader {
                 } else {
                     Admission::Refused
                 };
-                if admission == Admission::Duplicate {
+                if matches!(admission, Admission::Duplicate | Admission::Deletion) {
                     admitted.omitted.push(n);
                 } else if !admission.is_confirmed() {
                     admitted.refused.push(n);

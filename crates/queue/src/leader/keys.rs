@@ -21,7 +21,10 @@ impl QueueLeader {
     /// Makes a queue forget keys until the leader's copy takes at most `bytes_max`, and returns
     /// their number. The replicas follow. One call forgets a bounded number.
     pub fn limit_keys(&mut self, id: QueueId, bytes_max: u64, step: &mut StepContext<'_>) -> u64 {
-        self.with_queue(id, step, |served, _| served.queue.limit_keys(bytes_max))
-            .unwrap_or(0)
+        let now_ms = step.now.wall_ms;
+        self.with_queue(id, step, |served, _| {
+            served.queue.limit_keys(bytes_max, now_ms)
+        })
+        .unwrap_or(0)
     }
 }

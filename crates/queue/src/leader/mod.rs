@@ -206,7 +206,13 @@ impl QueueLeader {
         })
     }
 
-    fn open_new(&mut self, id: QueueId, definition: QueueDefinition, step: &mut StepContext<'_>) {
+    fn open_new(
+        &mut self,
+        id: QueueId,
+        mut definition: QueueDefinition,
+        step: &mut StepContext<'_>,
+    ) {
+        self.schedule.share(&mut definition.settings);
         let mut served = ServedQueue::new(id, definition, self.term.as_ref(), step);
         served.queue.set_cache_limit(self.cache_limit);
         served.settings_version = self.settings_version;

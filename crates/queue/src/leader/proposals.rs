@@ -43,6 +43,8 @@ pub(super) enum DeferredAction {
     IdleTimerReset(QueueId),
     /// Responds to a query about a stream.
     StreamQuery(PendingQuery),
+    /// Reads a store, now that it has the writes that preceded the request.
+    ReadStore(QueueRequest),
 }
 
 /// The pending, queued and in-flight entries of one term.

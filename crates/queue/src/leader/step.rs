@@ -10,6 +10,7 @@ use crate::stream_read::{RecentEntries, StreamRead};
 use crate::types::discard::RemovalCounts;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_model::mqtt::Store;
 use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
 
 /// The inputs and output buffer for one call into a leader.
@@ -91,7 +92,7 @@ pub struct QueueDefinition {
     pub name: Arc<str>,
     /// Whether the queue is deleted when its last consumer is removed.
     pub auto_delete: bool,
-    /// Whether the queue holds the history of an exchange, in which case statistics omit it.
+    /// Whether the queue is a store or the history of an exchange, in which case statistics omit it.
     pub is_history: bool,
     /// The effective settings, merged from arguments and policies.
     pub settings: Arc<QueueSettings>,
@@ -99,10 +100,13 @@ pub struct QueueDefinition {
 
 impl QueueDefinition {
     /// Whether the queue's messages count towards the `max-bytes` of its virtual host. A stream or a
-    /// history with a size limit does not, because it stays full without growing.
+    /// history with a size limit does not, because it stays full without growing. Nor do MQTT's
+    /// packet identifiers, which consumers need in order to drain the queues.
     pub(super) fn counts_towards_vhost_limit(&self) -> bool {
         let is_bounded_history = self.is_history && self.settings.bytes_max.is_some();
-        !is_bounded_history && !self.settings.is_bounded_stream()
+        let has_packet_ids =
+            self.settings.store.is_some() && *self.name == *Store::PacketIds.name();
+        !is_bounded_history && !has_packet_ids && !self.settings.is_bounded_stream()
     }
 }
 

@@ -28,23 +28,28 @@ pub(crate) enum Admission {
     Forwarded,
     /// Confirmed but not stored, because the queue knows the message's key.
     Duplicate,
+    /// Confirmed but not stored, because the message deletes a value from a store.
+    Deletion,
 }
 
 impl Admission {
     /// Whether the publisher receives an ack.
     #[inline]
     pub(crate) fn is_confirmed(self) -> bool {
-        matches!(self, Self::Accepted | Self::Forwarded | Self::Duplicate)
+        !matches!(self, Self::Refused | Self::RefusedAndDeadLettered)
     }
 }
 
 impl Queue {
-    /// Decides whether to accept a publish. Unless they are `Refused` or `Duplicate`, messages must
-    /// be passed to [`Queue::enqueue`] in the order of their admission.
+    /// Decides whether to accept a publish. Unless they are `Refused`, `Duplicate` or `Deletion`,
+    /// messages must be passed to [`Queue::enqueue`] in the order of their admission.
     #[inline]
     pub(crate) fn admit(&mut self, record: &[u8], now_ms: u64) -> Admission {
         match self.settings.deduplication {
-            None if self.settings.keeps_last_values => self.admit_last_value(record, now_ms),
+            None if self.settings.keeps_last_values => match self.settings.store {
+                Some(limits) => self.admit_stored(record, limits, now_ms),
+                None => self.admit_last_value(record, now_ms),
+            },
             None => self.admit_within_limits(record, now_ms),
             Some(rule) => self.admit_unless_duplicate(record, rule, now_ms),
         }
@@ -245,7 +250,7 @@ impl Queue {
         let (position, admission) = (self.next, self.admit(record.bytes(), arrived_ms));
         match admission {
             Admission::Accepted => self.enqueue(position, &record, context),
-            Admission::Refused | Admission::Duplicate => {}
+            Admission::Refused | Admission::Duplicate | Admission::Deletion => {}
             Admission::RefusedAndDeadLettered | Admission::Forwarded => {
                 self.next += 1;
                 self.records.push(position, &record);
@@ -312,6 +317,9 @@ impl Queue {
             info.metadata.body_bytes.into(),
         );
         self.track_deadline(&info);
+        if self.settings.store.is_some() {
+            self.add_stored(&info, record.bytes());
+        }
         if self.is_grouped() {
             self.scan_arrival((&info, record), context);
         }

@@ -179,6 +179,7 @@ impl Queue {
             self.expiry.unread = self.ready.runs();
             self.expiry.unread.reverse();
         }
+        self.rebuild_if_store();
     }
 
     /// Expires overdue messages and returns the next deadline.

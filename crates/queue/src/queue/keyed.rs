@@ -14,6 +14,7 @@
 //!   does so. Another would have to read every due message, and has no record of earlier checks.
 
 use super::admission::Admission;
+use super::store::StoreState;
 use super::{Queue, QueueChange, ServiceMode};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;
@@ -46,6 +47,7 @@ pub(super) struct KeyedState {
     pub(super) index: KeyIndex,
     /// The claims of delayed messages whose key was taken when they arrived, by position.
     deferred: BTreeMap<u64, KeyClaim>,
+    pub(super) store: Option<Box<StoreState>>,
 }
 
 impl KeyedState {
@@ -63,6 +65,9 @@ impl KeyedState {
 
     pub(super) fn messages_removed(&mut self, positions: Range<u64>) {
         self.index.messages_removed(positions.clone());
+        if let Some(store) = &mut self.store {
+            store.release(positions.clone());
+        }
         self.deferred
             .extract_if(positions, |_, _| true)
             .for_each(drop);
@@ -214,6 +219,9 @@ impl Queue {
                 expires_ms: WITH_MESSAGE,
                 position,
             };
+            if self.settings.store.is_some() {
+                self.store_mut().add_size(position, record.len());
+            }
             // The queue's length limit bounds the keys.
             self.update_keys(KeyUpdate {
                 now_ms,
@@ -235,6 +243,9 @@ impl Queue {
     /// Takes replaced values out of the ready messages once their removal is applied, because they may
     /// have been in flight when it was decided. Such a queue has no byte limit, so sizes do not matter.
     pub(super) fn forget_replaced_values(&mut self, positions: Range<u64>) {
+        if self.settings.store.is_some() {
+            self.store_mut().removal_applied(positions.clone());
+        }
         for position in positions {
             self.ready.remove(position, None, 0);
         }
@@ -253,14 +264,20 @@ impl Queue {
     /// Returns the approximate memory of the leader's copy of the keys.
     #[inline]
     pub(crate) fn key_bytes(&self) -> u64 {
-        self.keyed
-            .as_ref()
-            .map_or(0, |keyed| keyed.index.memory_bytes())
+        self.keyed.as_ref().map_or(0, |keyed| {
+            let sorted = keyed.store.as_ref().map(|store| store.memory_bytes());
+            keyed.index.memory_bytes() + sorted.unwrap_or(0)
+        })
     }
 
     /// Evicts keys as a lower `x-cache-size` would, until they take about `bytes_max`. Returns their
-    /// number. A last value is removed with its key, since no binding could find it any more.
-    pub(crate) fn limit_keys(&mut self, bytes_max: u64) -> u64 {
+    /// number. A last value is removed with its key, since no binding could find it any more. A store
+    /// evicts nothing, and stops growing instead.
+    pub(crate) fn limit_keys(&mut self, bytes_max: u64, now_ms: u64) -> u64 {
+        if self.settings.store.is_some() {
+            self.store_mut().pause_growth(now_ms);
+            return 0;
+        }
         let Some(index) = self.keyed.as_ref().map(|keyed| &keyed.index) else {
             return 0;
         };

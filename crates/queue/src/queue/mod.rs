@@ -32,6 +32,7 @@ mod reconfigure;
 mod records;
 mod replicated;
 mod runs;
+mod store;
 #[cfg(test)]
 mod tests;
 mod ttl;
@@ -245,7 +246,10 @@ impl Queue {
         self.enforce_consumer_timeouts(context);
         self.end_grace_if_due(context);
         self.consumers.skip_overdue_reservations(now_ms);
-        let expiry_ms = self.catch_up(true, context);
+        let expiry_ms = match self.settings.store {
+            None => self.catch_up(true, context),
+            Some(_) => self.tick_store(context),
+        };
         self.report_to_links(context);
         let len = self.ready.len();
         self.min_len_while_behind = match self.min_len_while_behind {
@@ -291,7 +295,7 @@ impl Queue {
     /// are not passed to consumers first, because a consumer that drains every read would starve
     /// the request.
     pub(crate) fn prepare_response(&mut self, context: &mut impl QueueEnv) {
-        if !self.is_busy() {
+        if !self.is_busy() && self.settings.store.is_none() {
             self.catch_up(!self.is_fresh(), context);
         }
     }

@@ -107,7 +107,9 @@ fn header<'a>(command: &Command, attribution: &'a Attribution) -> Option<ChangeH
     let (implied_cause, undoes) = match command {
         Command::NodeUp(_) => (Some(Cause::Restart), None),
         Command::NodeDown { .. } | Command::NodeForgotten { .. } => (Some(Cause::NodeDown), None),
-        Command::SessionClosed { .. } => (Some(Cause::ConnectionClosed), None),
+        Command::SessionClosed { .. } | Command::ChangeMqttClient(_) => {
+            (Some(Cause::ConnectionClosed), None)
+        }
         Command::ChangeLink(_) => (Some(Cause::ShovelFinished), None),
         Command::Ring(ring) if matches!(**ring, RingCommand::EndGracePeriod { .. }) => {
             (Some(Cause::NodeDown), None)
@@ -294,6 +296,7 @@ fn is_cascade_to_exchange(key: &[u8], command: &Command) -> bool {
             | Command::Ring(_)
             | Command::DeleteQueue { .. }
             | Command::SessionClosed { .. }
+            | Command::ChangeMqttClient(_)
             | Command::NodeDown { .. }
             | Command::NodeForgotten { .. }
     )

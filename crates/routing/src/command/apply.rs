@@ -164,13 +164,18 @@ pub enum TableEvent {
     },
     /// The replica placement of one or more shards changed, or an input of the placement did.
     ShardsPlaced,
-    /// An exchange with a history was deleted, so the messages of its history queue must be dropped.
+    /// A store or an exchange with a history was deleted, so the messages of its queue must be dropped.
     HistoryDeleted {
         /// The history queue's id.
         id: QueueId,
     },
     /// A new binding waits for the history of its exchange.
     ReplayNeeded,
+    /// The record of an MQTT connection was written or deleted.
+    MqttClientChanged {
+        /// The connection.
+        session: warren_model::SessionId,
+    },
     /// A consumer group changed. The session of its active member must check whether that member
     /// has gained the turn, or must give it up.
     ConsumerGroupChanged {
@@ -352,6 +357,7 @@ impl Table {
                 Ok(())
             }
             Command::Barrier => Ok(()),
+            Command::CreateStore(create) => self.create_store(id, create, applied),
             Command::Replay(step) => {
                 self.apply_replay_step(step, applied);
                 Ok(())
@@ -360,6 +366,7 @@ impl Table {
                 self.apply_sweep(command, applied);
                 Ok(())
             }
+            Command::ChangeMqttClient(change) => self.change_mqtt_client(change, applied),
             Command::ChangeConsumerGroup(change) => self.change_consumer_group(change, applied),
             // The state machine removes every wrapper that is well formed.
             Command::Attributed(_) => Err(Refusal::precondition_failed("malformed command")),

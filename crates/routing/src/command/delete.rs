@@ -107,6 +107,7 @@ impl Table {
         let Some(vhost) = self.find_vhost(name) else {
             return Ok(());
         };
+        self.delete_stores(vhost, applied);
         let hides = self.hidden.has_ends_in(vhost)
             || self.hidden.exceeds_step(self.stored_records_in(vhost));
         if !hides {

@@ -60,6 +60,14 @@ impl Budget<'_> {
             Command::SessionClosed { session } => {
                 self.delete_queues(table.exclusive_queues(*session).map(|queue| queue.id))
             }
+            Command::ChangeMqttClient(change) => {
+                let sessions = table.sessions_ended_by(change).into_iter();
+                self.delete_queues(
+                    sessions
+                        .flat_map(|session| table.exclusive_queues(session))
+                        .map(|queue| queue.id),
+                )
+            }
             Command::DeleteExchange { vhost, name, .. } => {
                 exchange(vhost, name).map_or(Ok(()), |slot| {
                     self.spend(table.exchanges[slot].outgoing.stored_len())?;

@@ -10,6 +10,7 @@ mod entry_size;
 pub(crate) mod import;
 pub(crate) mod import_filter;
 pub(crate) mod members;
+pub(crate) mod mqtt_clients;
 pub(crate) mod ring;
 pub(crate) mod unsupported;
 mod users;

@@ -281,7 +281,7 @@ impl Table {
         self.check_shard_exists(shard)?;
         let mut queues: Vec<QueueId> = self.queues_at(QueueLocation::Shard(shard)).collect();
         queues.sort_unstable();
-        let history = queues.iter().find(|id| self.is_history(**id));
+        let history = queues.iter().find(|id| self.histories.contains_key(*id));
         if let Some(history) = history.and_then(|id| self.queue_by_id(*id)) {
             return Err(Refusal::precondition_failed(format!(
                 "shard {} holds the history of exchange '{}' in vhost '{}'; delete that exchange first",
@@ -290,6 +290,7 @@ impl Table {
         }
         let pool = self.pool_of(shard);
         self.grow_pool(pool, self.pool_size(pool) + 1, applied)?;
+        queues.retain(|id| !self.delete_store(*id, applied));
         self.delete_queues(&queues, applied);
         self.erase_override(shard, applied);
         if let Some(placed) = self.placements.remove(&shard) {

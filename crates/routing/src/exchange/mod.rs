@@ -14,6 +14,7 @@ mod fanout;
 pub(crate) mod federation_upstream;
 mod headers;
 mod last_value;
+mod levels;
 mod local_random;
 mod modulus_hash;
 mod random;
@@ -21,6 +22,7 @@ mod recent_history;
 mod topic;
 
 use crate::history::{History, Retention};
+use crate::route::Publish;
 use crate::route::origin::{Chooser, Locality};
 use crate::table::bindings::{Bindings, DestinationSlot, ListHead};
 use crate::table::hash::NumberSet;
@@ -263,6 +265,8 @@ pub fn is_predeclared(exchange: &str) -> bool {
 /// A message being routed. Its properties are parsed lazily, when an exchange first needs them.
 pub(crate) struct Message<'a> {
     pub keys: &'a [&'a [u8]],
+    /// See [`Publish::mqtt_topic`].
+    mqtt_topic: Option<&'a [u8]>,
     raw: &'a [u8],
     parsed: OnceCell<Result<ParsedProperties<'a>, BadProperties>>,
 }
@@ -278,10 +282,11 @@ pub(crate) struct ParsedProperties<'a> {
 }
 
 impl<'a> Message<'a> {
-    pub fn new(keys: &'a [&'a [u8]], raw: &'a [u8]) -> Self {
+    pub fn new(publish: &Publish<'a>) -> Self {
         Self {
-            keys,
-            raw,
+            keys: publish.routing_keys,
+            mqtt_topic: publish.mqtt_topic,
+            raw: publish.properties,
             parsed: OnceCell::new(),
         }
     }

@@ -8,9 +8,12 @@
 //! As in RabbitMQ, an empty key has no words: `#` matches it and `*` does not. An empty string
 //! between dots is a word.
 //!
+//! A message from MQTT matches MQTT subscriptions by [level](super::levels) instead.
+//!
 //! Cost: the number of words in the routing key times the number of trie nodes reached. Bindings
 //! that do not match are never visited.
 
+use super::levels::MqttTopic;
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
 use crate::table::bindings::BindingList;
 use crate::table::hash;
@@ -20,6 +23,7 @@ use crate::table::slab::{NONE, Slab};
 use crate::table::split_table::SplitTable;
 use smallvec::SmallVec;
 use warren_model::Refusal;
+use warren_model::mqtt::topic::FILTER_ARGUMENT;
 use warren_protocol::Table;
 
 /// The root node, which represents the empty key.
@@ -30,6 +34,8 @@ pub(crate) struct Topic {
     nodes: Slab<TrieNode>,
     /// Child nodes indexed by `(parent, word)`, excluding wildcard children.
     children: SplitTable<u32>,
+    /// The number of bindings that state an MQTT filter, which their key may not express.
+    stated_filters: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -161,6 +167,75 @@ impl Topic {
             }
         }
     }
+
+    /// Returns the node that the words of a binding key lead to from `start`.
+    fn follow<'a>(
+        &self,
+        names: &Interner,
+        start: u32,
+        mut words: impl Iterator<Item = &'a [u8]>,
+    ) -> Option<u32> {
+        words.try_fold(start, |node, word| {
+            let word = match word {
+                b"*" => STAR,
+                b"#" => HASH,
+                word => names.find(word)?.0,
+            };
+            self.child(node, word)
+        })
+    }
+
+    fn bindings_at(&self, lookup: &MatchContext<'_, '_>, nodes: &NumberSet, hits: &mut Vec<u32>) {
+        for &node in nodes.as_slice() {
+            let head = self.nodes[node].head;
+            hits.extend(lookup.bindings.iter(BindingList::Match, head));
+        }
+    }
+
+    /// Corrects the hits from `first` on, which have matched by key, for a message from MQTT.
+    #[inline(never)]
+    fn match_levels(
+        &self,
+        topic: &MqttTopic,
+        lookup: &MatchContext<'_, '_>,
+        scratch: &mut Scratch,
+        (hits, first): (&mut Vec<u32>, usize),
+    ) {
+        if !topic.has_dots() {
+            if topic.is_reserved() || self.stated_filters > 0 {
+                retain_from(hits, first, |hit| topic.matches(lookup, hit) != Some(false));
+            }
+            return;
+        }
+        retain_from(hits, first, |hit| topic.matches(lookup, hit).is_none());
+        // A wildcard consumes a whole level, and a literal level is the path of its words.
+        let (mut current, mut next) = (&mut scratch.current, &mut scratch.next);
+        current.clear();
+        self.enter(ROOT, current);
+        for level in topic.levels() {
+            next.clear();
+            self.step(None, current, next);
+            for &node in current.as_slice() {
+                let words = level.split(|byte| *byte == b'.');
+                if let Some(end) = self.follow(lookup.names, node, words) {
+                    self.enter(end, next);
+                }
+            }
+            std::mem::swap(&mut current, &mut next);
+        }
+        let first = hits.len();
+        self.bindings_at(lookup, current, hits);
+        retain_from(hits, first, |hit| topic.matches(lookup, hit) == Some(true));
+    }
+}
+
+/// Like `Vec::retain`, but keeps the hits before `first`, which are those of other exchanges.
+fn retain_from(hits: &mut Vec<u32>, first: usize, keeps: impl Fn(u32) -> bool) {
+    hits.extract_if(first.., |hit| !keeps(*hit)).for_each(drop);
+}
+
+fn states_filter(arguments: Table<'_>) -> bool {
+    arguments.get(FILTER_ARGUMENT).is_some()
 }
 
 impl ExchangeType for Topic {
@@ -171,10 +246,12 @@ impl ExchangeType for Topic {
         Ok(Self {
             nodes,
             children: SplitTable::default(),
+            stated_filters: 0,
         })
     }
 
     fn add(&mut self, store: &mut MatcherStore<'_>, binding: &NewBinding<'_>) {
+        self.stated_filters += u32::from(states_filter(binding.arguments));
         let node =
             words(binding.key).fold(ROOT, |node, word| self.descend(store.names, node, word));
         store.bindings.link(
@@ -187,15 +264,9 @@ impl ExchangeType for Topic {
     fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
         let key: SmallVec<[u8; 64]> =
             SmallVec::from_slice(store.names.get(store.bindings.get(number).key));
-        let node = words(&key).try_fold(ROOT, |node, word| {
-            let word = match word {
-                b"*" => STAR,
-                b"#" => HASH,
-                word => store.names.find(word)?.0,
-            };
-            self.child(node, word)
-        });
-        let Some(node) = node else {
+        let arguments = Table::parse(store.names.get(store.bindings.get(number).arguments));
+        self.stated_filters -= u32::from(arguments.is_ok_and(states_filter));
+        let Some(node) = self.follow(store.names, ROOT, words(&key)) else {
             unreachable!("every binding's key has its node")
         };
         store
@@ -210,6 +281,7 @@ impl ExchangeType for Topic {
         scratch: &mut Scratch,
         hits: &mut Vec<u32>,
     ) -> Result<(), BadProperties> {
+        let first = hits.len();
         for key in lookup.message.keys {
             let (mut current, mut next) = (&mut scratch.current, &mut scratch.next);
             current.clear();
@@ -219,13 +291,10 @@ impl ExchangeType for Topic {
                 self.step(lookup.names.find(word), current, next);
                 std::mem::swap(&mut current, &mut next);
             }
-            for &node in current.as_slice() {
-                hits.extend(
-                    lookup
-                        .bindings
-                        .iter(BindingList::Match, self.nodes[node].head),
-                );
-            }
+            self.bindings_at(lookup, current, hits);
+        }
+        if let Some(topic) = MqttTopic::of(lookup) {
+            self.match_levels(&topic, lookup, scratch, (hits, first));
         }
         Ok(())
     }
@@ -235,6 +304,10 @@ impl ExchangeType for Topic {
         lookup: &MatchContext<'_, '_>,
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
+        if let Some(result) = MqttTopic::of(lookup).and_then(|topic| topic.explain(lookup, number))
+        {
+            return Ok(result);
+        }
         let pattern: Vec<&[u8]> =
             words(lookup.names.get(lookup.bindings.get(number).key)).collect();
         let mut furthest = 0;

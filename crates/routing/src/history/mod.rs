@@ -5,8 +5,11 @@
 //! exchange, so no body enters the metadata log. Only lookups by id find it.
 //!
 //! A new binding receives no live messages until [`replay`] has given it the history.
+//!
+//! The [`stores`] of a virtual host are history queues too.
 
 pub(crate) mod replay;
+pub(crate) mod stores;
 
 use crate::arguments::format_value;
 use crate::command::apply::{ApplyOutput, TableEvent};
@@ -90,12 +93,12 @@ pub(crate) fn limit_argument(
 }
 
 impl Table {
-    /// Returns whether the queue is the history queue of an exchange.
+    /// Returns whether the queue is the history queue of an exchange, or a store.
     pub fn is_history(&self, queue: QueueId) -> bool {
-        self.histories.contains_key(&queue)
+        self.histories.contains_key(&queue) || self.store_of(queue).is_some()
     }
 
-    /// Returns all history queues. Each has the name and the durability of its exchange.
+    /// Returns the history queues of all exchanges. Each has the name and the durability of its exchange.
     pub fn history_queues(&self) -> impl Iterator<Item = crate::QueueView<'_>> {
         self.histories.keys().filter_map(|id| self.queue_by_id(*id))
     }
@@ -121,7 +124,9 @@ impl Table {
 
     /// Returns the settings of a history queue. Policies do not apply to it.
     pub(crate) fn history_settings(&self, id: QueueId) -> Option<QueueSettings> {
-        let retention = self.history_by_id(id)?.retention;
+        let Some(&History { retention, .. }) = self.history_by_id(id) else {
+            return self.store_settings(id);
+        };
         let (Retention::Recent(length) | Retention::LastValues(length)) = retention;
         let keeps_last_values = matches!(retention, Retention::LastValues(_));
         Some(QueueSettings {
@@ -139,14 +144,7 @@ impl Table {
         DeclareExchange { vhost, name, .. }: &DeclareExchange,
         applied: &mut ApplyOutput,
     ) {
-        let mut hash = StableHasher::new();
-        hash.write(vhost.as_bytes());
-        hash.write(name.as_bytes());
-        // The other pools have fewer replicas than the default.
-        let shards = self.pools().remove(&Pool::General);
-        let shard = shards.map_or(ShardId(0), |shards| {
-            shards[(hash.finish() % shards.len() as u64) as usize]
-        });
+        let shard = self.history_shard(vhost, name);
         if self.index_history(vhost, name, id, shard).is_some() {
             self.put(
                 applied,
@@ -154,6 +152,18 @@ impl Table {
                 record::history_value(id, shard),
             );
         }
+    }
+
+    /// Chooses the shard of a new history queue.
+    fn history_shard(&self, vhost: &str, name: &str) -> ShardId {
+        let mut hash = StableHasher::new();
+        hash.write(vhost.as_bytes());
+        hash.write(name.as_bytes());
+        // The other pools have fewer replicas than the default.
+        let shards = self.pools().remove(&Pool::General);
+        shards.map_or(ShardId(0), |shards| {
+            shards[(hash.finish() % shards.len() as u64) as usize]
+        })
     }
 
     /// Adds a history queue to the indexes. Returns `None` unless the exchange exists, needs one

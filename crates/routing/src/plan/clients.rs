@@ -7,6 +7,7 @@
 use crate::command::aliases::argument;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::command::DeclareQueue;
+use warren_model::mqtt::queues::{QueueKind, RABBITMQ_WILL_PREFIX};
 
 /// The properties that decide how long a queue lasts.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +22,15 @@ pub struct QueueLifetime {
     pub is_server_named: bool,
     /// Whether it has the argument `x-expires`.
     pub expires: bool,
+    /// Whether it holds the subscriptions of an MQTT or STOMP client, who may be offline.
+    pub is_subscription: bool,
+}
+
+/// Whether the broker declares a queue of this name for an MQTT or STOMP client.
+pub fn is_subscription_queue(name: &str) -> bool {
+    QueueKind::of(name).is_some()
+        || name.starts_with("stomp-subscription-")
+        || name.starts_with(RABBITMQ_WILL_PREFIX)
 }
 
 impl QueueLifetime {
@@ -32,6 +42,7 @@ impl QueueLifetime {
             is_auto_delete: queue.auto_delete,
             is_server_named: queue.server_named,
             expires: argument(&queue.arguments, "x-expires").is_some(),
+            is_subscription: is_subscription_queue(&queue.name),
         }
     }
 
@@ -40,6 +51,7 @@ impl QueueLifetime {
         self.is_exclusive
             || self.is_auto_delete
             || self.is_server_named
+            || self.is_subscription
             || (self.expires && !self.is_durable)
     }
 }

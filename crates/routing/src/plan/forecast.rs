@@ -85,6 +85,7 @@ impl RoutingForecast {
             vhost,
             exchange: exchange.as_bytes(),
             routing_keys: &[key],
+            mqtt_topic: None,
             properties: &[],
         };
         let mut route = Route::of_all_candidates();

@@ -22,7 +22,7 @@ mod references;
 mod removals;
 
 pub use apply::STALE_PLAN;
-pub use clients::{QueueLifetime, dependent_exchanges};
+pub use clients::{QueueLifetime, dependent_exchanges, is_subscription_queue};
 pub use forecast::{KeyDestinations, RoutingForecast};
 pub use references::Reference;
 pub use removals::{KeepReason, Prune, is_link_internal};

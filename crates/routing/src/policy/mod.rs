@@ -26,6 +26,7 @@ pub(crate) mod proposed;
 pub(crate) mod queue_arguments;
 pub(crate) mod queue_settings;
 pub(crate) mod restored_copy;
+mod session_queues;
 pub(crate) mod stream_arguments;
 
 use crate::command::apply::{ApplyOutput, TableEvent};

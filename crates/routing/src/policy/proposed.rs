@@ -4,6 +4,7 @@
 use super::comparison::{SettingChange, Side, compare};
 use super::queue_arguments::type_name;
 use super::queue_settings::settings_of;
+use super::session_queues::add_implicit_settings;
 use super::{CompiledPolicy, Policies, PolicyTarget};
 use crate::table::Table;
 use crate::table::view::QueueView;
@@ -27,6 +28,7 @@ pub struct QueueCopy {
     /// The queue's name.
     pub name: String,
     arguments: Vec<u8>,
+    is_exclusive: bool,
     is_migrating: bool,
     /// The settings of a restored copy, to which no policy applies.
     fixed_settings: Option<Box<QueueSettings>>,
@@ -63,6 +65,7 @@ impl Table {
             },
             name: queue.name.to_owned(),
             arguments: queue.arguments.to_vec(),
+            is_exclusive: queue.exclusive.is_some(),
             is_migrating: self.is_migrating(queue),
             fixed_settings: self
                 .is_inert_copy(queue)
@@ -105,6 +108,7 @@ impl ProposedPolicies {
             let kind = type_name(arguments);
             let effective = policies.effective(PolicyTarget::Queue(&queue.name, kind, self.level));
             let mut settings = settings_of(kind, arguments, &effective.definition, self.level);
+            add_implicit_settings(&mut settings, (&queue.name, queue.is_exclusive), self.level);
             settings.expires_ms.take_if(|_| queue.is_migrating);
             let side = Side {
                 policies,

@@ -10,6 +10,7 @@ use crate::arguments::{as_name, as_text};
 use crate::command::aliases::{KEY_HEADER, argument};
 use crate::policy::group_by::group_by_argument;
 use crate::policy::queue_arguments::{QUORUM, STREAM};
+use crate::policy::session_queues::{add_implicit_settings, is_session_queue};
 use crate::policy::stream_arguments;
 use crate::table::Table;
 use crate::table::view::QueueView;
@@ -119,6 +120,8 @@ impl Table {
             &policies.definition,
             self.level(),
         );
+        let is_exclusive = queue.exclusive.is_some();
+        add_implicit_settings(&mut settings, (queue.name, is_exclusive), self.level());
         settings.expires_ms.take_if(|_| self.is_migrating(queue));
         if self.is_inert_copy(queue) {
             (settings.is_inert, settings.delivery_limit) = (true, None);
@@ -138,9 +141,10 @@ impl Table {
 
     /// Returns whether a queue delivers to one consumer at a time. This evaluates no policies either.
     pub fn has_single_active_consumer(&self, queue: QueueId) -> bool {
-        self.find_queue_id(queue).is_some_and(|slot| {
-            argument(&self.queues[slot].arguments, "x-single-active-consumer")
-                == Some(Value::Bool(true))
+        self.queue_by_id(queue).is_some_and(|queue| {
+            let may_be_resumed = queue.exclusive.is_none() && queue.kind != STREAM;
+            argument(queue.arguments, "x-single-active-consumer") == Some(Value::Bool(true))
+                || (may_be_resumed && is_session_queue(queue.name, self.level()))
         })
     }
 
@@ -259,6 +263,7 @@ impl<'a> SettingInputs<'a> {
             disconnected_timeout_ms: self.number("consumer-disconnected-timeout"),
             default_prefetch: None,
             keeps_last_values: false,
+            store: None,
             is_inert: false,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
             group_by: self

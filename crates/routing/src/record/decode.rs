@@ -7,6 +7,7 @@ use warren_model::command::{
     QueueLocation, TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
 };
 use warren_model::link::{Halt, RequeueCause, SourceFailures, StreamPosition};
+use warren_model::mqtt::Store;
 use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
 
 use super::ring::RingRecord;
@@ -140,8 +141,15 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             id: QueueId(v.u64()?),
             shard: ShardId(v.u16()?),
         },
+        kind::STORE => Record::Store {
+            vhost: k.text()?,
+            store: read_store(k)?,
+            id: QueueId(v.u64()?),
+            shard: ShardId(v.u16()?),
+        },
         kind::REPLAY => Record::Replay(read_binding(k)?, v.u64()?),
         kind::LINK_PROGRESS => Record::LinkProgress(read_parameter_key(k)?, read_link_progress(v)?),
+        kind::MQTT_CLIENT => read_mqtt_client(k, v)?,
         kind::CONSUMER_GROUP => Record::ConsumerGroup(read_consumer_group(k, v)?),
         kind::POLICY => Record::Policy(read_policy(k, v)?),
         kind::TOPIC_PERMISSION => Record::TopicPermission(TopicPermission {
@@ -210,6 +218,11 @@ fn read_hidden<'a>(k: &mut Reader<'a>) -> Option<Record<'a>> {
         _ => return None,
     };
     Some(Record::Hidden(vhost, end))
+}
+
+fn read_store(k: &mut Reader<'_>) -> Option<Store> {
+    let name = k.text()?;
+    Store::ALL.into_iter().find(|store| store.name() == name)
 }
 
 fn read_binding<'a>(k: &mut Reader<'a>) -> Option<BindingKey<'a>> {
@@ -408,6 +421,33 @@ fn read_user(name: String, v: &mut Reader<'_>) -> Option<User> {
         hashing,
         tags,
     })
+}
+
+fn read_mqtt_client<'a>(k: &mut Reader<'_>, v: &mut Reader<'_>) -> Option<Record<'a>> {
+    use crate::ClientState::{Connected, Ended, Replaced};
+    let session = SessionId {
+        node: NodeId(k.u64()?),
+        incarnation: Incarnation(k.u64()?),
+        number: k.u64()?,
+    };
+    let mut client = crate::MqttClient {
+        state: *[Connected, Replaced, Ended].get(usize::from(v.u8()?))?,
+        claimed_at: v.u64()?,
+        vhost: v.sized_text()?.into(),
+        client_id: v.sized_text()?.into(),
+        will: None,
+    };
+    if !v.0.is_empty() {
+        client.will = Some(Box::new(warren_model::mqtt_client::Will {
+            delay_s: u32::from_be_bytes(v.array()?),
+            internal_user: match v.bool()? {
+                true => Some(v.sized_text()?),
+                false => None,
+            },
+            record: v.rest().to_vec(),
+        }));
+    }
+    Some(Record::MqttClient(session, client))
 }
 
 fn read_consumer_group(k: &mut Reader<'_>, v: &mut Reader<'_>) -> Option<crate::ConsumerGroup> {

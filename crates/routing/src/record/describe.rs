@@ -80,6 +80,17 @@ fn describe(record: Record<'_>) -> RecordDescription {
             ];
             ("link progress", fields)
         }
+        Record::MqttClient(session, client) => {
+            let delay = client.will.map(|will| will.delay_s.to_string());
+            let fields = vec![
+                ("session", session.to_string()),
+                ("vhost", client.vhost.to_string()),
+                ("client_id", client.client_id.to_string()),
+                ("state", format!("{:?}", client.state).to_lowercase()),
+                ("will_delay_s", delay.unwrap_or_default()),
+            ];
+            ("mqtt_client", fields)
+        }
         Record::ConsumerGroup(group) => {
             let members = group.members.iter().map(|member| {
                 let mark = if group.active == Some(*member) {
@@ -169,6 +180,20 @@ fn describe(record: Record<'_>) -> RecordDescription {
             vec![
                 ("vhost", vhost.into_owned()),
                 ("exchange", exchange.into_owned()),
+                ("id", id.0.to_string()),
+                ("shard", shard.0.to_string()),
+            ],
+        ),
+        Record::Store {
+            vhost,
+            store,
+            id,
+            shard,
+        } => (
+            "store",
+            vec![
+                ("vhost", vhost.into_owned()),
+                ("name", store.name().to_owned()),
                 ("id", id.0.to_string()),
                 ("shard", shard.0.to_string()),
             ],

@@ -212,6 +212,10 @@ pub(crate) fn history_key(vhost: &str, exchange: &str) -> Vec<u8> {
     key(kind::HISTORY, &[vhost, exchange])
 }
 
+pub(crate) fn store_key(vhost: &str, store: warren_model::mqtt::Store) -> Vec<u8> {
+    key(kind::STORE, &[vhost, store.name()])
+}
+
 pub(crate) fn history_value(id: warren_model::QueueId, shard: ShardId) -> Vec<u8> {
     [&[VERSION][..], &id.0.to_be_bytes(), &shard.0.to_be_bytes()].concat()
 }
@@ -421,6 +425,30 @@ pub(crate) fn consumer_group_value(group: &crate::ConsumerGroup) -> Vec<u8> {
         ];
         out.extend(numbers.into_iter().flat_map(u64::to_be_bytes));
         out.extend([member.subscription, u8::from(group.active == Some(*member))]);
+    }
+    out
+}
+
+pub(crate) fn mqtt_client_key(session: warren_model::SessionId) -> Vec<u8> {
+    let numbers = [session.node.0, session.incarnation.0, session.number];
+    let mut out = vec![kind::MQTT_CLIENT];
+    out.extend(numbers.into_iter().flat_map(u64::to_be_bytes));
+    out
+}
+
+/// The will, if there is one, is the end of the value.
+pub(crate) fn mqtt_client_value(client: &crate::MqttClient) -> Vec<u8> {
+    let mut out = vec![VERSION, client.state as u8];
+    out.extend(client.claimed_at.to_be_bytes());
+    put_sized(&mut out, client.vhost.as_bytes());
+    put_sized(&mut out, client.client_id.as_bytes());
+    if let Some(will) = &client.will {
+        out.extend(will.delay_s.to_be_bytes());
+        out.push(will.internal_user.is_some().into());
+        if let Some(user) = &will.internal_user {
+            put_sized(&mut out, user.as_bytes());
+        }
+        out.extend_from_slice(&will.record);
     }
     out
 }

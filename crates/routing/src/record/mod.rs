@@ -68,10 +68,12 @@ pub(crate) mod kind {
     pub const LINK_PROGRESS: u8 = 32;
     pub const VHOST_CREATION: u8 = 33;
     pub const PREVIOUS_ARGUMENTS: u8 = 34;
+    pub const STORE: u8 = 44;
     pub const CONSUMER_GROUP: u8 = 45;
     pub const KEEPS_EXCHANGES: u8 = 46;
     pub const HIDDEN: u8 = 47;
     pub const SWEEP_STEP: u8 = 48;
+    pub const MQTT_CLIENT: u8 = 49;
 }
 
 /// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer
@@ -154,12 +156,20 @@ pub(crate) enum Record<'a> {
         id: QueueId,
         shard: ShardId,
     },
+    /// The queue of a virtual host's store.
+    Store {
+        vhost: Cow<'a, str>,
+        store: warren_model::mqtt::Store,
+        id: QueueId,
+        shard: ShardId,
+    },
     /// A binding that is not live yet, and its round of replay.
     Replay(BindingKey<'a>, u64),
     ConsumerGroup(crate::ConsumerGroup),
     /// The mark of a deleted virtual host, or of a deleted queue or exchange in it.
     Hidden(String, Option<Destination>),
     SweepStep(u32),
+    MqttClient(SessionId, crate::MqttClient),
 }
 
 #[derive(Clone, Copy)]

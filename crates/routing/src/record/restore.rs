@@ -129,9 +129,11 @@ impl Table {
             .chain(self.link_progress_records())
             .chain(self.vhost_creation_records())
             .chain(self.previous_argument_records())
+            .chain(self.store_records())
             .chain(self.consumer_group_records())
             .chain(self.ring.exchange_keeper_records())
             .chain(self.sweep_records())
+            .chain(self.mqtt_clients.records())
     }
 
     fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -256,6 +258,14 @@ impl Table {
             } => self
                 .index_history(&vhost, &exchange, id, shard)
                 .ok_or("it is a duplicate, or its exchange has no history"),
+            Record::Store {
+                vhost,
+                store,
+                id,
+                shard,
+            } => self
+                .index_store(&vhost, store, id, shard)
+                .ok_or("it is a duplicate, or its virtual host is missing"),
             Record::Replay(binding, round) => self
                 .load_replay(&binding, round)
                 .ok_or("it is a duplicate, or its binding is missing"),
@@ -272,6 +282,7 @@ impl Table {
                         .is_some(),
                 )
             }
+            Record::MqttClient(session, client) => self.mqtt_clients.load(session, client),
             Record::ConsumerGroup(group) => self.load_consumer_group(group),
             Record::Hidden(vhost, end) => self.load_hidden(&vhost, end),
             Record::SweepStep(step) => {

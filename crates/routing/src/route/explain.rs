@@ -112,7 +112,7 @@ impl Table {
                     exchange: String::new(),
                 })?,
         };
-        let message = Message::new(publish.routing_keys, publish.properties);
+        let message = Message::new(publish);
         let mut visited = vec![first];
         let mut pending = vec![(first, ReachedVia::Publish)];
         while let Some((slot, via)) = pending.pop() {

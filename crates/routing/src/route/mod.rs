@@ -37,6 +37,9 @@ pub struct Publish<'a> {
     pub exchange: &'a [u8],
     /// The routing key, then the keys from the `CC` and `BCC` headers.
     pub routing_keys: &'a [&'a [u8]],
+    /// Set if an MQTT client has published the message, which then matches subscriptions by level. It is
+    /// the topic, or empty if that is the routing key with slashes.
+    pub mqtt_topic: Option<&'a [u8]>,
     /// The raw content properties, or empty if there are none. Parsed only if an exchange on the
     /// route needs headers or properties.
     pub properties: &'a [u8],
@@ -47,8 +50,8 @@ pub struct Publish<'a> {
 pub struct Route {
     /// The destination queues, without duplicates and sorted by id.
     pub queues: Vec<RouteTarget>,
-    /// Whether the result depends only on the exchange and routing keys, and so may be cached until
-    /// the table changes.
+    /// Whether the result depends only on the exchange, the routing keys and the MQTT topic, and so
+    /// may be cached until the table changes.
     pub cacheable: bool,
     /// Whether an exchange on the route looks at the headers or properties.
     pub reads_message: bool,
@@ -343,7 +346,7 @@ impl Table {
             slot: first,
             onward: None,
         });
-        let message = Message::new(publish.routing_keys, publish.properties);
+        let message = Message::new(publish);
         while let Some(visit) = out.pending.pop() {
             if matches!(self.exchanges[visit.slot].matcher, Matcher::Delayed(_)) {
                 out.delayed_exchanges.push(visit);

@@ -84,12 +84,14 @@ pub struct Table {
     pub(crate) group_sizes: BTreeMap<(ShardId, u32), u32>,
     /// The slot of each exchange that has a history, by the id of its history queue.
     pub(crate) histories: BTreeMap<QueueId, u32>,
+    pub(crate) stores: crate::history::stores::Stores,
     /// The histories that some binding has yet to receive.
     pub(crate) pending_replays: BTreeSet<QueueId>,
     /// The single active consumer groups of streams, by stream and name.
     pub(crate) consumer_groups: BTreeMap<(QueueId, String), crate::ConsumerGroup>,
     /// The arguments of updated queues and exchanges before their last update, by their record keys.
     pub(crate) previous_arguments: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(crate) mqtt_clients: crate::command::mqtt_clients::MqttClients,
     pub(crate) names: Interner,
     pub(crate) bindings: Bindings,
     pub(crate) hidden: HiddenObjects,
@@ -212,7 +214,7 @@ impl Table {
 
     /// Returns the number of queues in all virtual hosts.
     pub fn queue_count(&self) -> usize {
-        self.queues.len() - self.histories.len() - self.hidden_queue_count()
+        self.queues.len() - self.histories.len() - self.stores.len() - self.hidden_queue_count()
     }
 
     #[inline]

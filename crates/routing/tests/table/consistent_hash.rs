@@ -31,6 +31,7 @@ fn assignment(table: &Table) -> Vec<String> {
                         vhost: "/",
                         exchange: b"x",
                         routing_keys: &[key.as_bytes()],
+                        mqtt_topic: None,
                         properties: &[],
                     },
                     &mut route,

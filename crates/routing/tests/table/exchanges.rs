@@ -394,6 +394,7 @@ fn explanation_lists_every_step() {
         vhost: "/",
         exchange: b"x",
         routing_keys: &[b"a.b"],
+        mqtt_topic: None,
         properties: &[],
     };
     let explanation = world.table.explain(&publish);
@@ -459,6 +460,7 @@ fn onward_exchanges_count_queues_behind_them() {
             vhost: "/",
             exchange: exchange.as_bytes(),
             routing_keys: &[b"k"],
+            mqtt_topic: None,
             properties: &[],
         };
         world.table.route(&publish, &mut route).unwrap();

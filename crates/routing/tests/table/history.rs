@@ -19,6 +19,7 @@ fn reached(table: &Table) -> Result<(usize, usize), RouteError> {
         vhost: "/",
         exchange: b"x",
         routing_keys: &[b"k"],
+        mqtt_topic: None,
         properties: &[],
     };
     let mut route = Route::default();

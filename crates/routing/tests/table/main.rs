@@ -18,6 +18,8 @@ mod large_entries;
 mod limits;
 mod links;
 mod message_groups;
+mod mqtt;
+mod mqtt_clients;
 mod parameters;
 mod plans;
 mod policies;

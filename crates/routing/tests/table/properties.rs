@@ -404,6 +404,7 @@ mod naive {
             vhost: "/",
             exchange: exchange.as_bytes(),
             routing_keys: &[key],
+            mqtt_topic: None,
             properties: &[],
         });
         let matched: BTreeSet<_> = explanation.steps[0]
@@ -508,7 +509,7 @@ proptest! {
                 continue;
             }
             let properties = headers(message);
-            let publish = Publish { vhost: "/", exchange: exchange.as_bytes(), routing_keys: &[key.as_bytes()], properties: &properties };
+            let publish = Publish { vhost: "/", exchange: exchange.as_bytes(), mqtt_topic: None, routing_keys: &[key.as_bytes()], properties: &properties };
             let expected = naive::route(&table, exchange, key.as_bytes(), &FieldTable::parse(message).unwrap());
             prop_assert_eq!(&routed(&table, &publish), &expected);
             let explained: BTreeSet<String> = table.explain(&publish).queues.into_iter().map(|(_, name)| name).collect();

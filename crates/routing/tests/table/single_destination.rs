@@ -10,6 +10,7 @@ const PUBLISH: Publish<'static> = Publish {
     vhost: "/",
     exchange: b"x",
     routing_keys: &[b"k"],
+    mqtt_topic: None,
     properties: &[],
 };
 

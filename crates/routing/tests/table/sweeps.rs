@@ -56,6 +56,7 @@ fn observe(table: &Table) -> Vec<String> {
                 vhost: "/",
                 exchange: exchange.name.as_bytes(),
                 routing_keys: &[key.as_bytes()],
+                mqtt_topic: None,
                 properties: &[],
             };
             let mut route = Route::default();
@@ -189,6 +190,7 @@ fn exchange_that_picks_one_destination_never_picks_a_hidden_queue() {
                 vhost: "/",
                 exchange: b"x",
                 routing_keys: &[key.as_bytes()],
+                mqtt_topic: None,
                 properties: &[],
             };
             world.table.route(&publish, &mut route).unwrap();

@@ -235,6 +235,7 @@ impl TableFixture {
             vhost: "/",
             exchange: exchange.as_bytes(),
             routing_keys,
+            mqtt_topic: None,
             properties,
         };
         let mut route = Route::default();
@@ -263,6 +264,7 @@ impl TableFixture {
             vhost: "/",
             exchange: exchange.as_bytes(),
             routing_keys: &[b"k"],
+            mqtt_topic: None,
             properties: &[],
         };
         let mut route = Route::default();

@@ -16,13 +16,13 @@
 //!   delivery tags that start at 1.
 
 use std::collections::VecDeque;
-use warren_host::{CombinedOutcome, PublishOutcome, shrink_if_sparse};
+use warren_host::{PendingOutcomes, PublishOutcome, shrink_if_sparse};
 use warren_protocol::{BasicAck, BasicNack, Method};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ConfirmState {
-    /// Undecided: the number of outstanding outcomes, and the result so far.
-    Open(u32, CombinedOutcome),
+    /// Undecided.
+    Open(PendingOutcomes),
     /// Decided (`true` for an ack) but not yet reported to the client.
     Decided(bool),
     /// Reported out of order, while an earlier publish was undecided.
@@ -74,7 +74,7 @@ impl Confirms {
         } else {
             self.undecided += 1;
             self.open
-                .push_back(ConfirmState::Open(outcomes, CombinedOutcome::default()));
+                .push_back(ConfirmState::Open(PendingOutcomes::new(outcomes)));
         }
     }
 
@@ -93,15 +93,12 @@ impl Confirms {
         else {
             return;
         };
-        if let ConfirmState::Open(left, mut combined) = *state {
-            combined.record(outcome);
-            if left > 1 {
-                *state = ConfirmState::Open(left - 1, combined);
-            } else {
-                *state = ConfirmState::Decided(combined.is_success());
-                self.undecided -= 1;
-                self.newly_decided.push(sequence);
-            }
+        if let ConfirmState::Open(outcomes) = state
+            && outcomes.record(outcome)
+        {
+            *state = ConfirmState::Decided(outcomes.combined().is_success());
+            self.undecided -= 1;
+            self.newly_decided.push(sequence);
         }
     }
 

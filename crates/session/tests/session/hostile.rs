@@ -232,7 +232,10 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
         | HostRequest::Authorize
         | HostRequest::AwaitCleanup(_)
         | HostRequest::DeleteTemporary(_) => HostReply::Done,
-        HostRequest::Get { .. } => HostReply::Empty,
+        HostRequest::Get { .. }
+        | HostRequest::ReadStore { .. }
+        | HostRequest::ClaimClientId(_)
+        | HostRequest::SetWillFate(_) => HostReply::Empty,
         HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(2),
     }
 }

@@ -295,7 +295,10 @@ impl Peer {
             | HostRequest::Authorize
             | HostRequest::AwaitCleanup(_)
             | HostRequest::DeleteTemporary(_) => HostReply::Done,
-            HostRequest::Get { .. } => HostReply::Empty,
+            HostRequest::Get { .. }
+            | HostRequest::ReadStore { .. }
+            | HostRequest::ClaimClientId(_)
+            | HostRequest::SetWillFate(_) => HostReply::Empty,
             HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(4),
         }
     }

@@ -16,6 +16,7 @@ pub fn queue_frame(queue: SelectedQueue, index: Option<&QueueIndex>) -> Frame {
     let kind = match queue.kind {
         SelectedKind::Queue => QueueKind::Queue,
         SelectedKind::History => QueueKind::History,
+        SelectedKind::Retained => QueueKind::Retained,
         SelectedKind::Stream => QueueKind::Stream(index.and_then(offsets).unwrap_or_default()),
     };
     Frame::Queue(QueueInfo {

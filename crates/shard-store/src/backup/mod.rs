@@ -49,6 +49,8 @@ pub enum SelectedKind {
     Stream,
     /// The history of an exchange.
     History,
+    /// The retained MQTT messages of a virtual host. Requires feature level 11.
+    Retained,
 }
 
 /// The state of a replica at one moment, and access to its messages.
@@ -125,7 +127,7 @@ impl ShardCopy {
         }
         let histories = queues
             .iter()
-            .filter(|queue| queue.kind == SelectedKind::History);
+            .filter(|queue| matches!(queue.kind, SelectedKind::History | SelectedKind::Retained));
         let histories: BTreeSet<u64> = histories.map(|queue| queue.id).collect();
         for index in self.state.applied() + 1..=through {
             let entry = read_entry(&self.generation, &self.log, index)?;

@@ -4,12 +4,31 @@
 //! random at bootstrap. A forced recovery keeps the lineage and increments the generation, so two
 //! nodes can tell from their hellos that one's cluster has replaced the other's. Two recoveries from
 //! the same cluster differ only in the tail: they refuse each other, but neither supersedes.
+//!
+//! Like the version of a UUID, the lower half of the lineage is constant in clusters that release 1.1 or
+//! later has created. That fact thus reaches every node that joins, and no restore or import changes it.
 
 use crate::Hello;
 use crate::handshake::refuse;
 use crate::link::close::{CloseCode, Disconnect};
 use crate::transport::TransportState;
 use quinn::{Connection, ConnectionError};
+
+/// The bits of a cluster id that hold [`SINCE_1_1`].
+const ORIGIN_BITS: u128 = 0xffff_ffff << 64;
+const SINCE_1_1: u128 = 0x0101_c1a5 << 64;
+
+/// Returns the id of a cluster that this release creates.
+#[must_use]
+pub fn new_cluster(random: u128) -> u128 {
+    (random & !ORIGIN_BITS) | SINCE_1_1
+}
+
+/// Whether release 1.1 or later has created the cluster. One older cluster in 2^32 seems to be such.
+#[must_use]
+pub fn is_created_since_1_1(cluster: u128) -> bool {
+    cluster & ORIGIN_BITS == SINCE_1_1
+}
 
 /// Returns the id of a cluster that replaces `cluster`. `tail` must be random.
 #[must_use]
@@ -82,6 +101,17 @@ pub(crate) fn check_closed(inner: &TransportState, connection: &Connection, peer
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn forced_recovery_keeps_the_creating_release() {
+        for older in [0, 0x1234 << 80 | 77, u128::MAX] {
+            assert!(!is_created_since_1_1(successor_cluster(older, 1)));
+            assert!(is_created_since_1_1(successor_cluster(
+                new_cluster(older),
+                1
+            )));
+        }
+    }
 
     #[test]
     fn only_descendants_supersede() {

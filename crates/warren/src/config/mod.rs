@@ -9,14 +9,17 @@ mod disk_limit;
 mod environment;
 mod first_boot;
 mod links;
+mod mqtt;
 mod node_name;
 mod rabbitmq;
 mod schema;
 mod sources;
+mod stomp;
 #[cfg(test)]
 mod tests;
 mod units;
 mod validate;
+mod websocket;
 
 pub use addresses::{ListenAddresses, Peer};
 pub use environment::Environment;
@@ -88,6 +91,14 @@ pub struct ConfigFile {
     pub amqp: AmqpSection,
     /// The listeners for the stream protocol.
     pub stream: StreamSection,
+    /// MQTT.
+    pub mqtt: mqtt::MqttSection,
+    /// STOMP.
+    pub stomp: stomp::StompSection,
+    /// The listeners for MQTT over WebSockets.
+    pub web_mqtt: websocket::WebMqttSection,
+    /// The listeners for STOMP over WebSockets.
+    pub web_stomp: websocket::WebStompSection,
     /// The HTTP API listeners.
     pub http: HttpSection,
     /// The listeners that serve only metrics.
@@ -649,7 +660,8 @@ impl ConfigFile {
     }
 
     /// Returns the key, the protocol name in the HTTP API and the addresses of each TCP listener.
-    pub fn listeners(&self) -> [(&'static str, &'static str, &ListenAddresses); 8] {
+    pub fn listeners(&self) -> [(&'static str, &'static str, &ListenAddresses); 16] {
+        let (web_mqtt, web_stomp) = (&self.web_mqtt, &self.web_stomp);
         [
             ("amqp.listen", "amqp", &self.amqp.listen),
             ("amqp.tls_listen", "amqp/ssl", &self.amqp.tls_listen),
@@ -663,6 +675,28 @@ impl ConfigFile {
                 "https/prometheus",
                 &self.metrics.tls_listen,
             ),
+            ("mqtt.listen", "mqtt", &self.mqtt.listen),
+            ("mqtt.tls_listen", "mqtt/ssl", &self.mqtt.tls_listen),
+            ("stomp.listen", "stomp", &self.stomp.listen),
+            ("stomp.tls_listen", "stomp/ssl", &self.stomp.tls_listen),
+            ("web_mqtt.listen", "http/web-mqtt", &web_mqtt.listen),
+            (
+                "web_mqtt.tls_listen",
+                "https/web-mqtt",
+                &web_mqtt.tls_listen,
+            ),
+            ("web_stomp.listen", "http/web-stomp", &web_stomp.listen),
+            (
+                "web_stomp.tls_listen",
+                "https/web-stomp",
+                &web_stomp.tls_listen,
+            ),
         ]
+    }
+
+    /// Returns `vhost`, or else the virtual host of a new cluster.
+    pub fn vhost_or_default(&self, vhost: Option<&str>) -> String {
+        let vhost = vhost.or(self.default.vhost.as_deref());
+        vhost.unwrap_or("/").to_owned()
     }
 }

@@ -80,6 +80,7 @@ impl RabbitmqFiles {
         }
         let mut settings = Settings::default();
         settings.ignore_erlang_clustering();
+        settings.ignore_websocket_certificates();
         paths.iter().try_for_each(|path| settings.add_file(path))?;
         settings.add_env_file(&env_file);
         if config_dir.is_some() && plugins.is_none() {
@@ -94,6 +95,14 @@ impl RabbitmqFiles {
 }
 
 impl ConfigFile {
+    /// Whether RabbitMQ's files enable the listener `key`, and release 1.0 ignored that request. Such a
+    /// listener opens only in a cluster that a later release has created.
+    pub fn is_only_for_new_clusters(&self, key: &str) -> bool {
+        let section = key.split_once('.').map_or(key, |(section, _)| section);
+        ["mqtt", "stomp", "web_mqtt", "web_stomp"].contains(&section)
+            && self.sources.is_converted(key)
+    }
+
     /// Returns a warning for each directory of RabbitMQ's data that does not hold this node's.
     pub(super) fn rabbitmq_data_warnings(&self) -> Vec<String> {
         let (own, dirs) = (&self.node.data_dir, self.sources.rabbitmq_data_dirs.iter());

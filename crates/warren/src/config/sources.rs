@@ -12,7 +12,7 @@ use super::schema::{self, Key, VARIABLE_PREFIX, ValueKind};
 use serde::Deserialize as _;
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use toml::Spanned;
@@ -34,6 +34,8 @@ pub struct Sources {
     lines: BTreeMap<String, usize>,
     /// The environment variable of each overridden key, or the files of a key from RabbitMQ.
     variables: BTreeMap<String, String>,
+    /// The keys whose values come from RabbitMQ's files.
+    converted: BTreeSet<String>,
     /// RabbitMQ's configuration files that were read.
     pub rabbitmq_files: Vec<PathBuf>,
     /// The directories that were chosen for RabbitMQ's data, each after the name of its setting.
@@ -166,6 +168,7 @@ impl Sources {
                 "RabbitMQ's configuration{}",
                 files.collect::<Vec<_>>().join(",")
             );
+            self.converted.insert(name.clone());
             self.variables.insert(name, origin);
         }
     }
@@ -179,6 +182,11 @@ impl Sources {
         let variable = self.variables.get(key);
         self.lines.contains_key(key)
             || variable.is_some_and(|name| name.starts_with(VARIABLE_PREFIX))
+    }
+
+    /// Whether the value of `key` comes from RabbitMQ's files.
+    pub(super) fn is_converted(&self, key: &str) -> bool {
+        self.converted.contains(key)
     }
 
     /// Returns the directory that paths in the configuration are relative to.

@@ -332,3 +332,70 @@ fn sizes_and_durations_accept_units() {
         }
     }
 }
+
+#[test]
+fn mqtt_and_stomp_are_off_and_have_their_defaults() {
+    let file = load("", &[]).unwrap();
+    assert!(
+        file.listeners()[8..]
+            .iter()
+            .all(|(.., addresses)| addresses.is_empty())
+    );
+    assert_eq!(file.mqtt_settings(), Default::default());
+    assert_eq!(file.stomp_settings(), Default::default());
+}
+
+#[test]
+fn mqtt_and_stomp_keys_fill_their_settings() {
+    let text = "amqp.listen = []\ndefault.vhost = \"shop\"\nstomp.vhost = \"web\"\nstomp.default_user = \"u\"\nmqtt.session_expiry_max_s = \"2h\"";
+    let variables = [
+        ("WARREN_WEB_MQTT_LISTEN", "127.0.0.1:1"),
+        (
+            "WARREN_WEB_MQTT_ALLOW_ORIGINS",
+            "https://a.example, http://[::1]:8080",
+        ),
+        ("WARREN_MQTT_PACKET_BYTES_MAX", "1MiB"),
+        ("WARREN_STOMP_DEFAULT_PASSWORD", "p"),
+    ];
+    let file = load(text, &variables).unwrap();
+    let (mqtt, stomp) = (file.mqtt_settings(), file.stomp_settings());
+    assert_eq!((&*mqtt.vhost, &*stomp.vhost), ("shop", "web"));
+    assert_eq!(
+        (mqtt.session_expiry_max_s, mqtt.packet_bytes_max),
+        (7200, 1 << 20)
+    );
+    assert_eq!(stomp.default_login, Some(("u".into(), "p".into())));
+    assert_eq!(file.web_mqtt.allow_origins.len(), 2);
+}
+
+#[test]
+fn invalid_mqtt_and_stomp_keys_are_refused() {
+    for (text, expected) in [
+        ("mqtt.prefetch = 0", "range 1 to 65535"),
+        (
+            "mqtt.packet_bytes_max = \"256MiB\"",
+            "mqtt.packet_bytes_max",
+        ),
+        ("mqtt.exchange = \"\"", "1 to 255 bytes"),
+        ("mqtt.certificate_login = true", "client_tls.ca"),
+        ("stomp.frame_bytes_max = 1", "stomp.frame_bytes_max"),
+        ("stomp.default_user = \"u\"", "set stomp.default_password"),
+        (
+            "stomp.default_password = \"hush\"",
+            "set stomp.default_user",
+        ),
+        ("web_stomp.tls_listen = \"127.0.0.1:1\"", "[client_tls]"),
+        ("web_stomp.path = \"ws\"", "must be a path"),
+        (
+            "web_mqtt.allow_origins = [\"https://a.example/\"]",
+            "has no path",
+        ),
+        ("web_mqtt.binary_frames = true", "unknown field"),
+    ] {
+        let message = error(text);
+        assert!(
+            message.contains(expected) && !message.contains("hush"),
+            "{message}"
+        );
+    }
+}

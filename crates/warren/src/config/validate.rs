@@ -14,6 +14,8 @@ impl ConfigFile {
         self.validate_round_trip()?;
         self.validate_defaults()?;
         self.validate_listeners()?;
+        self.validate_mqtt()?;
+        self.validate_stomp()?;
         self.validate_grace_period()?;
         self.validate_tracing()?;
         self.validate_limits()
@@ -73,11 +75,8 @@ impl ConfigFile {
             ("default.vhost", &default.vhost),
             ("default.event_vhost", &default.event_vhost),
         ] {
-            if let Some(name) = name
-                .as_ref()
-                .filter(|name| !(1..=255).contains(&name.len()))
-            {
-                return self.invalid(key, format!("{name:?}"), "must be 1 to 255 bytes long");
+            if let Some(name) = name {
+                self.check_name(key, name)?;
             }
         }
         for (key, pattern) in [
@@ -172,16 +171,10 @@ impl ConfigFile {
     }
 
     fn validate_listeners(&self) -> Result<(), ConfigError> {
-        let (amqp, stream) = (&self.amqp, &self.stream);
-        let messaging = [
-            &amqp.listen,
-            &amqp.tls_listen,
-            &stream.listen,
-            &stream.tls_listen,
-        ];
-        if messaging.iter().all(|addresses| addresses.is_empty()) {
-            let allowed =
-                "must have an address unless amqp.tls_listen or a stream listener has one";
+        let is_messaging = |key: &str| !key.starts_with("http.") && !key.starts_with("metrics.");
+        let mut listeners = self.listeners().into_iter();
+        if !listeners.any(|(key, _, addresses)| is_messaging(key) && !addresses.is_empty()) {
+            let allowed = "must have an address unless amqp.tls_listen or a stream, MQTT or STOMP listener has one";
             return self.invalid("amqp.listen", "[]", allowed);
         }
         if self.http.listen.is_empty() {
@@ -282,7 +275,30 @@ impl ConfigFile {
         Ok(())
     }
 
-    fn check_range<T: PartialOrd + Display>(
+    pub(super) fn check_name(&self, key: &'static str, name: &str) -> Result<(), ConfigError> {
+        if (1..=255).contains(&name.len()) {
+            return Ok(());
+        }
+        self.invalid(key, format!("{name:?}"), "must be 1 to 255 bytes long")
+    }
+
+    /// Refuses logins by certificate on a node that asks no client for one. RabbitMQ's files may
+    /// request them anyway, because RabbitMQ starts with such a configuration.
+    pub(super) fn check_certificate_login(
+        &self,
+        key: &'static str,
+        is_enabled: bool,
+    ) -> Result<(), ConfigError> {
+        let tls = self.client_tls.as_ref();
+        let verifies = tls.is_some_and(|tls| tls.ca.is_some() && tls.verify != VerifyMode::None);
+        if !is_enabled || verifies || self.sources.is_converted(key) {
+            return Ok(());
+        }
+        let allowed = "requires client_tls.ca, and a client_tls.verify other than \"none\"";
+        self.invalid(key, true, allowed)
+    }
+
+    pub(super) fn check_range<T: PartialOrd + Display>(
         &self,
         key: &'static str,
         value: T,
@@ -295,7 +311,7 @@ impl ConfigFile {
         self.invalid(key, value, format!("must be in the range {min} to {max}"))
     }
 
-    fn invalid(
+    pub(super) fn invalid(
         &self,
         key: &'static str,
         value: impl Display,

@@ -15,30 +15,54 @@ struct DevListener {
     key: &'static str,
     default_port: u16,
     addresses: fn(&mut ConfigFile) -> &mut ListenAddresses,
-    url: fn(&Login, SocketAddr) -> String,
+    url: fn(&ConfigFile, &Login, SocketAddr) -> String,
 }
 
 /// The listeners, in the order of their URLs. AMQP must stay first, and HTTP last: its URL tells a
 /// reader that the list is complete.
-const LISTENERS: [DevListener; 3] = [
+const LISTENERS: [DevListener; 7] = [
     DevListener {
         key: "amqp.listen",
         default_port: 5672,
         addresses: |file| &mut file.amqp.listen,
-        url: |login, address| login.url("amqp", address),
+        url: |_, login, address| login.url("amqp", address),
     },
     DevListener {
         key: "stream.listen",
         default_port: 5552,
         addresses: |file| &mut file.stream.listen,
-        url: |login, address| login.url("rabbitmq-stream", address),
+        url: |_, login, address| login.url("rabbitmq-stream", address),
+    },
+    DevListener {
+        key: "mqtt.listen",
+        default_port: 1883,
+        addresses: |file| &mut file.mqtt.listen,
+        url: |_, login, address| login.server_url("mqtt", address),
+    },
+    DevListener {
+        key: "web_mqtt.listen",
+        default_port: 15685,
+        addresses: |file| &mut file.web_mqtt.listen,
+        url: |file, _, address| format!("ws://{address}{}", file.web_mqtt.path.as_str()),
+    },
+    DevListener {
+        key: "stomp.listen",
+        default_port: 61613,
+        addresses: |file| &mut file.stomp.listen,
+        url: |_, login, address| login.server_url("stomp", address),
+    },
+    DevListener {
+        key: "web_stomp.listen",
+        default_port: 15695,
+        addresses: |file| &mut file.web_stomp.listen,
+        url: |file, _, address| format!("ws://{address}{}", file.web_stomp.path.as_str()),
     },
     DevListener {
         key: "http.listen",
         default_port: 15672,
         addresses: |file| &mut file.http.listen,
         // Browsers and several HTTP libraries refuse a URL with a login.
-        url: |_, address| format!("http://{address}"),
+        url: |_, _, address| format!("http://{address}"),
     },
 ];
 
@@ -71,7 +95,7 @@ pub(super) fn bind(
             let address = socket.local_addr().map_err(DevError::Process)?;
             has_default_amqp_port.get_or_insert(address.port() == listener.default_port);
             *(listener.addresses)(file) = address.into();
-            urls.push((listener.url)(login, address));
+            urls.push((listener.url)(file, login, address));
         }
         bound.insert(listener.key, sockets);
     }

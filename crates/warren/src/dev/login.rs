@@ -35,9 +35,15 @@ impl Login {
 
     /// Returns the URL with which a client logs in at `address`.
     pub(super) fn url(&self, scheme: &str, address: SocketAddr) -> String {
-        let [user, password, vhost] = [&self.user, &self.password, &self.vhost]
-            .map(|part| utf8_percent_encode(part, ESCAPED));
-        format!("{scheme}://{user}:{password}@{address}/{vhost}")
+        let vhost = utf8_percent_encode(&self.vhost, ESCAPED);
+        format!("{}/{vhost}", self.server_url(scheme, address))
+    }
+
+    /// Like [`Self::url`], for a protocol whose URLs name no virtual host.
+    pub(super) fn server_url(&self, scheme: &str, address: SocketAddr) -> String {
+        let [user, password] =
+            [&self.user, &self.password].map(|part| utf8_percent_encode(part, ESCAPED));
+        format!("{scheme}://{user}:{password}@{address}")
     }
 
     /// Checks that the login still works after an import, which may have redefined the user. Reduced

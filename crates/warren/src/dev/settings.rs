@@ -23,7 +23,7 @@ const DEFAULTS: [(&str, &str); 5] = [
 
 /// The keys that may be set, besides the listeners' addresses. None of them leads to stored data,
 /// to peers or to a public address. A final `*` stands for all keys of a section.
-const ADJUSTABLE: [&str; 18] = [
+const ADJUSTABLE: [&str; 22] = [
     "authorization.*",
     "cluster.name",
     "cluster.shards",
@@ -39,9 +39,13 @@ const ADJUSTABLE: [&str; 18] = [
     "links.start_imported",
     "log.*",
     "metrics.require_login",
+    "mqtt.*",
     "node.name",
     "runtime.threads",
+    "stomp.*",
     "stream.frame_max",
+    "web_mqtt.*",
+    "web_stomp.*",
 ];
 
 /// The one key among those that would have no effect. Logins are delayed only to protect Argon2id,

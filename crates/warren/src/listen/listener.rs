@@ -4,6 +4,7 @@
 
 use crate::listen::bind_error::BindError;
 use crate::listen::client_stream::ClientStream;
+use crate::listen::mqtt_stomp::{MqttOrStomp, Transport};
 use crate::listen::proxy::{Endpoints, ProxyError, ProxyHeader, TrustedProxies};
 use crate::listen::tls::ClientTls;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -11,7 +12,6 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
 use warren_management::Routes;
@@ -74,6 +74,8 @@ pub enum Service {
     Amqp,
     /// The stream protocol.
     Stream(Arc<StreamListener>),
+    /// MQTT or STOMP.
+    MqttOrStomp(MqttOrStomp),
 }
 
 impl Service {
@@ -88,13 +90,20 @@ impl Service {
         self
     }
 
-    async fn serve<S>(self, node: Arc<Node>, stream: S, origin: ConnectionOrigin)
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn serve(
+        self,
+        node: Arc<Node>,
+        stream: impl Transport + 'static,
+        origin: ConnectionOrigin,
+        permit: SocketPermit,
+    ) {
         match self {
             Self::Amqp => node.serve_from(stream, origin).await,
             Self::Stream(listener) => node.serve_stream_protocol(stream, origin, &listener).await,
+            // A separate task keeps each protocol from paying for the size of the others' sessions.
+            Self::MqttOrStomp(listener) => {
+                tokio::spawn(listener.serve(node, Box::new(stream), origin, permit));
+            }
         }
     }
 }
@@ -183,7 +192,7 @@ async fn serve_connection(
     service: Service,
     tls: Option<Arc<ClientTls>>,
     proxies: Arc<TrustedProxies>,
-    _permit: SocketPermit,
+    permit: SocketPermit,
 ) {
     let Some(Endpoints { peer, local }) =
         read_proxy_header(&proxies, &mut stream, peer, ProxyHeader::Required).await
@@ -197,7 +206,7 @@ async fn serve_connection(
     };
     let Some(tls) = tls else {
         return service
-            .serve(node, ClientStream::from(stream), origin)
+            .serve(node, ClientStream::from(stream), origin, permit)
             .await;
     };
     // A TLS stream is large. Unboxed, the handshake and each nested future would hold a copy of it
@@ -214,7 +223,7 @@ async fn serve_connection(
     let tls = Some(tls);
     service
         .with_server_name(stream.get_ref().1.server_name())
-        .serve(node, stream, ConnectionOrigin { tls, ..origin })
+        .serve(node, stream, ConnectionOrigin { tls, ..origin }, permit)
         .await;
 }
 

@@ -2,8 +2,10 @@
 
 use crate::config::ConfigFile;
 use crate::listen::listener::{self, Service};
+use crate::listen::mqtt_stomp::MqttOrStomp;
 use crate::listen::proxy::TrustedProxies;
 use crate::listen::tls::ClientTls;
+use crate::listen::websocket::{Endpoint, Protocol};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -39,11 +41,13 @@ enum Handler {
 pub(crate) struct ListenAddresses(Vec<(&'static str, bool, Vec<String>)>);
 
 impl Listeners {
-    /// Binds all configured addresses.
+    /// Binds all configured addresses, except for those that [`super::converted`] decides on.
     pub(crate) fn bind(file: &ConfigFile) -> anyhow::Result<Self> {
         let mut bound = SocketsByKey::new();
         for (key, _, addresses) in file.listeners() {
-            bound.insert(key, listener::bind_all(key, addresses)?);
+            if !file.is_only_for_new_clusters(key) {
+                bound.insert(key, listener::bind_all(key, addresses)?);
+            }
         }
         Ok(Self::with_sockets(file, bound)?)
     }
@@ -73,6 +77,7 @@ impl Listeners {
                 stream.advertised_tls_port,
             ),
         );
+        let [to_mqtt, to_stomp, to_web_mqtt, to_web_stomp] = mqtt_and_stomp(file);
         let (plain, tls) = (false, true);
         let table = [
             ("amqp", "amqp.listen", plain, to_amqp()),
@@ -83,6 +88,24 @@ impl Listeners {
             ("stream/ssl", "stream.tls_listen", tls, to_tls_stream),
             ("http/prometheus", "metrics.listen", plain, to_metrics()),
             ("https/prometheus", "metrics.tls_listen", tls, to_metrics()),
+            ("mqtt", "mqtt.listen", plain, to_mqtt.clone()),
+            ("mqtt/ssl", "mqtt.tls_listen", tls, to_mqtt),
+            ("stomp", "stomp.listen", plain, to_stomp.clone()),
+            ("stomp/ssl", "stomp.tls_listen", tls, to_stomp),
+            (
+                "http/web-mqtt",
+                "web_mqtt.listen",
+                plain,
+                to_web_mqtt.clone(),
+            ),
+            ("https/web-mqtt", "web_mqtt.tls_listen", tls, to_web_mqtt),
+            (
+                "http/web-stomp",
+                "web_stomp.listen",
+                plain,
+                to_web_stomp.clone(),
+            ),
+            ("https/web-stomp", "web_stomp.tls_listen", tls, to_web_stomp),
         ];
         let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
         for (name, key, is_tls, (handler, proxies)) in table {
@@ -132,17 +155,66 @@ impl Listeners {
     }
 }
 
+/// Returns the handlers and the proxies of MQTT, STOMP, and both over WebSockets.
+fn mqtt_and_stomp(file: &ConfigFile) -> [(Handler, &TrustedProxies); 4] {
+    let (web_mqtt, web_stomp) = (&file.web_mqtt, &file.web_stomp);
+    let mqtt_endpoint = Arc::new(Endpoint {
+        protocol: Protocol::Mqtt,
+        path: web_mqtt.path.clone(),
+        origins: web_mqtt.allow_origins.clone(),
+        sends_text: false,
+    });
+    let stomp_endpoint = Arc::new(Endpoint {
+        protocol: Protocol::Stomp,
+        path: web_stomp.path.clone(),
+        origins: web_stomp.allow_origins.clone(),
+        sends_text: !web_stomp.binary_frames,
+    });
+    [
+        (
+            MqttOrStomp::Socket(Protocol::Mqtt),
+            &file.mqtt.trusted_proxies,
+        ),
+        (
+            MqttOrStomp::Socket(Protocol::Stomp),
+            &file.stomp.trusted_proxies,
+        ),
+        (
+            MqttOrStomp::WebSocket(mqtt_endpoint),
+            &web_mqtt.trusted_proxies,
+        ),
+        (
+            MqttOrStomp::WebSocket(stomp_endpoint),
+            &web_stomp.trusted_proxies,
+        ),
+    ]
+    .map(|(listener, proxies)| (Handler::Messaging(Service::MqttOrStomp(listener)), proxies))
+}
+
 impl ListenAddresses {
     /// Logs the addresses, together with the data directory.
     pub(crate) fn log(&self, data: &str) {
-        let [amqp, http, stream, metrics] =
-            ["amqp", "http", "stream", "http/prometheus"].map(|wanted| {
-                let row = self.0.iter().find(|(name, ..)| *name == wanted);
-                row.map_or_else(String::new, |(.., addresses)| addresses.join(","))
-            });
-        let [stream, metrics] =
-            [stream, metrics].map(|all| (!all.is_empty()).then(|| tracing::field::display(all)));
-        tracing::info!(%amqp, %http, stream, metrics, data, "listening");
+        let of = |wanted: &str| {
+            let row = self.0.iter().find(|(name, ..)| *name == wanted);
+            row.map_or_else(String::new, |(.., addresses)| addresses.join(","))
+        };
+        let if_any = |name| {
+            Some(of(name))
+                .filter(|all| !all.is_empty())
+                .map(tracing::field::display)
+        };
+        tracing::info!(
+            amqp = %of("amqp"),
+            http = %of("http"),
+            stream = if_any("stream"),
+            mqtt = if_any("mqtt"),
+            stomp = if_any("stomp"),
+            web_mqtt = if_any("http/web-mqtt"),
+            web_stomp = if_any("http/web-stomp"),
+            metrics = if_any("http/prometheus"),
+            data,
+            "listening"
+        );
         for (protocol, _, addresses) in self.0.iter().filter(|(_, is_tls, _)| *is_tls) {
             for address in addresses {
                 tracing::info!(protocol, address, "listening with TLS");

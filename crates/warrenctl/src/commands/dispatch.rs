@@ -88,6 +88,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Consumer(verb) => consumer::run(&context()?, verb),
         Noun::Node(verb) => node::run(&context()?, verb),
         Noun::Message(verb) => message::run(&context()?, verb),
+        Noun::Retained(verb) => message::retained::run(&context()?, verb),
         Noun::Definitions(verb) => definitions::run(&context()?, verb),
         Noun::Backup(backup::Verb::Verify { dir }) => {
             backup::verify::run(dir, arguments.output, arguments.quiet)

@@ -200,6 +200,13 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
                 | Purge(_) => false,
             }
         }
+        Noun::Retained(verb) => {
+            use message::retained::Verb::*;
+            match verb {
+                List(_) | Show { .. } => true,
+                Delete { .. } => false,
+            }
+        }
         Noun::Migrate(verb) => {
             use migrate::Verb::*;
             match verb {

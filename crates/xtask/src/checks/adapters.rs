@@ -12,9 +12,11 @@ use anyhow::{Context as _, Result};
 const CONNECTION: &str = "crates/node/src/connection";
 
 /// Each adapter's directory, and the crate of its protocol.
-const ADAPTERS: [(&str, &str); 3] = [
+const ADAPTERS: [(&str, &str); 5] = [
+    ("mqtt", "warren_mqtt_session"),
     ("amqp091", "warren_session"),
     ("amqp10", "warren_amqp10_session"),
+    ("stomp", "warren_stomp_session"),
     ("stream", "warren_stream_protocol"),
 ];
 

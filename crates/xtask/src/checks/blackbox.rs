@@ -217,7 +217,15 @@ fn requirements(suite: Suite) -> Vec<Requirement> {
             required.extend(browser_requirements());
             required.extend(systemd_requirement());
         }
-        Suite::Browser | Suite::Timed => required.extend(browser_requirements()),
+        Suite::Browser => {
+            required.extend(browser_requirements());
+            required.push(Requirement::program(
+                "npm",
+                "npm",
+                "npm, for MQTT.js and stompjs",
+            ));
+        }
+        Suite::Timed => required.extend(browser_requirements()),
         Suite::Clients => required.extend([
             Requirement::program("node", "nodejs", "Node.js, for its client"),
             Requirement::program("npm", "npm", "npm, for the Node.js client"),

@@ -26,9 +26,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-model", &["warren-protocol"]),
     ("warren-host", &["warren-model"]),
     ("warren-session", &["warren-host"]),
+    ("warren-mqtt-session", &["warren-host"]),
     ("warren-amqp10", &["warren-model"]),
     ("warren-amqp10-client", &["warren-amqp10"]),
     ("warren-amqp10-session", &["warren-amqp10", "warren-host"]),
+    ("warren-stomp-session", &["warren-host"]),
     ("warren-stream-protocol", &["warren-amqp10", "warren-host"]),
     ("warren-backup", &["warren-model"]),
     ("warren-routing", &["warren-model"]),
@@ -68,7 +70,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "warren-node",
         &[
             "warren-session",
+            "warren-mqtt-session",
             "warren-amqp10-session",
+            "warren-stomp-session",
             "warren-stream-protocol",
             "warren-shard-store",
             "warren-links",
@@ -153,8 +157,10 @@ const PURE: &[&str] = &[
     "warren-model",
     "warren-host",
     "warren-session",
+    "warren-mqtt-session",
     "warren-amqp10",
     "warren-amqp10-session",
+    "warren-stomp-session",
     "warren-stream-protocol",
     "warren-routing",
     "warren-queue",
@@ -164,6 +170,7 @@ const PURE: &[&str] = &[
 /// Third-party crates that a pure crate may use. None of them reads a clock, uses randomness or
 /// does I/O by itself.
 const PURE_DEPENDENCIES: &[&str] = &[
+    "base64",
     "blake3",
     "bytes",
     "crc32fast",

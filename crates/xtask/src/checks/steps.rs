@@ -82,7 +82,7 @@ pub enum Step {
     Rabbitmq,
     /// A short run of `cargo xtask bench`.
     Bench,
-    /// Every view and action of the management UI, in Chromium.
+    /// Every view and action of the management UI, and WebSocket clients, in Chromium.
     Browser,
     /// Logins through OpenLDAP, and single sign-on at an OpenID Connect provider in Chromium.
     Providers,

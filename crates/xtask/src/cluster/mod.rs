@@ -281,6 +281,21 @@ fn print_endpoints(repository: &Repository, cluster: &Cluster) {
             node.log_file().display()
         );
     }
+    if let Some(first) = cluster
+        .nodes
+        .first()
+        .filter(|node| !node.optional.is_empty())
+    {
+        let ports = first
+            .optional
+            .iter()
+            .map(|(section, address)| format!("{section} {}", address.port()));
+        let ports = ports.collect::<Vec<_>>().join(", ");
+        println!(
+            "  other ports of {}, unless they were in use: {ports}",
+            first.name
+        );
+    }
     println!(
         "  inspect the cluster with {}",
         repository.binaries.join("warrenctl").display()

@@ -35,7 +35,12 @@ pub struct Node {
     pub http: SocketAddr,
     /// Listen address for peer links.
     pub cluster: SocketAddr,
+    /// The section and address of each listener that the node can do without.
+    pub optional: Vec<(&'static str, SocketAddr)>,
 }
+
+/// The sections of the listeners that a local cluster can do without.
+const OPTIONAL_LISTENERS: [&str; 5] = ["stream", "mqtt", "stomp", "web_mqtt", "web_stomp"];
 
 /// The default data directory, relative to the workspace root.
 pub const DEFAULT_DATA_DIR: &str = "warren-data";
@@ -205,6 +210,11 @@ impl Node {
             amqp: address("amqp")?,
             http: address("http")?,
             cluster: address("cluster")?,
+            // The node itself reports an invalid address.
+            optional: OPTIONAL_LISTENERS
+                .into_iter()
+                .filter_map(|section| Some((section, address(section).ok()?)))
+                .collect(),
         })
     }
 

@@ -27,6 +27,24 @@ pub fn ensure_free(nodes: &[&Node]) -> Result<()> {
     }
 }
 
+/// Returns the variables that turn off the node's optional listeners whose ports are in use, and prints
+/// a line for each. Many machines already run an MQTT broker.
+pub fn disable_busy_listeners(node: &Node) -> Vec<(String, &'static str)> {
+    let mut variables = Vec::new();
+    for (section, address) in &node.optional {
+        if TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+            let holder = owning_process(address.port(), "tcp");
+            println!(
+                "{} starts without {section}.listen: {address} is in use by {}",
+                node.name,
+                holder.as_deref().unwrap_or("another program")
+            );
+            variables.push((format!("WARREN_{}_LISTEN", section.to_uppercase()), "[]"));
+        }
+    }
+    variables
+}
+
 /// Fails if one of these TCP ports on loopback cannot be used.
 pub fn ensure_tcp_free(ports: &[u16]) -> Result<()> {
     for &port in ports {
@@ -157,6 +175,26 @@ mod tests {
     }
 
     #[test]
+    fn only_busy_optional_listeners_are_disabled() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
+        let node = Node {
+            number: 1,
+            name: "node1".to_owned(),
+            config: "c.toml".into(),
+            data: "d".into(),
+            amqp: any,
+            http: any,
+            cluster: any,
+            optional: vec![("mqtt", any), ("web_mqtt", listener.local_addr().unwrap())],
+        };
+        assert_eq!(
+            disable_busy_listeners(&node),
+            [("WARREN_WEB_MQTT_LISTEN".to_owned(), "[]")]
+        );
+    }
+
+    #[test]
     fn ensure_free_fails_only_while_port_stays_busy() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = listener.local_addr().unwrap();
@@ -169,6 +207,7 @@ mod tests {
             amqp,
             http: any,
             cluster: any,
+            optional: Vec::new(),
         };
         let text = ensure_free(&[&node(taken)]).unwrap_err().to_string();
         assert!(

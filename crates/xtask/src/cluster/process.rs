@@ -191,7 +191,8 @@ pub fn start(repository: &Repository, node: &Node) -> Result<NodeProcess> {
         .arg("--config")
         .arg(&node.config)
         .arg("--data-dir")
-        .arg(&node.data);
+        .arg(&node.data)
+        .envs(super::ports::disable_busy_listeners(node));
     command
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)

@@ -122,6 +122,7 @@ fn route_sample_keys(table: &Table, exchange: &str) -> KeyMapping {
             vhost: VHOST,
             exchange: exchange.as_bytes(),
             routing_keys: &[key.as_bytes()],
+            mqtt_topic: None,
             properties: &[],
         };
         match table.route(&publish, &mut route) {

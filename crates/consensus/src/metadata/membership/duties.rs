@@ -58,8 +58,8 @@ impl MetadataCore {
         if self.machine.table().read().cluster().is_some() {
             return;
         }
-        let cluster =
-            StdRng::seed_from_u64(self.config.seed ^ self.me().0.rotate_left(32)).random();
+        let random = StdRng::seed_from_u64(self.config.seed ^ self.me().0.rotate_left(32)).random();
+        let cluster = warren_transport::new_cluster(random);
         let bootstrap = Command::BootstrapCluster {
             cluster,
             shards: self.config.shards,

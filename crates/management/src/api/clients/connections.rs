@@ -254,7 +254,7 @@ pub(crate) fn connection_json(conn: &NodeConnection) -> Value {
         "name": info.name,
         "node": conn.node_name,
         "type": if info.local.is_some() { "network" } else { "direct" },
-        "protocol": if info.local.is_some() { info.protocol.name() } else { "Direct 0-9-1" },
+        "protocol": if info.local.is_some() { info.protocol_name() } else { "Direct 0-9-1" },
         "user": info.user,
         "user_who_performed_action": info.user,
         "vhost": info.vhost,
@@ -271,6 +271,7 @@ pub(crate) fn connection_json(conn: &NodeConnection) -> Value {
         "ssl": info.tls.is_some(),
     });
     let client_name = row["client_properties"].get("connection_name").cloned();
+    let client_name = client_name.or_else(|| info.client_name().map(Value::from));
     if let Value::Object(row) = row {
         fields.extend(row);
     }
@@ -291,7 +292,10 @@ pub(crate) fn connection_json(conn: &NodeConnection) -> Value {
     if let Some(live) = &info.live {
         add_live(&mut fields, live);
         // Such a connection has no channels that could show its messages.
-        if info.protocol == ClientProtocol::Amqp10 {
+        if !matches!(
+            info.protocol,
+            ClientProtocol::Amqp091 | ClientProtocol::Stream
+        ) {
             fields.insert("message_stats".into(), channel_stats_json(&live.stats));
         }
     }

@@ -143,7 +143,7 @@ fn consumer_json(
             "name": channel_name(&conn.info.name, channel),
             "node": conn.node_name,
             "number": channel,
-            "protocol": conn.info.protocol.name(),
+            "protocol": conn.info.protocol_name(),
             "peer_host": peer_host,
             "peer_port": peer_port,
             "user": conn.info.user,

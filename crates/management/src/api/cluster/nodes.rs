@@ -13,6 +13,7 @@ use crate::server::listing::Listing;
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use warren_model::NodeId;
 use warren_node::{Certificate, Node, NodeInfo, NodeResponses};
@@ -193,12 +194,19 @@ pub(crate) fn contexts(member: Option<&NodeRecord>, process: &NodeInfo) -> Vec<V
     let extra = process.listeners.iter();
     let extra = extra.map(|(protocol, address)| (protocol.as_str(), address.as_str()));
     let all = plain.into_iter().chain(extra);
-    let http = all.filter(|(protocol, _)| ["http", "https"].contains(protocol));
-    let contexts = http.filter_map(|(protocol, address)| {
-        let endpoint = listener("", protocol, address)?;
+    let paths = &process.websocket_paths;
+    let contexts = all.filter_map(|(name, address)| {
+        let (protocol, service) = name.split_once('/').unwrap_or((name, ""));
+        let (description, path) = match (protocol, service) {
+            ("http" | "https", "") => ("HTTP API", "/"),
+            (_, "web-mqtt") => ("MQTT over WebSockets", paths.mqtt.as_str()),
+            (_, "web-stomp") => ("STOMP over WebSockets", paths.stomp.as_str()),
+            _ => return None,
+        };
+        let endpoint = listener("", name, address)?;
         Some(json!({
-            "description": "HTTP API",
-            "path": "/",
+            "description": description,
+            "path": path,
             "protocol": protocol,
             "ip": endpoint["ip_address"],
             "port": endpoint["port"].to_string(),
@@ -253,7 +261,7 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
         "config_files": process.files.config,
         "log_files": process.files.log,
         "partitions": [],
-        "enabled_plugins": [],
+        "enabled_plugins": enabled_plugins(process),
         "exchange_types": exchange_types(),
         "auth_mechanisms": auth_mechanisms(process),
         "applications": [{"name": "warren", "description": "Warren", "version": process.version}],
@@ -285,6 +293,14 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
         row["proc_total"] = json!(limit);
     }
     row
+}
+
+/// Returns the plugins that RabbitMQ would need for the node's optional listeners.
+fn enabled_plugins(process: &NodeInfo) -> BTreeSet<&'static str> {
+    let listeners = process.listeners.iter();
+    listeners
+        .filter_map(|(protocol, _)| warren_api_types::listeners::plugin_of(protocol))
+        .collect()
 }
 
 fn certificate_json(certificate: &Certificate) -> Value {

@@ -130,7 +130,7 @@ pub(crate) fn listener(node: &str, protocol: &str, address: &str) -> Option<Valu
         "protocol": protocol,
         "ip_address": host.trim_matches(['[', ']']),
         "port": port,
-        "tls": matches!(protocol, "amqp/ssl" | "https" | "clustering"),
+        "tls": warren_api_types::listeners::uses_tls(protocol),
     }))
 }
 

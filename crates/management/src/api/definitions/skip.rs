@@ -4,7 +4,8 @@
 //! `skip_definitions` runs after parsing and before validation. It removes:
 //!
 //! - objects that already exist with different properties;
-//! - queues and exchanges of plugin types;
+//! - exchanges of plugin types;
+//! - the queues of MQTT's wills and clean sessions;
 //! - bindings with a missing endpoint;
 //! - built-in exchanges and implicit bindings.
 //!
@@ -24,6 +25,7 @@ use warren_definitions::objects::{MQTT, QUEUE_TYPE, is_built_in, normalize_queue
 use warren_model::Definition;
 use warren_model::FeatureLevel;
 use warren_model::command::{Binding, DeclareExchange, Destination};
+use warren_model::mqtt::queues::{QueueKind, RABBITMQ_WILL_PREFIX};
 use warren_node::Node;
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{Table, is_predeclared, system_exchanges};
@@ -155,8 +157,8 @@ impl ImportedObjects {
         if !self.has_vhost(table, vhost) {
             return SkipDecision::Keep;
         }
-        if let Some(kind) = unsupported_kind(definition) {
-            return SkipDecision::Skip(format!("not imported: {kind} are not supported"));
+        if let Some(reason) = why_not_importable(definition) {
+            return SkipDecision::Skip(format!("not imported: {reason}"));
         }
         let by_vhost = if let Definition::Queue(_) = definition {
             &mut self.queues
@@ -219,17 +221,25 @@ impl ImportedObjects {
     }
 }
 
-/// Returns a plural description of the object's type if RabbitMQ supports it and Warren does not.
-fn unsupported_kind(definition: &Definition) -> Option<String> {
+/// Returns why an object of RabbitMQ cannot exist here. The queues of persistent MQTT sessions can, and
+/// their clients resume them.
+fn why_not_importable(definition: &Definition) -> Option<String> {
     if let Definition::Exchange(DeclareExchange { kind, .. }) = definition {
         let is_unsupported =
             kind.starts_with(PLUGIN_TYPE_PREFIX) && !EXCHANGE_TYPES.contains(&kind.as_str());
-        return is_unsupported.then(|| format!("exchanges of type {kind}"));
+        return is_unsupported.then(|| format!("exchanges of type {kind} are not supported"));
     }
     let Definition::Queue(queue) = definition else {
         return None;
     };
     let arguments = FieldTable::parse(&queue.arguments).unwrap_or_default();
-    let is_mqtt = arguments.get(QUEUE_TYPE) == Some(Value::LongStr(MQTT.as_bytes()));
-    is_mqtt.then(|| "MQTT queues".to_owned())
+    let is_clean_session = arguments.get(QUEUE_TYPE) == Some(Value::LongStr(MQTT.as_bytes()))
+        || (QueueKind::of(&queue.name).is_some() && (!queue.durable || queue.auto_delete));
+    if is_clean_session {
+        return Some("a clean MQTT session ends with its connection".to_owned());
+    }
+    // Without its dead-letter exchange, such a queue is an application's.
+    let is_will = queue.name.starts_with(RABBITMQ_WILL_PREFIX)
+        && arguments.get("x-dead-letter-exchange").is_some();
+    is_will.then(|| "an MQTT client sets its will again when it connects".to_owned())
 }

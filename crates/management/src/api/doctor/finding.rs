@@ -116,6 +116,11 @@ impl Finding {
         self
     }
 
+    pub(super) fn on_vhost(mut self, vhost: &str) -> Self {
+        self.report.vhost = Some(vhost.to_owned());
+        self
+    }
+
     pub(super) fn on_queue(mut self, vhost: &str, name: &str) -> Self {
         (self.report.vhost, self.report.queue) = (Some(vhost.to_owned()), Some(name.to_owned()));
         self

@@ -8,6 +8,7 @@ use super::text::{command, count, duration, quote};
 use crate::auth::access::Access;
 use crate::limits::CHUNK_SIZE;
 use std::collections::{BTreeMap, BTreeSet};
+use warren_model::mqtt::queues::QueueKind;
 use warren_model::{NodeId, QueueId};
 use warren_node::{
     ConnectionInfo, ConsumerInfo, MessageCounts, MessageStats, Node, NodeResponses, QueueCounts,
@@ -149,7 +150,8 @@ fn is_unattended(counts: &MessageCounts, flow: &MessageStats, oldest_age_ms: u64
     !is_read && (is_growing || counts.ready >= QueueSelection::BACKLOG_MIN)
 }
 
-/// Returns whether a queue limits itself. Delay queues and capped logs have no consumers by design.
+/// Returns whether a queue limits itself. Delay queues and capped logs have no consumers by design,
+/// and so has an MQTT session that waits for its client until it expires.
 fn is_bounded(table: &Table, queue: &QueueView<'_>) -> bool {
     let settings = table.queue_settings(queue);
     let limits = [
@@ -160,7 +162,8 @@ fn is_bounded(table: &Table, queue: &QueueView<'_>) -> bool {
             .stream
             .and_then(|stream| stream.bytes_max.or(stream.age_max_ms)),
     ];
-    limits.iter().any(Option::is_some)
+    let is_expiring_session = QueueKind::of(queue.name).is_some() && settings.expires_ms.is_some();
+    is_expiring_session || limits.iter().any(Option::is_some)
 }
 
 fn is_looping(counts: &MessageCounts, flow: &MessageStats) -> bool {

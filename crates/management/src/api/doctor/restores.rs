@@ -4,6 +4,7 @@ use super::finding::{Check, Finding, Findings};
 use super::text::{command, count, duration};
 use crate::limits::CHUNK_SIZE;
 use std::collections::{BTreeMap, BTreeSet};
+use warren_backup::QueueKind;
 use warren_model::QueueId;
 use warren_node::{Node, QueueCounts};
 use warren_queue::load::{LoadPhase, LoadProgress};
@@ -25,7 +26,12 @@ pub(super) async fn check(
             for (id, progress, silent_ms) in chunk {
                 if let Some(queue) = table.queue_by_id(*id).filter(|q| vhosts.contains(q.vhost)) {
                     let names = (queue.vhost, queue.name);
-                    findings.add(finding(names, table.is_history(*id), progress, *silent_ms));
+                    let kind = match table.is_history(*id) {
+                        true if table.store_of(*id).is_some() => QueueKind::Retained,
+                        true => QueueKind::History,
+                        false => QueueKind::Queue,
+                    };
+                    findings.add(finding(names, kind, progress, *silent_ms));
                 }
             }
         }
@@ -59,13 +65,14 @@ fn abandoned(
 
 fn finding(
     (vhost, name): (&str, &str),
-    is_history: bool,
+    object: QueueKind,
     progress: &LoadProgress,
     silent_ms: u64,
 ) -> Finding {
-    let (kind, abort) = match is_history {
-        true => ("exchange", "backup abort --exchange"),
-        false => ("queue", "backup abort"),
+    let (kind, abort, names) = match object {
+        QueueKind::Queue | QueueKind::Stream(_) => ("queue", "backup abort", &[name][..]),
+        QueueKind::History => ("exchange", "backup abort --exchange", &[name][..]),
+        QueueKind::Retained => ("store", "backup abort --retained", &[][..]),
     };
     let effect = match progress.phase {
         LoadPhase::Restoring => "refuses publishes and delivers nothing",
@@ -82,15 +89,16 @@ fn finding(
     let remedy = format!(
         "Unless it is waiting for disk space or memory, repeat the same `warrenctl backup restore DIR` command, \
          which continues without duplicates. To keep only what has been loaded, run {}.",
-        command(abort, vhost, &[name])
+        command(abort, vhost, names)
     );
     let finding = match progress.is_restoring() {
         true => Finding::error(Check::RestoreAbandoned, summary, remedy),
         false => Finding::warning(Check::RestoreAbandoned, summary, remedy),
     };
-    match is_history {
-        true => finding.on_exchange(vhost, name),
-        false => finding.on_queue(vhost, name),
+    match object {
+        QueueKind::Queue | QueueKind::Stream(_) => finding.on_queue(vhost, name),
+        QueueKind::History => finding.on_exchange(vhost, name),
+        QueueKind::Retained => finding.on_vhost(vhost),
     }
 }
 

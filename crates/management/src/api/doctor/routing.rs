@@ -108,6 +108,7 @@ fn is_still_unroutable(table: &Table, last: &UnroutableMessages) -> bool {
         vhost: &last.vhost,
         exchange: last.exchange.as_bytes(),
         routing_keys: &[last.routing_key.as_bytes()],
+        mqtt_topic: None,
         properties: &[0, 0],
     };
     let mut route = Route::default();

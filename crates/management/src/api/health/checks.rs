@@ -181,11 +181,10 @@ fn own_listeners(node: &Node) -> Vec<(String, u16)> {
         return Vec::new();
     };
     let extra_listeners = node
-        .config()
-        .listeners
-        .iter()
+        .other_listeners()
+        .into_iter()
         .filter_map(|(protocol, address)| {
-            Some((protocol.clone(), address.rsplit_once(':')?.1.parse().ok()?))
+            Some((protocol, address.rsplit_once(':')?.1.parse().ok()?))
         });
     let registered = listeners(member).filter_map(|listener| {
         let port = u16::try_from(listener["port"].as_u64()?).ok()?;
@@ -242,6 +241,14 @@ fn canonical_protocol(name: &str) -> String {
         "amqps" | "amqp091/ssl" | "amqp10/ssl" => "amqp/ssl",
         "prometheus" => "http/prometheus",
         "streams" => "stream",
+        "mqtt3.1" | "mqtt3.1.1" | "mqtt31" | "mqtt311" | "mqtt5" | "mqtt5.0" | "mqtt50" => "mqtt",
+        "mqtts" | "mqtt+tls" | "mqtt+ssl" => "mqtt/ssl",
+        "stomp1.0" | "stomp1.1" | "stomp1.2" | "stomp10" | "stomp11" | "stomp12" => "stomp",
+        "stomps" | "stomp+tls" | "stomp+ssl" => "stomp/ssl",
+        "web-mqtt" | "web_mqtt" | "webmqtt" => "http/web-mqtt",
+        "web-mqtt/ssl" | "web-mqtt/tls" | "web-mqtt+ssl" | "web-mqtt+tls" => "https/web-mqtt",
+        "web-stomp" | "web_stomp" | "webstomp" => "http/web-stomp",
+        "web-stomp/ssl" | "web-stomp/tls" | "web-stomp+ssl" | "web-stomp+tls" => "https/web-stomp",
         "management" | "management_ui" | "ui" | "http_api" | "http1" | "http1.1" => "http",
         "https/web" => "https",
         "cli" | "distribution" => "clustering",

@@ -14,6 +14,7 @@ mod consume;
 mod delayed;
 pub(crate) mod groups;
 mod page;
+mod retained;
 mod room;
 pub(super) mod routes;
 mod scan;

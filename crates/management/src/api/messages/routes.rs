@@ -1,7 +1,9 @@
 //! The routes that operate on messages as the calling user.
 
 use super::browse::SetAction;
-use super::{browse, consume, delayed, groups, room, scan, schemas, settled, stream, transfer};
+use super::{
+    browse, consume, delayed, groups, retained, room, scan, schemas, settled, stream, transfer,
+};
 use crate::auth::rights::AccessRule::{Administrator, Vhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Array, Done, One};
@@ -124,6 +126,14 @@ pub(crate) fn routes() -> Vec<Route> {
             .body(schemas::new_consume)
             .budget(Budget::Session)
             .with(consume::IdleSessions::default()),
+        get("/api/retained/{vhost}", retained::list, Vhost, Linearizable)
+            .describe("List retained MQTT messages, sorted by topic", One(schemas::retained_page))
+            .query([Query::text("filter", "An MQTT topic or filter; the default is all topics"), Query::text("after", "The `next` of the previous page"), COUNT, TRUNCATE])
+            .budget(Budget::Session),
+        post("/api/retained/{vhost}/delete", retained::delete, Vhost, Linearizable)
+            .describe("Delete the retained MQTT messages that match a filter", One(schemas::retained_deletion))
+            .body(schemas::new_retained_deletion)
+            .budget(Budget::Session),
         get("/api/streams/{vhost}/{queue}/messages", stream::browse, Vhost, Linearizable)
             .describe("Browse a stream's messages from an offset or a time", One(schemas::stream_page))
             .query([

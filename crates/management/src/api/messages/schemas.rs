@@ -38,6 +38,40 @@ pub(crate) fn delayed() -> Schema {
 }
 
 #[rustfmt::skip]
+pub(crate) fn retained_page() -> Schema {
+    let message = content()
+        .explained("topic", text(), "The MQTT topic")
+        .explained("qos", range(0, 2), "The QoS of the publish")
+        .explained("expires_ms", count(), "The Unix time at which the message expires")
+        .required(&format!("{CONTENT} topic qos"))
+        .named("RetainedMessage");
+    object()
+        .field("messages", array(message))
+        .explained("total", count(), "The number of all retained messages in the virtual host")
+        .explained("next", text(), "The `after` of the next page, if more messages may match")
+        .required("messages total")
+        .named("RetainedMessages")
+}
+
+#[rustfmt::skip]
+pub(crate) fn new_retained_deletion() -> Schema {
+    object()
+        .explained("filter", text(), "An MQTT topic or filter")
+        .explained("after", text(), "The `next` of the previous response")
+        .required("filter")
+        .named("NewRetainedDeletion")
+}
+
+#[rustfmt::skip]
+pub(crate) fn retained_deletion() -> Schema {
+    object()
+        .explained("deleted", count(), "The number of deleted messages")
+        .explained("next", text(), "The `after` of the next request, if this one ran out of time")
+        .required("deleted")
+        .named("RetainedDeletion")
+}
+
+#[rustfmt::skip]
 pub(crate) fn stream_page() -> Schema {
     object()
         .field("messages", array(peeked()))

@@ -34,6 +34,7 @@ pub(super) fn route<'a>(
         vhost,
         exchange: message.exchange,
         routing_keys: &Vec::from_iter(letter.keys.iter().map(Vec::as_slice)),
+        mqtt_topic: None,
         properties: message.properties,
     };
     let mut route = Route::of_all_candidates();

@@ -95,6 +95,7 @@ impl<'a> Reach<'a> {
             vhost: self.vhost,
             exchange,
             routing_keys: &[key],
+            mqtt_topic: None,
             properties: &[],
         };
         let mut route = Route::of_all_candidates();

@@ -53,6 +53,7 @@ pub(super) fn build(
 fn find<'a>(table: &'a Table, queue: &QueueInfo) -> Option<QueueView<'a>> {
     match queue.kind {
         QueueKind::Queue | QueueKind::Stream(_) => table.queue(&queue.vhost, &queue.name),
+        QueueKind::Retained => table.store_queue(&queue.vhost, warren_model::mqtt::Store::Retained),
         QueueKind::History => table.history_queue(&queue.vhost, &queue.name),
     }
 }

@@ -13,6 +13,7 @@ use warren_definitions::explanation::{
     describe_step, format_refusal, properties_with, unroutable_reason,
 };
 use warren_model::QueueId;
+use warren_model::mqtt::topic;
 use warren_model::queue_settings::QueueSettings;
 use warren_node::{MessageCounts, Node, Principal, QueueStats};
 use warren_protocol::OwnedTable;
@@ -70,10 +71,13 @@ fn explain_route(
     parameters: &QueryParams,
 ) -> Result<(Explanation, Vec<BoundedQueue>), Error> {
     let text = |name| parameters.get(name).unwrap_or_default();
+    let mqtt_topic = parameters.get("mqtt_topic");
+    let translated = mqtt_topic.map(key_of_topic).transpose()?;
+    let stated = || parameters.get("routing_key").unwrap_or_else(|| text("key"));
     let (vhost, exchange, key) = (
         parameters.get("vhost").unwrap_or("/"),
         exchange_name(text("exchange")),
-        parameters.get("routing_key").unwrap_or_else(|| text("key")),
+        translated.as_deref().unwrap_or_else(stated),
     );
     check_name("routing key", key)?;
     let (headers, properties) = encode_headers(parameters)?;
@@ -93,6 +97,7 @@ fn explain_route(
         vhost,
         exchange: exchange.as_bytes(),
         routing_keys: &keys,
+        mqtt_topic: mqtt_topic.map(str::as_bytes),
         properties: &properties,
     };
     let explanation = table.explain_from(&publish, &node.locality());
@@ -156,6 +161,16 @@ fn explain_route(
         steps: explanation.steps.into_iter().map(describe_step).collect(),
     };
     Ok((explanation, bounded))
+}
+
+fn key_of_topic(name: &str) -> Result<String, Error> {
+    if !topic::is_valid_topic(name) {
+        return Err(Error::bad_request(
+            "an MQTT topic must have 1 to 255 bytes, and no '+', '#' or NUL",
+        ));
+    }
+    let key = Vec::from_iter(topic::to_key(name.as_bytes()));
+    Ok(String::from_utf8_lossy(&key).into_owned())
 }
 
 /// Encodes the `header` parameters as a field table, and as the properties of a message.

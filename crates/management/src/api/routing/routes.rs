@@ -24,6 +24,7 @@ pub(crate) fn routes() -> Vec<Route> {
                 Query::text("exchange", "Exchange; defaults to the default exchange"),
                 Query::text("routing_key", "Routing key"),
                 Query::text("key", "Alias for routing_key, used if that is absent"),
+                Query::text("mqtt_topic", "Topic of a message from an MQTT client, instead of a routing key"),
                 Query::new("header", || array(text()), "Message header as NAME=VALUE; repeatable"),
                 Query::text("user", "Apply this user's permissions and list the queues they exclude"),
             ]),

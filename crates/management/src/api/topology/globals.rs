@@ -1,6 +1,6 @@
 //! Handlers for global parameters, which are named JSON values. Policymakers may change those
-//! that Warren only stores. The cluster name, the place of the event exchange and the records of
-//! imported files affect all virtual hosts, so only administrators may change them.
+//! that Warren only stores. The cluster name, the place of the event exchange, the virtual hosts of MQTT
+//! clients and the records of imported files affect all virtual hosts, so only administrators may change them.
 
 use crate::api::definitions::parse::IMPORT_MARKER_PREFIX;
 use crate::api::topology::parameters::check_value_depth;
@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 use warren_model::Command;
 use warren_node::{CLUSTER_NAME, Node};
 use warren_routing::Table;
+
+const MQTT_VHOST_PARAMETERS: [&str; 2] = ["mqtt_port_to_vhost_mapping", "mqtt_default_vhosts"];
 
 pub(crate) fn global_parameter_json((name, value): (&str, &str)) -> Value {
     // The stored text was serialized from JSON, so it parses.
@@ -57,6 +59,7 @@ fn parameter_exists(node: &Node, name: &str) -> bool {
 
 fn authorize_change(access: &Access, name: &str) -> Result<(), Error> {
     match [CLUSTER_NAME, Table::EVENT_VHOST_PARAMETER].contains(&name)
+        || MQTT_VHOST_PARAMETERS.contains(&name)
         || name.starts_with(IMPORT_MARKER_PREFIX)
     {
         true => access.require_administrator(),

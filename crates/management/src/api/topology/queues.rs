@@ -272,7 +272,12 @@ impl QueueRows {
         let node = node.map(|node| node.name.as_str());
         fields.put("name", || queue.name);
         fields.put("vhost", || queue.vhost);
-        fields.put("type", || queue.kind);
+        fields.put("type", || {
+            match is_mqtt_qos0(queue.name, queue.exclusive.is_some()) {
+                true => warren_definitions::objects::MQTT,
+                false => queue.kind,
+            }
+        });
         fields.put("durable", || queue.durable);
         fields.put("auto_delete", || queue.auto_delete);
         fields.put("exclusive", || queue.exclusive.is_some());
@@ -568,4 +573,10 @@ pub(crate) fn find<'a>(table: &'a Table, vhost: &str, name: &str) -> Result<Queu
 
 pub(crate) fn queue_not_found(vhost: &str, name: &str) -> Error {
     Error::not_found(format!("no queue '{name}' in vhost '{vhost}'"))
+}
+
+/// Whether RabbitMQ would give the queue the type for clean MQTT sessions. Warren only displays it.
+pub(crate) fn is_mqtt_qos0(name: &str, is_exclusive: bool) -> bool {
+    use warren_model::mqtt::queues::QueueKind;
+    is_exclusive && QueueKind::of(name) == Some(QueueKind::Qos0)
 }

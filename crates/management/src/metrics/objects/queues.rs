@@ -122,7 +122,13 @@ async fn read(node: &Node, ids: &[QueueId]) -> Vec<Queue> {
             Some(Queue {
                 vhost: queue.vhost.to_owned(),
                 name: queue.name.to_owned(),
-                kind: queue.kind,
+                kind: match crate::api::topology::queues::is_mqtt_qos0(
+                    queue.name,
+                    queue.exclusive.is_some(),
+                ) {
+                    true => "mqtt_qos0",
+                    false => queue.kind,
+                },
                 is_stored: matches!(place, QueueLocation::Shard(_)),
                 counts,
                 gauges: *stats.details(),

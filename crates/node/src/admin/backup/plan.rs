@@ -4,6 +4,7 @@ use super::BackupError;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::ShardId;
 use warren_model::command::QueueLocation;
+use warren_model::mqtt::Store;
 use warren_routing::{QueueView, STREAM, Table};
 use warren_shard_store::backup::{SelectedKind, SelectedQueue};
 
@@ -93,6 +94,7 @@ impl BackupPlan {
         let vhosts = table.vhosts().filter(|vhost| is_selected(vhost));
         let histories = table
             .history_queues()
+            .chain(table.store_queues(Store::Retained))
             .filter(|queue| queue.durable && is_selected(queue.vhost));
         for queue in vhosts
             .flat_map(|vhost| table.queues(vhost))
@@ -105,6 +107,7 @@ impl BackupPlan {
 
     fn add(&mut self, table: &Table, queue: &QueueView<'_>) {
         let kind = match queue.kind {
+            _ if table.store_of(queue.id).is_some() => SelectedKind::Retained,
             _ if table.is_history(queue.id) => SelectedKind::History,
             STREAM => SelectedKind::Stream,
             _ => SelectedKind::Queue,
@@ -151,6 +154,7 @@ fn describe(
 ) -> String {
     match kind {
         SelectedKind::Queue | SelectedKind::Stream => format!("'{name}' in vhost '{vhost}'"),
+        SelectedKind::Retained => format!("the retained messages of vhost '{vhost}'"),
         SelectedKind::History => format!("the history of exchange '{name}' in vhost '{vhost}'"),
     }
 }

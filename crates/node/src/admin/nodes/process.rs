@@ -71,6 +71,8 @@ pub struct NodeInfo {
     pub stats: MessageStats,
     /// Protocol and address of listeners other than those in the routing table.
     pub listeners: Vec<(String, String)>,
+    /// The paths of the WebSocket listeners.
+    pub websocket_paths: crate::config::WebSocketPaths,
     /// Whether the node can route and therefore serves clients.
     #[serde(rename = "serves")]
     pub is_serving: bool,
@@ -293,7 +295,8 @@ impl Admin {
             sent_bytes,
             offers_anonymous_login: self.cluster.settings().auth.anonymous.is_some(),
             stats: self.counters.message_stats(),
-            listeners: self.cluster.local.config.listeners.clone(),
+            listeners: self.cluster.local.listeners.lock().clone(),
+            websocket_paths: self.cluster.settings().websocket_paths.clone(),
             is_serving: self.cluster.metadata().may_route()
                 && !*self.cluster.local.importing_definitions.borrow()
                 && !self.cluster.local.is_stopping()

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use warren_model::command::Destination;
 use warren_model::message::Message;
 use warren_model::metadata::{DELIVERY_DELAY, RecordFlags, RecordMetadata, delay_ms};
+use warren_model::mqtt::native::routed_topic;
 use warren_model::{QueueId, QueueRef};
 use warren_protocol::{Properties, Table, Value};
 use warren_routing::{Publish, ReplayBinding, ReplayRound, Route};
@@ -209,6 +210,7 @@ impl<'a> ReplaySender<'a> {
             vhost,
             exchange,
             routing_keys: &keys,
+            mqtt_topic: routed_topic(message.native, message.routing_key),
             properties: message.properties,
         };
         if table

@@ -22,7 +22,7 @@ pub use warren_queue::load::{LoadConflict, RestoreOptions, TargetState};
 use crate::admin::Admin;
 use crate::admin::browse::execute;
 use crate::cluster::clock::backups::shift_times;
-use crate::publish::PublishHandles;
+use crate::publish::{PublishHandles, stores};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,9 +30,10 @@ use std::time::Duration;
 use targets::{Target, Targets, describe};
 use tokio::time::{Instant, sleep};
 use upload::Upload;
-use warren_backup::{Frame, QueueInfo};
+use warren_backup::{Frame, QueueInfo, QueueKind};
 use warren_memory::Pool;
 use warren_model::command::QueueLocation;
+use warren_model::mqtt::Store;
 use warren_model::{FeatureLevel, QueueId, QueueRef};
 use warren_queue::load::{LoadItem, LoadRequest, LoadResponse, LoadStep, LoadTarget};
 use warren_queue::protocol::{MessageSet, QueueOperation, QueueResponse};
@@ -77,6 +78,7 @@ impl Restore {
         let stops = |state: &TargetState| {
             matches!(state, TargetState::Conflict(_) | TargetState::Loaded { .. })
         };
+        self.create_stores(queues).await?;
         let targets = self.resolve(queues)?;
         let before = self.run(&targets, LoadStep::Check, |_| true).await?;
         if before.iter().any(stops) {
@@ -155,6 +157,25 @@ impl Restore {
         self.run(&self.resolve(queues)?, LoadStep::Abort, |_| true)
             .await
             .map(drop)
+    }
+
+    /// Creates the stores among the queues, because no definition does.
+    async fn create_stores(&self, queues: &[QueueInfo]) -> Result<(), RestoreError> {
+        let cluster = &self.handles.cluster;
+        for info in queues
+            .iter()
+            .filter(|info| info.kind == QueueKind::Retained)
+        {
+            if cluster.level() < FeatureLevel::MQTT_AND_STOMP {
+                return Err(RestoreError::Unsupported);
+            }
+            let created = stores::create(cluster, &info.vhost, Store::Retained).await;
+            // Without its virtual host, the store is reported as missing.
+            if created.is_err() && cluster.metadata().table().read().vhost_exists(&info.vhost) {
+                return Err(RestoreError::Unavailable(describe(info)));
+            }
+        }
+        Ok(())
     }
 
     fn resolve<'a>(&self, queues: &'a [QueueInfo]) -> Result<Targets<'a>, RestoreError> {

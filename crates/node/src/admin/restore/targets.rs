@@ -4,6 +4,7 @@ use super::RestoreError;
 use std::collections::BTreeMap;
 use warren_backup::{QueueInfo, QueueKind, QueueNumber, StreamOffsets};
 use warren_model::command::QueueLocation;
+use warren_model::mqtt::Store;
 use warren_model::{FeatureLevel, QueueId, QueueRef, ShardId};
 use warren_queue::TtlHistory;
 use warren_queue::load::{InvalidLoad, LoadConflict, LoadTarget, LoadedOffsets, TargetState};
@@ -100,6 +101,7 @@ impl<'a> Target<'a> {
                 table.queue(vhost, name),
                 Some(LoadedOffsets { start, first, next }),
             ),
+            QueueKind::Retained => (table.store_queue(vhost, Store::Retained), None),
             QueueKind::History => {
                 let history = table.history_queue(vhost, name);
                 if history.is_none() && table.exchange(vhost, name).is_some() {
@@ -136,6 +138,7 @@ pub(super) fn describe(info: &QueueInfo) -> String {
         QueueKind::Queue => "queue",
         QueueKind::Stream(_) => "stream",
         QueueKind::History => "the history of exchange",
+        QueueKind::Retained => return format!("the retained store of vhost '{}'", info.vhost),
     };
     format!("{kind} '{}' in vhost '{}'", info.name, info.vhost)
 }

@@ -24,6 +24,10 @@ pub enum LoginProtocol {
     Http,
     /// The stream protocol.
     Stream,
+    /// MQTT.
+    Mqtt,
+    /// STOMP.
+    Stomp,
 }
 
 impl LoginProtocol {
@@ -34,6 +38,8 @@ impl LoginProtocol {
             Self::Amqp10 => "amqp10",
             Self::Http => "http",
             Self::Stream => "stream",
+            Self::Mqtt => "mqtt",
+            Self::Stomp => "stomp",
         }
     }
 }

@@ -1,5 +1,4 @@
-//! The adapter for AMQP 0-9-1, which runs a [`Session`] on the [`driver`] with a [`QueueClient`] as
-//! its host.
+//! Connects a [`Session`] of AMQP 0-9-1 to the [`Adapter`].
 //!
 //! Reading stops while too many published bytes are in flight. While the node cannot accept
 //! publishes, it continues only until the read buffer is full.
@@ -8,27 +7,24 @@
 mod tests;
 
 use super::ConnectionHandles;
+use super::adapter::{Adapter, Intake, QueueProtocol};
 use super::driver::socket::{ClientSocket, READ_MAX};
-use super::driver::{self, Accepted, Profile, Protocol, Wakeup};
+use super::driver::{self, Accepted, Profile, Wakeup};
 use super::header::ProtocolHeader;
 use super::identity::ClientIdentity;
-use super::queues::QueueClient;
+use super::queues::SessionHost;
 use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
-use super::unread::UnreadAccount;
 use crate::auth::login::counts::LoginProtocol;
 use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
-use crate::publish::Publisher;
 use crate::stats::connection::{ChannelInfo, ConnectionStatus};
 use crate::stats::meter;
 use crate::stats::protocol::ClientProtocol;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::oneshot;
-use tokio::time::Instant;
-use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
+use warren_host::{LoginError, MessageCounts, ProtocolSession as _, Stage};
 use warren_links::LocalRouting;
 use warren_protocol::CONNECTION_FORCED;
 use warren_session::Session;
@@ -52,71 +48,107 @@ pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     link: Option<LinkSession>,
 ) -> impl Future<Output = Option<Box<Accepted<S>>>> {
     driver::serve(handles, stream, origin, |identity, origin| {
-        Amqp091::new(identity, origin, link)
+        start(identity, origin, link)
     })
 }
 
-struct Amqp091 {
-    session: Session,
-    queues: QueueClient,
+fn start(
+    identity: ClientIdentity,
+    origin: &ConnectionOrigin,
+    link: Option<LinkSession>,
+) -> Adapter<Amqp091> {
+    let cluster = &identity.handles.cluster;
+    let mut session = Session::new(identity.id, cluster.identity(), cluster.settings().limits);
+    if let Some(user) = origin.certificate_user() {
+        session.set_certificate_user(user);
+    }
+    let mut host = SessionHost::new(identity);
+    let mut header = ProtocolHeader::Incomplete;
+    if let Some(link) = link {
+        header = ProtocolHeader::Other;
+        session.set_certificate_user(link.principal.name().to_owned());
+        host.identity.set_principal(link.principal);
+        if let Some(routing) = link.routing {
+            session.carry_native_parts();
+            host.unread.assign_to_link();
+            host.publisher.ignores_cc = routing == LocalRouting::KeyOnly;
+            host.link_routing = Some(routing);
+            host.moves_from = link.moves_from;
+        }
+    }
+    let mut adapter = Adapter::new(Amqp091 { session }, host);
+    adapter.intake().header = header;
+    adapter
+}
+
+/// Input that stays in the read buffer while publishes are blocked, as in RabbitMQ.
+struct BlockingIntake {
     header: ProtocolHeader,
 }
 
-impl Amqp091 {
-    fn new(identity: ClientIdentity, origin: &ConnectionOrigin, link: Option<LinkSession>) -> Self {
-        let cluster = &identity.handles.cluster;
-        let mut session = Session::new(identity.id, cluster.identity(), cluster.settings().limits);
-        if let Some(user) = origin.certificate_user() {
-            session.set_certificate_user(user);
-        }
-        let mut queues = QueueClient::new(identity);
-        let mut header = ProtocolHeader::Incomplete;
-        if let Some(link) = link {
-            header = ProtocolHeader::Other;
-            session.set_certificate_user(link.principal.name().to_owned());
-            queues.identity.set_principal(link.principal);
-            if let Some(routing) = link.routing {
-                session.carry_native_parts();
-                queues.unread.assign_to_link();
-                queues.publisher.ignores_cc = routing == LocalRouting::KeyOnly;
-                queues.link_routing = Some(routing);
-                queues.moves_from = link.moves_from;
-            }
-        }
+impl Intake<Session> for BlockingIntake {
+    fn new(_: &SessionHost) -> Self {
         Self {
-            session,
-            queues,
-            header,
+            header: ProtocolHeader::Incomplete,
         }
     }
 
-    /// Passes buffered input to the session.
-    fn process_input<S>(&mut self, socket: &mut ClientSocket<S>) {
-        let Self {
-            session, queues, ..
-        } = self;
+    fn declines(&self, session: &Session) -> bool {
+        self.header == ProtocolHeader::Amqp10 && session.view().stage == Stage::Connected
+    }
+
+    fn wants_input(&self, _: &Session, host: &SessionHost) -> bool {
+        host.has_room()
+    }
+
+    fn is_blocked(&self, host: &SessionHost) -> bool {
+        host.is_blocked()
+    }
+
+    fn is_retry_urgent(&self, _: &Session) -> bool {
+        true
+    }
+
+    fn process<T>(
+        &mut self,
+        session: &mut Session,
+        host: &mut SessionHost,
+        socket: &mut ClientSocket<T>,
+        wakeup: Wakeup,
+    ) {
+        if self.header == ProtocolHeader::Incomplete {
+            self.header = ProtocolHeader::of(socket.input());
+        }
+        if self.header != ProtocolHeader::Other || !(wakeup.has_input || wakeup.is_timer) {
+            return;
+        }
         // A reply may have uncovered a publish in a backlog, and found the node blocked.
-        let was_blocked = queues.take_retry() || session.has_backlog();
+        let was_blocked = host.take_retry() || session.has_backlog();
         let before = socket.input().len();
         if before == 0 && !was_blocked {
             return;
         }
         if was_blocked {
-            session.resume(queues);
+            session.resume(host);
         }
-        let done = session.input(socket.input(), queues);
+        let done = session.input(socket.input(), host);
         socket.consume(done);
         // If complete frames remain, the session is waiting for the timer or for an inbox message.
-        if queues.record_backlog(|| before > done || session.has_backlog())
-            && let Some(reason) = queues.blocked_reason()
+        if host.record_backlog(|| before > done || session.has_backlog())
+            && let Some(reason) = host.blocked_reason()
         {
             session.set_blocked(Some(reason));
         }
     }
 }
 
-impl Protocol for Amqp091 {
+struct Amqp091 {
+    session: Session,
+}
+
+impl QueueProtocol for Amqp091 {
     type Session = Session;
+    type Intake = BlockingIntake;
     const PROFILE: &'static Profile = &Profile {
         protocol: ClientProtocol::Amqp091,
         login: LoginProtocol::Amqp,
@@ -127,81 +159,35 @@ impl Protocol for Amqp091 {
         forced_code: CONNECTION_FORCED,
     };
 
-    fn parts(&mut self) -> (&mut Session, &mut ClientIdentity) {
-        (&mut self.session, &mut self.queues.identity)
+    fn session(&self) -> &Session {
+        &self.session
     }
 
-    fn unread(&mut self) -> &mut UnreadAccount {
-        &mut self.queues.unread
-    }
-
-    fn declines(&self) -> bool {
-        self.header == ProtocolHeader::Amqp10 && self.session.view().stage == Stage::Connected
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
     }
 
     /// The limit is a complete single-frame publish plus a margin.
-    fn input_max(&self) -> Option<usize> {
-        let limits = &self.queues.identity.handles.cluster.settings().limits;
-        let input_max = match limits.frame_max as usize {
+    fn input_max(&self, host: &SessionHost) -> usize {
+        let limits = &host.identity.handles.cluster.settings().limits;
+        match limits.frame_max as usize {
             0 => limits.message_max as usize + READ_MAX,
             frame_max => READ_MAX.max(frame_max * 4),
-        };
-        self.queues.has_room().then_some(input_max)
+        }
     }
 
-    fn is_blocked(&self) -> bool {
-        self.queues.is_blocked()
+    fn sample_counts(&mut self) {
+        self.session.sample_counts();
     }
 
-    fn retry_at(&self) -> Option<Instant> {
-        self.queues.retry_at()
-    }
-
-    fn deadline(&self) -> Option<Instant> {
-        self.queues.next_deadline(&self.session)
-    }
-
-    fn tick(&mut self, _: Instant, samples: usize) {
-        (0..samples).for_each(|_| self.session.sample_counts());
-    }
-
-    fn begin_iteration(&mut self, now: Instant, is_reading: bool) {
-        self.queues.begin_iteration(&self.session, now, is_reading);
-    }
-
-    fn handle_message<S>(&mut self, message: InboxMessage, socket: &mut ClientSocket<S>) {
-        if matches!(message, InboxMessage::AlarmsChanged) && !self.queues.is_blocked_by_alarm() {
+    fn observe_message(&mut self, message: &InboxMessage, host: &mut SessionHost) {
+        if matches!(message, InboxMessage::AlarmsChanged) && !host.is_blocked_by_alarm() {
             self.session.set_blocked(None);
         }
-        self.queues
-            .handle_message(&mut self.session, message, socket);
     }
 
-    fn process<S>(&mut self, socket: &mut ClientSocket<S>, wakeup: Wakeup) {
-        if self.header == ProtocolHeader::Incomplete {
-            self.header = ProtocolHeader::of(socket.input());
-        }
-        if self.header == ProtocolHeader::Other && (wakeup.has_input || wakeup.is_timer) {
-            self.process_input(socket);
-        }
-        self.queues.advance(&mut self.session, wakeup.is_timer);
-    }
-
-    fn deliver_from_streams<S>(&mut self, _: &ClientSocket<S>, is_behind: bool) -> Option<usize> {
-        self.queues
-            .deliver_from_streams(&mut self.session, is_behind)
-    }
-
-    fn make_reservations(&mut self, is_reading: bool) {
-        self.queues.make_reservations(&self.session, is_reading);
-    }
-
-    fn end_iteration(&mut self, _: Wakeup) {
-        self.session.flush_confirms();
-    }
-
-    fn complete_login(&mut self, result: Result<(), LoginError>) {
-        self.session.complete_login(result, &mut self.queues);
+    fn complete_login(&mut self, result: Result<(), LoginError>, host: &mut SessionHost) {
+        self.session.complete_login(result, host);
     }
 
     fn negotiated(&self) -> ConnectionInfo {
@@ -214,29 +200,16 @@ impl Protocol for Amqp091 {
         }
     }
 
-    fn opened(&mut self) {
-        self.queues.recognize_link(self.session.client_properties());
-        self.queues.opened(&self.session);
-    }
-
-    fn close(&mut self, reason: &str) {
-        self.queues.force_close(&mut self.session, reason);
-    }
-
-    fn disconnect(&mut self) {
-        self.queues.disconnect();
-    }
-
-    fn into_unfinished_publisher(self) -> Option<Publisher> {
-        self.queues.into_unfinished_publisher()
+    fn opened(&mut self, host: &mut SessionHost) {
+        host.recognize_link(self.session.client_properties());
     }
 
     fn describe(
-        &mut self,
-        mut status: ConnectionStatus,
+        &self,
+        status: &mut ConnectionStatus,
         period: Duration,
         detail: ConnectionDetail,
-        reply: oneshot::Sender<ConnectionStatus>,
+        _: &SessionHost,
     ) {
         for channel in self.session.channels() {
             let of_channel = meter::stats(&channel.counts, &channel.recent, period);
@@ -258,10 +231,6 @@ impl Protocol for Amqp091 {
                 });
             }
         }
-        if detail == ConnectionDetail::Consumers {
-            status.consumers = self.queues.consumers(&self.session);
-        }
-        drop(reply.send(status));
     }
 
     fn gauges(&self) -> ClientGauges {
@@ -283,23 +252,5 @@ impl Protocol for Amqp091 {
 
     fn counts(&self) -> MessageCounts {
         self.session.counts()
-    }
-
-    fn report_routing(&mut self, now: Instant) {
-        self.queues
-            .publisher
-            .count_traffic(Self::PROFILE.protocol, now);
-    }
-
-    fn unfinished_bytes(&self) -> u64 {
-        self.session.unfinished_bytes()
-    }
-
-    fn spare_bytes(&self) -> u64 {
-        self.queues.publisher.spare_bytes() as u64
-    }
-
-    fn release_spare_memory(&mut self) {
-        self.queues.publisher.release_spare_memory();
     }
 }

@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::testing::{TEST_TIMEOUT, TestClient, start};
 use crate::worker::WorkerMessage;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use warren_client::Event;
 use warren_model::{Command, Incarnation, NodeId, QueueRef, SessionId};
 use warren_protocol::{BasicGet, ConnectionClose, Method, QueuePurge};

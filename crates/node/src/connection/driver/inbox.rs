@@ -53,6 +53,7 @@ impl InboxMessage {
             | Self::BatchWaiting(_)
             | Self::BatchStranded(_)
             | Self::ConsumerGroupChanged
+            | Self::ClientIdChanged
             | Self::Close(_)
             | Self::ShardRecovered(_)
             | Self::Describe(..)

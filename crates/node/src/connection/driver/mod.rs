@@ -12,7 +12,8 @@
 //! - Reading stops while the protocol wants no input, or while the client does not read the
 //!   responses to its requests.
 //! - After a client's close, reading stops and the timers continue, so that its work completes even if
-//!   it does not wait for the response.
+//!   it does not wait for the response. A protocol may [treat a lost socket](Protocol::handle_socket_loss)
+//!   in the same way.
 //! - A client that does not read holds [bounded memory](super::unread).
 //! - The connection ends when its credentials expire, or its user or virtual host is deleted.
 
@@ -146,30 +147,51 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     /// Runs the event loop. Returns the event that ended the connection, or `None` if the protocol
     /// has declined it.
     async fn run(&mut self) -> Option<LoopEnd> {
-        let mut messages = Vec::new();
+        let (mut messages, mut loss) = (Vec::new(), None);
         loop {
-            let ready = match self.wait(&mut messages).await {
-                Ok(ready) => ready,
+            let mut end = match self.wait(&mut messages).await {
+                Ok(ready) => {
+                    let wakeup = Wakeup {
+                        now: Instant::now(),
+                        has_input: ready.input || !messages.is_empty(),
+                        is_timer: ready.timer,
+                    };
+                    self.iterate(&mut messages, wakeup);
+                    if self.protocol.declines() {
+                        return None;
+                    }
+                    self.check_end(wakeup)
+                }
                 // The client has left after its close, but its publishes must still complete.
                 Err(_) if self.lifecycle.is_ending() => {
                     self.socket.discard_output();
                     continue;
                 }
-                Err(error) => return Some(LoopEnd::Io(error)),
+                Err(error) => Some(LoopEnd::Io(error)),
             };
-            let wakeup = Wakeup {
-                now: Instant::now(),
-                has_input: ready.input || !messages.is_empty(),
-                is_timer: ready.timer,
-            };
-            self.iterate(&mut messages, wakeup);
-            if self.protocol.declines() {
-                return None;
+            if matches!(end, Some(LoopEnd::Eof | LoopEnd::Io(_)))
+                && loss.is_none()
+                && self.protocol.handle_socket_loss()
+            {
+                loss = end;
+                end = self.continue_without_socket(&mut messages);
             }
-            if let Some(end) = self.check_end(wakeup) {
-                return Some(end);
+            if end.is_some() {
+                return loss.or(end);
             }
         }
+    }
+
+    /// Runs the iteration that sends the work with which the session has begun to end.
+    fn continue_without_socket(&mut self, messages: &mut Vec<InboxMessage>) -> Option<LoopEnd> {
+        self.socket.discard_output();
+        let wakeup = Wakeup {
+            now: Instant::now(),
+            has_input: true,
+            is_timer: false,
+        };
+        self.iterate(messages, wakeup);
+        self.check_end(wakeup)
     }
 
     /// Releases the session. Returns the stream if the client may still need to read the final

@@ -107,6 +107,12 @@ pub(crate) trait Protocol: Sized {
     fn close_silent(&mut self) -> bool {
         false
     }
+    /// Handles the end of the input, or an I/O error, unless the client has already closed. Returns
+    /// true if the session has entered [`warren_host::Stage::Ending`] to finish its work. The loop
+    /// then discards the output, and continues until the session is closed or the cleanup times out.
+    fn handle_socket_loss(&mut self) -> bool {
+        false
+    }
     /// Releases the session's resources after the event loop has ended, including its usage count.
     fn disconnect(&mut self);
     /// Returns the publisher of a disconnected session, if it has yet to commit settlements.

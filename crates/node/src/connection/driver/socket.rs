@@ -64,21 +64,21 @@ pub(crate) struct Readiness {
 pub(crate) struct Heartbeats {
     /// The time without output after which a heartbeat is sent.
     pub(crate) send_after: Option<Duration>,
-    /// The client may be silent for twice this number of seconds, or forever if it is 0.
+    /// The time without input after which the connection ends.
+    pub(crate) silence_max: Option<Duration>,
+    /// The negotiated interval, for the message that reports missed heartbeats.
     pub(crate) interval_s: u16,
 }
 
 impl Heartbeats {
-    /// Returns the rules for an interval that applies to both sides.
+    /// Returns AMQP's rules for an interval that applies to both sides. 0 disables them.
     pub(crate) fn negotiated(interval_s: u16) -> Self {
+        let interval = (interval_s > 0).then(|| Duration::from_secs(interval_s.into()));
         Self {
-            send_after: (interval_s > 0).then(|| Duration::from_secs(interval_s.into()) / 2),
+            send_after: interval.map(|interval| interval / 2),
+            silence_max: interval.map(|interval| interval * 2),
             interval_s,
         }
-    }
-
-    fn silence_max(self) -> Option<Duration> {
-        (self.interval_s > 0).then(|| 2 * Duration::from_secs(self.interval_s.into()))
     }
 }
 
@@ -179,7 +179,7 @@ impl<S> ClientSocket<S> {
         self.stream
     }
 
-    /// Discards all pending and future output, after a write has failed.
+    /// Discards all pending and future output, after the socket is lost.
     pub(crate) fn discard_output(&mut self) {
         self.discards_output = true;
     }
@@ -283,7 +283,7 @@ impl<S> ClientSocket<S> {
     pub(crate) fn heartbeat_deadline(&self, heartbeats: Heartbeats) -> Instant {
         let deadlines = [
             heartbeats.send_after.map(|after| self.last_write + after),
-            heartbeats.silence_max().map(|max| self.last_read + max),
+            heartbeats.silence_max.map(|max| self.last_read + max),
         ];
         let earliest = deadlines.into_iter().flatten().min();
         earliest.unwrap_or_else(|| Instant::now() + Duration::from_secs(3600))
@@ -299,7 +299,7 @@ impl<S> ClientSocket<S> {
     ) -> Result<bool, Timeout> {
         let now = Instant::now();
         if heartbeats
-            .silence_max()
+            .silence_max
             .is_some_and(|max| now >= self.last_read + max)
         {
             if wants_input {

@@ -104,6 +104,10 @@ impl Identity for ClientIdentity {
         self.user()
     }
 
+    fn set_client_id(&mut self, client_id: &str) {
+        self.principal.set_client_id(client_id);
+    }
+
     fn has_open_questions(&self) -> bool {
         self.principal.has_open_questions()
     }

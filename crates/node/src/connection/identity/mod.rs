@@ -191,15 +191,19 @@ impl ClientIdentity {
 
     /// Refuses a protocol that some node of the cluster may not know.
     fn check_feature_level(&self) -> Result<(), AdmissionError> {
-        let (level, needed) = (
-            self.handles.cluster.metadata().table().level(),
-            FeatureLevel::AMQP_1_0,
-        );
-        if self.protocol != ClientProtocol::Amqp10 || level >= needed {
+        let (name, needed) = match self.protocol {
+            ClientProtocol::Amqp091 | ClientProtocol::Stream => return Ok(()),
+            ClientProtocol::Amqp10 => ("AMQP 1.0", FeatureLevel::AMQP_1_0),
+            ClientProtocol::Mqtt | ClientProtocol::Stomp => {
+                (self.protocol.name(), FeatureLevel::MQTT_AND_STOMP)
+            }
+        };
+        let level = self.handles.cluster.metadata().table().level();
+        if level >= needed {
             return Ok(());
         }
         let text = format!(
-            "AMQP 1.0 needs feature level {needed}, but the cluster is at level {level}; finish the upgrade of all nodes"
+            "{name} needs feature level {needed}, but the cluster is at level {level}; finish the upgrade of all nodes"
         );
         Err(AdmissionErrorKind::UnsupportedProtocol.with_text(text))
     }

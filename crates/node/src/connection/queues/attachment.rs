@@ -14,7 +14,7 @@ use warren_model::{ConsumerOptions, NodeId, QueueRef, ShardId, Subscription, mut
 
 /// Queue positions use 48 bits. The bits above hold the attachment epoch, which identifies
 /// settlements from an earlier attachment.
-pub(super) const ATTACHMENT_SHIFT: u32 = 48;
+pub(super) const ATTACHMENT_SHIFT: u32 = warren_host::POSITION_BITS;
 
 /// Returns whether a delivery to a session on the node `local` can be lost although the queue and the
 /// session both survive, because a leader or a peer link fails.

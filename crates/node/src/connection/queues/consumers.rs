@@ -1,7 +1,7 @@
 //! A session's consumers: passes deliveries and the leaders' notices to the session, and its
 //! settlements and flow control to the leaders.
 
-use super::QueueClient;
+use super::SessionHost;
 use super::attachment::ATTACHMENT_SHIFT;
 use super::link_consumers::history_of;
 use super::link_credit::LinkCredit;
@@ -23,7 +23,7 @@ use warren_model::command::QueueLocation;
 use warren_model::message::{Message, preload};
 use warren_model::{ConsumerId, QueueId, Refusal, Settlement};
 
-impl Consuming for QueueClient {
+impl Consuming for SessionHost {
     #[inline]
     fn settle(&mut self, consumer: u32, position: u64, mut settlement: Settlement) {
         if settlement != Settlement::AutoAck {
@@ -218,7 +218,7 @@ impl Consuming for QueueClient {
     }
 }
 
-impl QueueClient {
+impl SessionHost {
     fn remove_consumer(&mut self, consumer: u32, action: ControlAction) {
         self.listed.remove_consumer(consumer);
         self.events.report_closed(ClientObject::Consumer(consumer));

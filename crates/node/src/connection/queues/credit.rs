@@ -16,7 +16,7 @@
 //! Invariant: the leader's window is never smaller than the session's, which exceeds one batch of
 //! credit. The session therefore always receives enough deliveries to return credit.
 
-use super::QueueClient;
+use super::SessionHost;
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::{ControlAction, QueueRequestKind};
 use std::sync::Arc;
@@ -109,7 +109,7 @@ impl Drop for CreditWindow {
     }
 }
 
-impl QueueClient {
+impl SessionHost {
     /// Creates the window of a new consumer or getter.
     pub(super) fn open_window(&self) -> CreditWindow {
         let (nth, windows) = (self.attachments.len() + 1, &self.handles.unread.windows);

@@ -1,7 +1,7 @@
 //! Passes [direct replies](crate::publish::replies) to their callers, and cancels a caller that has
 //! missed one.
 
-use super::QueueClient;
+use super::SessionHost;
 use crate::cluster::inbox::DirectReply;
 use crate::connection::driver::socket::ClientSocket;
 use crate::publish::replies::{WAITING_BYTES_MAX, count_dropped};
@@ -10,7 +10,7 @@ use warren_model::message::Message;
 
 const REPLY_LOST: &str = "a direct reply to this connection was lost";
 
-impl QueueClient {
+impl SessionHost {
     pub(super) fn deliver_reply<S>(
         &mut self,
         session: &mut impl QueueSession,

@@ -1,14 +1,14 @@
 //! Reports a client's channels, consumers and purges to the event exchange, and its deliveries to
 //! the firehose.
 
-use super::QueueClient;
+use super::SessionHost;
 use crate::events::{ClientObject, Event};
 use crate::publish::TracedDelivery;
 use warren_host::{ConsumerStatus, QueueSession};
 use warren_model::QueueId;
 use warren_model::message::Message;
 
-impl QueueClient {
+impl SessionHost {
     /// Starts or stops reporting if the event exchange has gained its first binding or lost its
     /// last. `is_new` is true if the session's objects were created just now.
     #[inline]

@@ -4,7 +4,7 @@
 //! their unacked messages; other consumers lose theirs.
 
 use super::attachment::{ATTACHMENT_SHIFT, Attachment};
-use super::{PendingQueueRequest, QueueClient, ResponseAction, Retries};
+use super::{PendingQueueRequest, ResponseAction, Retries, SessionHost};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::{QueueRequestKind, UnackedAge};
@@ -15,7 +15,7 @@ use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_routing::QUORUM;
 
-impl QueueClient {
+impl SessionHost {
     /// Handles the loss of a node or of its link. Requests in flight to that node will get no
     /// response.
     pub(super) fn node_lost(&mut self, session: &mut impl QueueSession, node: NodeId) {

@@ -1,7 +1,7 @@
 //! Fences, with which a closing channel or connection waits until the queue leaders have processed
 //! its earlier messages.
 
-use super::{PendingQueueRequest, QueueClient};
+use super::{PendingQueueRequest, SessionHost};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
@@ -21,7 +21,7 @@ pub(super) struct Fence {
     id: u64,
 }
 
-impl QueueClient {
+impl SessionHost {
     /// Sends a fence to every worker that knows this session, and replies once all have processed
     /// the session's earlier messages. On [`CONNECTION_CHANNEL`], the connection is closing.
     pub(super) fn fence(&mut self, channel: u16, id: u64) {
@@ -55,8 +55,9 @@ impl QueueClient {
                 pending.insert(self.last_internal_request, address.node);
             }
         }
-        if channel == CONNECTION_CHANNEL && self.exclusive {
-            self.exclusive = false;
+        if channel == CONNECTION_CHANNEL
+            && let Some(end) = self.end_command.take()
+        {
             self.last_internal_request += 1;
             let own = self.last_internal_request;
             pending.insert(own, self.handles.cluster.id());
@@ -64,7 +65,7 @@ impl QueueClient {
                 self.inbox.clone(),
                 self.handles
                     .clone()
-                    .delete_exclusive(self.id, self.proposals.clone()),
+                    .delete_exclusive(self.id, end, self.proposals.clone()),
             );
             tasks::spawn(async move {
                 // The client waits no longer than the command timeout, even if the deletion fails.

@@ -1,7 +1,7 @@
-//! The queue client as a session's [`Host`]: starts each of the session's requests.
+//! A session's [`Host`]: starts each of the session's requests.
 
 use super::attachment::{Attachment, may_be_lost_in_transit};
-use super::{QueueClient, ResponseAction};
+use super::{ResponseAction, SessionHost};
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::QueueRequestKind;
 use crate::connection::registry::QueueUse;
@@ -12,7 +12,7 @@ use warren_host::{Host, HostReply, HostRequest, Identity, NoLease, Topology};
 use warren_model::command::QueueLocation;
 use warren_model::{QueueRef, Refusal, SessionId};
 
-impl Host for QueueClient {
+impl Host for SessionHost {
     fn identity(&mut self) -> &mut impl Identity {
         &mut self.identity
     }
@@ -54,6 +54,8 @@ impl Host for QueueClient {
     fn request(&mut self, channel: u16, id: u64, request: HostRequest) {
         match request {
             HostRequest::Propose(command) => self.propose(channel, id, command),
+            HostRequest::ClaimClientId(claim) => self.claim_client_id(channel, id, *claim),
+            HostRequest::SetWillFate(fate) => self.set_will_fate(fate),
             HostRequest::Fence => self.fence(channel, id),
             HostRequest::AwaitSettlements => self.await_settlements(channel, id),
             HostRequest::Authorize => self.identity.authorize(channel, id),
@@ -123,6 +125,11 @@ impl Host for QueueClient {
                 QueueRequestKind::Count,
                 ResponseAction::Reply,
             ),
+            HostRequest::ReadStore {
+                store,
+                filter,
+                after,
+            } => self.read_store((channel, id), store, filter, after),
             HostRequest::EarlyCount(queue) => self.count_early(channel, id, queue),
             HostRequest::Purge(queue) => self.start_request(
                 channel,
@@ -150,7 +157,7 @@ impl Host for QueueClient {
     }
 }
 
-impl QueueClient {
+impl SessionHost {
     fn consume(&mut self, channel: u16, id: u64, consumer: u32, attachment: Attachment) {
         let queue = attachment.queue;
         let kind = QueueRequestKind::Consume {

@@ -1,7 +1,7 @@
 //! The steps that a protocol's adapter runs in each iteration, and at the start and the end of its
 //! connection.
 
-use super::QueueClient;
+use super::SessionHost;
 use crate::auth::tickets::Ticket;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::ToSession;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use warren_host::{Consuming as _, QueueSession};
 use warren_protocol::{Table, Value};
 
-impl QueueClient {
+impl SessionHost {
     /// Applies the client properties of a link.
     pub(crate) fn recognize_link(&mut self, properties: &[u8]) {
         let properties = Table::parse(properties).unwrap_or_default();
@@ -86,8 +86,10 @@ impl QueueClient {
             InboxMessage::QueueDeleted(queue) => self.queue_deleted(session, queue),
             InboxMessage::SweepAwaited => self.release_proposals(),
             InboxMessage::TableReplaced => self.review_watches(),
-            // Every iteration checks the alarms and the bindings.
-            InboxMessage::AlarmsChanged | InboxMessage::EventBindingsChanged => {}
+            // Every iteration checks the alarms, the bindings and the client id.
+            InboxMessage::AlarmsChanged
+            | InboxMessage::EventBindingsChanged
+            | InboxMessage::ClientIdChanged => {}
             // These consumers belong to no consumer group.
             InboxMessage::ConsumerGroupChanged => {}
             // The driver handles these.
@@ -189,10 +191,10 @@ impl QueueClient {
         self.identity.release_usage();
         self.events.end();
         self.leave_queues();
-        if self.exclusive {
+        if let Some(end) = self.end_command.take() {
             self.handles
                 .clone()
-                .delete_exclusive(self.id, self.proposals.clone());
+                .delete_exclusive(self.id, end, self.proposals.clone());
         }
     }
 

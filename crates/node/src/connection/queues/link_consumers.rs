@@ -5,7 +5,7 @@
 
 use super::attachment::ATTACHMENT_SHIFT;
 use super::link_credit::LinkCredit;
-use super::{PendingQueueRequest, QueueClient, ResponseAction};
+use super::{PendingQueueRequest, ResponseAction, SessionHost};
 use crate::cluster::clock::steps::shifted;
 use crate::cluster::wire::{QueueRequestKind, QueueResponse};
 use warren_host::{Consuming, DeliveryHistory, HostReply, LinkFlow, Modification, QueueSession};
@@ -23,7 +23,7 @@ pub(super) fn history_of(record: &[u8]) -> DeliveryHistory {
     }
 }
 
-impl QueueClient {
+impl SessionHost {
     pub(super) fn link_of(&mut self, consumer: u32) -> Option<&mut LinkCredit> {
         self.attachments.get_mut(&consumer)?.link.as_deref_mut()
     }

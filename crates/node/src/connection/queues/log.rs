@@ -4,7 +4,7 @@
 //! Cost: none for a routed message or a delivery. An unroutable message costs one comparison.
 //! Consumers are checked by a timer, four times per `stuck_consumer_after`.
 
-use super::QueueClient;
+use super::SessionHost;
 use crate::stats::protocol::ClientProtocol;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -42,7 +42,7 @@ struct WaitingConsumer {
     is_logged: bool,
 }
 
-impl QueueClient {
+impl SessionHost {
     /// Starts logging for a connection that has completed its handshake.
     pub(super) fn start_logging(&mut self, session: &impl QueueSession) {
         session.view().client.clone_into(&mut self.log.name);
@@ -54,6 +54,7 @@ impl QueueClient {
         let object = match protocol {
             ClientProtocol::Amqp091 | ClientProtocol::Stream => "channel",
             ClientProtocol::Amqp10 => "session or link",
+            ClientProtocol::Mqtt | ClientProtocol::Stomp => "operation",
         };
         tracing::warn!(
             peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
@@ -91,7 +92,9 @@ impl QueueClient {
 
     #[inline]
     pub(super) fn note_unroutable(&mut self, publish: &Publish<'_>) {
-        if self.now_ms >= self.log.next_unroutable_sample_ms {
+        // An MQTT topic without subscribers is normal.
+        let is_mistake = self.identity.protocol != ClientProtocol::Mqtt;
+        if is_mistake && self.now_ms >= self.log.next_unroutable_sample_ms {
             self.log_unroutable(publish);
         }
     }
@@ -122,7 +125,7 @@ impl QueueClient {
         );
     }
 
-    /// Returns when [`QueueClient::log_stuck_consumers`] must be called next.
+    /// Returns when [`SessionHost::log_stuck_consumers`] must be called next.
     pub(super) fn consumer_check_deadline(&self, session: &impl QueueSession) -> Option<Instant> {
         self.log
             .next_consumer_check

@@ -1,8 +1,8 @@
-//! The queue client: the node's side of a session that publishes to queues and consumes from them,
+//! The session host: the node's side of a session that publishes to queues and consumes from them,
 //! for any protocol. It calls the session only through [`warren_host::QueueSession`].
 //!
 //! The session calls [`warren_host::Host`] while it processes input. Publishes and settlements are
-//! batched, and [`QueueClient::flush`] sends them at the end of the iteration or before a request, so
+//! batched, and [`SessionHost::flush`] sends them at the end of the iteration or before a request, so
 //! that a queue leader sees everything in order. After a leader change, consumers of replicated
 //! queues are reattached with their unacked messages. An adapter runs the steps in [`iteration`].
 //!
@@ -10,6 +10,7 @@
 //! gets an additional window only when its shard's leader changes.
 
 mod attachment;
+mod client_id;
 mod consumers;
 mod credit;
 mod direct_replies;
@@ -27,8 +28,10 @@ mod receipts;
 mod requests;
 mod reservations;
 mod retries;
+mod stores;
 mod streams;
 mod transactions;
+mod wait;
 mod watches;
 mod written;
 
@@ -118,7 +121,7 @@ enum ResponseAction {
 const INTERNAL_REQUEST: u64 = 1 << 63;
 
 /// The node-side state of one session that uses queues.
-pub(super) struct QueueClient {
+pub(super) struct SessionHost {
     handles: Arc<ConnectionHandles>,
     id: SessionId,
     inbox: mpsc::UnboundedSender<InboxMessage>,
@@ -126,20 +129,12 @@ pub(super) struct QueueClient {
     lease: LeaseWatch,
     /// Start of the current iteration, in milliseconds since the node started.
     now_ms: u64,
-    /// When publishing became blocked. Blocked publishes are retried periodically.
-    blocked_since: Option<Instant>,
-    /// Whether a publish waits for an exchange to replay its history, and since when.
-    awaits_replay: bool,
-    /// Whether a publish waits for room in the publisher's window.
-    awaits_window: bool,
-    /// Whether a publish waits during an alarm that lets some publishes continue.
-    awaits_turn: bool,
+    wait: wait::PublishWait,
     /// Whether the client has introduced itself as a Warren link. Any client can, which only slows its
     /// own deliveries; see [`credit`].
     pub(super) credit_awaits_acks: bool,
     /// The node whose in-memory queue a trusted link empties into this session.
     pub(super) drained_node: Arc<OnceLock<NodeId>>,
-    replay_wait_since: Option<Instant>,
     pub(super) publisher: Publisher,
     /// Set if the client is a shovel or federation link of this node.
     pub(super) link_routing: Option<warren_links::LocalRouting>,
@@ -147,8 +142,6 @@ pub(super) struct QueueClient {
     pub(super) moves_from: Option<String>,
     /// Whether the client has begun any publish while its virtual host was below its byte limit.
     has_published_within_limit: bool,
-    /// The shard whose lack of disk space has held back the last publish.
-    blocked_shard: Option<warren_model::ShardId>,
     transactions: Transactions,
     /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
@@ -172,8 +165,8 @@ pub(super) struct QueueClient {
     closing_fence: Option<u64>,
     fences: Vec<Fence>,
     last_internal_request: u64,
-    /// Whether the session has declared an exclusive queue.
-    exclusive: bool,
+    /// The command that must follow the session's end, if it has exclusive queues or a client id.
+    end_command: Option<warren_model::Command>,
     unsent_proposals: proposals::UnsentProposals,
     /// Counts in-flight proposals.
     proposals: Arc<InFlightCounter>,
@@ -184,7 +177,7 @@ pub(super) struct QueueClient {
     listed: ListedObjects,
 }
 
-impl QueueClient {
+impl SessionHost {
     pub(super) fn new(identity: ClientIdentity) -> Self {
         let (handles, id) = (identity.handles.clone(), identity.id);
         Self {
@@ -198,17 +191,12 @@ impl QueueClient {
             inbox: identity.inbox.clone(),
             identity,
             now_ms: 0,
-            blocked_since: None,
-            awaits_replay: false,
-            awaits_window: false,
-            awaits_turn: false,
+            wait: wait::PublishWait::default(),
             credit_awaits_acks: false,
             drained_node: Arc::default(),
-            replay_wait_since: None,
             link_routing: None,
             moves_from: None,
             has_published_within_limit: false,
-            blocked_shard: None,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),
             waiting_gets: BTreeMap::new(),
@@ -223,7 +211,7 @@ impl QueueClient {
             closing_fence: None,
             fences: Vec::new(),
             last_internal_request: INTERNAL_REQUEST,
-            exclusive: false,
+            end_command: None,
             unsent_proposals: proposals::UnsentProposals::default(),
             proposals: Arc::default(),
             withheld: None,

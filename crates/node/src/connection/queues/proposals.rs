@@ -4,7 +4,7 @@
 //! A declare waits here while a large deleted object of its name is swept. Later changes keep their order
 //! behind it.
 
-use super::QueueClient;
+use super::SessionHost;
 use crate::auth::proposals::{COMMAND_TIMEOUT, refusal_for};
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::topology::exclusives::InFlightCounter;
@@ -25,19 +25,19 @@ pub(super) struct UnsentProposals {
     awaits_sweep: bool,
 }
 
-impl QueueClient {
+impl SessionHost {
     pub(super) fn propose(&mut self, channel: u16, id: u64, mut command: Command) {
         if command == Command::Barrier {
             let level = self.handles.cluster.metadata().table().level();
             command = Command::barrier_at(level, self.identity.vhost(), self.id);
         }
-        self.exclusive |= matches!(
-            command,
-            Command::DeclareQueue(DeclareQueue {
-                exclusive: true,
-                ..
-            })
-        );
+        if let Command::DeclareQueue(DeclareQueue {
+            exclusive: true, ..
+        }) = command
+        {
+            self.end_command
+                .get_or_insert(Command::SessionClosed { session: self.id });
+        }
         self.unsent_proposals
             .all
             .push(UnsentProposal((channel, id), command));

@@ -1,9 +1,8 @@
 //! Connects a session to its publisher: passes publishes in and confirms out, and tracks the
 //! publishes that must wait.
 
-use super::QueueClient;
+use super::SessionHost;
 use super::transactions::COMMITS;
-use crate::connection::driver::{BLOCKED_RETRY_DELAY, OVER_LIMIT_RETRY_DELAY};
 use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -11,17 +10,16 @@ use warren_host::{NoLease, Publish, PublishStatus, Publishing, QueueSession, Sta
 use warren_links::LocalRouting;
 use warren_model::ShardId;
 use warren_model::command::QueueLocation;
+use warren_model::mqtt::Store;
 use warren_routing::{RouteError, STREAM};
 
-/// How long a publish waits for an exchange to finish replaying its history.
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a connection may hold more than [`UNFINISHED_BYTES_MAX`] of incomplete publishes while
 /// a resource alarm blocks it.
 const UNFINISHED_TIMEOUT: Duration = Duration::from_secs(15);
 /// Bytes of incomplete publishes that a blocked connection may hold indefinitely.
 const UNFINISHED_BYTES_MAX: u64 = 1 << 20;
 
-const NO_LEASE: &str = "this node has lost contact with the majority of the cluster and cannot route; connect to another node";
+pub(super) const NO_LEASE: &str = "this node has lost contact with the majority of the cluster and cannot route; connect to another node";
 const DROPPED_AT_CLOSE: &str = "the last publishes found no queue leader and were dropped";
 
 /// When a publish is sent to its queues.
@@ -32,7 +30,7 @@ enum PublishTiming {
 }
 
 #[inline]
-fn outgoing<'a>(publish: &Publish<'a>) -> OutgoingMessage<'a> {
+pub(super) fn outgoing<'a>(publish: &Publish<'a>) -> OutgoingMessage<'a> {
     OutgoingMessage {
         exchange: publish.exchange,
         routing_key: publish.routing_key,
@@ -42,7 +40,7 @@ fn outgoing<'a>(publish: &Publish<'a>) -> OutgoingMessage<'a> {
     }
 }
 
-impl Publishing for QueueClient {
+impl Publishing for SessionHost {
     fn can_buffer_content(&mut self, has_begun: bool) -> bool {
         if !self.passes_byte_limit(has_begun) {
             return false;
@@ -55,7 +53,9 @@ impl Publishing for QueueClient {
             return false;
         }
         let has_turn = alarms.take_turn(self.id);
-        self.awaits_turn |= !has_turn;
+        if !has_turn {
+            self.wait.wait_for_turn();
+        }
         has_turn
     }
 
@@ -77,9 +77,13 @@ impl Publishing for QueueClient {
     fn roll_back(&mut self, channel: u16) {
         self.transactions.roll_back(channel);
     }
+
+    fn store(&mut self, store: Store, key: &[u8], publish: &Publish<'_>) -> PublishStatus {
+        self.write_store(store, key, publish)
+    }
 }
 
-impl QueueClient {
+impl SessionHost {
     /// Passes a publish to the publisher, unless the node has no lease or an alarm blocks it.
     #[inline]
     fn submit_publish(&mut self, publish: &Publish<'_>, timing: PublishTiming) -> PublishStatus {
@@ -93,23 +97,22 @@ impl QueueClient {
         }
         let alarms = &self.handles.alarms;
         if alarms.blocks_only_some_shards() {
-            self.blocked_shard = self.find_blocked_shard(publish);
-            if self.blocked_shard.is_some() {
-                // The shard may be unblocked before the driver asks whether the session is blocked.
-                self.awaits_turn = true;
+            if self.wait.wait_for_shard(self.find_blocked_shard(publish)) {
                 return PublishStatus::Busy;
             }
         } else if alarms.is_active() {
             let may_finish = alarms.is_buffer_alarm() && publish.was_buffered;
             if !may_finish && (self.is_blocked_by_node_alarm() || self.multiplies_memory(publish)) {
-                self.awaits_turn |= self.drained_node.get().is_some();
+                if self.drained_node.get().is_some() {
+                    self.wait.wait_for_turn();
+                }
                 return PublishStatus::Busy;
             }
             alarms.end_turn(self.id);
         }
         // One read can hold thousands of publishes, each with an item for thousands of queues.
         if matches!(timing, PublishTiming::Now) && !self.publisher.has_room_for_items() {
-            self.awaits_window = true;
+            self.wait.wait_for_window();
             return PublishStatus::Busy;
         }
         let user = PublishingUser {
@@ -159,17 +162,11 @@ impl QueueClient {
     }
 
     #[cold]
-    fn wait_for_replay(&mut self, reason: String) -> PublishStatus {
-        if self
-            .replay_wait_since
-            .get_or_insert_with(Instant::now)
-            .elapsed()
-            >= REPLAY_TIMEOUT
-        {
-            return PublishStatus::Unavailable(reason);
+    pub(super) fn wait_for_replay(&mut self, reason: String) -> PublishStatus {
+        match self.wait.wait_for_replay() {
+            true => PublishStatus::Busy,
+            false => PublishStatus::Unavailable(reason),
         }
-        self.awaits_replay = true;
-        PublishStatus::Busy
     }
 
     /// Returns whether an alarm, or its virtual host's byte limit, keeps this session from beginning
@@ -195,7 +192,8 @@ impl QueueClient {
         let alarms = &self.handles.alarms;
         alarms.blocks_only_some_shards()
             && !self
-                .blocked_shard
+                .wait
+                .blocked_shard()
                 .is_some_and(|shard| alarms.is_shard_blocked(shard))
     }
 
@@ -207,7 +205,7 @@ impl QueueClient {
     /// Returns whether the byte limit lets a publish proceed. One that has begun may finish, because it
     /// would otherwise take the memory of all tenants for as long as its own is blocked.
     #[inline]
-    fn passes_byte_limit(&mut self, has_begun: bool) -> bool {
+    pub(super) fn passes_byte_limit(&mut self, has_begun: bool) -> bool {
         let is_within_limit = !self.is_over_byte_limit();
         self.has_published_within_limit |= is_within_limit;
         is_within_limit || (has_begun && self.has_published_within_limit)
@@ -266,51 +264,32 @@ impl QueueClient {
 
     /// Returns whether the publisher's window has room for more input.
     pub(crate) fn has_room(&self) -> bool {
-        !self.awaits_window && self.publisher.has_room()
+        !self.wait.awaits_window() && self.publisher.has_room()
     }
 
     /// Returns whether input waits for the lease, a replay or the end of an alarm.
     pub(crate) fn is_blocked(&self) -> bool {
-        self.blocked_since.is_some()
+        self.wait.blocked_since().is_some()
     }
 
     /// Returns when a publish that had to wait must be retried.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
-        if let Some(since) = self.blocked_since
-            && !self.awaits_turn
-            && self.is_over_byte_limit()
-        {
-            // Other wake-ups must not postpone the retry, because its timer also sends the heartbeats.
-            let retries = since.elapsed().div_duration_f64(OVER_LIMIT_RETRY_DELAY) as u32;
-            return Some(since + OVER_LIMIT_RETRY_DELAY * (retries + 1));
-        }
-        if self.is_blocked() || self.awaits_replay {
-            return Some(Instant::now() + BLOCKED_RETRY_DELAY);
-        }
-        (self.awaits_window && self.publisher.has_room_for_items()).then(Instant::now)
+        self.wait.retry_at(
+            || self.is_over_byte_limit(),
+            || self.publisher.has_room_for_items(),
+        )
     }
 
     /// Returns whether a publish has had to wait since the last call, and must be retried.
     pub(crate) fn take_retry(&mut self) -> bool {
-        if !self.awaits_replay {
-            self.replay_wait_since = None;
-        }
-        std::mem::take(&mut self.awaits_replay)
-            | std::mem::take(&mut self.awaits_window)
-            | std::mem::take(&mut self.awaits_turn)
-            | self.is_blocked()
+        self.wait.take_retry()
     }
 
     /// Records whether the session has left input unprocessed. Returns whether that input is
     /// blocked, because publishes are not accepted.
     pub(crate) fn record_backlog(&mut self, has_backlog: impl FnOnce() -> bool) -> bool {
-        let can_publish = self.lease.is_held()
-            && !self.awaits_replay
-            && !self.awaits_turn
-            && !self.is_blocked_by_alarm();
-        let is_blocked = !can_publish && has_backlog();
-        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or_else(Instant::now));
-        is_blocked
+        let node_accepts = self.lease.is_held() && !self.is_blocked_by_alarm();
+        self.wait.record_backlog(node_accepts, has_backlog)
     }
 
     /// Nacks publishes that timed out waiting for a leader. Returns a reason if the connection must
@@ -331,7 +310,8 @@ impl QueueClient {
     /// alarm. They may be the cause of the memory alarm, and their client may be dead.
     fn check_unfinished_publishes(&self, session: &impl QueueSession) -> Option<String> {
         let since = self
-            .blocked_since
+            .wait
+            .blocked_since()
             .filter(|_| self.handles.alarms.is_active())?;
         // While other publishes finish, this one only waits for its turn.
         let finished_at = *self.handles.alarms.publish_finished_at.lock();

@@ -1,6 +1,6 @@
 //! Serves [`warren_host::HostRequest::AwaitSettlements`].
 
-use super::QueueClient;
+use super::SessionHost;
 use std::collections::btree_map::Entry;
 use warren_host::HostReply;
 
@@ -11,7 +11,7 @@ pub(super) struct AwaitedReceipts {
     remaining: usize,
 }
 
-impl QueueClient {
+impl SessionHost {
     pub(super) fn await_settlements(&mut self, channel: u16, id: u64) {
         self.flush();
         self.last_internal_request += 1;

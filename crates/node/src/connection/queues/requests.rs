@@ -3,8 +3,8 @@
 
 use super::attachment::{ATTACHMENT_SHIFT, Attachment};
 use super::{
-    INTERNAL_REQUEST, PendingGet, PendingQueueRequest, QueueClient, RETRY_DELAY, ResponseAction,
-    Retries,
+    INTERNAL_REQUEST, PendingGet, PendingQueueRequest, RETRY_DELAY, ResponseAction, Retries,
+    SessionHost,
 };
 use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::cluster::directory::assignment::WorkerAddress;
@@ -27,7 +27,7 @@ use warren_routing::QUORUM;
 /// still commit.
 const OUTCOME_UNKNOWN: &str = "timed out waiting for the queue leader; the queue may or may not be purged or deleted; connect to another node to check";
 
-impl QueueClient {
+impl SessionHost {
     /// Handles a queue leader's response.
     pub(super) fn handle_response(
         &mut self,
@@ -331,6 +331,7 @@ impl QueueClient {
         };
         match request.kind {
             QueueRequestKind::Count | QueueRequestKind::Get { .. } | QueueRequestKind::Purge => {}
+            QueueRequestKind::Admin(_) if request.kind.store_read().is_some() => {}
             // The leader counts a deletion's messages only after all earlier work is committed.
             QueueRequestKind::Delete { .. }
             | QueueRequestKind::Prune { .. }
@@ -665,6 +666,10 @@ fn to_reply(response: QueueResponse) -> HostReply {
         },
         QueueResponse::MessageCount(count) => HostReply::MessageCount(count),
         QueueResponse::Empty => HostReply::Empty,
+        QueueResponse::Stored(page) => HostReply::Stored(warren_host::StoredPage {
+            records: page.records,
+            next: page.next,
+        }),
         QueueResponse::Refused { code, text } => HostReply::Refused(Refusal { code, text }),
         QueueResponse::GetOk { .. }
         | QueueResponse::NotLeader

@@ -1,14 +1,14 @@
 //! Answers the requests of queues for the memory of a large delivery, and holds back the gets for which
 //! the connection has no room.
 
-use super::QueueClient;
+use super::SessionHost;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::ControlAction;
 use crate::connection::unread::Recipient;
 use tokio::time::Instant;
 use warren_host::QueueSession;
 
-impl QueueClient {
+impl SessionHost {
     /// Handles a queue's request. `is_reading` is whether the client keeps up with its output.
     pub(super) fn handle_reserve(
         &mut self,

@@ -5,7 +5,7 @@
 use crate::cluster::inbox::InboxMessage;
 use crate::publish::{PublishTag, Publisher, StagedMessage};
 use std::collections::BTreeMap;
-use warren_host::{CONNECTION_CHANNEL, CombinedOutcome, HostReply, PublishOutcome};
+use warren_host::{CONNECTION_CHANNEL, HostReply, PendingPublishes, PublishOutcome};
 use warren_model::{Refusal, mutant};
 
 /// The tag series for the messages of commits. No channel has this number.
@@ -17,15 +17,8 @@ pub(super) struct Transactions {
     uncommitted: BTreeMap<u16, Vec<StagedMessage>>,
     /// Commits in progress, keyed by request id.
     commits: BTreeMap<u64, Commit>,
-    /// The messages that await outcomes, keyed by the sequence of their tag.
-    in_flight: BTreeMap<u64, SentMessage>,
-    last_sequence: u64,
-}
-
-struct SentMessage {
-    commit: u64,
-    outcomes_left: u32,
-    combined: CombinedOutcome,
+    /// The messages that await outcomes, each with the request id of its commit.
+    in_flight: PendingPublishes<u64>,
 }
 
 struct Commit {
@@ -76,36 +69,23 @@ impl Transactions {
             while may_send(publisher)
                 && let Some(message) = commit.unsent.next()
             {
-                self.last_sequence += 1;
                 let tag = PublishTag {
                     series: COMMITS,
-                    sequence: self.last_sequence,
+                    sequence: self.in_flight.next_sequence(),
                 };
-                let sent = SentMessage {
-                    commit: id,
-                    outcomes_left: publisher.publish_staged(vhost, message, tag),
-                    combined: CombinedOutcome::default(),
-                };
-                if sent.outcomes_left > 0 {
-                    commit.outstanding += 1;
-                    self.in_flight.insert(tag.sequence, sent);
-                }
+                let outcomes = publisher.publish_staged(vhost, message, tag);
+                commit.outstanding += u64::from(outcomes > 0);
+                self.in_flight.push(outcomes, id);
             }
         }
     }
 
     pub(super) fn record_outcome(&mut self, sequence: u64, outcome: PublishOutcome<'_>) {
-        let Some(sent) = self.in_flight.get_mut(&sequence) else {
-            return;
-        };
-        sent.combined.record(outcome);
-        sent.outcomes_left -= 1;
-        if sent.outcomes_left == 0
-            && let Some(sent) = self.in_flight.remove(&sequence)
-            && let Some(commit) = self.commits.get_mut(&sent.commit)
+        if let Some((id, combined)) = self.in_flight.record(sequence, outcome)
+            && let Some(commit) = self.commits.get_mut(&id)
         {
             commit.outstanding -= 1;
-            commit.all_accepted &= sent.combined.is_success();
+            commit.all_accepted &= combined.is_success();
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The notice comes from the node's own routing table, so it needs no queue leader.
 
-use super::QueueClient;
+use super::SessionHost;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
 use std::collections::btree_map::Entry;
@@ -23,7 +23,7 @@ impl Drop for QueueWatch {
     }
 }
 
-impl QueueClient {
+impl SessionHost {
     pub(super) fn add_watch(&mut self, queue: QueueId) {
         if let Some(watch) = self.watches.get_mut(&queue) {
             watch.users += 1;

@@ -92,6 +92,9 @@ pub struct ConnectionInfo {
     pub name: String,
     /// The protocol.
     pub protocol: ClientProtocol,
+    /// The protocol with its version, if connections of that protocol differ in it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protocol_version: Option<String>,
     /// The client's host and port.
     pub peer: Option<SocketAddr>,
     /// The local address that the client connected to; `None` for sessions opened by the HTTP API.

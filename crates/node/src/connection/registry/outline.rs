@@ -18,7 +18,7 @@ pub struct ConnectionOutline {
     pub number: u64,
     /// See [`ConnectionInfo::name`].
     pub name: String,
-    /// The client property `connection_name`.
+    /// The client property `connection_name`, or an MQTT client's id.
     pub client_name: Option<String>,
     /// User.
     pub user: String,
@@ -69,7 +69,15 @@ impl From<&ConsumerInfo> for ConsumerOutline {
 }
 
 impl ConnectionInfo {
-    /// Returns the client property `connection_name`, shortened to the length of other names.
+    /// Returns the protocol's name in the HTTP API, such as `AMQP 0-9-1` or `Web MQTT 5-0`.
+    pub fn protocol_name(&self) -> &str {
+        self.protocol_version
+            .as_deref()
+            .unwrap_or(self.protocol.name())
+    }
+
+    /// Returns the client property `connection_name`, or an MQTT client's id, shortened to the length
+    /// of other names.
     pub fn client_name(&self) -> Option<String> {
         let name = self.full_client_name()?;
         Some(name[..name.floor_char_boundary(u8::MAX.into())].to_owned())
@@ -77,7 +85,11 @@ impl ConnectionInfo {
 
     fn full_client_name(&self) -> Option<String> {
         let properties = Table::parse(&self.client_properties).unwrap_or_default();
-        match properties.get("connection_name") {
+        let key = match self.protocol == ClientProtocol::Mqtt {
+            true => "client_id",
+            false => "connection_name",
+        };
+        match properties.get(key) {
             Some(Value::LongStr(name)) => Some(String::from_utf8_lossy(name).into_owned()),
             Some(_) | None => None,
         }

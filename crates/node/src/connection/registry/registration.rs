@@ -70,9 +70,10 @@ impl Registration {
                 self.set_channels(channels);
                 channels
             }
-            ClientProtocol::Amqp10 | ClientProtocol::Stream => {
-                channels + self.gauges.publishers + self.gauges.consumers
-            }
+            ClientProtocol::Amqp10
+            | ClientProtocol::Stream
+            | ClientProtocol::Mqtt
+            | ClientProtocol::Stomp => channels + self.gauges.publishers + self.gauges.consumers,
         };
         let is_due = std::mem::take(&mut self.was_asked) || visited <= VISITED_MAX;
         if is_due {

@@ -327,6 +327,7 @@ impl Host for StreamHost {
             vhost: self.identity.vhost(),
             exchange: super_stream.as_bytes(),
             routing_keys: &[key.as_bytes()],
+            mqtt_topic: None,
             properties: &[],
         };
         self.with_table(|table| {

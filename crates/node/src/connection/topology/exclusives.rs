@@ -48,7 +48,7 @@ impl ClientIdentity {
 }
 
 impl ConnectionHandles {
-    /// Deletes a session's exclusive queues, retrying until it succeeds. If this node dies first,
+    /// Deletes a session's exclusive queues with the command `end`, retrying until it succeeds. If this node dies first,
     /// the end of its incarnation deletes them.
     ///
     /// `proposals` counts the session's in-flight proposals, because the queues that they declare
@@ -56,6 +56,7 @@ impl ConnectionHandles {
     pub(crate) fn delete_exclusive(
         self: Arc<Self>,
         session: SessionId,
+        end: Command,
         proposals: Arc<InFlightCounter>,
     ) -> JoinHandle<()> {
         let runtime = self.cluster.local.runtime.clone();
@@ -67,7 +68,7 @@ impl ConnectionHandles {
                 return;
             }
             loop {
-                let deleted = self.end_session(session).await;
+                let deleted = self.end_session(session, end.clone()).await;
                 let in_flight = proposals.any();
                 match deleted {
                     Ok(()) if !in_flight => return,
@@ -84,14 +85,13 @@ impl ConnectionHandles {
 
     /// Deletes a session's current exclusive queues with the command that ends the session. During an
     /// upgrade, batches precede it.
-    async fn end_session(&self, session: SessionId) -> Result<(), ProposeError> {
+    async fn end_session(&self, session: SessionId, end: Command) -> Result<(), ProposeError> {
         let origin = Cause::ConnectionClosed.into();
         self.cluster
             .shrink_deletion(&origin, session, COMMAND_TIMEOUT, |table| {
                 Box::new(table.exclusive_queues(session))
             })
             .await?;
-        let end = Command::SessionClosed { session };
         self.cluster
             .metadata()
             .propose(end, COMMAND_TIMEOUT)

@@ -14,7 +14,7 @@
 use crate::stats::traffic::OnwardCount;
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 use smallvec::SmallVec;
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, Hash, Hasher};
 use warren_model::QueueId;
 
 /// The number of routes that are cached before any is used again.
@@ -38,12 +38,25 @@ const KEY_HEADERS_MAX: usize = 4096;
 
 /// The inputs that determine a cacheable route. Routes that depend on other parts of the message
 /// are not cached.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(in crate::publish) struct RouteKey<'a> {
     pub(in crate::publish) exchange: &'a [u8],
     pub(in crate::publish) key: &'a [u8],
     /// Additional routing keys, each prefixed with a length byte.
     pub(in crate::publish) cc_keys: &'a [u8],
+    /// See [`warren_routing::Publish::mqtt_topic`].
+    pub(in crate::publish) topic: Option<&'a [u8]>,
+}
+
+impl Hash for RouteKey<'_> {
+    #[inline]
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.exchange, self.key, self.cc_keys).hash(state);
+        // The other protocols hash no more than their keys.
+        if let Some(topic) = self.topic {
+            topic.hash(state);
+        }
+    }
 }
 
 /// One destination queue of a route.
@@ -64,6 +77,7 @@ struct CacheEntry {
     exchange: Box<[u8]>,
     key: Box<[u8]>,
     cc_keys: Box<[u8]>,
+    topic: Option<Box<[u8]>>,
     hops: SmallVec<[Hop; 1]>,
     denied: u32,
     exchange_index: u32,
@@ -93,6 +107,10 @@ impl CacheEntry {
         same(&self.key, route_key.key)
             && same(&self.exchange, route_key.exchange)
             && same(&self.cc_keys, route_key.cc_keys)
+            && match (&self.topic, route_key.topic) {
+                (Some(cached), Some(topic)) => same(cached, topic),
+                (cached, topic) => cached.is_none() && topic.is_none(),
+            }
     }
 
     fn route_key(&self) -> RouteKey<'_> {
@@ -100,6 +118,7 @@ impl CacheEntry {
             exchange: &self.exchange,
             key: &self.key,
             cc_keys: &self.cc_keys,
+            topic: self.topic.as_deref(),
         }
     }
 
@@ -204,12 +223,14 @@ impl RouteCache {
         self.rejected = 0;
         self.hops += route.hops.len() + route.onward.len();
         self.key_bytes += route_key.exchange.len() + route_key.key.len() + route_key.cc_keys.len();
+        self.key_bytes += route_key.topic.map_or(0, <[u8]>::len);
         let hash = self.hasher.hash_one(route_key);
         self.last = self.routes.len();
         self.routes.push(CacheEntry {
             exchange: route_key.exchange.into(),
             key: route_key.key.into(),
             cc_keys: route_key.cc_keys.into(),
+            topic: route_key.topic.map(Box::from),
             hops: route.hops.into(),
             denied: route.denied,
             exchange_index: route.exchange_index,
@@ -277,6 +298,7 @@ mod tests {
             exchange: b"x",
             key,
             cc_keys,
+            topic: None,
         }
     }
 
@@ -374,6 +396,23 @@ mod tests {
         }
         let kept: usize = cache.routes.iter().map(|route| route.hops.len()).sum();
         assert!(kept <= HOPS_MAX + 1000, "{kept}");
+    }
+
+    #[test]
+    fn cache_key_includes_the_mqtt_topic() {
+        let mut cache = RouteCache::default();
+        let topics: [Option<&[u8]>; 4] = [None, Some(b""), Some(b"a.b/c"), Some(b"a/b.c")];
+        let keys = topics.map(|topic| RouteKey {
+            topic,
+            ..key_of(b"a.b.c", b"")
+        });
+        for (number, key) in (0..).zip(keys) {
+            assert_eq!(cache.find(1, key), None);
+            cache.insert(1, key, cached(&[], number));
+        }
+        for (number, key) in (0..).zip(keys) {
+            assert_eq!(cache.find(1, key), Some(cached(&[], number)));
+        }
     }
 
     #[test]

@@ -246,6 +246,7 @@ mod tests {
                 vhost: "/",
                 exchange: b"x",
                 routing_keys: &[b"k"],
+                mqtt_topic: None,
                 properties: &[],
             },
             body: &[0; 100_000],

@@ -186,6 +186,10 @@ impl QueueLeader {
                 progress.phase = LoadPhase::Loaded;
             }
         });
+        if options.restarts_ttl {
+            // Each step of the restore has moved the deadlines.
+            self.with_queue(id, step, |served, _| served.queue.rebuild_if_store());
+        }
     }
 
     /// Changes a queue's load state, and logs it after the queue's other changes.

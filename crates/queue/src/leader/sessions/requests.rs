@@ -35,6 +35,9 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
 pub(in crate::leader) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a get waits for the repair of the first message, before it finds the queue empty.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a read waits for a store's new leader to sort its keys. It then gets an empty page, so that the
+/// session asks again instead of timing out.
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// When the response to a request is sent.
 enum Disposition {
@@ -145,6 +148,10 @@ impl QueueLeader {
                 .waiting
                 .discard(session, |earlier| supersedes(&request, earlier));
         });
+        if request.kind.store_read().is_some() {
+            // An admitted write may already have been routed to subscribers.
+            return self.defer_until_applied(DeferredAction::ReadStore(request), step);
+        }
         self.process_request(step.now.monotonic, request, step);
     }
 
@@ -175,7 +182,7 @@ impl QueueLeader {
         }
     }
 
-    fn process_request(
+    pub(in crate::leader) fn process_request(
         &mut self,
         since: Duration,
         request: QueueRequest,
@@ -272,6 +279,9 @@ impl ServedQueue {
             let session = *session;
             self.queue
                 .reset_if_disconnected(ConsumerId { session, number }, context);
+        }
+        if let Some(read) = kind.store_read() {
+            return !self.queue.awaits_rebuild(read) || waited >= REBUILD_TIMEOUT;
         }
         self.queue.prepare_response(context);
         if is_get {
@@ -493,6 +503,12 @@ impl ServedQueue {
                 let respond = |step| Disposition::Now(QueueResponse::Searched(Box::new(step)));
                 return queue
                     .search_step(request, context)
+                    .map_or(Disposition::Later, respond);
+            }
+            QueueOperation::ReadStore(read) => {
+                let respond = |page| Disposition::Now(QueueResponse::Stored(Box::new(page)));
+                return queue
+                    .read_store(read, context)
                     .map_or(Disposition::Later, respond);
             }
             QueueOperation::LastValue { routing_key } => {

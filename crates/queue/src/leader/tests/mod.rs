@@ -26,5 +26,6 @@ mod seals;
 mod search;
 mod settings;
 mod settings_combined;
+mod stores;
 mod streams;
 mod ttl_changes;

@@ -18,6 +18,7 @@ fn is_held(world: &RecordedTable) -> bool {
         vhost: "/",
         exchange: b"recent",
         routing_keys: &[b"key"],
+        mqtt_topic: None,
         properties: &[],
     };
     let mut route = Route::from_origin(Locality::default(), 1);

@@ -10,6 +10,7 @@ pub mod delayed;
 mod get;
 mod import;
 mod publish;
+pub mod retained;
 mod scan;
 mod selection;
 mod session;

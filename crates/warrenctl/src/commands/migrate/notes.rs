@@ -37,7 +37,9 @@ pub(super) fn collect(
     notes.extend(linked_queue_notes(&linked, &source.list("consumers")?));
     notes.extend(routing_notes(definitions));
     notes.extend(non_durable_exchange_note(topology));
-    notes.extend(protocol_notes(&source.list("connections")?));
+    let connections = source.list("connections")?;
+    notes.extend(protocol_notes(&connections));
+    notes.extend(mqtt_note(&connections, &topology.queues));
     // RabbitMQ responds with 404 for a user from another backend, such as LDAP.
     let user_limits = source.get(&format!("/api/user-limits/{}", segment(source.user())));
     let mut limits = source.list("vhost-limits")?;
@@ -199,11 +201,38 @@ fn protocol_notes(connections: &[Value]) -> Vec<String> {
             *counts.entry(protocol).or_default() += 1;
         }
     }
-    let note = |(protocol, connections)| {
+    let note = |(protocol, connections): (&str, usize)| {
         let connections = count(connections, "connection");
-        format!("Warren does not support {protocol}, the protocol of {connections}")
+        let listeners = [
+            ("MQTT", "mqtt"),
+            ("STOMP", "stomp"),
+            ("Web MQTT", "web_mqtt"),
+            ("Web STOMP", "web_stomp"),
+        ];
+        match listeners
+            .iter()
+            .find(|(name, _)| protocol.starts_with(name))
+        {
+            Some((_, section)) => format!(
+                "{protocol} is the protocol of {connections}; Warren needs {section}.listen for it, and `warrenctl config from-rabbitmq` converts the plugin's settings"
+            ),
+            None => format!("Warren does not support {protocol}, the protocol of {connections}"),
+        }
     };
     counts.into_iter().map(note).collect()
+}
+
+/// No list of the source shows retained messages, so any sign of MQTT causes this note.
+fn mqtt_note(connections: &[Value], queues: &[Value]) -> Option<String> {
+    let uses_mqtt = connections
+        .iter()
+        .any(|row| text(row, "protocol").contains("MQTT"))
+        || queues
+            .iter()
+            .any(|row| text(row, "name").starts_with(warren_model::mqtt::queues::PREFIX));
+    uses_mqtt.then(|| {
+        "persistent MQTT sessions are copied and linked, but retained messages, wills and clean sessions do not move; publish retained values again on Warren".to_owned()
+    })
 }
 
 /// Compares the links' needs with the limits of a virtual host or of their user.
@@ -252,18 +281,28 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn unsupported_protocols_are_counted() {
+    fn protocols_that_need_attention_are_counted() {
         let protocols = [
             "AMQP 0-9-1",
-            "MQTT 3.1.1",
+            "Web MQTT 5-0",
             "Direct 0-9-1",
             "AMQP 1-0",
-            "MQTT 3.1.1",
+            "Web MQTT 5-0",
+            "XMPP",
         ];
-        assert_eq!(
-            protocol_notes(&protocols.map(|protocol| json!({"protocol": protocol}))),
-            ["Warren does not support MQTT 3.1.1, the protocol of 2 connections"]
+        let connections = protocols.map(|protocol| json!({"protocol": protocol}));
+        let notes = protocol_notes(&connections);
+        assert!(
+            notes[0].contains("2 connections; Warren needs web_mqtt.listen"),
+            "{notes:?}"
         );
+        assert_eq!(
+            notes[1..],
+            ["Warren does not support XMPP, the protocol of 1 connection"]
+        );
+        assert!(mqtt_note(&connections, &[]).is_some());
+        assert!(mqtt_note(&[], &[json!({"name": "mqtt-subscription-aqos1"})]).is_some());
+        assert!(mqtt_note(&connections[..1], &[json!({"name": "a"})]).is_none());
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use warren_definitions::dependent_exchanges;
+use warren_model::mqtt::queues::RABBITMQ_WILL_PREFIX;
 
 use super::source::Source;
 use super::{setting, text};
@@ -25,6 +26,12 @@ impl QueueKind {
     pub(super) fn of(queue: &Value) -> Self {
         match text(queue, "type") {
             "stream" => Self::Stream,
+            warren_definitions::objects::MQTT => Self::Temporary,
+            _ if text(queue, "name").starts_with(RABBITMQ_WILL_PREFIX)
+                && !queue["arguments"]["x-dead-letter-exchange"].is_null() =>
+            {
+                Self::Temporary
+            }
             _ if queue["exclusive"] == true
                 || queue["auto_delete"] == true
                 || is_internal(queue) =>

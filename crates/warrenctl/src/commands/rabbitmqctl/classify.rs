@@ -33,6 +33,7 @@ impl Command {
             | Plugins(Enable(_) | Disable(_) | Set(_))
             | Streams(AddSuperStream(_) | DeleteSuperStream(_)) => false,
             ListQueues(_) | ListExchanges(_) | ListBindings(_) | ListConnections(_)
+            | ListMqttConnections(_) | ListWebMqttConnections(_) | ListStompConnections(_)
             | ListChannels(_) | ListConsumers(_) | ListVhosts(_) | ListUsers
             | ListPermissions(_) | ListUserPermissions(_) | ListTopicPermissions(_)
             | ListUserTopicPermissions(_) | ListPolicies(_) | ListOperatorPolicies(_)

@@ -25,6 +25,15 @@ pub enum Command {
     /// List connections, as rabbitmqctl does.
     #[command(after_help = "Example: warrenctl list_connections user peer_host peer_port state")]
     ListConnections(AllColumns),
+    /// List MQTT connections without WebSockets, as rabbitmqctl does.
+    #[command(after_help = "Example: warrenctl list_mqtt_connections client_id user")]
+    ListMqttConnections(AllColumns),
+    /// List MQTT connections over WebSockets, as rabbitmqctl does.
+    #[command(after_help = "Example: warrenctl list_web_mqtt_connections client_id user")]
+    ListWebMqttConnections(AllColumns),
+    /// List STOMP connections, with and without WebSockets.
+    #[command(after_help = "Example: warrenctl list_stomp_connections conn_name user")]
+    ListStompConnections(AllColumns),
     /// List channels, as rabbitmqctl does.
     #[command(after_help = "Example: warrenctl list_channels name consumer_count")]
     ListChannels(AllColumns),

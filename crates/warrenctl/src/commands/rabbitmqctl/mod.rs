@@ -13,6 +13,7 @@ mod command;
 mod diagnostics;
 mod exit_code;
 mod lifecycle;
+mod mqtt_stomp;
 mod options;
 mod plugins;
 mod probes;
@@ -99,6 +100,21 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         }
         Command::ListConnections(AllColumns { show }) => {
             list("/api/connections", &columns::CONNECTIONS, show)
+        }
+        Command::ListMqttConnections(all) => {
+            mqtt_stomp::list(context, options, &mqtt_stomp::MQTT, all, |name| {
+                name.starts_with("MQTT")
+            })
+        }
+        Command::ListWebMqttConnections(all) => {
+            mqtt_stomp::list(context, options, &mqtt_stomp::MQTT, all, |name| {
+                name.starts_with("Web MQTT")
+            })
+        }
+        Command::ListStompConnections(all) => {
+            mqtt_stomp::list(context, options, &mqtt_stomp::STOMP, all, |name| {
+                name.contains("STOMP")
+            })
         }
         Command::ListChannels(AllColumns { show }) => {
             list("/api/channels", &columns::CHANNELS, show)

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use clap::{Args, Subcommand};
 use regex::Regex;
 use serde_json::json;
+use warren_api_types::listeners::plugin_of;
 use warren_rabbitmq_conf::Plugins as PluginSet;
 
 use super::{Context, probes};
@@ -110,8 +111,8 @@ enum Change {
 /// The listeners that are configured, and those that are open.
 struct State {
     configured: BTreeSet<String>,
-    /// The protocols of the node's listeners, if it has responded.
-    protocols: Option<Vec<String>>,
+    /// The plugins of the node's listeners, if it has responded.
+    running: Option<Vec<&'static str>>,
     /// Whether the node serves HTTP to other hosts, if it has responded.
     has_remote_http: Option<bool>,
 }
@@ -191,9 +192,7 @@ fn apply(context: &Context, change: Change, names: &[String], mode: &Mode) -> Re
     if change == Change::EnableOnly {
         state.configured.clear();
         is_pending |= PluginSet::supported().any(|other| {
-            let is_kept = names
-                .iter()
-                .any(|name| protocol_of(name) == protocol_of(other));
+            let is_kept = names.iter().any(|name| opens(name, protocol_of(other)));
             !is_kept && !is_always_on(other) && state.is_running(other) == Some(true)
         });
     }
@@ -223,11 +222,11 @@ impl State {
             }
             listeners => listeners.transpose()?,
         };
-        let protocol = |listener: &serde_json::Value| listener["protocol"].to_string();
+        let plugin = |listener: &serde_json::Value| plugin_of(listener["protocol"].as_str()?);
         Ok(Self {
             has_remote_http: listeners.as_ref().map(|all| all.iter().any(is_remote_http)),
             configured: read_file()?,
-            protocols: listeners.map(|all| all.iter().map(protocol).collect()),
+            running: listeners.map(|all| all.iter().filter_map(plugin).collect()),
         })
     }
 
@@ -263,7 +262,7 @@ impl State {
             (false, Some(protocol), false) if name == format!("rabbitmq_{protocol}") => {
                 // The other plugins with this listener depend on this one.
                 self.configured
-                    .retain(|other| protocol_of(other) != Some(protocol));
+                    .retain(|other| !opens(other, Some(protocol)));
             }
             (false, Some(protocol), false) => {
                 return Err(Failure::Data(format!(
@@ -280,13 +279,16 @@ impl State {
     }
 
     fn is_configured(&self, name: &str) -> bool {
-        let mut configured = self.configured.iter().filter_map(|name| protocol_of(name));
-        is_always_on(name) || configured.any(|protocol| Some(protocol) == protocol_of(name))
+        is_always_on(name)
+            || self
+                .configured
+                .iter()
+                .any(|other| opens(other, protocol_of(name)))
     }
 
     fn is_running(&self, name: &str) -> Option<bool> {
-        let mut open = self.protocols.as_ref()?.iter();
-        let has_listener = protocol_of(name).is_some_and(|part| open.any(|p| p.contains(part)));
+        let mut running = self.running.as_ref()?.iter();
+        let has_listener = running.any(|plugin| protocol_of(plugin) == protocol_of(name));
         Some(has_listener || is_always_on(name))
     }
 }
@@ -308,9 +310,22 @@ fn is_always_on(name: &str) -> bool {
 /// If the plugin opens a listener, returns the word that its name shares with the protocol's.
 fn protocol_of(name: &str) -> Option<&'static str> {
     let name = PluginSet::supported().find(|known| *known == name)?;
-    ["prometheus", "stream"]
-        .into_iter()
-        .find(|word| name.contains(word))
+    [
+        "prometheus",
+        "stream",
+        "web_mqtt",
+        "web_stomp",
+        "mqtt",
+        "stomp",
+    ]
+    .into_iter()
+    .find(|word| name.contains(word))
+}
+
+/// Whether the plugin opens the listener of `protocol`. A WebSocket plugin also opens the plain one.
+fn opens(name: &str, protocol: Option<&str>) -> bool {
+    let pair = protocol_of(name).zip(protocol);
+    pair.is_some_and(|(own, protocol)| own.ends_with(protocol))
 }
 
 fn read_file() -> Result<BTreeSet<String>, Failure> {
@@ -330,7 +345,7 @@ fn read_file() -> Result<BTreeSet<String>, Failure> {
 /// Writes in place, because the file may be a mount point.
 fn write_file(names: &BTreeSet<String>) -> Result<(), Failure> {
     let path = paths::enabled_plugins().ok_or_else(|| {
-        Failure::Data("no node on this machine reads an enabled_plugins file; change stream.listen or metrics.listen in the node's configuration".to_owned())
+        Failure::Data("no node on this machine reads an enabled_plugins file; change a key such as stream.listen, mqtt.listen or metrics.listen in the node's configuration".to_owned())
     })?;
     let names = Vec::from_iter(names.iter().map(String::as_str)).join(",");
     std::fs::write(&path, format!("[{names}].\n"))

@@ -13,6 +13,9 @@ pub struct Options {
     exchange: String,
     /// Routing key.
     key: String,
+    /// KEY is the topic of a message from an MQTT client.
+    #[arg(long)]
+    mqtt: bool,
     /// Virtual host.
     #[arg(long, default_value = "/")]
     vhost: String,
@@ -33,10 +36,11 @@ fn header(text: &str) -> Result<String, String> {
 
 /// Runs `routing explain`.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
+    let key_name = if options.mqtt { "mqtt_topic" } else { "key" };
     let mut query = vec![
         ("vhost", options.vhost.as_str()),
         ("exchange", options.exchange.as_str()),
-        ("key", options.key.as_str()),
+        (key_name, options.key.as_str()),
     ];
     if let Some(user) = &options.of_user {
         query.push(("user", user));

@@ -50,6 +50,15 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
                 "--unused requires a newer release on the node".to_owned(),
             ));
         }
+        // A quiet topic is no reason to remove a client's subscription.
+        let (subscriptions, rows): (Vec<&Value>, Vec<&Value>) =
+            rows.iter().partition(|row| is_subscription(row));
+        if !subscriptions.is_empty() {
+            let subscriptions = output::count(subscriptions.len(), "subscription");
+            notes.push(format!(
+                "not listed: {subscriptions} of MQTT and STOMP clients"
+            ));
+        }
         let wanted_s = period.as_secs_f64().ceil() as u64;
         let undecided = rows
             .iter()
@@ -73,7 +82,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
             ));
         }
         let unused = rows
-            .iter()
+            .into_iter()
             .filter(|row| row["unused_seconds"].as_u64() >= Some(wanted_s));
         response = unused.cloned().collect();
     } else if !context.quiet {
@@ -110,6 +119,12 @@ impl Options {
             (None, None) => "/api/bindings".to_owned(),
         })
     }
+}
+
+fn is_subscription(binding: &Value) -> bool {
+    let destination = binding["destination"].as_str();
+    binding["destination_type"] == "queue"
+        && destination.is_some_and(warren_definitions::is_subscription_queue)
 }
 
 /// Returns whether a binding has no known match in the period, but was not observed throughout it.

@@ -4,7 +4,7 @@
 //! allowance too, so a selective filter delays other consumers no more than a busy one does.
 
 use super::task::TaskCommand;
-use super::{BATCH_BYTES_MIN, QueueClient, StreamConsumer};
+use super::{BATCH_BYTES_MIN, SessionHost, StreamConsumer};
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
 use crate::connection::unread::Allowance;
 use crate::streams::convert::BatchMessages;
@@ -18,7 +18,7 @@ use warren_protocol::{Properties, TableBuilder, Value};
 /// it delivers more.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
 
-impl QueueClient {
+impl SessionHost {
     /// Writes deliveries for the consumers that are ready, if the client is reading. Returns the size of
     /// the largest message that needs a reservation.
     pub(crate) fn deliver_from_streams(

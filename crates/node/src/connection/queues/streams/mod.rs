@@ -11,7 +11,7 @@ mod delivery;
 mod link;
 mod task;
 
-use super::QueueClient;
+use super::SessionHost;
 use crate::alarms::evictable::Evictable;
 use crate::cluster::inbox::{ReadPermit, StreamEvent};
 use crate::connection::registry::QueueUse;
@@ -139,7 +139,7 @@ impl StreamConsumers {
     }
 }
 
-impl QueueClient {
+impl SessionHost {
     pub(super) fn is_stream(&self, queue: QueueRef) -> bool {
         let table = self.handles.cluster.metadata().table().read();
         table

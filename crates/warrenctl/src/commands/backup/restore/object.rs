@@ -36,6 +36,7 @@ impl Object {
         let kind = match queue.kind {
             QueueKind::Queue | QueueKind::Stream(_) => "queue",
             QueueKind::History => "exchange",
+            QueueKind::Retained => "store",
         };
         Self::new(&queue.vhost, kind, &queue.name)
     }

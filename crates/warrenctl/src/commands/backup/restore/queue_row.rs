@@ -54,6 +54,8 @@ impl QueueRow {
             is_auto_delete: text("auto_delete") == "true",
             is_server_named: text("name").starts_with("\"amq.gen-"),
             expires: self.arguments.contains_key("x-expires"),
+            // A persistent session outlasts its connection, so its client expects to resume it.
+            is_subscription: false,
         };
         lifetime.belongs_to_client()
     }

@@ -299,6 +299,9 @@ pub(super) fn describe_queue(queue: &QueueInfo) -> String {
         QueueKind::Queue => "queue",
         QueueKind::Stream(_) => "stream",
         QueueKind::History => "the history of exchange",
+        QueueKind::Retained => {
+            return format!("the retained store of vhost '{}'", cell_of(&queue.vhost));
+        }
     };
     format!(
         "{kind} '{}' in vhost '{}'",

@@ -345,7 +345,8 @@ fn may_lose_messages(
         ..
     }: &CheckedQueue,
 ) -> bool {
-    queue.has_departing_messages
+    // A preview knows only queues and exchanges.
+    (queue.has_departing_messages && queue.info.kind != QueueKind::Retained)
         || target.length_max.is_some_and(|max| queue.messages > max)
         || target.bytes_max.is_some_and(|max| queue.bytes > max)
         || target

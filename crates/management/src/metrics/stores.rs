@@ -1,0 +1,14 @@
+//! The metrics of the MQTT stores that this node leads.
+
+use crate::exposition::Exposition;
+use warren_model::mqtt::Store;
+use warren_node::Node;
+
+#[rustfmt::skip]
+pub(super) async fn write(out: &mut Exposition, node: &Node) {
+    let retained = node.admin().local_store_size(Store::Retained).await;
+    let packet_ids = node.admin().local_store_size(Store::PacketIds).await;
+    out.gauge("warren_mqtt_retained_messages", "Retained MQTT messages", retained.values);
+    out.gauge("warren_mqtt_retained_bytes", "Size of the retained MQTT messages", retained.bytes);
+    out.gauge("warren_mqtt_stored_packet_ids", "Unfinished QoS 2 exchanges of persistent MQTT sessions", packet_ids.values);
+}

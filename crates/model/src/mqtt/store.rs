@@ -1,0 +1,73 @@
+//! The keyed stores of a virtual host. Each is a hidden, replicated queue of last values.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// One of a virtual host's stores. Its rkyv layout and its name are stored formats.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Store {
+    /// The retained messages, by topic.
+    Retained,
+    /// The packet identifiers of persistent sessions' unfinished QoS 2 exchanges.
+    PacketIds,
+}
+
+/// The size at which a store refuses to grow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoreLimits {
+    /// Maximum number of values.
+    pub values_max: u32,
+    /// Maximum total size of the values' records.
+    pub bytes_max: u32,
+}
+
+/// The payload of [`crate::Command::CreateStore`]. Its rkyv layout is a stored format.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct CreateStore {
+    /// The virtual host.
+    pub vhost: String,
+    /// The store.
+    pub store: Store,
+}
+
+impl Store {
+    /// All stores.
+    pub const ALL: [Self; 2] = [Self::Retained, Self::PacketIds];
+
+    /// Returns the name under which the routing table, backups and logs know the store.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Retained => "mqtt-retained",
+            Self::PacketIds => "mqtt-packet-ids",
+        }
+    }
+
+    /// Returns the store's limits.
+    pub const fn limits(self) -> StoreLimits {
+        let (values_max, bytes_max) = match self {
+            Self::Retained => (100_000, 1 << 30),
+            Self::PacketIds => (250_000, 64 << 20),
+        };
+        StoreLimits {
+            values_max,
+            bytes_max,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_has_a_fixed_format() {
+        let (vhost, store) = ("v".to_owned(), Store::PacketIds);
+        let command = crate::Command::CreateStore(Box::new(CreateStore { vhost, store }));
+        let bytes = rkyv::to_bytes::<rkyv::rancor::Error>(&command).unwrap();
+        // The rest is the padding to the largest command.
+        let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        assert_eq!(
+            &bytes[..=end],
+            b"v\xff\xff\xff\xff\xff\xff\xff\x01\x2c\xf6\xff\xff\xff"
+        );
+    }
+}

@@ -1,0 +1,71 @@
+//! The changes of the routing table's records of MQTT connections. They are entries of the metadata
+//! log, so their rkyv layout is a stored format.
+
+use crate::SessionId;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// The size of the largest record of a will.
+pub const WILL_BYTES_MAX: usize = 16 << 10;
+
+/// A change of one connection's record.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct ClientChange {
+    /// The connection.
+    pub session: SessionId,
+    /// The change. Repeating one is harmless.
+    pub action: ClientAction,
+}
+
+/// A step in the life of an MQTT connection.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub enum ClientAction {
+    /// Takes a client id from the connection that has it, and deletes that one's exclusive queues.
+    Claim(ClientClaim),
+    /// Ends the connection like [`crate::Command::SessionClosed`]. Its record stays while it has a will.
+    Release(WillFate),
+    /// Deletes the record, after its will has been published.
+    Forget,
+}
+
+/// A connection's claim of a client id.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct ClientClaim {
+    /// The virtual host.
+    pub vhost: String,
+    /// The client id.
+    pub client_id: String,
+    /// Whether the connection continues the session, which cancels a delayed will.
+    pub resumes: bool,
+    /// The connection's will.
+    pub will: Option<Will>,
+}
+
+/// The message that is published after a connection has ended.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct Will {
+    /// The time between the end of the connection and the publish.
+    pub delay_s: u32,
+    /// The user whose permissions apply then. Those of an external user were checked at the claim.
+    pub internal_user: Option<String>,
+    /// The message's record.
+    pub record: Vec<u8>,
+}
+
+/// What happens to the will of a connection that has ended.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WillFate {
+    /// It is published after its delay, but at the latest after this number of seconds.
+    PublishWithin(u32),
+    /// It is not published.
+    Discard,
+}
+
+impl ClientAction {
+    /// Returns the command that applies the action to a connection.
+    pub fn of(self, session: SessionId) -> crate::Command {
+        crate::Command::ChangeMqttClient(Box::new(ClientChange {
+            session,
+            action: self,
+        }))
+    }
+}

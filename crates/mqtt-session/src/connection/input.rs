@@ -1,0 +1,228 @@
+//! Splits the client's bytes into packets, and dispatches them.
+//!
+//! PUBLISH, SUBSCRIBE and UNSUBSCRIBE take effect in order. While one of them must wait, the later
+//! ones are copied to the *backlog*, so that acknowledgements and pings are still read.
+
+use super::{Connection, Phase};
+use crate::codec::{FixedHeader, Packet, kind};
+use crate::failure::{Failure, reason};
+use warren_host::Host;
+
+/// The size of the largest packet, and of the backlog, before the login.
+const LOGIN_BYTES_MAX: usize = 64 << 10;
+/// A larger packet is read only while the node has memory for it.
+pub(super) const LARGE_PACKET_BYTES: usize = 256 << 10;
+/// The size of the backlog without an alarm. A closing client waits until it is routed.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Input {
+    /// Whole packets, of which those before `start` are done.
+    backlog: Vec<u8>,
+    start: usize,
+    /// Whether a whole packet waits in the caller's buffer.
+    is_stalled: bool,
+    /// The length of the large packet that is being read, and how much of it has arrived.
+    large_packet: Option<(usize, usize)>,
+    /// Whether further input is ignored.
+    is_shut: bool,
+}
+
+impl Input {
+    pub(super) fn has_backlog(&self) -> bool {
+        self.start < self.backlog.len()
+    }
+
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.backlog.len()
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
+    pub(super) fn unfinished_bytes(&self) -> u64 {
+        self.large_packet.map_or(0, |(_, arrived)| arrived as u64)
+    }
+
+    /// Drops the backlog, and ignores all further input.
+    pub(super) fn discard(&mut self) {
+        *self = Self {
+            is_shut: true,
+            ..Self::default()
+        };
+    }
+
+    /// Ignores the input that has not been read yet.
+    pub(super) fn shut(&mut self) {
+        (self.is_shut, self.is_stalled, self.large_packet) = (true, false, None);
+    }
+}
+
+impl Connection {
+    /// Returns the limit on unprocessed bytes in the read buffer.
+    pub fn input_max(&self) -> usize {
+        match self.input.large_packet {
+            Some((len, _)) => len,
+            None if self.phase <= Phase::Login => LOGIN_BYTES_MAX,
+            None => LARGE_PACKET_BYTES,
+        }
+    }
+
+    /// Returns the number of bytes that are consumed.
+    pub(super) fn read_packets(&mut self, input: &[u8], host: &mut impl Host) -> usize {
+        let mut rest = input;
+        self.input.is_stalled = false;
+        while !self.input.is_shut {
+            match self.read_packet(rest, host) {
+                Ok(Some(len)) => rest = &rest[len..],
+                Ok(None) => return input.len() - rest.len(),
+                Err(failure) => self.fail(failure, host),
+            }
+        }
+        input.len()
+    }
+
+    /// Handles or defers the first packet. Returns its length, or `None` if it stays in the input.
+    #[inline]
+    fn read_packet(
+        &mut self,
+        input: &[u8],
+        host: &mut impl Host,
+    ) -> Result<Option<usize>, Failure> {
+        let Some(header) = FixedHeader::read(input)? else {
+            return Ok(None);
+        };
+        let len = header.packet_len;
+        if self.phase <= Phase::Login && !self.may_read_before_login(header)? {
+            self.input.is_stalled = true;
+            return Ok(None);
+        }
+        if len > self.config.settings.packet_bytes_max as usize {
+            return Err(too_large(
+                len,
+                self.config.settings.packet_bytes_max as usize,
+            ));
+        }
+        let Some(packet) = input.get(..len) else {
+            let has_begun = self.input.large_packet.is_some();
+            if len > LARGE_PACKET_BYTES && host.can_buffer_content(has_begun) {
+                self.input.large_packet = Some((len, input.len()));
+            } else if has_begun {
+                // The limit on the read buffer is now its content.
+                self.input.large_packet = Some((input.len(), input.len()));
+            }
+            return Ok(None);
+        };
+        self.input.large_packet = None;
+        if self.phase == Phase::AwaitsConnect {
+            self.handle_connect(header, packet, host)?;
+            return Ok(Some(len));
+        }
+        let is_ordered = matches!(
+            header.kind(),
+            kind::PUBLISH | kind::SUBSCRIBE | kind::UNSUBSCRIBE
+        );
+        let must_wait = self.phase < Phase::Open || (is_ordered && self.input.has_backlog());
+        if must_wait || !self.handle_packet(header, packet, host)? {
+            if self.input.backlog.len() - self.input.start >= self.backlog_bytes_max() {
+                self.input.is_stalled = true;
+                return Ok(None);
+            }
+            self.input.backlog.extend_from_slice(packet);
+        }
+        Ok(Some(len))
+    }
+
+    fn may_read_before_login(&self, header: FixedHeader) -> Result<bool, Failure> {
+        let is_small = header.packet_len <= LOGIN_BYTES_MAX;
+        match self.phase {
+            Phase::AwaitsConnect if header.kind() != kind::CONNECT => {
+                Err(Failure::protocol_error("the first packet must be CONNECT"))
+            }
+            Phase::AwaitsConnect if !is_small => Err(too_large(header.packet_len, LOGIN_BYTES_MAX)),
+            _ => Ok(is_small),
+        }
+    }
+
+    fn backlog_bytes_max(&self) -> usize {
+        let of_node = self.pressure.backlog_bytes_max() as usize;
+        match self.phase {
+            Phase::Login => LOGIN_BYTES_MAX,
+            _ if self.pressure.is_alarm => of_node,
+            _ => of_node.min(BACKLOG_BYTES_MAX),
+        }
+    }
+
+    /// Handles the deferred packets that no longer have to wait.
+    pub(super) fn process_backlog(&mut self, host: &mut impl Host) -> Result<(), Failure> {
+        if self.phase != Phase::Open || !self.input.has_backlog() {
+            return Ok(());
+        }
+        let (mut backlog, mut start) = (
+            std::mem::take(&mut self.input.backlog),
+            std::mem::take(&mut self.input.start),
+        );
+        while let Some(header) = FixedHeader::read(&backlog[start..])? {
+            if !self.handle_packet(header, &backlog[start..][..header.packet_len], host)? {
+                break;
+            }
+            start = match header.kind() {
+                kind::DISCONNECT => backlog.len(),
+                _ => start + header.packet_len,
+            };
+            // The stalled input may fit now.
+            self.is_runnable |= self.input.is_stalled;
+        }
+        if start > backlog.len() / 2 {
+            backlog = backlog.split_off(std::mem::take(&mut start));
+        }
+        (self.input.backlog, self.input.start) = (backlog, start);
+        Ok(())
+    }
+
+    /// Returns false if the packet must wait, and has had no effect.
+    #[inline]
+    fn handle_packet(
+        &mut self,
+        header: FixedHeader,
+        packet: &[u8],
+        host: &mut impl Host,
+    ) -> Result<bool, Failure> {
+        let must_wait = match header.kind() {
+            kind::PUBLISH => self.filters.is_some() || !self.may_start_publish(),
+            kind::SUBSCRIBE | kind::UNSUBSCRIBE => {
+                self.filters.is_some() || self.publishes.has_held()
+            }
+            _ => false,
+        };
+        if must_wait {
+            return Ok(false);
+        }
+        self.client.record_packet();
+        match Packet::decode(header, packet, self.output.version)? {
+            Packet::Publish(publish) => return self.handle_publish(publish, host),
+            Packet::Acknowledgement {
+                kind: kind::PUBREL,
+                id,
+                ..
+            } => self.handle_release(id),
+            Packet::Acknowledgement { kind, id, code } => {
+                self.handle_acknowledgement(kind, id, code, host)
+            }
+            Packet::Filters { id, filters } => self.begin_filter_changes(id, filters),
+            Packet::Ping => self.output.ping_response(),
+            Packet::Disconnect { code, properties } => {
+                self.handle_disconnect(code, properties, host)?
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn too_large(len: usize, max: usize) -> Failure {
+    Failure::new(
+        reason::PACKET_TOO_LARGE,
+        format!("a packet has {len} bytes; the limit is {max}"),
+    )
+}

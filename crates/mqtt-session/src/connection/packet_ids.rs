@@ -1,0 +1,328 @@
+//! The packet identifiers of unfinished QoS 2 exchanges. A persistent session keeps them in
+//! [`Store::PacketIds`], so that it can continue them on any node.
+//!
+//! The keys begin with the id of the session's QoS 1 queue, so a new session inherits none.
+//!
+//! | Key | Value | Written before | Deleted |
+//! |---|---|---|---|
+//! | `QUEUE/i/ID` | `s` and a publish id | the message is routed | |
+//! | `QUEUE/i/ID` | `r` | PUBREC | before PUBCOMP |
+//! | `QUEUE/o/ID` | `p` and the message's position, if it has one | PUBREL | once the message has left its queue |
+//!
+//! A message that is sent again between the first two writes gets the same publish id. The queues of
+//! sessions deduplicate by it.
+
+use super::steps::{Next, Step};
+use super::{Connection, channel};
+use crate::codec::kind;
+use crate::failure::{Failure, reason};
+use crate::message::TTL_MAX_S;
+use std::collections::{BTreeMap, VecDeque};
+use warren_host::{
+    Host, HostRequest, Publish, PublishAttempt, PublishOutcome, PublishStatus, StoredPage,
+};
+use warren_model::QueueId;
+use warren_model::message::{Message, Native};
+use warren_model::mqtt::Store;
+use warren_protocol::{Properties, ShortStr};
+
+/// The server's Receive Maximum.
+pub(super) const RECEIVE_MAX: u16 = 4096;
+/// How much longer than the session's expiry a value lasts. The connection may stay open meanwhile.
+const LIFETIME_MARGIN_S: u32 = 3600;
+
+const INBOUND: char = 'i';
+const OUTBOUND: char = 'o';
+const STARTED: u8 = b's';
+const ROUTED: u8 = b'r';
+const RELEASED: u8 = b'p';
+
+#[derive(Debug, Default)]
+pub(super) struct PacketIds {
+    /// The QoS 1 queue of a persistent session.
+    queue: Option<QueueId>,
+    /// The client's publishes that it has not released.
+    received: BTreeMap<u16, Received>,
+    /// The writes that the host has not taken yet.
+    unsent: VecDeque<Write>,
+    /// Whether `unsent` has grown since it was last tried.
+    has_news: bool,
+    /// The writes whose outcomes a packet waits for.
+    awaited: usize,
+    has_failed: bool,
+}
+
+#[derive(Debug)]
+struct Received {
+    publish_id: Option<String>,
+    /// Whether an earlier connection may not have routed the message.
+    is_unfinished: bool,
+}
+
+#[derive(Debug)]
+struct Write {
+    direction: char,
+    id: u16,
+    /// Empty for a deletion.
+    value: Vec<u8>,
+    channel: u16,
+    sequence: u64,
+}
+
+/// What must happen to a QoS 2 publish.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Arrival {
+    /// It only needs its PUBREC again.
+    Repeat,
+    /// It is routed once its publish id is stored.
+    MustStore,
+    /// It is routed without such a write.
+    Unstored,
+}
+
+impl PacketIds {
+    pub(super) fn attach(&mut self, queue: QueueId) {
+        self.queue = Some(queue);
+    }
+
+    pub(super) fn is_persistent(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.unsent.is_empty() && self.awaited == 0
+    }
+
+    pub(super) fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_news)
+    }
+
+    pub(super) fn has_received(&self, id: u16) -> bool {
+        self.received.contains_key(&id)
+    }
+
+    pub(super) fn publish_id(&self, id: u16) -> Option<&str> {
+        self.received.get(&id)?.publish_id.as_deref()
+    }
+
+    /// Registers a QoS 2 publish. `is_limited` is whether the client knows the Receive Maximum.
+    pub(super) fn receive(
+        &mut self,
+        id: u16,
+        is_limited: bool,
+        host: &mut impl Host,
+    ) -> Result<Arrival, Failure> {
+        if let Some(received) = self.received.get_mut(&id) {
+            let is_unfinished = std::mem::take(&mut received.is_unfinished);
+            return Ok(if is_unfinished {
+                Arrival::Unstored
+            } else {
+                Arrival::Repeat
+            });
+        }
+        if is_limited && self.received.len() >= RECEIVE_MAX.into() {
+            let text = format!("more than {RECEIVE_MAX} publishes are unfinished");
+            return Err(Failure::new(reason::RECEIVE_MAXIMUM_EXCEEDED, text));
+        }
+        let received = Received {
+            publish_id: self.queue.map(|_| host.unique_name_suffix()),
+            is_unfinished: false,
+        };
+        self.received.insert(id, received);
+        Ok(if self.is_persistent() {
+            Arrival::MustStore
+        } else {
+            Arrival::Unstored
+        })
+    }
+
+    /// Records the result of routing a publish. Returns whether its PUBREC must wait for a write. After a
+    /// failure, the client may use the identifier for another message.
+    pub(super) fn finish_routing(&mut self, id: u16, has_succeeded: bool, sequence: u64) -> bool {
+        let is_known = match has_succeeded {
+            true => self.has_received(id),
+            false => self.received.remove(&id).is_some(),
+        };
+        let value = Vec::from_iter(has_succeeded.then_some(ROUTED));
+        is_known && self.write(INBOUND, id, value, (channel::RECEIVE, sequence))
+    }
+
+    /// Records that the client has received a delivery. Returns whether its PUBREL must wait for a write.
+    pub(super) fn store_release(&mut self, id: u16, position: Option<u64>) -> bool {
+        let mut value = vec![RELEASED];
+        value.extend(position.into_iter().flat_map(u64::to_be_bytes));
+        self.write(OUTBOUND, id, value, (channel::RELEASE, id.into()))
+    }
+
+    pub(super) fn delete_release(&mut self, id: u16) {
+        self.write(OUTBOUND, id, Vec::new(), (channel::UNAWAITED, id.into()));
+    }
+
+    /// Returns the step that reads the next page of the session's values.
+    pub(super) fn read_step(&self, after: Option<Vec<u8>>) -> Step {
+        let request = HostRequest::ReadStore {
+            store: Store::PacketIds,
+            filter: format!("{:x}/#", self.queue.unwrap_or_default().0).into_bytes(),
+            after,
+        };
+        Step::request(request, Next::PacketIdsRead)
+    }
+
+    /// Returns false if the session stores nothing.
+    fn write(
+        &mut self,
+        direction: char,
+        id: u16,
+        value: Vec<u8>,
+        (channel, sequence): (u16, u64),
+    ) -> bool {
+        if !self.is_persistent() {
+            return false;
+        }
+        self.awaited += usize::from(channel != channel::UNAWAITED);
+        self.has_news = true;
+        self.unsent.push_back(Write {
+            direction,
+            id,
+            value,
+            channel,
+            sequence,
+        });
+        true
+    }
+}
+
+impl Connection {
+    pub(super) fn restore_packet_ids(&mut self, page: StoredPage) {
+        for message in page
+            .records
+            .iter()
+            .filter_map(|record| Message::read(record, 0).ok())
+        {
+            let id = str::from_utf8(message.routing_key)
+                .ok()
+                .and_then(|key| key.rsplit('/').next()?.parse().ok());
+            let (Some(id), Some((&state, rest))) = (id, message.body.split_first()) else {
+                continue;
+            };
+            if state == RELEASED {
+                self.in_flight
+                    .restore(id, rest.first_chunk().copied().map(u64::from_be_bytes));
+            } else {
+                let received = Received {
+                    publish_id: Some(String::from_utf8_lossy(rest).into_owned()),
+                    is_unfinished: state == STARTED,
+                };
+                self.packet_ids.received.insert(id, received);
+            }
+        }
+        let next = page
+            .next
+            .map(|after| self.packet_ids.read_step(Some(after)));
+        self.steps.prepend(next);
+    }
+
+    /// Handles PUBREL. The identifier must be free in the store before the client may use it again.
+    pub(super) fn handle_release(&mut self, id: u16) {
+        let ids = &mut self.packet_ids;
+        if ids.received.remove(&id).is_none() {
+            // The deletion for an earlier PUBREL may not be committed yet.
+            let code = reason::PACKET_IDENTIFIER_NOT_FOUND;
+            if ids.is_idle() || ids.awaited > RECEIVE_MAX.into() {
+                return self.output.acknowledge(kind::PUBCOMP, id, code);
+            }
+        }
+        if !ids.write(INBOUND, id, Vec::new(), (channel::COMPLETE, id.into())) {
+            self.output.acknowledge(kind::PUBCOMP, id, reason::SUCCESS);
+        }
+    }
+
+    pub(super) fn store_publish_id(
+        &self,
+        id: u16,
+        sequence: u64,
+        host: &mut impl Host,
+    ) -> PublishStatus {
+        // A deletion for the identifier's previous use must not follow this write.
+        if self.packet_ids.has_unsent() {
+            return PublishStatus::Busy;
+        }
+        let publish_id = self.packet_ids.publish_id(id).unwrap_or_default();
+        let write = Write {
+            direction: INBOUND,
+            id,
+            value: [&[STARTED], publish_id.as_bytes()].concat(),
+            channel: channel::PREPARE,
+            sequence,
+        };
+        self.submit(&write, host)
+    }
+
+    /// Passes the waiting writes to the host.
+    pub(super) fn write_packet_ids(&mut self, host: &mut impl Host) -> Result<(), Failure> {
+        if std::mem::take(&mut self.packet_ids.has_failed) {
+            let text = "the store of packet identifiers is full or unavailable";
+            return Err(Failure::new(reason::QUOTA_EXCEEDED, text));
+        }
+        self.packet_ids.has_news = false;
+        while let Some(write) = self.packet_ids.unsent.front() {
+            match PublishAttempt::new(self.submit(write, host), host) {
+                PublishAttempt::Taken { .. } => drop(self.packet_ids.unsent.pop_front()),
+                PublishAttempt::RetryLater | PublishAttempt::RetryAuthorized => break,
+                PublishAttempt::Refused(refusal) => return Err(refusal.into()),
+                PublishAttempt::Unavailable(text) => return Err(Failure::unavailable(text)),
+            }
+            self.is_runnable |= self.publishes.has_held();
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle_written(
+        &mut self,
+        channel: u16,
+        sequence: u64,
+        outcome: PublishOutcome<'_>,
+    ) {
+        self.packet_ids.awaited = self.packet_ids.awaited.saturating_sub(1);
+        match channel {
+            _ if outcome != PublishOutcome::Accepted => self.packet_ids.has_failed = true,
+            channel::RECEIVE => self.publishes.record_receipt(sequence),
+            channel::COMPLETE => {
+                self.output
+                    .acknowledge(kind::PUBCOMP, sequence as u16, reason::SUCCESS)
+            }
+            _ => self.in_flight.release(sequence as u16, &mut self.output),
+        }
+    }
+
+    fn submit(&self, write: &Write, host: &mut impl Host) -> PublishStatus {
+        let queue = self.packet_ids.queue.unwrap_or_default();
+        let key = format!("{:x}/{}/{}", queue.0, write.direction, write.id);
+        let lifetime_s = self
+            .client
+            .session_expiry_s
+            .saturating_add(LIFETIME_MARGIN_S)
+            .min(TTL_MAX_S);
+        let (expiration, mut properties) = (format!("{lifetime_s}000"), Vec::new());
+        Properties {
+            expiration: Some(ShortStr::truncated(&expiration)),
+            ..Properties::default()
+        }
+        .encode(&mut properties);
+        let publish = Publish {
+            channel: write.channel,
+            sequence: Some(write.sequence),
+            exchange: &[],
+            routing_key: key.as_bytes(),
+            properties: &properties,
+            body: &write.value,
+            native: Native::NONE,
+            was_buffered: false,
+        };
+        host.store(Store::PacketIds, key.as_bytes(), &publish)
+    }
+}

@@ -1,0 +1,340 @@
+//! The queues of a session and of its shared subscriptions, and their consumers.
+
+use super::steps::{Next, Step};
+use super::{Connection, Phase, channel};
+use crate::failure::Failure;
+use crate::message::TTL_MAX_S;
+use crate::subscriptions::SHARE_PREFIX;
+use std::collections::BTreeMap;
+use warren_host::{
+    Action, ConsumerProgress, ConsumerStatus, DeclareMode, Host, HostRequest, QueueDeclaration,
+    QueueDescription, Topology as _,
+};
+use warren_model::command::Destination;
+use warren_model::mqtt::queues::QueueKind;
+use warren_model::update::ArgumentUpdate;
+use warren_model::{Command, ConsumerOptions, QueueId, Refusal, Subscription};
+use warren_protocol::{OwnedValue, ShortStr, Table, TableBuilder};
+
+/// The tag of every consumer, as in RabbitMQ.
+pub(super) const CONSUMER_TAG: &[u8] = b"mqtt";
+/// The limits beyond which the QoS 0 queue of a clean session drops its oldest messages.
+const QOS0_MESSAGES_MAX: i64 = 65_536;
+const QOS0_BYTES_MAX: i64 = 32 << 20;
+/// The shortest expiry of a session's durable queue. It applies if the node of a session without an
+/// expiry fails before it has deleted the queue.
+const SESSION_EXPIRY_MIN_S: u32 = 1;
+/// The shortest expiry of a shared subscription's queue, which must outlast its first member's steps.
+const SHARED_EXPIRY_MIN_S: u32 = 5;
+
+/// One of the queues that a connection consumes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct QueueName {
+    pub(super) kind: QueueKind,
+    pub(super) name: String,
+}
+
+#[derive(Debug)]
+pub(super) struct Consumer {
+    pub(super) kind: QueueKind,
+    pub(super) progress: ConsumerProgress,
+    /// The filter of a shared subscription, with its prefix.
+    pub(super) shared_filter: Box<[u8]>,
+    queue: QueueId,
+    /// Whether the consumer only waits for its last deliveries to be acknowledged.
+    is_cancelled: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Queues {
+    consumers: BTreeMap<u32, Consumer>,
+    /// The consumers that are not cancelled, by the name of their queue.
+    by_name: BTreeMap<String, u32>,
+    /// Whether the session's own queues outlive the connection.
+    are_durable: bool,
+}
+
+impl QueueName {
+    /// Returns the queue of a shared subscription, unless its name would be too long.
+    pub(super) fn shared(filter: &str) -> Option<Self> {
+        let (kind, name) = (
+            QueueKind::Shared,
+            QueueKind::Shared.name(filter.strip_prefix(SHARE_PREFIX)?),
+        );
+        (name.len() <= ShortStr::MAX).then_some(Self { kind, name })
+    }
+}
+
+impl Consumer {
+    pub(super) fn status(&self, number: u32) -> ConsumerStatus<'static> {
+        ConsumerStatus {
+            number,
+            channel: channel::MAIN,
+            tag: CONSUMER_TAG,
+            arguments: &[],
+            no_ack: self.kind == QueueKind::Qos0,
+            unacked: self.progress.unacked(),
+            stalled_since_ms: self.progress.stalled_since_ms(),
+        }
+    }
+}
+
+impl Queues {
+    #[inline]
+    pub(super) fn get(&self, consumer: u32) -> Option<&Consumer> {
+        self.consumers.get(&consumer)
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, consumer: u32) -> Option<&mut Consumer> {
+        self.consumers.get_mut(&consumer)
+    }
+
+    pub(super) fn active(&self) -> impl Iterator<Item = (u32, &Consumer)> {
+        let active = self
+            .consumers
+            .iter()
+            .filter(|(_, consumer)| !consumer.is_cancelled);
+        active.map(|(number, consumer)| (*number, consumer))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_name.len()
+    }
+
+    pub(super) fn is_open(&self, queue: &QueueName) -> bool {
+        self.by_name.contains_key(&queue.name)
+    }
+
+    pub(super) fn are_durable(&self) -> bool {
+        self.are_durable
+    }
+
+    pub(super) fn make_durable(&mut self) {
+        self.are_durable = true;
+    }
+
+    /// Returns the consumer, unless it was cancelled before.
+    pub(super) fn remove(&mut self, consumer: u32) -> Option<Consumer> {
+        let removed = self
+            .consumers
+            .remove(&consumer)
+            .filter(|removed| !removed.is_cancelled)?;
+        self.by_name.retain(|_, number| *number != consumer);
+        Some(removed)
+    }
+
+    /// Releases a cancelled consumer that has no unacknowledged deliveries.
+    #[inline]
+    pub(super) fn release_if_finished(&mut self, number: u32, host: &mut impl Host) {
+        if self
+            .get(number)
+            .is_some_and(|consumer| consumer.is_cancelled && consumer.progress.unacked() == 0)
+        {
+            self.consumers.remove(&number);
+            host.release(number);
+        }
+    }
+}
+
+impl Connection {
+    /// Returns the number of the connection's consumers.
+    pub fn consumer_count(&self) -> usize {
+        self.queues.len()
+    }
+
+    pub(super) fn own_queue(&self, kind: QueueKind) -> QueueName {
+        let name = kind.name(&self.client.id);
+        QueueName { kind, name }
+    }
+
+    /// Returns the step that declares a queue, and then consumes it.
+    pub(super) fn declare_step(&self, queue: QueueName, host: &mut impl Host) -> Step {
+        let is_shared = queue.kind == QueueKind::Shared;
+        let mode = if is_shared {
+            DeclareMode::IfMissing
+        } else {
+            DeclareMode::Uncounted
+        };
+        let mut declaration =
+            QueueDeclaration::new(&self.client.vhost, queue.name.clone(), host.session(), mode);
+        let is_durable = is_shared || self.queues.are_durable;
+        let mut arguments = TableBuilder::new();
+        if is_durable {
+            let is_quorum = self.config.settings.quorum_queues && queue.kind != QueueKind::Qos0;
+            arguments.put(
+                "x-queue-type",
+                &if is_quorum { "quorum" } else { "classic" }.into(),
+            );
+            if let Some(ms) = self.expiry_ms(queue.kind) {
+                arguments.put("x-expires", &ms.into());
+            }
+        } else if queue.kind == QueueKind::Qos0 {
+            arguments
+                .put("x-max-length", &QOS0_MESSAGES_MAX.into())
+                .put("x-max-length-bytes", &QOS0_BYTES_MAX.into());
+        }
+        declaration.command.arguments = arguments.into_bytes();
+        (declaration.command.durable, declaration.command.exclusive) = (is_durable, !is_durable);
+        Step::run([Action::DeclareQueue(declaration)], Next::Declared(queue))
+    }
+
+    /// Returns the `x-expires` that this session needs, or `None` if it never expires.
+    fn expiry_ms(&self, kind: QueueKind) -> Option<i64> {
+        let min_s = if kind == QueueKind::Shared {
+            SHARED_EXPIRY_MIN_S
+        } else {
+            SESSION_EXPIRY_MIN_S
+        };
+        let seconds = self.client.session_expiry_s;
+        (seconds < u32::MAX).then(|| i64::from(seconds.clamp(min_s, TTL_MAX_S)) * 1000)
+    }
+
+    pub(super) fn find_queue(&mut self, queue: QueueName) {
+        let check = Action::CheckConsume(queue.name.clone());
+        self.steps.prepend([Step::run([check], Next::Found(queue))]);
+    }
+
+    pub(super) fn consume(&mut self, queue: QueueName, found: &QueueDescription) {
+        // Requests and consumers share the counter, because neither number is ever reused.
+        self.last_request += 1;
+        let (number, no_ack) = (self.last_request as u32, queue.kind == QueueKind::Qos0);
+        let shared_filter = QueueKind::Shared
+            .owner(&queue.name)
+            .map(|owner| [SHARE_PREFIX, owner].concat());
+        let consumer = Consumer {
+            kind: queue.kind,
+            progress: ConsumerProgress::default(),
+            shared_filter: shared_filter.unwrap_or_default().into_bytes().into(),
+            queue: found.queue.id,
+            is_cancelled: false,
+        };
+        self.queues.consumers.insert(number, consumer);
+        self.queues.by_name.insert(queue.name.clone(), number);
+        let request = HostRequest::Consume {
+            consumer: number,
+            queue: found.queue,
+            subscription: Subscription {
+                no_ack,
+                exclusive: false,
+                prefetch: if no_ack {
+                    0
+                } else {
+                    self.in_flight.window().into()
+                },
+                needs_permits: false,
+            },
+            terms: ConsumerOptions {
+                no_ack,
+                ..ConsumerOptions::default()
+            },
+            arguments: Vec::new(),
+            tag: CONSUMER_TAG.to_vec(),
+            cancel_on_failover: false,
+            link_credit: false,
+        };
+        self.steps
+            .prepend([Step::request(request, Next::Consuming(queue, number))]);
+    }
+
+    /// Continues once the queue has its consumer. Only now can a shorter expiry not delete it.
+    pub(super) fn handle_consuming(
+        &mut self,
+        queue: &QueueName,
+        number: u32,
+        host: &mut impl Host,
+    ) {
+        let Some(consumer) = self.queues.get(number) else {
+            return;
+        };
+        host.consumer_started(&consumer.status(number));
+        let id = consumer.queue;
+        let mut steps = Vec::from_iter(self.expiry_step(queue, host));
+        if queue.kind == QueueKind::Qos1 && self.queues.are_durable {
+            self.packet_ids.attach(id);
+            steps.extend(self.is_resuming().then(|| self.packet_ids.read_step(None)));
+        }
+        self.steps.prepend(steps);
+    }
+
+    /// Returns the step that gives a durable queue the session's expiry, if it has another. The queue of a
+    /// shared subscription keeps the longest expiry of any member.
+    pub(super) fn expiry_step(&self, queue: &QueueName, host: &mut impl Host) -> Option<Step> {
+        let found = host
+            .topology()
+            .describe_queue(&queue.name)
+            .filter(|found| !found.exclusive)?;
+        let table = Table::parse(&found.arguments).unwrap_or_default();
+        let current = table
+            .get("x-expires")
+            .and_then(|ms| ms.as_integer())
+            .unwrap_or(i128::MAX);
+        let wanted_ms = self.expiry_ms(queue.kind);
+        let wanted = wanted_ms.map_or(i128::MAX, i128::from);
+        if wanted == current || (wanted < current && queue.kind == QueueKind::Shared) {
+            return None;
+        }
+        let mut arguments = TableBuilder::new();
+        for (name, value) in table.iter().filter(|(name, _)| *name != "x-expires") {
+            arguments.put_value(name.as_bytes(), &value);
+        }
+        if let Some(ms) = wanted_ms {
+            arguments.put("x-expires", &OwnedValue::I64(ms));
+        }
+        let update = Command::UpdateArguments(Box::new(ArgumentUpdate {
+            vhost: self.client.vhost.clone(),
+            target: Destination::Queue(queue.name.clone()),
+            arguments: arguments.into_bytes(),
+            expected: found.arguments,
+        }));
+        // Another member may have changed the expiry of a shared queue at the same time.
+        let is_required = queue.kind != QueueKind::Shared && self.phase <= Phase::Open;
+        Some(Step::request(
+            HostRequest::Propose(update),
+            if is_required {
+                Next::Required
+            } else {
+                Next::Optional
+            },
+        ))
+    }
+
+    pub(super) fn handle_unopened_queue(
+        &mut self,
+        queue: &QueueName,
+        refusal: Refusal,
+        host: &mut impl Host,
+    ) -> Result<(), Failure> {
+        match &mut self.filters {
+            Some(changes) => {
+                changes.refuse_current(refusal);
+                Ok(())
+            }
+            None => self.handle_unopened_session(queue, refusal, host),
+        }
+    }
+
+    /// Stops the deliveries of a shared subscription. Returns the request that the caller must send.
+    pub(super) fn cancel_shared(
+        &mut self,
+        queue: &QueueName,
+        host: &mut impl Host,
+    ) -> Option<HostRequest> {
+        let number = self.queues.by_name.remove(&queue.name)?;
+        self.queues.get_mut(number)?.is_cancelled = true;
+        host.consumer_cancelled(number);
+        self.queues.release_if_finished(number, host);
+        self.queues
+            .get(number)
+            .map(|_| HostRequest::Cancel { consumer: number })
+    }
+
+    /// Removes all consumers. Their queues take back the messages that are not acknowledged.
+    pub(super) fn release_consumers(&mut self, host: &mut impl Host) {
+        for number in std::mem::take(&mut self.queues.consumers).into_keys() {
+            host.release(number);
+        }
+        self.queues.by_name.clear();
+        self.outbox.clear();
+    }
+}

@@ -1,0 +1,138 @@
+//! An MQTT session's claim of its client id.
+//!
+//! The claim marks the previous connection's record, which makes that connection finish and release
+//! it. The new one waits for that in its own routing table, so the two nodes exchange no message.
+
+use super::SessionHost;
+use crate::auth::audit::{self, Actor};
+use crate::auth::principal::Principal;
+use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
+use crate::cluster::inbox::InboxMessage;
+use crate::connection::ConnectionHandles;
+use crate::connection::topology::exclusives::InFlightCounter;
+use crate::publish::wills;
+use crate::tasks;
+use tokio::time::{Instant, sleep};
+use warren_host::HostReply;
+use warren_model::command::{Binding, Destination};
+use warren_model::mqtt::queues::QueueKind;
+use warren_model::mqtt_client::{ClientAction, ClientClaim, WillFate};
+use warren_model::{Backoff, SessionId};
+use warren_routing::{ClientState, Table};
+
+/// The intervals between the checks whether the previous connection has finished.
+const POLL_INTERVALS: Backoff = Backoff::from_millis(1, 100);
+
+impl SessionHost {
+    /// Serves [`warren_host::HostRequest::ClaimClientId`].
+    pub(super) fn claim_client_id(&mut self, channel: u16, id: u64, mut claim: ClientClaim) {
+        self.set_will_fate(WillFate::Discard);
+        let in_flight = InFlightCounter::enter(&self.proposals);
+        let (handles, inbox, session) = (self.handles.clone(), self.inbox.clone(), self.id);
+        let (principal, actor) = (self.identity.principal().clone(), self.identity.actor());
+        tasks::spawn(async move {
+            authorize_will(&handles, &principal, &actor, &mut claim).await;
+            // The client may have given up, and connected elsewhere.
+            if inbox.is_closed() {
+                return;
+            }
+            let (vhost, client_id) = (claim.vhost.clone(), claim.client_id.clone());
+            let command = ClientAction::Claim(claim).of(session);
+            let claimed = handles
+                .cluster
+                .metadata()
+                .propose(command, COMMAND_TIMEOUT)
+                .await;
+            drop(in_flight);
+            let reply = match into_refusal_result(claimed) {
+                Ok(()) => {
+                    wait_for_predecessors(&handles, session).await;
+                    let table = handles.cluster.metadata().table().read();
+                    HostReply::Bindings(bindings_of(&table, &vhost, &client_id, session))
+                }
+                Err(refusal) => HostReply::Refused(refusal),
+            };
+            let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
+        });
+    }
+
+    pub(super) fn set_will_fate(&mut self, fate: WillFate) {
+        self.end_command = Some(ClientAction::Release(fate).of(self.id));
+    }
+}
+
+/// Drops a will that its user may not publish. As in RabbitMQ, the connection is still accepted.
+async fn authorize_will(
+    handles: &ConnectionHandles,
+    principal: &Principal,
+    actor: &Actor,
+    claim: &mut ClientClaim,
+) {
+    let Some(will) = &mut claim.will else { return };
+    will.internal_user = principal.is_internal().then(|| principal.name().to_owned());
+    let check = || wills::check(&handles.cluster, principal, &claim.vhost, will);
+    if let Err(refusal) = principal.decide(check).await {
+        let (vhost, client) = (&claim.vhost, &claim.client_id);
+        audit::change_refused(
+            actor,
+            "exchange.publish",
+            vhost,
+            &handles.cluster.settings().mqtt.exchange,
+            &refusal.text,
+        );
+        tracing::warn!(
+            peer = actor.peer,
+            user = actor.user,
+            vhost,
+            client,
+            reason = refusal.text,
+            "dropped the will of an MQTT client"
+        );
+        claim.will = None;
+    }
+}
+
+/// Waits until the earlier connections with the id have finished, and their wills are published. One
+/// whose node does not respond is not waited for.
+async fn wait_for_predecessors(handles: &ConnectionHandles, session: SessionId) {
+    let must_wait = || {
+        let table = handles.cluster.metadata().table().read();
+        let Some(own) = table
+            .mqtt_client(session)
+            .filter(|own| own.state == ClientState::Connected)
+        else {
+            return false;
+        };
+        let can_publish =
+            !handles.alarms.is_active() && !handles.alarms.is_vhost_blocked(&own.vhost);
+        let mut others = table.mqtt_clients_with_id(&own.vhost, &own.client_id);
+        others.any(|(other, client)| {
+            other != session
+                && (!table.has_mqtt_client_ended(other, client)
+                    || (client.will.is_some() && can_publish))
+        })
+    };
+    let (until, mut pause) = (Instant::now() + COMMAND_TIMEOUT, POLL_INTERVALS.min);
+    while must_wait() && Instant::now() < until {
+        sleep(pause).await;
+        pause = POLL_INTERVALS.after(pause);
+    }
+}
+
+fn bindings_of(table: &Table, vhost: &str, client_id: &str, session: SessionId) -> Vec<Binding> {
+    let queues =
+        [QueueKind::Qos0, QueueKind::Qos1].map(|kind| Destination::Queue(kind.name(client_id)));
+    let views = queues
+        .iter()
+        .flat_map(|queue| table.bindings_of_destination(vhost, queue));
+    views
+        .map(|view| Binding {
+            vhost: vhost.to_owned(),
+            source: view.source.to_owned(),
+            destination: view.destination,
+            key: view.key.to_vec(),
+            arguments: view.arguments.to_vec(),
+            session,
+        })
+        .collect()
+}

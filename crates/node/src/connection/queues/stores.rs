@@ -1,0 +1,132 @@
+//! A session's writes to the keyed stores of its virtual host, and its reads from them.
+
+use super::publish::{NO_LEASE, outgoing};
+use super::{ResponseAction, SessionHost};
+use crate::auth::audit;
+use crate::cluster::wire::{QueueOperation, QueueRequestKind};
+use crate::publish::{PublishTag, stores};
+use warren_host::{HostReply, NoLease, Publish, PublishStatus, StoredPage};
+use warren_model::command::QueueLocation;
+use warren_model::mqtt::Store;
+use warren_model::mqtt::topic::NAME_BYTES_MAX;
+use warren_model::{QueueRef, Refusal, ShardId};
+use warren_queue::protocol::store::StoreRead;
+
+const NOT_CREATED: &str = "timed out waiting for the cluster to create the virtual host's store";
+
+impl SessionHost {
+    /// See [`warren_host::Publishing::store`].
+    pub(super) fn write_store(
+        &mut self,
+        store: Store,
+        key: &[u8],
+        publish: &Publish<'_>,
+    ) -> PublishStatus {
+        let (Some(sequence), 1..=NAME_BYTES_MAX) = (publish.sequence, key.len()) else {
+            let text = "a stored value needs a sequence number, and a key of 1 to 255 bytes";
+            return PublishStatus::Refused(Refusal::precondition_failed(text));
+        };
+        match self.lease.check() {
+            Ok(true) => {}
+            Ok(false) => return PublishStatus::Busy,
+            Err(NoLease) => return PublishStatus::Unavailable(NO_LEASE.into()),
+        }
+        if store == Store::Retained
+            && let Err(refusal) = self.check_retain(publish)
+        {
+            return PublishStatus::Refused(refusal);
+        }
+        let Some(QueueRef {
+            location: QueueLocation::Shard(shard),
+            ..
+        }) = stores::find(&self.handles.cluster, self.identity.vhost(), store)
+        else {
+            return self.wait_for_store(store);
+        };
+        let adds_message = store == Store::Retained && !publish.body.is_empty();
+        if self.must_wait_to_store(shard, adds_message.then_some(publish)) {
+            return PublishStatus::Busy;
+        }
+        let (series, vhost) = (publish.channel, self.identity.vhost());
+        let tag = PublishTag { series, sequence };
+        match self
+            .publisher
+            .store(vhost, store, key, &outgoing(publish), tag)
+        {
+            true => PublishStatus::Routed(1),
+            false => self.wait_for_store(store),
+        }
+    }
+
+    fn check_retain(&self, publish: &Publish<'_>) -> Result<(), Refusal> {
+        let (principal, vhost) = (self.identity.principal(), self.identity.vhost());
+        let exchange = String::from_utf8_lossy(publish.exchange);
+        let table = self.handles.cluster.metadata().table().read();
+        let checked = principal.check_publish(&table, vhost, &exchange, &[publish.routing_key]);
+        checked.inspect_err(|refusal| {
+            if !principal.has_open_questions() {
+                let actor = self.identity.actor();
+                audit::change_refused(&actor, "exchange.publish", vhost, &exchange, &refusal.text);
+            }
+        })
+    }
+
+    /// Waits for the creation of a store as for a replay: with periodic retries and a timeout.
+    #[cold]
+    fn wait_for_store(&mut self, store: Store) -> PublishStatus {
+        match stores::create_in_background(&self.handles.publish, self.identity.vhost(), store) {
+            Ok(()) => self.wait_for_replay(NOT_CREATED.to_owned()),
+            Err(refusal) => PublishStatus::Refused(refusal),
+        }
+    }
+
+    /// Returns whether a write must wait, and arranges its retry. Alarms and the byte limit apply only
+    /// to a `retained` message, because consumers need the other writes in order to drain their queues.
+    fn must_wait_to_store(&mut self, shard: ShardId, retained: Option<&Publish<'_>>) -> bool {
+        if retained.is_some_and(|publish| !self.passes_byte_limit(publish.was_buffered)) {
+            return true;
+        }
+        let alarms = &self.handles.alarms;
+        let is_blocked = match retained {
+            None => alarms.is_disk_exhausted_in(shard),
+            Some(_) if alarms.blocks_only_some_shards() => alarms.is_shard_blocked(shard),
+            Some(publish) => {
+                alarms.is_active() && !(alarms.is_buffer_alarm() && publish.was_buffered)
+            }
+        };
+        if is_blocked {
+            return self.wait.wait_for_shard(Some(shard));
+        }
+        let is_full = !self.publisher.has_room_for_items();
+        if is_full {
+            self.wait.wait_for_window();
+        }
+        is_full
+    }
+
+    /// Serves [`warren_host::HostRequest::ReadStore`].
+    pub(super) fn read_store(
+        &mut self,
+        (channel, id): (u16, u64),
+        store: Store,
+        filter: Vec<u8>,
+        after: Option<Vec<u8>>,
+    ) {
+        let cluster = &self.handles.cluster;
+        let Some(queue) = stores::find(cluster, self.identity.vhost(), store) else {
+            // Without a lease, the table may lack a store that has values.
+            let reply = match cluster.metadata().may_route() {
+                true => HostReply::Stored(StoredPage::default()),
+                false => HostReply::Refused(Refusal::new(320, NO_LEASE)),
+            };
+            return self.reply_through_inbox(channel, id, reply);
+        };
+        let read = StoreRead {
+            filter,
+            after: after.unwrap_or_default(),
+            count: u32::MAX,
+        };
+        let kind = QueueRequestKind::Admin(QueueOperation::ReadStore(read.into()).into());
+        self.start_request(channel, id, queue, kind, ResponseAction::Reply);
+    }
+}

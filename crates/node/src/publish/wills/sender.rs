@@ -1,0 +1,266 @@
+//! One attempt to publish a batch of wills, and to delete their records.
+
+use crate::auth::audit::Actor;
+use crate::auth::principal::Principal;
+use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::publish::standalone::StandalonePublisher;
+use crate::publish::{
+    OutgoingMessage, PublishHandles, PublishTag, Publisher, PublishingUser, stores,
+};
+use crate::stats::protocol::ClientProtocol;
+use crate::tasks;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_host::{PublishOutcome, RejectReason};
+use warren_model::SessionId;
+use warren_model::message::{Message, Native};
+use warren_model::metadata::RecordMetadata;
+use warren_model::mqtt::native::MqttPart;
+use warren_model::mqtt::{Store, topic};
+use warren_model::mqtt_client::{ClientAction, Will};
+use warren_routing::{MqttClient, RouteError};
+
+/// The pause after an attempt that has published nothing.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The pause after an attempt that may have reached some queues, which would get the will again.
+const REPEAT_DELAY: Duration = Duration::from_secs(10);
+
+/// A will that waits for outcomes.
+struct Sending {
+    session: SessionId,
+    client: MqttClient,
+    /// Whether the will has been routed. A retained one is stored first.
+    is_routed: bool,
+    outcomes_left: u32,
+    has_failed: bool,
+}
+
+/// The result of starting a step of a will.
+enum Started {
+    Outcomes(u32),
+    MustWait,
+}
+
+pub(super) async fn send(handles: Arc<PublishHandles>, sessions: Vec<SessionId>) {
+    let (mut sending, mut finished) = (BTreeMap::new(), Vec::new());
+    {
+        let table = handles.cluster.metadata().table().read();
+        for session in sessions {
+            match table.mqtt_client(session) {
+                Some(client) if client.will.is_some() && table.has_vhost_of_client(client) => {
+                    let will = Sending {
+                        session,
+                        client: client.clone(),
+                        is_routed: false,
+                        outcomes_left: 0,
+                        has_failed: false,
+                    };
+                    sending.insert(sending.len() as u64, will);
+                }
+                Some(_) => finished.push(session),
+                None => handles.wills.record_attempt(session, RETRY_DELAY),
+            }
+        }
+    }
+    forget(&handles, finished);
+    let retaining = sending
+        .values()
+        .filter(|will| retained_topic(&will.client).is_some());
+    for vhost in BTreeSet::from_iter(retaining.map(|will| will.client.vhost.clone())) {
+        // Without the store, its wills wait for the next attempt.
+        let _ = stores::create(&handles.cluster, &vhost, Store::Retained).await;
+    }
+    if !sending.is_empty() {
+        publish_all(&handles, sending).await;
+    }
+}
+
+async fn publish_all(handles: &Arc<PublishHandles>, mut sending: BTreeMap<u64, Sending>) {
+    let mut session = StandalonePublisher::open(handles);
+    let mut ready = Vec::from_iter(sending.keys().copied());
+    let mut is_first_step = true;
+    loop {
+        let mut finished = Vec::new();
+        for sequence in std::mem::take(&mut ready) {
+            let Some(mut will) = sending.remove(&sequence) else {
+                continue;
+            };
+            match advance(
+                handles,
+                &mut session.publisher,
+                &mut will,
+                sequence,
+                is_first_step,
+            ) {
+                _ if will.has_failed => handles.wills.record_attempt(will.session, REPEAT_DELAY),
+                Started::MustWait => handles.wills.record_attempt(will.session, RETRY_DELAY),
+                Started::Outcomes(0) => finished.push(will.session),
+                Started::Outcomes(outcomes_left) => drop(sending.insert(
+                    sequence,
+                    Sending {
+                        outcomes_left,
+                        ..will
+                    },
+                )),
+            }
+        }
+        is_first_step = false;
+        session
+            .publisher
+            .count_traffic(ClientProtocol::Mqtt, Instant::now());
+        session.publisher.flush();
+        forget(handles, finished);
+        if sending.is_empty() || session.drive().await.is_err() {
+            break;
+        }
+        session.publisher.report_outcomes(|tag, outcome| {
+            let Some(will) = sending.get_mut(&tag.sequence) else {
+                return;
+            };
+            // A full queue or store refuses a will like any other message.
+            will.has_failed |= matches!(
+                outcome,
+                PublishOutcome::Rejected {
+                    reason: RejectReason::Unavailable,
+                    ..
+                }
+            );
+            will.outcomes_left -= 1;
+            ready.extend((will.outcomes_left == 0).then_some(tag.sequence));
+        });
+    }
+    for will in sending.into_values() {
+        handles.wills.record_attempt(will.session, REPEAT_DELAY);
+    }
+}
+
+/// Stores or routes a will, whichever is next.
+fn advance(
+    handles: &PublishHandles,
+    publisher: &mut Publisher,
+    sending: &mut Sending,
+    sequence: u64,
+    is_first_step: bool,
+) -> Started {
+    let (client, vhost) = (&sending.client, &*sending.client.vhost);
+    let will = client
+        .will
+        .as_deref()
+        .filter(|_| !sending.is_routed && !sending.has_failed);
+    let Some((will, message)) =
+        will.and_then(|will| Some((will, Message::read(&will.record, 0).ok()?)))
+    else {
+        return Started::Outcomes(0);
+    };
+    let native = with_expiry(will, &message, handles.cluster.clock.now_ms());
+    let message = OutgoingMessage {
+        exchange: message.exchange,
+        routing_key: message.routing_key,
+        properties: message.properties,
+        body: message.body,
+        native: Native::from_bytes(&native),
+    };
+    let retained = retained_topic(client).filter(|_| is_first_step);
+    let is_blocked = handles.alarms.is_vhost_blocked(vhost)
+        || (retained.is_some() && handles.alarms.is_active())
+        || handles
+            .alarms
+            .blocks_publish(|| publisher.destinations(vhost, &message));
+    if is_blocked || !handles.cluster.metadata().may_route() {
+        return Started::MustWait;
+    }
+    let mut principal = will
+        .internal_user
+        .as_deref()
+        .map_or_else(Principal::authorized_publisher, Principal::internal);
+    principal.set_client_id(&client.client_id);
+    let tag = PublishTag {
+        series: 0,
+        sequence,
+    };
+    // Routing reports a missing permission.
+    if let Some(topic) =
+        retained.filter(|_| super::check(&handles.cluster, &principal, vhost, will).is_ok())
+    {
+        return match publisher.store(vhost, Store::Retained, &topic, &message, tag) {
+            true => Started::Outcomes(1),
+            false => Started::MustWait,
+        };
+    }
+    let actor = || Actor {
+        user: principal.name().to_owned(),
+        peer: String::new(),
+        via: ClientProtocol::Mqtt.audit_name(),
+    };
+    let user = PublishingUser {
+        principal: &principal,
+        vhost,
+        actor: &actor,
+    };
+    publisher.forget_routes();
+    publisher.firehose.protocol = ClientProtocol::Mqtt;
+    let started = match publisher.publish(&user, &message, Some(tag)) {
+        Ok(outcomes) => Started::Outcomes(outcomes),
+        Err(refusal) if RouteError::is_replaying(&refusal) => Started::MustWait,
+        Err(refusal) => {
+            tracing::warn!(
+                vhost,
+                client = &*client.client_id,
+                reason = refusal.text,
+                "dropped the will of an MQTT client"
+            );
+            Started::Outcomes(0)
+        }
+    };
+    sending.is_routed = true;
+    started
+}
+
+/// Returns the topic of a will that is retained.
+fn retained_topic(client: &MqttClient) -> Option<Vec<u8>> {
+    let message = Message::read(&client.will.as_ref()?.record, 0).ok()?;
+    let part = MqttPart::read(message.native).filter(|part| part.retain)?;
+    let of_key = || topic::filter_of_binding(message.routing_key, &[]).into_owned();
+    Some(
+        part.topic_for(message.routing_key)
+            .map_or_else(of_key, <[u8]>::to_vec),
+    )
+}
+
+/// Returns the native part of a will whose Message Expiry Interval begins now.
+fn with_expiry(will: &Will, message: &Message<'_>, now_ms: u64) -> Vec<u8> {
+    let mut native = Vec::new();
+    if let Some(part) = MqttPart::read(message.native) {
+        let expires_ms = RecordMetadata::of(&will.record)
+            .ttl_ms
+            .map(|ttl_ms| now_ms + ttl_ms);
+        MqttPart { expires_ms, ..part }.append(&mut native);
+    }
+    native
+}
+
+/// Deletes records in the background, because the publisher's session must not wait.
+fn forget(handles: &Arc<PublishHandles>, sessions: Vec<SessionId>) {
+    if sessions.is_empty() {
+        return;
+    }
+    let commands = sessions
+        .iter()
+        .map(|session| ClientAction::Forget.of(*session));
+    let (proposed, handles) = (
+        handles
+            .cluster
+            .metadata()
+            .propose_all(commands.collect(), COMMAND_TIMEOUT),
+        handles.clone(),
+    );
+    tasks::spawn(async move {
+        if proposed.await.is_err() {
+            sessions
+                .into_iter()
+                .for_each(|session| handles.wills.record_attempt(session, RETRY_DELAY));
+        }
+    });
+}

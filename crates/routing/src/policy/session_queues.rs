@@ -1,0 +1,35 @@
+//! The settings that the queues of MQTT sessions have without any argument. Their arguments stay those
+//! that RabbitMQ gives them, so that imported queues are equivalent.
+
+use warren_model::mqtt::queues::{PUBLISH_ID_HEADER, QueueKind};
+use warren_model::queue_settings::Deduplication;
+use warren_model::{FeatureLevel, QueueSettings};
+
+/// How long a queue recognizes a QoS 2 publish that its client repeats after a node has crashed.
+const PUBLISH_ID_TTL_MS: u64 = 10 * 60 * 1000;
+
+/// Returns whether a queue that is not a stream holds an MQTT session.
+pub(super) fn is_session_queue(name: &str, level: FeatureLevel) -> bool {
+    level >= FeatureLevel::MQTT_AND_STOMP
+        && matches!(QueueKind::of(name), Some(QueueKind::Qos0 | QueueKind::Qos1))
+}
+
+/// Adds the implicit settings, if the queue holds an MQTT session.
+pub(super) fn add_implicit_settings(
+    settings: &mut QueueSettings,
+    (name, is_exclusive): (&str, bool),
+    level: FeatureLevel,
+) {
+    if settings.stream.is_some() || !is_session_queue(name, level) {
+        return;
+    }
+    if settings.deduplication.is_none() {
+        settings.deduplication_header = Some(PUBLISH_ID_HEADER.into());
+        settings.deduplication = Some(Deduplication {
+            ttl_ms: Some(PUBLISH_ID_TTL_MS),
+            keys_max: Deduplication::DEFAULT_KEYS,
+        });
+    }
+    // A resumed session must wait until its predecessor's messages have been requeued.
+    settings.single_active_consumer |= !is_exclusive;
+}

@@ -1,0 +1,177 @@
+"""MQTT sessions on three nodes: resuming, takeover, wills, QoS 2 and shared subscriptions."""
+
+import pytest
+
+from launcher import TIMEOUT_S
+from mqtt_client import PUBACK, PUBCOMP, PUBREC, PUBREL
+from targets import eventually
+
+both_versions = pytest.mark.parametrize("version", [4, 5])
+WILL = {"topic": "gone", "payload": b"will"}
+
+
+def queues(cluster, vhost):
+    return {queue["name"]: queue for queue in cluster.api(1).get("queues", vhost)}
+
+
+@pytest.fixture
+def watcher(connect):
+    client = connect(3)
+    client.subscribe("gone")
+    return client
+
+
+@both_versions
+def test_session_resumes_on_another_node_with_its_packet_identifiers(connect, version):
+    first = connect(1, "meter", version=version, expiry=60)
+    assert (first.code, first.session_present) == (0, False)
+    assert first.subscribe("orders/+") == [1]
+    sender = connect(2)
+    for payload in b"done", b"open":
+        sender.publish("orders/1", payload)
+    first.receive()
+    unacknowledged = first.receive(acknowledge=False)
+    first.ping()
+    first.drop()
+    sender.publish("orders/1", b"later")
+    second = connect(3, "meter", version=version, expiry=60)
+    assert second.session_present
+    again = second.receive()
+    assert (again.payload, again.dup, again.id) == (b"open", True, unacknowledged.id)
+    assert second.payloads(1) == [b"later"]
+    assert not connect(1, "meter", version=version).session_present
+    assert sender.publish("orders/1", b"for nobody") == 0x10
+
+
+def test_session_expiry_follows_connect_and_disconnect(cluster, vhost, connect):
+    def expiry():
+        return queues(cluster, vhost)["mqtt-subscription-meterqos1"]["arguments"]["x-expires"]
+
+    first = connect(1, "meter", expiry=10**6)
+    assert (first.granted["session_expiry"], expiry()) == (86_400, 86_400_000)
+    first.disconnect(session_expiry=500)
+    assert expiry() == 500_000
+    second = connect(2, "meter", expiry=70)
+    assert (second.session_present, expiry()) == (True, 70_000)
+    second.disconnect(session_expiry=0)
+    assert queues(cluster, vhost) == {}
+
+
+@both_versions
+@pytest.mark.parametrize("expiry", [0, 60])
+def test_takeover_ends_the_older_connection_and_publishes_its_will_first(connect, watcher, version, expiry):
+    old = connect(1, "meter", version=version, expiry=expiry, will=WILL)
+    old.subscribe("orders")
+    new = connect(2, "meter", version=version, expiry=expiry)
+    new.publish("gone", b"back")
+    assert watcher.payloads(2) == [b"will", b"back"]
+    assert old.end_code() == (0x8E if version == 5 else None)
+    assert new.subscribe("orders") == [1]
+    watcher.publish("orders", b"1")
+    assert new.payloads(1) == [b"1"]
+
+
+def test_will_is_published_unless_the_client_disconnects_normally(connect, watcher):
+    connect(1, "a", will={**WILL, "payload": b"discarded"}).disconnect()
+    connect(1, "b", will={**WILL, "payload": b"asked"}).disconnect(4)
+    assert watcher.payloads(1) == [b"asked"]
+    connect(2, "c", will={**WILL, "retain": True, "expiry": 90, "user": ("k", "v")}).drop()
+    assert watcher.payloads(1) == [b"will"]
+    late = connect(1)
+    late.subscribe("gone")
+    retained = late.receive()
+    assert (retained.retain, retained.properties["user"]) == (True, [("k", "v")]) and 0 < retained.properties["expiry"] <= 90
+    silent = connect(2, "d", keep_alive=1, will={**WILL, "payload": b"silent"})
+    assert silent.end_code() == 0x8D
+    assert watcher.payloads(1) == [b"silent"]
+
+
+def test_resume_cancels_a_delayed_will_and_clean_start_publishes_it(connect, watcher):
+    connect(1, "meter", expiry=600, will={**WILL, "payload": b"cancelled", "will_delay": 300}).drop()
+    connect(2, "meter", expiry=600, will={**WILL, "payload": b"at once", "will_delay": 300}).drop()
+    connect(1, "meter", expiry=600, clean=True, will={**WILL, "payload": b"delayed", "will_delay": 1}).drop()
+    assert watcher.payloads(2) == [b"at once", b"delayed"]
+
+
+def test_qos_2_publish_is_routed_once_across_reconnects(connect):
+    reader = connect(3)
+    reader.subscribe("pay", qos=2)
+    for node in 1, 2:
+        sender = connect(node, "till", expiry=60)
+        sender.start_publish("pay", b"first", 2, packet_id=7)
+        assert sender.acknowledgement(PUBREC, 7) == 0
+        sender.drop()
+    assert connect(1, "till", expiry=60).release(7) == 0
+    sender = connect(2, "till", expiry=60)
+    assert sender.release(7) == 0x92
+    sender.start_publish("pay", b"second", 2, packet_id=7)
+    assert [(message.payload, message.qos) for message in (reader.receive(), reader.receive())] == [(b"first", 2), (b"second", 2)]
+
+
+def test_qos_2_delivery_repeats_only_pubrel_after_pubrec(connect):
+    first, sender = connect(1, "till", expiry=60), connect(2)
+    first.subscribe("pay", qos=2)
+    sender.publish("pay", b"first", 2)
+    message = first.receive(acknowledge=False)
+    first.send(PUBREC, message.id.to_bytes(2))
+    first.acknowledgement(PUBREL, message.id)
+    first.drop()
+    sender.publish("pay", b"second", 2)
+    second = connect(3, "till", expiry=60)
+    second.acknowledgement(PUBREL, message.id)
+    second.send(PUBCOMP, message.id.to_bytes(2))
+    assert second.payloads(1) == [b"second"]
+    second.disconnect()
+    third = connect(1, "till", expiry=60)
+    sender.publish("pay", b"third", 2)
+    assert third.payloads(1) == [b"third"]
+
+
+def test_shared_subscription_delivers_each_message_to_one_member(connect):
+    members, sender = [connect(node, f"worker{node}", expiry=60, receive_max=1) for node in (1, 2)], connect(3)
+    for member in members:
+        assert member.subscribe("$share/pool/jobs/#", qos=2) == [1]
+    for payload in b"a", b"b":
+        sender.publish("jobs/1", payload)
+    first, second = (member.receive(acknowledge=False) for member in members)
+    assert {(first.topic, first.payload), (second.topic, second.payload)} == {("jobs/1", b"a"), ("jobs/1", b"b")}
+    members[0].send(PUBACK, first.id.to_bytes(2))
+    for member in members:
+        member.disconnect()
+    sender.publish("jobs/2", b"waits")
+    resumed = connect(3, "worker1", expiry=60)
+    assert resumed.payloads(2) == [second.payload, b"waits"]
+    assert resumed.unsubscribe("$share/pool/jobs/#", "other") == [0, 0x11]
+
+
+def test_operator_ends_a_connection_by_deleting_its_queue(cluster, vhost, connect):
+    client = connect(1, "meter", expiry=60)
+    cluster.api(2).delete("queues", vhost, "mqtt-subscription-meterqos1")
+    assert client.end_code() == 0x98
+
+
+def test_clean_session_leaves_no_queue(cluster, vhost, connect):
+    client = connect(2, "meter")
+    assert client.subscribe("a", qos=0) + client.subscribe("b") == [0, 1]
+    assert sorted(queues(cluster, vhost)) == ["mqtt-subscription-meterqos0", "mqtt-subscription-meterqos1"]
+    client.drop()
+    eventually(lambda: not queues(cluster, vhost), TIMEOUT_S, "the queues are deleted")
+
+
+def test_sessions_of_a_killed_node_resume_elsewhere(cluster, connect, watcher):
+    kept, clean = connect(1, "kept", expiry=60, will=WILL), connect(1, "clean")
+    for client in kept, clean:
+        client.subscribe("orders")
+    watcher.publish("orders", b"unacknowledged")
+    message = kept.receive(acknowledge=False)
+    cluster.kill(1)
+    try:
+        kept, clean = connect(2, "kept", expiry=60), connect(2, "clean")
+        assert watcher.payloads(1) == [b"will"]
+        again = kept.receive()
+        assert (kept.session_present, again.payload, again.id) == (True, message.payload, message.id)
+        assert clean.subscribe("orders") == [1]
+        watcher.publish("orders", b"new")
+        assert kept.payloads(1) == clean.payloads(1) == [b"new"]
+    finally:
+        cluster.start(1)
