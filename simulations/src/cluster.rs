@@ -24,14 +24,15 @@ use node_task::NodeTask;
 use roster::Roster;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use turmoil::net::TcpListener;
 use warren_model::{Command, NodeId, ShardId};
 use warren_node::{
-    Node, PeerAccess, RecoveryEvent, RecoveryHost, RollbackStatus, StoredCluster, Survivor,
+    Carrier, ConnectionOrigin, Node, PeerAccess, RecoveryEvent, RecoveryHost, RollbackStatus,
+    StoredCluster, Survivor,
 };
 use warren_protocol::OwnedTable;
 use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
@@ -40,6 +41,9 @@ use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
 pub(crate) const AMQP_PORT: u16 = 5_672;
 /// The port of the stream protocol.
 pub(crate) const STREAM_PORT: u16 = 5_552;
+/// The ports of MQTT and STOMP.
+pub(crate) const MQTT_PORT: u16 = 1_883;
+pub(crate) const STOMP_PORT: u16 = 61_613;
 /// Interval at which the oracle observes each node.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(2);
 /// A node counts as faulted for this long after it quarantines its data.
@@ -520,6 +524,8 @@ impl Cluster {
         };
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, AMQP_PORT)).await?;
         let stream_listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STREAM_PORT)).await?;
+        let mqtt_listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, MQTT_PORT)).await?;
+        let stomp_listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STOMP_PORT)).await?;
         oracle.node_up(number, node.clone());
         if self.inner.options.operator.is_some() {
             tokio::task::spawn_local(shard_probe::run(number, node.clone(), oracle.clone()));
@@ -574,10 +580,17 @@ impl Cluster {
                 }
                 accepted = stream_listener.accept() => {
                     let ((stream, peer), node) = (accepted?, node.clone());
-                    let origin = warren_node::ConnectionOrigin { peer, local: None, tls: None };
                     tokio::spawn(async move {
-                        node.serve_stream_protocol(stream, origin, &Default::default()).await
+                        node.serve_stream_protocol(stream, origin(peer), &Default::default()).await
                     });
+                }
+                accepted = mqtt_listener.accept() => {
+                    let (stream, peer) = accepted?;
+                    tokio::spawn(node.clone().serve_mqtt(stream, origin(peer), Carrier::Socket));
+                }
+                accepted = stomp_listener.accept() => {
+                    let (stream, peer) = accepted?;
+                    tokio::spawn(node.clone().serve_stomp(stream, origin(peer), Carrier::Socket));
                 }
             }
         };
@@ -585,7 +598,7 @@ impl Cluster {
             oracle.check_quarantine(number, reason, self);
         }
         oracle.node_stops(number);
-        drop((listener, stream_listener));
+        drop((listener, stream_listener, mqtt_listener, stomp_listener));
         if end == Some(RecoveryEvent::Restart) {
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
         } else {
@@ -596,6 +609,14 @@ impl Cluster {
         oracle.node_stopped(number);
         oracle.record(&node_name(number), "stopped gracefully");
         Ok(end)
+    }
+}
+
+fn origin(peer: SocketAddr) -> ConnectionOrigin {
+    ConnectionOrigin {
+        peer,
+        local: None,
+        tls: None,
     }
 }
 

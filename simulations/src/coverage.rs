@@ -80,11 +80,15 @@ pub enum Case {
     InterruptedSweep,
     /// A node installed a snapshot of a table that had hidden objects.
     SweepSnapshot,
+    /// An MQTT session resumed on another node between a PUBREC and its PUBCOMP.
+    MovedExchange,
+    /// The node of an MQTT connection with a will stopped.
+    OrphanedWill,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 25] = [
+    const ALL: [(Self, &'static str, &'static str); 27] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -138,6 +142,8 @@ impl Case {
             "confirm-during-alarm",
             "confirmed during a disk alarm",
         ),
+        (Self::MovedExchange, "moved-exchange", "unfinished QoS 2"),
+        (Self::OrphanedWill, "orphaned-will", "has lost its node"),
     ];
 
     /// Returns the case that a timeline event shows, if any.

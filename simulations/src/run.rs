@@ -4,8 +4,8 @@
 //! 2. Clients run their workloads while faults are injected.
 //! 3. Faults end. Every node must soon serve again, and clients continue for a while.
 //! 4. Clients finish.
-//! 5. The shared queues are drained, exclusive queues must be gone, and the routing tables must
-//!    have converged.
+//! 5. The shared queues are drained, exclusive queues and the records of MQTT clients must be gone,
+//!    and the routing tables must have converged.
 
 mod disaster;
 pub(crate) mod drain;
@@ -21,7 +21,7 @@ use crate::cluster::{Cluster, NodeCommand};
 use crate::faults::FaultDriver;
 use crate::invariants::{
     Availability, Balance, CommittedEntries, Digests, Exclusives, Fact, Growth, Leaders, Levels,
-    Memory, Overload, Space, discards,
+    Memory, Overload, Space, discards, mqtt,
 };
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase, Violation};
@@ -325,6 +325,9 @@ impl<'a> Run<'a> {
                 })
             },
         )?;
+        self.await_on_all_nodes(mqtt::NAME, |node| {
+            mqtt::check_no_records(&node.metadata().table().read())
+        })?;
         self.step_until(
             Digests::NAME,
             "all routing tables to converge",

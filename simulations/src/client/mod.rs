@@ -11,13 +11,18 @@
 //! - `no-internal-error`: the server never reports a protocol or internal error.
 //! - `calm`: the connection is not lost while the cluster is in steady state.
 //! - `overload`: nor is it lost while the cluster is only slow.
+//!
+//! The clients in `mqtt` and `stomp` check the same invariants.
 
 mod amqp10;
 mod consume;
 mod half_open;
 mod incoming;
+pub(crate) mod mqtt;
 mod publish;
 mod queues;
+pub(crate) mod socket;
+pub(crate) mod stomp;
 
 use crate::cluster::AMQP_PORT;
 use crate::message::MessageId;

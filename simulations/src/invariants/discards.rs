@@ -31,7 +31,7 @@ fn may_occur(reason: DiscardReason, options: &Options) -> bool {
         DiscardReason::Expired => runs(&[Rules, MessageGroups]),
         DiscardReason::Rejected => runs(&[AwaitSettled, MessageGroups]),
         DiscardReason::DeadLetterFailed => runs(&[Rules, MessageGroups, DeadLetter]),
-        DiscardReason::Duplicate => runs(&[Deduplicate, Stream, Backup]),
+        DiscardReason::Duplicate => runs(&[Deduplicate, Stream, Backup, MqttFleet]),
         DiscardReason::ReplyDropped => runs(&[Rules]),
         DiscardReason::Retention => runs(&[Stream]),
         DiscardReason::Purged => runs(&[Inspect, Stream, Backup]),

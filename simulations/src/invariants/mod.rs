@@ -15,9 +15,11 @@ mod deadlines;
 mod deduplication;
 mod deletions;
 pub(crate) mod discards;
+mod flows;
 mod inspections;
 mod message_groups;
 mod messages;
+pub(crate) mod mqtt;
 mod no_ack_losses;
 mod routing;
 mod rules;
@@ -50,6 +52,7 @@ pub use consumer_groups::ConsumerGroups;
 pub(crate) use deadlines::Deadline;
 pub(crate) use deduplication::Deduplication;
 pub(crate) use deletions::Deletions;
+pub(crate) use flows::{Flow, Promise};
 pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, QueueModel};
 pub(crate) use message_groups::MessageGroups;
 pub use messages::{Delivery, Messages};
@@ -79,7 +82,7 @@ pub(crate) const PAGE_FILES: &str = "page-files";
 pub(crate) const UPDATE: &str = "update";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 57] = [
+pub const ALL: [(&str, &str); 59] = [
     (
         BindingCounts::NAME,
         "a confirmed message counts for the bindings that it matched, and a watch shows or skips it, unless a node is reported as not observed",
@@ -283,6 +286,14 @@ pub const ALL: [(&str, &str); 57] = [
     (
         DYNAMIC_QUEUES,
         "a dynamic queue accepts messages through any node, delivers them only to its own connection, and is deleted with its link",
+    ),
+    (
+        Flow::NAME,
+        "every acknowledged MQTT or STOMP message arrives; between persistent MQTT sessions in order, at QoS 1 under one packet identifier, and at QoS 2 exactly once",
+    ),
+    (
+        mqtt::NAME,
+        "a persistent session resumes on any node, a connection that was taken over publishes nothing, a retained value never goes back, a will is published unless DISCONNECT has discarded it, and no client record remains",
     ),
     (
         "no-hang",

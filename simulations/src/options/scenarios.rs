@@ -421,6 +421,17 @@ pub const SCENARIOS: &[Scenario] = &[
             options.faults = faults::plan_disk_alarm(rng, options.nodes, options.work);
         },
     },
+    Scenario {
+        name: "mqtt-sessions",
+        description: "MQTT and STOMP clients move between nodes that crash or are cut off",
+        reaches: &[
+            Subject::Case(Case::MovedExchange),
+            Subject::Case(Case::OrphanedWill),
+            Subject::Case(Case::Silent),
+        ],
+        seconds: 14,
+        script: mqtt_sessions,
+    },
 ];
 
 /// Faults that isolate a leader from its majority without stopping it.
@@ -894,6 +905,24 @@ fn large_changes(options: &mut Options) {
     add_fault(options, FaultKind::Kill, 0, 2..4);
     add_fault(options, FaultKind::PowerLoss, 1, 6..7);
     add_fault(options, FaultKind::Kill, 2, 9..11);
+}
+
+/// Six consecutive clients have all of MQTT's roles. The isolated node returns with its connections.
+fn mqtt_sessions(options: &mut Options) {
+    use FaultKind::{Hold, Kill, Partition, Pause, PowerLoss, Stop};
+    let draws = options.draws();
+    options.nodes = 3;
+    options.workloads = vec![Workload::MqttFleet; 6];
+    options.workloads.push(Workload::StompClient);
+    options.tuning.grace_period = Duration::from_secs(draws.pick("grace period", &[0, 10]));
+    add_fault(options, draws.pick("crash", &[Kill, PowerLoss]), 0, 2..5);
+    add_fault(
+        options,
+        draws.pick("isolation", &[Partition, Hold, Pause]),
+        1,
+        7..11,
+    );
+    add_fault(options, draws.pick("restart", &[Kill, Stop]), 2, 13..14);
 }
 
 fn greedy_tenants(options: &mut Options) {

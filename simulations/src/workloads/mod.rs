@@ -13,10 +13,13 @@ mod freeze;
 mod greedy;
 mod hash;
 mod history;
+mod mqtt;
 mod publish;
 mod queues;
+mod rounds;
 pub(crate) mod rules;
 pub(crate) mod shovel;
+mod stomp;
 mod stream;
 mod topology;
 pub(crate) mod traffic;
@@ -95,11 +98,15 @@ pub enum Workload {
     Select,
     /// Floods a queue in a private virtual host, which may have a byte limit, and consumes it late.
     Greedy,
+    /// Tests MQTT's persistent sessions, shared subscriptions, retained values, takeovers and wills.
+    MqttFleet,
+    /// Sends to a private queue over STOMP with receipts, and acknowledges its messages.
+    StompClient,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 30] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -128,6 +135,8 @@ impl Workload {
         Self::Freeze,
         Self::Select,
         Self::Greedy,
+        Self::MqttFleet,
+        Self::StompClient,
     ];
 
     /// Returns the name used in output.
@@ -162,13 +171,18 @@ impl Workload {
             Self::Freeze => "freeze",
             Self::Greedy => "greedy",
             Self::DynamicQueue => "dynamic-queue",
+            Self::MqttFleet => "mqtt",
+            Self::StompClient => "stomp",
         }
     }
 
     /// Returns the number of clients that the generator starts for the workload. Some workloads test
     /// the interplay of several clients, or need many rounds to cover their cases.
     pub(crate) fn clients(self) -> usize {
-        if matches!(self, Self::ConsumerGroup | Self::Contend | Self::Rules) {
+        if matches!(
+            self,
+            Self::ConsumerGroup | Self::Contend | Self::Rules | Self::MqttFleet
+        ) {
             3
         } else {
             1 + usize::from(self == Self::MessageGroups)
@@ -185,7 +199,7 @@ impl Workload {
     }
 
     /// Returns the feature level for which the workload waits. From the level of streams on, each
-    /// workload copes with the features that are still missing.
+    /// workload of the older protocols copes with the features that are still missing.
     fn level_min(self) -> FeatureLevel {
         use Workload::{Consume, Contend, Exclusive, Hash, Publish, Topology};
         match matches!(
@@ -193,6 +207,9 @@ impl Workload {
             Topology | Publish | Consume | Exclusive | Hash | Contend
         ) {
             true => FeatureLevel::FIRST,
+            false if matches!(self, Self::MqttFleet | Self::StompClient) => {
+                FeatureLevel::MQTT_AND_STOMP
+            }
             false => FeatureLevel::STREAMS,
         }
     }
@@ -210,6 +227,7 @@ pub enum ConsumeMode {
 }
 
 /// The state of one workload client: its options, its random stream and its access to the cluster.
+#[derive(Clone)]
 pub(crate) struct WorkloadContext {
     pub(crate) oracle: Oracle,
     cluster: Cluster,
@@ -218,6 +236,7 @@ pub(crate) struct WorkloadContext {
     workload: Workload,
     habits: ClientHabits,
     shovel_scenario: shovel::ShovelScenario,
+    mqtt_role: mqtt::Role,
 }
 
 /// Returns a client's name in the timeline.
@@ -228,6 +247,7 @@ pub(crate) fn host(client: usize) -> String {
 impl WorkloadContext {
     pub(crate) fn new(options: &Options, client: usize, cluster: Cluster, oracle: Oracle) -> Self {
         let shovels = &options.habits.shovels;
+        let first_role = options.draws().within("MQTT role", 0..mqtt::ROLES.len());
         Self {
             oracle,
             cluster,
@@ -236,6 +256,7 @@ impl WorkloadContext {
             workload: options.workloads[client],
             habits: options.habits.clone(),
             shovel_scenario: shovels[client % shovels.len()],
+            mqtt_role: mqtt::ROLES[(first_role + client) % mqtt::ROLES.len()],
         }
     }
 
@@ -275,6 +296,8 @@ impl WorkloadContext {
             Workload::Detach => queues::detach::run(&mut self).await,
             Workload::DynamicQueue => queues::dynamic_queue::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,
+            Workload::MqttFleet => mqtt::run(&mut self).await,
+            Workload::StompClient => stomp::run(&mut self).await,
         }
         self.oracle.client_done();
     }

@@ -15,7 +15,7 @@ from paho.mqtt.properties import Properties
 from backups import create, restore
 from launcher import TIMEOUT_S, Cluster
 from programs import warrenctl
-from targets import HOST, eventually
+from targets import HOST, ApiError, eventually
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +34,7 @@ def vhost(node):
     name = uuid.uuid4().hex
     node.api().put("vhosts", name)
     yield name
-    node.api().request("DELETE", "vhosts", name)
+    node.api().delete("vhosts", name)
 
 
 @contextlib.contextmanager
@@ -106,7 +106,9 @@ def test_deletion_removes_only_the_matches(cluster, node, vhost):
     assert metric(cluster, "messages") == 1 and 5000 <= metric(cluster, "bytes") < 5200
     eventually(lambda: re.search(r"retained\.delete.*many/#", node.log), TIMEOUT_S)
     node.api().delete("vhosts", vhost)
-    assert metric(cluster, "messages") == 0
+    eventually(lambda: metric(cluster, "messages") == 0, TIMEOUT_S)
+    node.api().put("vhosts", vhost)
+    assert payloads(node, vhost) == {}
 
 
 def test_user_needs_the_permissions_of_an_mqtt_client(node, vhost):
@@ -116,8 +118,13 @@ def test_user_needs_the_permissions_of_an_mqtt_client(node, vhost):
     node.api().put("topic-permissions", vhost, vhost, body={"exchange": "amq.topic", "write": r"^open\.own$", "read": r"^open\."})
     api = node.api(vhost, "p")
     assert len(page(api, vhost, filter="open/#")["messages"]) == 2
-    assert [api.request("GET", "retained", vhost, query=query)[0] for query in ("", "filter=secret/a")] == [401, 401]
-    assert [api.request("POST", "retained", vhost, "delete", body={"filter": name})[0] for name in ("open/#", "secret/a", "open/own")] == [401, 401, 200]
+    for query in ({}, {"filter": "secret/a"}):
+        with pytest.raises(ApiError, match="401.*access to topic"):
+            page(api, vhost, **query)
+    for name in ("open/#", "secret/a"):
+        with pytest.raises(ApiError, match="401.*access to topic"):
+            api.post("retained", vhost, "delete", body={"filter": name})
+    assert api.post("retained", vhost, "delete", body={"filter": "open/own"}) == {"deleted": 1}
     assert list(payloads(node, vhost)) == ["open/a", "secret/a"]
 
 
@@ -155,7 +162,7 @@ def test_explain_matches_a_topic_by_level(node, vhost):
     assert (explain("$a/c", "--mqtt"), explain("$a.c")) == ([], [name])
 
 
-def test_messages_survive_the_loss_of_any_node(cluster, vhost):
+def test_messages_survive_the_loss_of_their_leader(cluster, vhost):
     expected = {f"t/{number}": "x" * 10 * number for number in range(1, 60)}
     retain(cluster.nodes[0], vhost, expected)
     leader = next(number for number, node in enumerate(cluster.nodes, 1) if "warren_mqtt_retained_messages 59" in node.metrics())

@@ -68,16 +68,14 @@ impl Worker {
     /// Returns the number and the bytes of the values in the stores of one kind that this worker leads.
     pub(super) fn store_size(&self, store: Store) -> (u64, u64) {
         let table = self.handles.cluster.metadata().table().read();
-        let indexes = table.store_queues(store).filter_map(|queue| {
+        let sizes = table.store_queues(store).filter_map(|queue| {
             let QueueLocation::Shard(shard) = queue.place else {
                 return None;
             };
-            self.leaders.get(&QueueGroup::Shard(shard))?;
-            self.replicas.get(&shard)?.state.queue(queue.id)
+            let active = self.leaders.get(&QueueGroup::Shard(shard))?;
+            active.leader.store_size(queue.id)
         });
-        indexes.fold((0, 0), |(values, bytes), index| {
-            (values + index.live(), bytes + index.bytes())
-        })
+        sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1))
     }
 
     pub(super) fn begin_report(&mut self, request: ReportRequest) {

@@ -18,6 +18,11 @@ impl QueueLeader {
         sizes.filter(|(_, bytes)| *bytes > 0)
     }
 
+    /// Returns the number of a store's values and their record bytes, as its limits count them.
+    pub fn store_size(&self, id: QueueId) -> Option<(u64, u64)> {
+        self.queues.get(&id)?.queue.store_size()
+    }
+
     /// Makes a queue forget keys until the leader's copy takes at most `bytes_max`, and returns
     /// their number. The replicas follow. One call forgets a bounded number.
     pub fn limit_keys(&mut self, id: QueueId, bytes_max: u64, step: &mut StepContext<'_>) -> u64 {

@@ -9,6 +9,7 @@ use super::admin::load::QueueLoad;
 use super::delivery::horizon::HorizonState;
 use super::discards::DiscardState;
 use super::groups::GroupDeliveries;
+use super::keyed::KeyedState;
 use super::ready::ReadyMessages;
 use super::records::lookup::ReadState;
 use super::replicated::ReplicatedState;
@@ -60,7 +61,7 @@ impl Queue {
         !self.consumers.has_holders()
             && self.claims.is_none()
             && self.load_progress().is_none()
-            && self.keyed.is_none()
+            && self.keyed.as_deref().is_none_or(KeyedState::is_unused)
             && !self
                 .groups
                 .as_ref()

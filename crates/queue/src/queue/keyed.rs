@@ -58,6 +58,11 @@ impl KeyedState {
         }
     }
 
+    /// Whether the state equals that of a queue that has never had keys.
+    pub(super) fn is_unused(&self) -> bool {
+        self.index.len() == 0 && self.deferred.is_empty() && self.store.is_none()
+    }
+
     /// Returns the memory of the deferred claims, which is released with their messages.
     pub(super) fn deferred_bytes(&self) -> u64 {
         self.deferred.len() as u64 * DEFERRED_CLAIM_BYTES

@@ -12,7 +12,8 @@ pub fn raw_input(data: &[u8]) {
             peer.write(piece);
             while peer.reply() {}
         }
-        peer.settle();
+        // The receipt of a commit is written at the end of an iteration.
+        peer.settle().frames.sort();
         (peer.frames, peer.host.published)
     };
     let whole = run(usize::MAX);
@@ -24,8 +25,8 @@ pub fn raw_input(data: &[u8]) {
 /// published once and in order, and that every receipt arrives once.
 pub fn script(data: &[u8]) -> Peer {
     let (mut peer, mut client) = (Peer::connected(), Client::default());
-    for &[event, value] in data.as_chunks().0 {
-        let (is_on, index) = (value % 4 == 0, usize::from(value % 3));
+    for &[event, value] in data.as_chunks::<2>().0 {
+        let (is_on, index) = (value.is_multiple_of(4), usize::from(value % 3));
         match event % 16 {
             0 => _ = peer.set_alarm(is_on),
             1 => peer.pressure.is_window_full = is_on,

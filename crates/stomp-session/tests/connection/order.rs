@@ -55,7 +55,7 @@ fn large_frame_is_counted_as_it_arrives_and_does_not_begin_during_an_alarm() {
         peer.set_alarm(false).connection.unfinished_bytes() / 1000,
         100
     );
-    peer.write([&vec![0; 900_001], SEND.as_bytes()].concat());
+    peer.write([vec![0; 900_001], SEND.into()].concat());
     let sizes = peer.host.published.iter().map(|(_, body)| body.len());
     assert_eq!(Vec::from_iter(sizes), [1_000_000, 1]);
 }

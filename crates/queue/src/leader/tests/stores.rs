@@ -131,6 +131,8 @@ fn full_store_accepts_only_writes_that_do_not_grow() {
         let expected = [("a".into(), 100), ("c".into(), 1), ("d".into(), 100)];
         assert_eq!(read(&mut rig, "#"), expected);
         assert_eq!(rig.state.queue(QUEUE).unwrap().live(), 3);
+        let bytes = u64::from(3 * size - 99);
+        assert_eq!(rig.leader.store_size(QUEUE), Some((3, bytes)));
     }
 }
 

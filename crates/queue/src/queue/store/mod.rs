@@ -86,6 +86,12 @@ impl Queue {
         self.keyed.as_ref().map_or(0, |keyed| keyed.index.len())
     }
 
+    /// Returns the number of a store's values and their record bytes, including the writes in flight.
+    pub(crate) fn store_size(&self) -> Option<(u64, u64)> {
+        let store = self.store()?;
+        Some((self.value_count(), store.bytes + store.unread_bytes))
+    }
+
     fn is_rebuilding(&self) -> bool {
         self.store().is_some_and(|store| !store.unread.is_empty())
     }

@@ -6,6 +6,7 @@ use crate::leader::tests::harness::{GETTER, QUEUE, Rig};
 use crate::protocol::{QueueOperation, QueueRequestKind};
 use crate::stats::{FlowStats, QueueSelection, QueueSums};
 use crate::testing::plain;
+use warren_model::queue_settings::Deduplication;
 use warren_model::{QueueSettings, Settlement};
 
 const IDLE_MS: u64 = 15_000;
@@ -58,6 +59,30 @@ fn idle_queue_closes_and_needs_no_further_iteration() {
         assert_eq!(after.details.active_ms, before.details.active_ms);
         assert!(is_closed(&rig));
         assert_eq!(rig.ready(), [2, 3]);
+    }
+}
+
+#[test]
+fn queue_of_an_mqtt_session_closes_once_its_keys_have_expired() {
+    let settings = QueueSettings {
+        single_active_consumer: true,
+        deduplication: Some(Deduplication {
+            ttl_ms: Some(600_000),
+            keys_max: 10,
+        }),
+        ..QueueSettings::default()
+    };
+    for mut rig in rigs(&settings) {
+        rig.consume(1, 1, 0);
+        rig.release(1);
+        rig.advance(IDLE_MS);
+        assert!(is_closed(&rig));
+        rig.publish([plain(1).with_header(Deduplication::HEADER, 7)]);
+        rig.advance(IDLE_MS);
+        assert!(!is_closed(&rig));
+        rig.advance(600_000 + IDLE_MS);
+        assert!(is_closed(&rig));
+        assert_eq!(rig.ready(), [1]);
     }
 }
 

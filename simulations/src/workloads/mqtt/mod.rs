@@ -1,0 +1,56 @@
+//! The MQTT workload. Each client plays one [`Role`], with its own topics and client ids in each round.
+
+mod flow;
+mod retained;
+mod session;
+mod takeover;
+mod wills;
+
+use super::WorkloadContext;
+use super::rounds::Round;
+use crate::client::mqtt::{Connect, MqttClient};
+use crate::invariants::Promise;
+
+/// The part of MQTT that a client tests.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Role {
+    Flow(Promise),
+    Retained,
+    Takeover,
+    Wills,
+}
+
+/// The roles, which consecutive clients take in turn.
+pub(super) const ROLES: [Role; 6] = [
+    Role::Flow(Promise::ExactlyOnce),
+    Role::Retained,
+    Role::Flow(Promise::AtLeastOnce),
+    Role::Wills,
+    Role::Flow(Promise::NoLoss),
+    Role::Takeover,
+];
+
+pub(super) async fn run(ctx: &mut WorkloadContext) {
+    for number in 0.. {
+        let Some(round) = Round::begin(ctx, number) else {
+            return;
+        };
+        match ctx.mqtt_role {
+            Role::Flow(promise) => flow::run(ctx, &round, promise).await,
+            Role::Retained => retained::run(ctx, &round).await,
+            Role::Takeover => takeover::run(ctx, &round).await,
+            Role::Wills => wills::run(ctx, &round).await,
+        }
+    }
+}
+
+/// Makes one attempt to connect to a node, and pauses if it fails.
+async fn connect(ctx: &mut WorkloadContext, node: usize, connect: &Connect) -> Option<MqttClient> {
+    let patience = ctx.patience();
+    let client = MqttClient::connect(&ctx.oracle, node, connect, patience).await;
+    match &client {
+        Ok(_) => ctx.cover_workload(),
+        Err(_) => ctx.pause_before_retry().await,
+    }
+    client.ok()
+}

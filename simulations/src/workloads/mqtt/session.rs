@@ -1,0 +1,319 @@
+//! The client's side of a persistent session, as section 4.4 of MQTT 5.0 describes it. After a
+//! reconnect, it resends each unfinished PUBLISH or PUBREL under its packet identifier.
+//!
+//! It leaves its connection at any step of an exchange, and resumes on a random node.
+
+use crate::client::ClientError;
+use crate::client::mqtt::{Ack, Connect, FAILURE, Message, MqttClient, Packet, Request};
+use crate::client::socket::give_up;
+use crate::invariants::mqtt;
+use crate::options::node_name;
+use crate::workloads::WorkloadContext;
+use crate::workloads::rounds::POLL_INTERVAL;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The expiry intervals, all of which outlast a round.
+const EXPIRIES_S: [u32; 4] = [600, 600, 600, 900];
+
+/// What the session tells its application. The session numbers its connections in ascending order.
+#[derive(Debug)]
+pub(super) enum Event {
+    Sent {
+        number: u32,
+        connection: u32,
+    },
+    Acknowledged {
+        number: u32,
+        connection: u32,
+    },
+    Received {
+        number: u32,
+        id: u16,
+        is_duplicate: bool,
+    },
+}
+
+pub(super) struct Session {
+    ctx: WorkloadContext,
+    id: String,
+    client: Option<MqttClient>,
+    /// A connection that the client has left, and that stays open until it is taken over.
+    abandoned: Option<MqttClient>,
+    connections: u32,
+    last_node: usize,
+    /// Whether the server must have the session, if that is known.
+    is_present: Option<bool>,
+    leave_probability: f64,
+    /// The client's unfinished exchanges, in order.
+    outbound: Vec<Exchange>,
+    /// The latest packet identifier, or `None` if the client always takes the lowest free one.
+    last_id: Option<u16>,
+    /// When the server last responded or began to owe a response, and how long it may take.
+    wait: (Duration, Duration),
+    /// The identifiers of the QoS 2 messages that the server has not released.
+    received: BTreeSet<u16>,
+    events: Vec<Event>,
+}
+
+struct Exchange {
+    id: u16,
+    step: Step,
+    /// The connection on which the step was last sent.
+    sent_on: Option<u32>,
+}
+
+enum Step {
+    Subscribe { filter: String, qos: u8 },
+    Publish(Message),
+    Release,
+}
+
+impl Session {
+    pub(super) fn new(parent: &mut WorkloadContext, id: String) -> Self {
+        let mut ctx = parent.fork();
+        Self {
+            id,
+            client: None,
+            abandoned: None,
+            connections: 0,
+            last_node: 0,
+            is_present: Some(false),
+            leave_probability: *ctx.pick(&[0.0, 0.01, 0.04]),
+            outbound: Vec::new(),
+            last_id: ctx.chance(0.5).then_some(0),
+            wait: Default::default(),
+            received: BTreeSet::new(),
+            events: Vec::new(),
+            ctx,
+        }
+    }
+
+    /// Returns whether the server has finished all exchanges that the client has begun.
+    pub(super) fn is_idle(&self) -> bool {
+        self.outbound.is_empty()
+    }
+
+    pub(super) fn publish(&mut self, message: Message) {
+        self.begin(Step::Publish(message));
+    }
+
+    /// Returns once the server has granted the subscription. Nothing may be published to it yet.
+    pub(super) async fn subscribe(&mut self, filter: &str, qos: u8) {
+        let filter = filter.to_owned();
+        self.begin(Step::Subscribe { filter, qos });
+        while !self.is_idle() {
+            let events = self.poll().await;
+            assert!(events.is_empty(), "{} got {events:?} too early", self.id);
+        }
+    }
+
+    fn begin(&mut self, step: Step) {
+        let is_free = |id: &u16| self.outbound.iter().all(|exchange| exchange.id != *id);
+        let after = self.last_id.unwrap_or(0);
+        let id = (after..u16::MAX)
+            .map(|id| id + 1)
+            .find(is_free)
+            .unwrap_or(1);
+        self.last_id = self.last_id.map(|_| id);
+        if self.is_idle() {
+            self.restart_wait();
+        }
+        let sent_on = None;
+        self.outbound.push(Exchange { id, step, sent_on });
+    }
+
+    /// Tries to connect, or sends what is due and handles at most one packet.
+    pub(super) async fn poll(&mut self) -> Vec<Event> {
+        match self.client.take() {
+            None => self.connect().await,
+            Some(mut client) => match self.exchange_packets(&mut client).await {
+                Ok(()) => self.client = Some(client),
+                Err(ClientError::Disconnected) => {
+                    self.abandoned = self.ctx.chance(0.5).then_some(client);
+                }
+                Err(error) => client.check_error("MQTT", &error),
+            },
+        }
+        std::mem::take(&mut self.events)
+    }
+
+    /// Deletes the session with a Clean Start.
+    pub(super) async fn end(mut self) {
+        self.abandoned = self.client.take();
+        let connect = Connect::clean(&self.id);
+        loop {
+            let node = self.ctx.any_node();
+            if let Some(client) = super::connect(&mut self.ctx, node, &connect).await {
+                return self.check_presence(Some(false), &client);
+            }
+        }
+    }
+
+    async fn connect(&mut self) {
+        let connect = Connect {
+            clean_start: false,
+            session_expiry_s: *self.ctx.pick(&EXPIRIES_S),
+            receive_maximum: *self.ctx.pick(&[1, 3, 100]),
+            ..Connect::clean(&self.id)
+        };
+        let node = self.ctx.any_node();
+        let Some(client) = super::connect(&mut self.ctx, node, &connect).await else {
+            self.is_present = self.is_present.filter(|is_present| *is_present);
+            return;
+        };
+        self.check_presence(self.is_present, &client);
+        let is_releasing = |exchange: &Exchange| matches!(exchange.step, Step::Release);
+        let is_unfinished = !self.received.is_empty() || self.outbound.iter().any(is_releasing);
+        if std::mem::replace(&mut self.last_node, node) != node && is_unfinished {
+            let text = format_args!("moves an unfinished QoS 2 exchange to {}", node_name(node));
+            self.ctx.oracle.record(&self.id, text);
+        }
+        (self.client, self.abandoned, self.is_present) = (Some(client), None, Some(true));
+        self.connections += 1;
+        self.restart_wait();
+    }
+
+    fn check_presence(&self, expected: Option<bool>, client: &MqttClient) {
+        let verdict = mqtt::check_session(&self.id, expected, client.is_session_present());
+        self.ctx.oracle.report_if_failed(mqtt::NAME, verdict);
+    }
+
+    async fn exchange_packets(&mut self, client: &mut MqttClient) -> Result<(), ClientError> {
+        self.send_due(client).await?;
+        // The application must know of a message before a subscriber can have it.
+        if !self.events.is_empty() {
+            return Ok(());
+        }
+        let packet = client.receive(POLL_INTERVAL).await?;
+        self.leave_at_random()?;
+        let Some(packet) = packet else {
+            let (since, patience) = self.wait;
+            let is_overdue = !self.is_idle() && self.ctx.oracle.now() > since + patience;
+            return if is_overdue {
+                Err(give_up(patience))
+            } else {
+                Ok(())
+            };
+        };
+        let response = self.handle(packet, client)?;
+        if let Some((kind, id)) = response {
+            self.leave_at_random()?;
+            client.send(Request::Ack(kind, id)).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_due(&mut self, client: &mut MqttClient) -> Result<(), ClientError> {
+        let connection = self.connections;
+        for exchange in &mut self.outbound {
+            let (id, before) = (exchange.id, exchange.sent_on.replace(connection));
+            let request = match &exchange.step {
+                _ if before == Some(connection) => continue,
+                Step::Subscribe { filter, qos } => {
+                    let qos = *qos;
+                    Request::Subscribe { id, filter, qos }
+                }
+                Step::Publish(message) => {
+                    let number = message.number;
+                    self.events.push(Event::Sent { number, connection });
+                    Request::Publish {
+                        id,
+                        is_duplicate: before.is_some(),
+                        message,
+                    }
+                }
+                Step::Release => Request::Ack(Ack::Pubrel, id),
+            };
+            client.send(request).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the packet with which the client must respond, if any.
+    fn handle(
+        &mut self,
+        packet: Packet,
+        client: &MqttClient,
+    ) -> Result<Option<(Ack, u16)>, ClientError> {
+        let is_expected = match packet {
+            Packet::Publish {
+                id,
+                is_duplicate,
+                message: Message { number, qos, .. },
+            } if qos > 0 => {
+                if qos == 1 || self.received.insert(id) {
+                    self.events.push(Event::Received {
+                        number,
+                        id,
+                        is_duplicate,
+                    });
+                }
+                return Ok(Some((if qos == 1 { Ack::Puback } else { Ack::Pubrec }, id)));
+            }
+            Packet::Ack {
+                kind: Ack::Pubrel,
+                id,
+                ..
+            } => {
+                self.received.remove(&id);
+                return Ok(Some((Ack::Pubcomp, id)));
+            }
+            Packet::Ack { kind, id, code } => self.continue_exchange(Some(kind), id, code),
+            Packet::Suback { id, code } => self.continue_exchange(None, id, code),
+            Packet::Publish { .. } | Packet::Connack { .. } | Packet::Closing { .. } => false,
+        };
+        match is_expected {
+            true => Ok(None),
+            false => Err(client.socket().report_unexpected(packet)),
+        }
+    }
+
+    /// Handles a response, which is a SUBACK if it has no `kind`. Returns false if none was due.
+    fn continue_exchange(&mut self, kind: Option<Ack>, id: u16, code: u8) -> bool {
+        let Some(index) = self.outbound.iter().position(|exchange| exchange.id == id) else {
+            return false;
+        };
+        // The standard orders the responses to publishes.
+        let is_publish = |exchange: &Exchange| matches!(exchange.step, Step::Publish(_));
+        let is_in_order = !self.outbound[..index].iter().any(is_publish);
+        let next = match (self.outbound.remove(index).step, kind) {
+            (Step::Release, Some(Ack::Pubcomp)) => None,
+            (Step::Subscribe { qos, .. }, None) if code == qos => None,
+            (step @ Step::Subscribe { .. }, None) if code >= FAILURE => Some(step),
+            (Step::Publish(message), Some(kind))
+                if is_in_order
+                    && matches!((message.qos, kind), (1, Ack::Puback) | (2, Ack::Pubrec)) =>
+            {
+                let (number, connection) = (message.number, self.connections);
+                let event = Event::Acknowledged { number, connection };
+                self.events.extend((code < FAILURE).then_some(event));
+                (code < FAILURE && kind == Ack::Pubrec).then_some(Step::Release)
+            }
+            _ => return false,
+        };
+        // A PUBCOMP may report that an earlier connection has released the identifier.
+        if code >= FAILURE && kind != Some(Ack::Pubcomp) {
+            let text = format!("{} was refused with {code:#x}", self.id);
+            self.ctx.oracle.record(&self.ctx.host, &text);
+            self.ctx.oracle.check_overload(text);
+        }
+        if let Some(step) = next {
+            let sent_on = None;
+            self.outbound.insert(index, Exchange { id, step, sent_on });
+        }
+        self.restart_wait();
+        true
+    }
+
+    fn restart_wait(&mut self) {
+        self.wait = (self.ctx.oracle.now(), self.ctx.patience());
+    }
+
+    fn leave_at_random(&mut self) -> Result<(), ClientError> {
+        match self.ctx.should_leave(self.leave_probability) {
+            true => Err(ClientError::Disconnected),
+            false => Ok(()),
+        }
+    }
+}
