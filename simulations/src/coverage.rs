@@ -84,11 +84,13 @@ pub enum Case {
     MovedExchange,
     /// The node of an MQTT connection with a will stopped.
     OrphanedWill,
+    /// An MQTT client left a node that had not answered its publish, and continued on another.
+    AbandonedWrite,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 27] = [
+    const ALL: [(Self, &'static str, &'static str); 28] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -144,6 +146,11 @@ impl Case {
         ),
         (Self::MovedExchange, "moved-exchange", "unfinished QoS 2"),
         (Self::OrphanedWill, "orphaned-will", "has lost its node"),
+        (
+            Self::AbandonedWrite,
+            "abandoned-write",
+            "leaving a stalled node",
+        ),
     ];
 
     /// Returns the case that a timeline event shows, if any.

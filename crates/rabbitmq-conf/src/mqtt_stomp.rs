@@ -49,7 +49,7 @@ impl Conversion {
     }
 
     fn convert_mqtt(&mut self) {
-        self.convert_name("mqtt.vhost", "mqtt.vhost");
+        self.convert_vhost("mqtt.vhost", "mqtt.vhost");
         self.convert_name("mqtt.exchange", "mqtt.exchange");
         self.convert_flag("mqtt.allow_anonymous", "mqtt.allow_anonymous");
         // Warren's anonymous user may have more rights than RabbitMQ's default user for MQTT.
@@ -86,6 +86,14 @@ impl Conversion {
         self.convert_session_expiry("mqtt.max_session_expiry_interval_seconds", 1);
     }
 
+    /// RabbitMQ's plugins ignore `default_vhost`.
+    fn convert_vhost(&mut self, from: &str, to: &str) {
+        self.convert_name(from, to);
+        if self.get(to).is_none() {
+            self.set(to, "/");
+        }
+    }
+
     fn convert_session_expiry(&mut self, from: &str, units_per_second: u64) {
         let Some(setting) = self.settings.take(from) else {
             return;
@@ -103,7 +111,7 @@ impl Conversion {
     }
 
     fn convert_stomp(&mut self) {
-        self.convert_name("stomp.default_vhost", "stomp.vhost");
+        self.convert_vhost("stomp.default_vhost", "stomp.vhost");
         self.convert_name("stomp.default_topic_exchange", "stomp.topic_exchange");
         self.convert_flag("stomp.ssl_cert_login", "stomp.certificate_login");
         self.convert_number(
@@ -115,11 +123,11 @@ impl Conversion {
         if let Some(setting) = self.settings.take("stomp.default_pass") {
             self.convert_text(setting, "stomp.default_password");
         }
-        // As in RabbitMQ, the other half of the login is `guest`.
-        match ["stomp.default_user", "stomp.default_password"].map(|key| self.get(key).is_some()) {
-            [true, false] => self.set("stomp.default_password", "guest"),
-            [false, true] => self.set("stomp.default_user", "guest"),
-            [true, true] | [false, false] => {}
+        // RabbitMQ's default is `guest`, and not its anonymous user, who may have more rights.
+        for key in ["stomp.default_user", "stomp.default_password"] {
+            if self.get(key).is_none() {
+                self.set(key, "guest");
+            }
         }
     }
 

@@ -408,6 +408,16 @@ fn mqtt_and_stomp_settings_convert() -> Result<(), Error> {
             "web_stomp.allow_origins",
             r#"["https://a"]"#,
         ),
+        (
+            "default_vhost = v\nmqtt.prefetch = 1",
+            "mqtt.vhost",
+            r#""/""#,
+        ),
+        (
+            "stomp.max_frame_size = 2000",
+            "stomp.default_user",
+            r#""guest""#,
+        ),
         (terms, "stomp.listen", r#"["10.0.0.1:1"]"#),
         (terms, "stomp.default_user", r#""u""#),
         (terms, "stomp.default_password", r#""guest""#),

@@ -68,7 +68,7 @@ fn is_expiration(text: ShortStr<'_>) -> bool {
 /// Appends a message's properties and headers to a `MESSAGE` frame.
 pub(crate) fn write_properties(encoded: &[u8], frame: &mut FrameWriter<'_>) {
     let properties = Properties::parse(encoded).unwrap_or_default();
-    for (name, text) in [
+    let texts = [
         ("content-type", properties.content_type),
         ("content-encoding", properties.content_encoding),
         ("correlation-id", properties.correlation_id),
@@ -77,7 +77,8 @@ pub(crate) fn write_properties(encoded: &[u8], frame: &mut FrameWriter<'_>) {
         ("type", properties.kind),
         ("user-id", properties.user_id),
         ("app-id", properties.app_id),
-    ] {
+    ];
+    for (name, text) in texts {
         if let Some(text) = text {
             frame.header(name, text.as_bytes());
         }
@@ -99,7 +100,19 @@ pub(crate) fn write_properties(encoded: &[u8], frame: &mut FrameWriter<'_>) {
     }
     for (name, value) in properties.headers.unwrap_or_default() {
         let name = name.as_bytes();
-        if is_reserved(name) {
+        let others = [
+            ("reply-to", properties.reply_to.is_some()),
+            ("persistent", properties.delivery_mode.is_some()),
+            ("priority", properties.priority.is_some()),
+            ("timestamp", properties.timestamp.is_some()),
+        ];
+        let mut written = texts
+            .iter()
+            .map(|(name, text)| (*name, text.is_some()))
+            .chain(others);
+        if is_reserved(name)
+            || written.any(|(property, is_set)| is_set && property.as_bytes() == name)
+        {
             continue;
         }
         if let Value::LongStr(text) = value {
@@ -122,5 +135,7 @@ fn is_reserved(name: &[u8]) -> bool {
             | b"ack"
             | b"content-length"
             | b"user-id"
+            | b"receipt"
+            | b"transaction"
     )
 }

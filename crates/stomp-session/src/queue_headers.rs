@@ -49,12 +49,13 @@ pub(crate) fn named_queue(
     apply_headers(frame, queue)
 }
 
-/// Returns the declaration of the queue that a subscription binds with `key`.
+/// Returns the declaration of the queue that a subscription binds with `key`. A `/topic/` destination names
+/// no exchange.
 pub(crate) fn subscription_queue(
     frame: &Frame<'_>,
     vhost: &str,
     key: &str,
-    is_topic: bool,
+    exchange: Option<&str>,
     host: &mut impl Host,
 ) -> Result<Box<QueueDeclaration>> {
     let (is_durable, chosen) = (
@@ -63,11 +64,11 @@ pub(crate) fn subscription_queue(
     );
     let name = match (chosen, frame.header("id")) {
         (Some(name), _) => chosen_name(name)?,
-        (None, Some(id)) if is_durable => durable_name(key.as_bytes(), id),
+        (None, Some(id)) if is_durable => durable_name(exchange, key.as_bytes(), id),
         (None, _) => format!("{SUBSCRIPTION_PREFIX}{}", host.unique_name_suffix()),
     };
     let mut queue = QueueDeclaration::new(vhost, name, host.session(), DeclareMode::Uncounted);
-    let is_shared = is_durable || (is_topic && chosen.is_some());
+    let is_shared = is_durable || (exchange.is_none() && chosen.is_some());
     (queue.command.durable, queue.command.exclusive) = (is_durable, !is_shared);
     queue.command.auto_delete = true;
     apply_headers(frame, queue)
@@ -104,13 +105,14 @@ fn chosen_name(header: &[u8]) -> Result<String> {
 }
 
 /// Returns RabbitMQ's name for the queue of a durable subscription, so that imported queues are
-/// found. It is a hash of the Erlang term `{Key, Id}`.
-fn durable_name(key: &[u8], id: &[u8]) -> String {
+/// found. It is a hash of the Erlang term `{Key, Id}`. RabbitMQ has no such queue for an `/exchange/`
+/// destination, whose exchange is hashed too.
+fn durable_name(exchange: Option<&str>, key: &[u8], id: &[u8]) -> String {
     const PAIR: [u8; 3] = [0x83, 0x68, 2];
     const EMPTY_STRING: u8 = 0x6A;
     const STRING: u8 = 0x6B;
     let mut term = PAIR.to_vec();
-    for text in [key, id] {
+    for text in [key, id].into_iter().chain(exchange.map(str::as_bytes)) {
         if text.is_empty() {
             term.push(EMPTY_STRING);
         } else {

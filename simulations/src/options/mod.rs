@@ -18,7 +18,7 @@ use crate::placement::PlacementChecks;
 use crate::random_operator::{Operation, OperatorPlan, SCRUB_INTERVAL};
 use crate::workloads::rules::Rule;
 use crate::workloads::shovel::ShovelScenario;
-use crate::workloads::{ConsumeMode, Workload};
+use crate::workloads::{ConsumeMode, Workload, mqtt};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
@@ -133,6 +133,8 @@ pub(crate) struct ClientHabits {
     pub(crate) rules: Vec<Rule>,
     /// The difficulties that the clients' shovels meet, in turn.
     pub(crate) shovels: Vec<ShovelScenario>,
+    /// The roles that the MQTT clients take in turn.
+    pub(crate) mqtt_roles: Vec<mqtt::Role>,
 }
 
 impl Options {
@@ -219,6 +221,7 @@ impl Options {
                 has_lasting_consumers: false,
                 rules: Rule::weighted(),
                 shovels: vec![ShovelScenario::Plain],
+                mqtt_roles: mqtt::Role::ALL.to_vec(),
             },
             faults: Vec::new(),
             operator: None,

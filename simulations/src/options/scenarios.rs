@@ -9,8 +9,10 @@ use super::{Options, log_limits};
 use crate::cluster::roster::zone_name;
 use crate::coverage::{Case, Subject};
 use crate::faults::{self, Fault, FaultKind};
+use crate::invariants::Promise;
 use crate::placement::PlacementChecks;
 use crate::random_operator::{Operation, OperatorPlan};
+use crate::workloads::mqtt::Role;
 use crate::workloads::rules::Rule;
 use crate::workloads::shovel::ShovelScenario;
 use crate::workloads::{ConsumeMode, Workload};
@@ -431,6 +433,13 @@ pub const SCENARIOS: &[Scenario] = &[
         ],
         seconds: 14,
         script: mqtt_sessions,
+    },
+    Scenario {
+        name: "mqtt-late-writes",
+        description: "a silent node returns with the writes of MQTT connections that were replaced",
+        reaches: &[Subject::Case(Case::AbandonedWrite)],
+        seconds: 8,
+        script: mqtt_late_writes,
     },
 ];
 
@@ -920,9 +929,19 @@ fn mqtt_sessions(options: &mut Options) {
         options,
         draws.pick("isolation", &[Partition, Hold, Pause]),
         1,
-        7..11,
+        6..12,
     );
     add_fault(options, draws.pick("restart", &[Kill, Stop]), 2, 13..14);
+}
+
+/// The node is cut off for less than its grace period, and than the timeout of a publish.
+fn mqtt_late_writes(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 1);
+    options.workloads = vec![Workload::MqttFleet; 12];
+    let exactly_once = Role::Flow(Promise::ExactlyOnce);
+    options.habits.mqtt_roles = vec![Role::Retained, Role::Retained, exactly_once];
+    options.habits.think = Duration::from_millis(300);
+    add_fault(options, FaultKind::Partition, 0, 1..8);
 }
 
 fn greedy_tenants(options: &mut Options) {

@@ -13,7 +13,7 @@ mod freeze;
 mod greedy;
 mod hash;
 mod history;
-mod mqtt;
+pub(crate) mod mqtt;
 mod publish;
 mod queues;
 mod rounds;
@@ -247,7 +247,8 @@ pub(crate) fn host(client: usize) -> String {
 impl WorkloadContext {
     pub(crate) fn new(options: &Options, client: usize, cluster: Cluster, oracle: Oracle) -> Self {
         let shovels = &options.habits.shovels;
-        let first_role = options.draws().within("MQTT role", 0..mqtt::ROLES.len());
+        let roles = &options.habits.mqtt_roles;
+        let first_role = options.draws().within("MQTT role", 0..roles.len());
         Self {
             oracle,
             cluster,
@@ -256,7 +257,7 @@ impl WorkloadContext {
             workload: options.workloads[client],
             habits: options.habits.clone(),
             shovel_scenario: shovels[client % shovels.len()],
-            mqtt_role: mqtt::ROLES[(first_role + client) % mqtt::ROLES.len()],
+            mqtt_role: roles[(first_role + client) % roles.len()],
         }
     }
 

@@ -68,6 +68,16 @@ def test_amqp_message_reaches_an_mqtt_subscriber(connect, channel):
     assert first.properties == {"correlation": b"id", "response_topic": b"r/1", "user": [("n", "7"), ("flag", "true")]}
 
 
+def test_worker_that_copies_the_headers_of_a_qos_2_message_publishes_a_new_one(connect, channel):
+    reader = connect(1)
+    reader.subscribe("job")
+    queue = channel.queue_declare("", exclusive=True).method.queue
+    channel.queue_bind(queue, "amq.topic", "job")
+    connect(3, "till", expiry=60).publish("job", b"request", 2)
+    channel.basic_publish("amq.topic", "job", b"result", channel.basic_get(queue, auto_ack=True)[1])
+    assert reader.payloads(2) == [b"request", b"result"]
+
+
 def test_no_local_and_replaced_subscriptions(connect):
     client, other = connect(1), connect(2)
     client.subscribe("chat", options=NO_LOCAL)
@@ -163,7 +173,7 @@ def test_topic_permissions_expand_the_client_id(connect, device):
 def test_persistent_client_that_may_only_publish_connects(cluster, vhost, connect, device):
     cluster.api(1).put("permissions", vhost, device, body={"configure": "", "write": "^amq.topic$", "read": ""})
     client = connect(1, "d1", device, expiry=60)
-    assert (client.code, client.publish("d1/state", b"", 2)) == (0, 0x10)
+    assert (client.code, client.granted["session_expiry"], client.publish("d1/state", b"", 2)) == (0, 0, 0x10)
 
 
 @pytest.mark.parametrize(

@@ -144,6 +144,49 @@ def test_shared_subscription_delivers_each_message_to_one_member(connect):
     assert resumed.unsubscribe("$share/pool/jobs/#", "other") == [0, 0x11]
 
 
+def test_resumed_member_restores_the_queue_of_its_group(cluster, vhost, connect):
+    member = connect(1, "worker", expiry=60)
+    member.subscribe("$share/pool/jobs")
+    member.disconnect(session_expiry=90)
+    assert queues(cluster, vhost)["mqtt-subscription-pool/jobs/shared"]["arguments"]["x-expires"] == 90_000
+    cluster.api(1).delete("queues", vhost, "mqtt-subscription-pool/jobs/shared")
+    member = connect(2, "worker", expiry=60)
+    assert member.publish("jobs", b"1") == 0
+    assert member.payloads(1) == [b"1"]
+
+
+def test_will_precedes_the_next_publish_when_a_limit_has_delayed_it(cluster, vhost, connect, watcher):
+    api, old = cluster.api(1), connect(1, "meter", expiry=60, will=WILL)
+    old.subscribe("fill")
+    old.publish("fill", bytes(5000))
+    api.put("vhost-limits", vhost, "max-bytes", body={"value": 1000})
+    probes = [connect(node) for node in (1, 2, 3)]
+
+    def are_blocked():
+        for probe in probes:
+            probe.start_publish("nobody", b"", 0)
+        return [each["state"] for each in api.get("vhosts", vhost, "connections")].count("blocked") == len(probes)
+
+    eventually(are_blocked, TIMEOUT_S, "the limit blocks all nodes")
+    new = connect(2, "meter", expiry=60)
+    new.start_publish("gone", b"back")
+    api.delete("vhost-limits", vhost, "max-bytes")
+    assert watcher.payloads(2) == [b"will", b"back"]
+
+
+def test_clean_start_deletes_the_stored_packet_identifiers(cluster, connect):
+    def stored():
+        lines = [line for node in cluster.nodes for line in node.metrics().splitlines() if line.startswith("warren_mqtt_stored_packet_ids")]
+        return sum(float(line.split()[-1]) for line in lines)
+
+    client = connect(1, "till", expiry=60)
+    for packet_id in range(1, 101):
+        client.acknowledgement(PUBREC, client.start_publish("pay", b"", 2, packet_id=packet_id))
+    eventually(lambda: stored() >= 100, TIMEOUT_S, "the identifiers are counted")
+    connect(2, "till")
+    eventually(lambda: stored() == 0, TIMEOUT_S, "the identifiers are deleted")
+
+
 def test_operator_ends_a_connection_by_deleting_its_queue(cluster, vhost, connect):
     client = connect(1, "meter", expiry=60)
     cluster.api(2).delete("queues", vhost, "mqtt-subscription-meterqos1")

@@ -254,3 +254,10 @@ def test_deleted_queue_ends_the_connection_of_its_subscriber(broker):
     with pytest.raises(Refused, match="Server cancelled subscription") as refusal:
         client.read()
     assert refusal.value.headers["subscription"] == "s"
+
+
+def test_durable_subscriptions_to_different_exchanges_have_their_own_queues(broker):
+    first, second = (broker.connect().subscribe(f"/exchange/{name}", DURABLE) for name in ("amq.fanout", "amq.direct"))
+    first.send("/exchange/amq.fanout", b"1", b"2")
+    first.send("/exchange/amq.direct", b"3")
+    assert (bodies(second.take(1)), bodies(first.take(2))) == ([b"3"], [b"1", b"2"])

@@ -69,3 +69,42 @@ impl ClientAction {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_has_a_fixed_format() {
+        let claim = ClientAction::Claim(ClientClaim {
+            vhost: "v".into(),
+            client_id: "c".into(),
+            resumes: true,
+            will: Some(Will {
+                delay_s: 5,
+                internal_user: Some("u".into()),
+                record: vec![7],
+            }),
+        });
+        let actions = [
+            claim,
+            ClientAction::Release(WillFate::PublishWithin(6)),
+            ClientAction::Release(WillFate::Discard),
+            ClientAction::Forget,
+        ];
+        let session = SessionId {
+            number: 3,
+            ..SessionId::default()
+        };
+        let encoded = actions.map(|action| {
+            let bytes = rkyv::to_bytes::<rkyv::rancor::Error>(&action.of(session)).unwrap();
+            // Most bytes are padding.
+            let used = bytes
+                .iter()
+                .enumerate()
+                .filter(|(_, byte)| ![0, 0xff].contains(*byte));
+            Vec::from_iter(used.map(|(at, byte)| format!("{at}:{byte:x}"))).join(" ")
+        });
+        assert_eq!(encoded, ["", "", "", ""]);
+    }
+}

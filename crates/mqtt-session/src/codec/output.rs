@@ -144,6 +144,11 @@ impl Output {
         self.packet(kind << 4, &[&id.to_be_bytes()], &[], &codes);
     }
 
+    /// Discards all further packets.
+    pub(crate) fn shut(&mut self) {
+        self.is_shut = true;
+    }
+
     pub(crate) fn ping_response(&mut self) {
         if !self.is_shut {
             self.bytes.extend_from_slice(&[kind::PINGRESP << 4, 0]);

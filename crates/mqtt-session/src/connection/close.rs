@@ -3,6 +3,7 @@
 //! Whoever ends it, the connection first finishes the publishes that it has begun, and then releases
 //! its client id. That publishes its will, and lets a successor resume the session.
 
+use super::queues::QueueName;
 use super::steps::{Next, Step};
 use super::{Connection, Phase, channel};
 use crate::codec::Properties;
@@ -19,6 +20,8 @@ const TAKEN_OVER: &str = "another connection has taken over the client id";
 pub enum Ownership {
     /// It has the id.
     Held,
+    /// It has the id, but the will of an earlier connection has yet to be published.
+    AwaitsWill,
     /// Another connection has claimed the id, and waits until this one has finished.
     Replaced,
     /// The other connection no longer waits.
@@ -51,10 +54,16 @@ impl Connection {
         self.client.has_claimed && self.phase < Phase::Leaving
     }
 
+    /// Returns whether a publish waits for [`Ownership::Held`].
+    pub fn awaits_will(&self) -> bool {
+        self.client.awaits_will && self.input.has_backlog()
+    }
+
     /// Follows the routing table's record of the client id.
     pub fn set_ownership(&mut self, ownership: Ownership, host: &mut impl Host) {
         match ownership {
-            Ownership::Held => {}
+            Ownership::Held => self.client.awaits_will = false,
+            Ownership::AwaitsWill => {}
             // The input that has arrived is processed first, since it may have acknowledgements.
             Ownership::Replaced => (self.ending.is_replaced, self.is_runnable) = (true, true),
             Ownership::Lost => {
@@ -172,7 +181,7 @@ impl Connection {
                 self.input.shut();
             }
             // The successor must not wait for the end of an alarm.
-            if self.pressure.is_alarm {
+            if self.pressure.is_alarm || self.client.awaits_will {
                 self.publishes.clear();
                 self.begin_draining(host);
             }
@@ -187,13 +196,17 @@ impl Connection {
         if self.phase == Phase::Draining && is_drained {
             let mut steps = Vec::new();
             if self.queues.are_durable() && self.client.session_expiry_s == 0 {
-                steps.extend(self.deletion_step(Next::Optional, host));
+                steps.extend(self.deletion_steps(Next::Optional, host));
             } else if self.ending.has_changed_expiry {
-                let queues = [QueueKind::Qos0, QueueKind::Qos1].map(|kind| self.own_queue(kind));
+                let own = [QueueKind::Qos0, QueueKind::Qos1].map(|kind| self.own_queue(kind));
+                let shared = self
+                    .subscriptions
+                    .shared_filters()
+                    .filter_map(QueueName::shared);
                 steps.extend(
-                    queues
-                        .iter()
-                        .filter_map(|queue| self.expiry_step(queue, host)),
+                    own.into_iter()
+                        .chain(shared)
+                        .filter_map(|queue| self.expiry_step(&queue, host)),
                 );
             }
             steps.push(Step::Continue(Next::Leave));

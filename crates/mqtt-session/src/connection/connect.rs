@@ -1,7 +1,7 @@
 //! From CONNECT to CONNACK: the login, the claim of the client id, and the choice between resuming the
 //! session and starting a new one.
 
-use super::packet_ids::RECEIVE_MAX;
+use super::packet_ids::{self, RECEIVE_MAX};
 use super::queues::QueueName;
 use super::steps::{Next, Step, opening_failure};
 use super::{Connection, Phase, channel};
@@ -9,15 +9,13 @@ use crate::codec::properties as property;
 use crate::codec::{Connect, FixedHeader, PublishPacket, Version, put_binary};
 use crate::failure::{Failure, reason};
 use crate::message::{self, Converter, Sender};
-use crate::subscriptions::Subscription;
 use warren_host::{
     Action, AdmissionErrorKind, CloseCause, Credentials, Host, HostRequest, Identity as _,
     LoginError, LoginRefusal, SessionView, Stage, Topology as _, password_login,
 };
 use warren_model::Refusal;
-use warren_model::command::{Binding, Destination};
+use warren_model::command::Binding;
 use warren_model::mqtt::queues::{CLIENT_ID_BYTES_MAX, QueueKind};
-use warren_model::mqtt::topic;
 use warren_model::mqtt_client::{ClientClaim, WILL_BYTES_MAX, Will, WillFate};
 use warren_protocol::{TableBuilder, Value};
 
@@ -35,6 +33,8 @@ pub(super) struct Client {
     pub(super) vhost: String,
     pub(super) session_expiry_s: u32,
     pub(super) has_claimed: bool,
+    /// Whether publishes wait, because the will of an earlier connection may have to precede them.
+    pub(super) awaits_will: bool,
     pub(super) is_accepted: bool,
     mechanism: &'static str,
     refused_login: Option<String>,
@@ -156,10 +156,6 @@ impl Connection {
         self.client.keep_alive_s = connect.keep_alive_s;
         let mut properties = Vec::new();
         let mut put = |id: u8, value: &[u8]| properties.extend([id].iter().chain(value));
-        put(
-            property::SESSION_EXPIRY,
-            &self.client.session_expiry_s.to_be_bytes(),
-        );
         put(property::RECEIVE_MAXIMUM, &RECEIVE_MAX.to_be_bytes());
         put(
             property::MAXIMUM_PACKET_SIZE,
@@ -351,7 +347,7 @@ impl Connection {
 
     /// Resumes the session, or starts a new one. `bindings` are those of the client's queues.
     pub(super) fn open_session(&mut self, bindings: Vec<Binding>, host: &mut impl Host) {
-        self.client.has_claimed = true;
+        (self.client.has_claimed, self.client.awaits_will) = (true, true);
         let existing = self.stored_queues(host);
         let Some(opening) = &mut self.client.opening else {
             return;
@@ -360,18 +356,7 @@ impl Connection {
             return self.start_new_session(host);
         }
         opening.is_session_present = true;
-        let is_in_exchange = |binding: &Binding| binding.source == self.config.settings.exchange;
-        for binding in bindings.into_iter().filter(is_in_exchange) {
-            let is_bound = |queue: &&QueueName| matches!(&binding.destination, Destination::Queue(name) if *name == queue.name);
-            if let Some(queue) = existing.iter().find(is_bound) {
-                let filter =
-                    topic::filter_of_binding(&binding.key, &binding.arguments).into_owned();
-                self.subscriptions.insert(
-                    &filter,
-                    Subscription::from_binding(queue.kind, binding.arguments),
-                );
-            }
-        }
+        let duplicates = self.restore_subscriptions(bindings, &existing, host);
         let has_qos1 = existing.iter().any(|queue| queue.kind == QueueKind::Qos1);
         let mut steps = Vec::from_iter(
             existing
@@ -382,12 +367,9 @@ impl Connection {
         if !has_qos1 {
             steps.push(self.declare_step(self.own_queue(QueueKind::Qos1), host));
         }
-        for queue in self
-            .subscriptions
-            .shared_filters()
-            .filter_map(QueueName::shared)
-        {
-            steps.push(self.declare_step(queue, host));
+        steps.extend(duplicates);
+        for filter in self.subscriptions.shared_filters() {
+            steps.extend(self.rejoin_steps(filter, host).into_iter().flatten());
         }
         self.steps.prepend(steps);
     }
@@ -395,7 +377,7 @@ impl Connection {
     /// Deletes the queues of the previous session. A persistent session declares its QoS 1 queue at
     /// once, because that makes it present for the next connection.
     pub(super) fn start_new_session(&mut self, host: &mut impl Host) {
-        let mut steps = Vec::from_iter(self.deletion_step(Next::Required, host));
+        let mut steps = self.deletion_steps(Next::Required, host);
         if self.client.session_expiry_s > 0 {
             self.queues.make_durable();
             steps.push(self.declare_step(self.own_queue(QueueKind::Qos1), host));
@@ -403,15 +385,23 @@ impl Connection {
         self.steps.prepend(steps);
     }
 
-    /// Returns the step that deletes the session's durable queues, if it has any.
-    pub(super) fn deletion_step(&self, next: Next, host: &mut impl Host) -> Option<Step> {
+    /// Returns the steps that delete the session's durable queues and its packet identifiers.
+    pub(super) fn deletion_steps(&self, next: Next, host: &mut impl Host) -> Vec<Step> {
         let queues = self.stored_queues(host);
+        if queues.is_empty() {
+            return Vec::new();
+        }
+        let qos1 = host
+            .topology()
+            .describe_queue(&self.own_queue(QueueKind::Qos1).name);
         let delete = |queue: QueueName| Action::DeleteQueue {
             name: queue.name,
             if_unused: false,
             if_empty: false,
         };
-        (!queues.is_empty()).then(|| Step::run(queues.into_iter().map(delete), next))
+        let mut steps = vec![Step::run(queues.into_iter().map(delete), next)];
+        steps.extend(qos1.map(|found| packet_ids::purge_step(found.queue.id, None)));
+        steps
     }
 
     /// Returns the queues of this client id that outlive their connections.
@@ -453,7 +443,12 @@ impl Connection {
                 Ok(())
             }
             // A client that only publishes needs no queue, and often may not declare one.
-            _ if is_forbidden && !exists && queue.kind == QueueKind::Qos1 => Ok(()),
+            Some(opening) if is_forbidden && !exists && queue.kind == QueueKind::Qos1 => {
+                if self.output.is_v5() && !opening.is_session_present {
+                    (self.client.session_expiry_s, self.queues) = Default::default();
+                }
+                Ok(())
+            }
             _ => Err(opening_failure(refusal)),
         }
     }
@@ -470,8 +465,10 @@ impl Connection {
         let Some(opening) = self.client.opening.take() else {
             return;
         };
-        self.output
-            .accept(opening.is_session_present, &opening.connack_properties);
+        let mut properties = opening.connack_properties;
+        properties.push(property::SESSION_EXPIRY);
+        properties.extend(self.client.session_expiry_s.to_be_bytes());
+        self.output.accept(opening.is_session_present, &properties);
         self.client.waited_ms = host.now_ms().saturating_sub(opening.started_ms);
         (self.phase, self.client.is_accepted) = (Phase::Open, true);
         // The will of a client that was never accepted is discarded.

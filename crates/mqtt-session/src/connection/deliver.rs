@@ -217,10 +217,11 @@ impl Connection {
             let is_own = part.is_some_and(|part| part.publisher == self.client.id_hash);
             matched = self.subscriptions.matching(arrival.kind, topic, is_own);
         }
-        let of_queue = if arrival.kind == QueueKind::Qos0 {
-            Qos::AtMostOnce
-        } else {
-            Qos::AtLeastOnce
+        let of_queue = match arrival.kind {
+            QueueKind::Qos0 => Qos::AtMostOnce,
+            // The client may have begun a QoS 2 exchange before it unsubscribed.
+            QueueKind::Qos1 if arrival.redelivered => Qos::ExactlyOnce,
+            QueueKind::Qos1 | QueueKind::Shared => Qos::AtLeastOnce,
         };
         matched.qos = matched.qos.or((!matched.is_declined).then_some(of_queue));
         matched

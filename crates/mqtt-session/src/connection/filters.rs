@@ -7,7 +7,9 @@ use super::{Connection, channel};
 use crate::codec::{Filters, kind};
 use crate::failure::{Failure, reason};
 use crate::subscriptions::{Options, RetainHandling, Subscription, filter_arguments, split_shared};
-use warren_host::{DeclareCheck, Host, HostReply, HostRequest, Topology as _, is_provisional};
+use warren_host::{
+    Action, DeclareCheck, Host, HostReply, HostRequest, Topology as _, is_provisional,
+};
 use warren_model::command::{Binding, Destination};
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::mqtt::{Qos, topic};
@@ -165,12 +167,7 @@ impl Connection {
             return Ok(Some(reason::TOPIC_FILTER_INVALID));
         };
         let binding = match shared {
-            Some(inner) => self.binding(
-                queue.name.clone(),
-                inner,
-                filter_arguments(inner).to_bytes(),
-                host,
-            ),
+            Some(inner) => self.group_binding(&queue, inner, host),
             None => self.own_binding(filter, &new, host),
         };
         let check = host.topology().check_bind(&binding);
@@ -236,6 +233,56 @@ impl Connection {
         self.subscriptions.remove(filter.as_bytes());
         self.retained.remove(filter.as_bytes());
         Ok(Some(reason::SUCCESS))
+    }
+
+    /// Restores the subscriptions of a resumed session. Returns the steps that remove a filter's second
+    /// binding, which remains if a node fails while it replaces a subscription.
+    pub(super) fn restore_subscriptions(
+        &mut self,
+        bindings: Vec<Binding>,
+        queues: &[QueueName],
+        host: &impl Host,
+    ) -> Vec<Step> {
+        let mut steps = Vec::new();
+        for binding in bindings {
+            let is_bound = |queue: &&QueueName| matches!(&binding.destination, Destination::Queue(name) if *name == queue.name);
+            let queue = queues.iter().find(is_bound);
+            let Some(queue) = queue.filter(|_| binding.source == self.config.settings.exchange)
+            else {
+                continue;
+            };
+            let filter = topic::filter_of_binding(&binding.key, &binding.arguments).into_owned();
+            let replaced = self.subscriptions.insert(
+                &filter,
+                Subscription::from_binding(queue.kind, binding.arguments),
+            );
+            if let Some((old, filter)) = replaced.zip(str::from_utf8(&filter).ok()) {
+                let unbind = propose(Command::Unbind(self.own_binding(filter, &old, host)));
+                steps.push(Step::request(unbind, Next::Required));
+            }
+        }
+        steps
+    }
+
+    /// Returns the steps with which a resumed session joins a group again. Its queue may be gone.
+    pub(super) fn rejoin_steps(&self, filter: &str, host: &mut impl Host) -> Option<[Step; 2]> {
+        let (queue, (_, inner)) = QueueName::shared(filter).zip(split_shared(filter))?;
+        let bind = Action::Bind(self.group_binding(&queue, inner, host));
+        // Like any other subscription, an existing one outlasts the permission for its topic.
+        let next = match host.topology().describe_queue(&queue.name) {
+            Some(_) => Next::Optional,
+            None => Next::Required,
+        };
+        Some([self.declare_step(queue, host), Step::run([bind], next)])
+    }
+
+    fn group_binding(&self, queue: &QueueName, filter: &str, host: &impl Host) -> Binding {
+        self.binding(
+            queue.name.clone(),
+            filter,
+            filter_arguments(filter).to_bytes(),
+            host,
+        )
     }
 
     fn retry_or_refuse(

@@ -136,21 +136,21 @@ impl Connection {
 
     fn may_read_before_login(&self, header: FixedHeader) -> Result<bool, Failure> {
         let is_small = header.packet_len <= LOGIN_BYTES_MAX;
-        match self.phase {
-            Phase::AwaitsConnect if header.kind() != kind::CONNECT => {
+        match self.phase == Phase::AwaitsConnect {
+            true if header.kind() != kind::CONNECT => {
                 Err(Failure::protocol_error("the first packet must be CONNECT"))
             }
-            Phase::AwaitsConnect if !is_small => Err(too_large(header.packet_len, LOGIN_BYTES_MAX)),
+            true if !is_small => Err(too_large(header.packet_len, LOGIN_BYTES_MAX)),
             _ => Ok(is_small),
         }
     }
 
     fn backlog_bytes_max(&self) -> usize {
         let of_node = self.pressure.backlog_bytes_max() as usize;
-        match self.phase {
-            Phase::Login => LOGIN_BYTES_MAX,
-            _ if self.pressure.is_alarm => of_node,
-            _ => of_node.min(BACKLOG_BYTES_MAX),
+        match (self.phase == Phase::Login, self.pressure.is_alarm) {
+            (true, _) => LOGIN_BYTES_MAX,
+            (false, true) => of_node,
+            (false, false) => of_node.min(BACKLOG_BYTES_MAX),
         }
     }
 

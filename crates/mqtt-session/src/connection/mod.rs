@@ -277,6 +277,10 @@ impl QueueSession for Connection {
             true => reason::SERVER_SHUTTING_DOWN,
             false => reason::ADMINISTRATIVE_ACTION,
         };
+        // No packet may precede CONNECT, which also decides its format.
+        if self.phase == Phase::AwaitsConnect {
+            self.output.shut();
+        }
         self.abort(Failure::new(code, text.to_owned()), host);
     }
 

@@ -61,8 +61,7 @@ struct Received {
 
 #[derive(Debug)]
 struct Write {
-    direction: char,
-    id: u16,
+    key: String,
     /// Empty for a deletion.
     value: Vec<u8>,
     channel: u16,
@@ -78,6 +77,19 @@ pub(super) enum Arrival {
     MustStore,
     /// It is routed without such a write.
     Unstored,
+}
+
+/// Returns the step that finds the next values of a deleted session, in order to delete them.
+pub(super) fn purge_step(queue: QueueId, after: Option<Vec<u8>>) -> Step {
+    Step::request(read_request(queue, after), Next::PacketIdsFound(queue))
+}
+
+fn read_request(queue: QueueId, after: Option<Vec<u8>>) -> HostRequest {
+    HostRequest::ReadStore {
+        store: Store::PacketIds,
+        filter: format!("{:x}/#", queue.0).into_bytes(),
+        after,
+    }
 }
 
 impl PacketIds {
@@ -164,12 +176,14 @@ impl PacketIds {
 
     /// Returns the step that reads the next page of the session's values.
     pub(super) fn read_step(&self, after: Option<Vec<u8>>) -> Step {
-        let request = HostRequest::ReadStore {
-            store: Store::PacketIds,
-            filter: format!("{:x}/#", self.queue.unwrap_or_default().0).into_bytes(),
-            after,
-        };
-        Step::request(request, Next::PacketIdsRead)
+        Step::request(
+            read_request(self.queue.unwrap_or_default(), after),
+            Next::PacketIdsRead,
+        )
+    }
+
+    fn key(&self, direction: char, id: u16) -> String {
+        format!("{:x}/{direction}/{id}", self.queue.unwrap_or_default().0)
     }
 
     /// Returns false if the session stores nothing.
@@ -186,8 +200,7 @@ impl PacketIds {
         self.awaited += usize::from(channel != channel::UNAWAITED);
         self.has_news = true;
         self.unsent.push_back(Write {
-            direction,
-            id,
+            key: self.key(direction, id),
             value,
             channel,
             sequence,
@@ -226,6 +239,27 @@ impl Connection {
         self.steps.prepend(next);
     }
 
+    pub(super) fn purge_packet_ids(
+        &mut self,
+        queue: QueueId,
+        page: StoredPage,
+        host: &mut impl Host,
+    ) -> Result<(), Failure> {
+        let messages = page
+            .records
+            .iter()
+            .filter_map(|record| Message::read(record, 0).ok());
+        self.packet_ids.unsent.extend(messages.map(|message| Write {
+            key: String::from_utf8_lossy(message.routing_key).into_owned(),
+            value: Vec::new(),
+            channel: channel::UNAWAITED,
+            sequence: 0,
+        }));
+        self.steps
+            .prepend(page.next.map(|after| purge_step(queue, Some(after))));
+        self.write_packet_ids(host)
+    }
+
     /// Handles PUBREL. The identifier must be free in the store before the client may use it again.
     pub(super) fn handle_release(&mut self, id: u16) {
         let ids = &mut self.packet_ids;
@@ -253,8 +287,7 @@ impl Connection {
         }
         let publish_id = self.packet_ids.publish_id(id).unwrap_or_default();
         let write = Write {
-            direction: INBOUND,
-            id,
+            key: self.packet_ids.key(INBOUND, id),
             value: [&[STARTED], publish_id.as_bytes()].concat(),
             channel: channel::PREPARE,
             sequence,
@@ -300,8 +333,7 @@ impl Connection {
     }
 
     fn submit(&self, write: &Write, host: &mut impl Host) -> PublishStatus {
-        let queue = self.packet_ids.queue.unwrap_or_default();
-        let key = format!("{:x}/{}/{}", queue.0, write.direction, write.id);
+        let key = &write.key;
         let lifetime_s = self
             .client
             .session_expiry_s

@@ -180,6 +180,7 @@ impl Connection {
     pub(super) fn may_start_publish(&self) -> bool {
         let publishes = &self.publishes;
         !self.pressure.is_window_full
+            && !self.client.awaits_will
             && !publishes.awaits_authorization
             && publishes.held_bytes < HELD_BYTES_MAX
             && publishes.responses.len() + publishes.held.len() <= RECEIVE_MAX.into()

@@ -7,7 +7,7 @@ use super::{Connection, channel};
 use crate::failure::Failure;
 use std::collections::VecDeque;
 use warren_host::{Action, Completion, Host, HostReply, HostRequest, Operation};
-use warren_model::{CommandOutcome, Refusal};
+use warren_model::{CommandOutcome, QueueId, Refusal};
 
 #[derive(Debug)]
 pub(super) enum Step {
@@ -31,6 +31,8 @@ pub(super) enum Next {
     Found(QueueName),
     Consuming(QueueName, u32),
     PacketIdsRead,
+    /// The reply has values of the deleted session with this queue. Otherwise they expire.
+    PacketIdsFound(QueueId),
     Accept,
     /// A refusal ends the connection.
     Required,
@@ -167,9 +169,12 @@ impl Connection {
             (Next::PacketIdsRead, Ok(StepResult::Reply(HostReply::Stored(page)))) => {
                 self.restore_packet_ids(page);
             }
+            (Next::PacketIdsFound(queue), Ok(StepResult::Reply(HostReply::Stored(page)))) => {
+                self.purge_packet_ids(queue, page, host)?;
+            }
             (Next::Accept, _) => self.accept(host),
             (Next::Leave, _) => self.leave(host),
-            (Next::Required, Ok(_)) | (Next::Optional, _) => {}
+            (Next::Required, Ok(_)) | (Next::Optional | Next::PacketIdsFound(_), _) => {}
             (
                 Next::Claimed | Next::Replace | Next::PacketIdsRead | Next::Required,
                 Err(refusal),

@@ -201,6 +201,14 @@ pub(super) struct ShardBatches {
     is_abandoned: bool,
     /// Whether a batch has found no leader in time, and none was announced since.
     has_timed_out: bool,
+    /// Whether the batches wait until [`Publisher::may_resend`].
+    is_withheld: bool,
+}
+
+impl ShardBatches {
+    fn may_send(&self) -> bool {
+        !self.is_abandoned && !self.is_withheld
+    }
 }
 
 impl Publisher {
@@ -321,7 +329,7 @@ impl Publisher {
 
     /// Returns an in-flight batch, unless its shard was abandoned.
     pub(super) fn batch_to_send(&self, shard: ShardId, number: u64) -> Option<&ShardBatch> {
-        let to = self.to_shards.get(&shard).filter(|to| !to.is_abandoned)?;
+        let to = self.to_shards.get(&shard).filter(|to| to.may_send())?;
         Some(&to.in_flight.get(&number)?.batch)
     }
 
@@ -345,7 +353,7 @@ impl Publisher {
         let Some(in_flight) = self
             .to_shards
             .get_mut(&shard)
-            .filter(|to| !to.is_abandoned)
+            .filter(|to| to.may_send())
             .and_then(|to| to.in_flight.get_mut(&number))
         else {
             return;
@@ -387,18 +395,35 @@ impl Publisher {
             self.contacted_workers
                 .extend(self.handles.cluster.worker_for_shard(shard));
         }
-        let numbers: Vec<u64> = self
-            .to_shards
-            .get(&shard)
-            .map_or_else(Vec::new, |to| to.in_flight.keys().copied().collect());
-        for number in numbers {
+        self.resend(shard);
+        true
+    }
+
+    /// Returns false while another connection may have taken over the session's MQTT client id. Old
+    /// publishes would then replace its retained messages and packet identifiers.
+    fn may_resend(&self) -> bool {
+        let metadata = self.handles.cluster.metadata();
+        !self.has_client_id
+            || (metadata.may_route() && metadata.table().read().may_mqtt_client_publish(self.id))
+    }
+
+    fn resend(&mut self, shard: ShardId) {
+        let may_resend = self.may_resend();
+        let Some(to) = self.to_shards.get_mut(&shard) else {
+            return;
+        };
+        to.is_withheld = !may_resend
+            && to
+                .in_flight
+                .values()
+                .any(|sent| !sent.batch.items.is_empty());
+        for number in Vec::from_iter(to.in_flight.keys().copied()) {
             if mutant!(BatchesNotSentAgain) {
                 self.handle_outcome(Some(shard), number, &[]);
                 continue;
             }
             self.send_batch(shard, number);
         }
-        true
     }
 
     /// Sends no more batches to a recovered shard, because their settlements may now name other
@@ -429,6 +454,10 @@ impl Publisher {
     /// received an overdue batch: its outcome is then unknown, and the session must end. The same
     /// applies to overdue settlements that the session confirms to its client.
     pub(crate) fn expire_batches(&mut self) -> Result<(), OutcomeUnknown> {
+        let withheld = self.to_shards.iter().filter(|(_, to)| to.is_withheld);
+        for shard in Vec::from_iter(withheld.map(|(shard, _)| *shard)) {
+            self.resend(shard);
+        }
         if self.to_shards.values().all(|to| to.in_flight.is_empty()) {
             debug_assert!(self.to_workers.has_in_flight() || self.in_flight_bytes == 0);
             return Ok(());
@@ -490,7 +519,9 @@ impl Publisher {
             .values()
             .filter_map(|to| to.in_flight.values().next().filter(|b| b.sent))
             .map(|b| b.held_at + outcome_timeout(self.handles.cluster.settings()));
-        first.chain(oldest).min()
+        let is_withheld = self.to_shards.values().any(|to| to.is_withheld);
+        let retry = is_withheld.then(|| Instant::now() + super::standalone::LEASE_POLL_INTERVAL);
+        first.chain(oldest).chain(retry).min()
     }
 
     /// Handles a batch's outcome. All items were accepted except those in `refused`, which is
@@ -572,7 +603,7 @@ impl Publisher {
 
     /// Returns whether any flushed settlement may still have to be sent to a shard's next leader.
     pub(crate) fn has_uncommitted_settlements(&self) -> bool {
-        let shards = self.to_shards.values().filter(|to| !to.is_abandoned);
+        let shards = self.to_shards.values().filter(|to| to.may_send());
         let mut batches = shards.flat_map(|to| to.in_flight.values());
         batches.any(|sent| !sent.batch.settled.is_empty())
     }

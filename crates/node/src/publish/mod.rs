@@ -174,6 +174,8 @@ pub(crate) struct Publisher {
     pub(crate) client_name: Option<String>,
     /// Whether `CC` and `BCC` route nothing, because the publisher is a link to one queue.
     pub(crate) ignores_cc: bool,
+    /// Whether the session has claimed an MQTT client id.
+    pub(crate) has_client_id: bool,
 }
 
 impl Publisher {
@@ -188,6 +190,7 @@ impl Publisher {
             is_memory_scarce: false,
             is_congested: false,
             ignores_cc: false,
+            has_client_id: false,
             shard_watches: ShardWatches::new(handles.messenger.clone(), id),
             handles,
             id,

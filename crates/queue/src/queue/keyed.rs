@@ -25,7 +25,9 @@ use crate::types::keys::{
 use std::collections::BTreeMap;
 use std::ops::Range;
 use warren_model::message::Message;
+use warren_model::message::Origin;
 use warren_model::metadata::{RecordFlags, RecordMetadata};
+use warren_model::mqtt::queues::PUBLISH_ID_HEADER;
 use warren_model::queue_settings::Deduplication;
 use warren_protocol::{Properties, Table, Value};
 
@@ -90,7 +92,11 @@ struct KeyClaim {
 impl KeyClaim {
     fn of(record: &[u8], header: &str, rule: Deduplication) -> Option<Self> {
         let headers = headers_of(record)?;
-        let key = key_of(headers.get(header)?)?;
+        let value = headers.get(header)?;
+        let key = match header {
+            PUBLISH_ID_HEADER => mqtt_publish_key(record, value)?,
+            _ => key_of(value)?,
+        };
         let own_ttl = headers.get(TTL_HEADER).and_then(|ttl| ttl.as_integer());
         let own_ttl = own_ttl.and_then(|ms| u64::try_from(ms).ok());
         Some(Self {
@@ -328,6 +334,17 @@ impl Queue {
 fn headers_of(record: &[u8]) -> Option<Table<'_>> {
     let message = Message::read(record, 0).ok()?;
     Properties::parse(message.properties).ok()?.headers
+}
+
+/// Returns the key of a QoS 2 publish. Another client that copies its headers publishes a new message, and
+/// so does a shovel that changes its routing key.
+fn mqtt_publish_key(record: &[u8], id: Value<'_>) -> Option<MessageKey> {
+    let message = Message::read(record, 0).ok()?;
+    message.native.data_of(Origin::Mqtt)?;
+    let mut identity = Vec::new();
+    id.encode(&mut identity);
+    identity.extend_from_slice(message.routing_key);
+    Some(MessageKey::new(b'm', &identity))
 }
 
 /// Returns the key for a header value. Client libraries differ in the types that they choose, so

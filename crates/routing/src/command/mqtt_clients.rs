@@ -142,6 +142,12 @@ impl Table {
         }
     }
 
+    /// Returns whether a connection has its client id, or its successor still waits for it.
+    pub fn may_mqtt_client_publish(&self, session: SessionId) -> bool {
+        self.mqtt_client(session)
+            .is_some_and(|client| !self.has_mqtt_client_ended(session, client))
+    }
+
     /// Returns whether the virtual host is still the one to which the client has connected.
     pub fn has_vhost_of_client(&self, client: &MqttClient) -> bool {
         self.has_vhost_of(&client.vhost, QueueId::new(client.claimed_at, 0))

@@ -19,6 +19,8 @@ pub(super) struct SentMessage {
     pub(super) receipt: Receipt,
     pub(super) cost: u64,
     pub(super) is_transactional: bool,
+    /// Whether the destination is one queue, and not an exchange.
+    pub(super) names_queue: bool,
 }
 
 /// The messages that wait for their outcomes, and the commits that wait for them.
@@ -90,15 +92,24 @@ impl Connection {
         }
     }
 
-    /// A queue that was deleted meanwhile counts as no queue, because subscribers leave at any time.
+    /// An exchange's queue that was deleted meanwhile counts as no queue, because subscribers leave at
+    /// any time.
     #[inline]
     pub(super) fn record_outcome(&mut self, sequence: u64, outcome: PublishOutcome<'_>) {
-        if let PublishOutcome::Rejected { reason, queue } = outcome {
-            self.report_refusal(sequence, reason, queue);
+        let is_lost = outcome == PublishOutcome::QueueDeleted
+            && self
+                .unconfirmed
+                .messages
+                .get_mut(sequence)
+                .is_some_and(|message| message.names_queue);
+        if is_lost {
+            self.report_refusal(sequence, Refusal::queue_deleted);
+        } else if let PublishOutcome::Rejected { reason, queue } = outcome {
+            self.report_refusal(sequence, || refusal_by(queue, reason));
         }
         if let Some((message, combined)) = self.unconfirmed.messages.record(sequence, outcome) {
             self.unconfirmed.bytes -= message.cost;
-            if combined != CombinedOutcome::Rejected {
+            if combined != CombinedOutcome::Rejected && !is_lost {
                 self.counts.now.confirm += 1;
                 self.write_receipt(message.receipt.as_deref());
             }
@@ -108,18 +119,9 @@ impl Connection {
     /// Ends the connection if the client waits for the message. As in RabbitMQ, one full queue does
     /// not disconnect the publishers that ask for no receipts.
     #[cold]
-    fn report_refusal(&mut self, sequence: u64, reason: RejectReason, queue: &str) {
+    fn report_refusal(&mut self, sequence: u64, refusal: impl FnOnce() -> Refusal) {
         let Some(message) = self.unconfirmed.messages.get_mut(sequence) else {
             return;
-        };
-        let refusal = || {
-            let state = match reason {
-                RejectReason::MaxLength => "full",
-                RejectReason::Unavailable => "unavailable",
-            };
-            Refusal::precondition_failed(format!(
-                "queue '{queue}' has refused a message because it is {state}"
-            ))
         };
         if message.receipt.is_some() || message.is_transactional {
             let receipt = message
@@ -131,4 +133,14 @@ impl Connection {
             self.unconfirmed.unreported.get_or_insert_with(refusal);
         }
     }
+}
+
+fn refusal_by(queue: &str, reason: RejectReason) -> Refusal {
+    let state = match reason {
+        RejectReason::MaxLength => "full",
+        RejectReason::Unavailable => "unavailable",
+    };
+    Refusal::precondition_failed(format!(
+        "queue '{queue}' has refused a message because it is {state}"
+    ))
 }

@@ -94,7 +94,12 @@ impl Connection {
             native: Native::default(),
             was_buffered: raw.origin != Origin::Input,
         });
-        self.follow_attempt(PublishAttempt::new(status, host), frame, raw)
+        self.follow_attempt(
+            PublishAttempt::new(status, host),
+            frame,
+            raw,
+            exchange.is_empty(),
+        )
     }
 
     fn check_message(&self, frame: &Frame<'_>, host: &impl Host) -> Result {
@@ -121,6 +126,7 @@ impl Connection {
         attempt: PublishAttempt,
         frame: &Frame<'_>,
         raw: &RawFrame<'_>,
+        names_queue: bool,
     ) -> Result<Handling> {
         let (outcomes, has_queue) = match attempt {
             PublishAttempt::Taken {
@@ -143,6 +149,7 @@ impl Connection {
             receipt: frame.receipt(),
             cost: raw.cost(),
             is_transactional: raw.origin == Origin::Committed,
+            names_queue,
         };
         self.unconfirmed.push(outcomes, message);
         Ok(Handling::Accepted)

@@ -78,7 +78,7 @@ impl Connection {
         host: &mut impl Host,
     ) -> Result<(String, QueueKind, Vec<Action>)> {
         let vhost = &self.login.vhost;
-        let (exchange, key, is_topic) = match address {
+        let (exchange, key, is_topic): (String, _, _) = match address {
             Address::DeclaredQueue(name) if !self.declared.contains(&name, host) => {
                 let declare =
                     Action::DeclareQueue(queue_headers::named_queue(frame, vhost, &name, host)?);
@@ -90,7 +90,8 @@ impl Connection {
             Address::Exchange { name, key } => (name.into(), key.unwrap_or_default(), false),
             Address::Topic(key) => (self.config.settings.topic_exchange.clone(), key, true),
         };
-        let queue = queue_headers::subscription_queue(frame, vhost, &key, is_topic, host)?;
+        let named = (!is_topic).then_some(exchange.as_str());
+        let queue = queue_headers::subscription_queue(frame, vhost, &key, named, host)?;
         let name = queue.command.name.clone();
         let mut setup = Vec::from(queue.bound_to(exchange, key.into()));
         if let Some(Action::Bind(binding)) = setup.last() {

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
 mod exercise;
-#[expect(dead_code, reason = "STOMP has no links")]
 #[path = "../../../amqp10-session/tests/connection/host.rs"]
 mod host;
 mod order;

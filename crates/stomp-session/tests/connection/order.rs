@@ -96,3 +96,11 @@ fn transactions_are_limited_in_number_frames_and_bytes() {
         assert_eq!(peer.connection.unfinished_bytes(), 0);
     }
 }
+
+#[test]
+fn send_to_a_queue_that_is_lost_gets_no_receipt() {
+    let mut peer = Peer::connected();
+    peer.write("SEND\ndestination:/amq/queue/q\nreceipt:send\n\nm\0");
+    assert!(peer.confirm(0, QueueDeleted) && peer.receipts().is_empty());
+    assert_eq!(peer.stage(), Stage::Closed);
+}

@@ -54,7 +54,10 @@ impl FlowRound<'_> {
     async fn publish(&self, ctx: &mut WorkloadContext) {
         let mut session = Session::new(ctx, format!("{}-pub", self.round.name));
         let mut number = 0;
-        while self.round.is_open() {
+        while self.round.is_open() || session.has_given_up() {
+            if session.has_given_up() {
+                session.rest().await;
+            }
             for _ in 0..=ctx.below(4) {
                 number += 1;
                 session.publish(Message {

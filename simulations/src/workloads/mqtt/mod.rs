@@ -13,22 +13,23 @@ use crate::invariants::Promise;
 
 /// The part of MQTT that a client tests.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Role {
+pub(crate) enum Role {
     Flow(Promise),
     Retained,
     Takeover,
     Wills,
 }
 
-/// The roles, which consecutive clients take in turn.
-pub(super) const ROLES: [Role; 6] = [
-    Role::Flow(Promise::ExactlyOnce),
-    Role::Retained,
-    Role::Flow(Promise::AtLeastOnce),
-    Role::Wills,
-    Role::Flow(Promise::NoLoss),
-    Role::Takeover,
-];
+impl Role {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Flow(Promise::ExactlyOnce),
+        Self::Retained,
+        Self::Flow(Promise::AtLeastOnce),
+        Self::Wills,
+        Self::Flow(Promise::NoLoss),
+        Self::Takeover,
+    ];
+}
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
     for number in 0.. {

@@ -8,6 +8,7 @@ use crate::workloads::WorkloadContext;
 use crate::workloads::rounds::{POLL_INTERVAL, Round};
 use futures::future::join;
 use std::cell::Cell;
+use std::time::Duration;
 
 pub(super) async fn run(ctx: &mut WorkloadContext, round: &Round) {
     let topic = Topic {
@@ -37,10 +38,19 @@ struct Topic<'a> {
 
 impl Topic<'_> {
     async fn write(&self, mut ctx: WorkloadContext, session: &mut Session) {
-        for number in (1..).take_while(|_| self.round.is_open()) {
+        for number in 1.. {
+            // A late write of the old connection shows only if a newer value precedes it.
+            let has_given_up = session.has_given_up();
+            if !has_given_up && !self.round.is_open() {
+                break;
+            }
             self.retain(session, number).await;
+            if has_given_up {
+                session.rest().await;
+            }
             ctx.think().await;
         }
+        self.round.finish();
     }
 
     async fn retain(&self, session: &mut Session, number: u32) {
@@ -60,7 +70,7 @@ impl Topic<'_> {
     }
 
     async fn read(&self, ctx: &mut WorkloadContext) {
-        for reader in (0u32..).take_while(|_| self.round.is_open()) {
+        for reader in (0u32..).take_while(|_| !self.round.is_finished_for(Duration::ZERO)) {
             let connect = Connect::clean(&format!("{}-sub{reader}", self.round.name));
             let node = ctx.any_node();
             if let Some(mut client) = super::connect(ctx, node, &connect).await

@@ -15,6 +15,10 @@ use std::time::Duration;
 
 /// The expiry intervals, all of which outlast a round.
 const EXPIRIES_S: [u32; 4] = [600, 600, 600, 900];
+/// The time without a response after which the client's previous node may have been marked silent.
+const STALL: Duration = Duration::from_secs(2);
+/// The length of [`Session::rest`], within which most faults end.
+const REST: Duration = Duration::from_secs(4);
 
 /// What the session tells its application. The session numbers its connections in ascending order.
 #[derive(Debug)]
@@ -51,6 +55,7 @@ pub(super) struct Session {
     last_id: Option<u16>,
     /// When the server last responded or began to owe a response, and how long it may take.
     wait: (Duration, Duration),
+    has_given_up: bool,
     /// The identifiers of the QoS 2 messages that the server has not released.
     received: BTreeSet<u16>,
     events: Vec<Event>,
@@ -83,6 +88,7 @@ impl Session {
             outbound: Vec::new(),
             last_id: ctx.chance(0.5).then_some(0),
             wait: Default::default(),
+            has_given_up: false,
             received: BTreeSet::new(),
             events: Vec::new(),
             ctx,
@@ -138,6 +144,21 @@ impl Session {
         std::mem::take(&mut self.events)
     }
 
+    /// Returns whether the client has left a node that had long owed it a response, since it last rested.
+    pub(super) fn has_given_up(&self) -> bool {
+        self.has_given_up
+    }
+
+    /// Stays offline for a while. A node that returns meanwhile may still write for an old connection,
+    /// and a busy client would overwrite that before anyone reads it.
+    pub(super) async fn rest(&mut self) {
+        self.ctx
+            .oracle
+            .record(&self.id, "rests after leaving a stalled node");
+        (self.client, self.has_given_up) = (None, false);
+        tokio::time::sleep(REST).await;
+    }
+
     /// Deletes the session with a Clean Start.
     pub(super) async fn end(mut self) {
         self.abandoned = self.client.take();
@@ -165,7 +186,13 @@ impl Session {
         self.check_presence(self.is_present, &client);
         let is_releasing = |exchange: &Exchange| matches!(exchange.step, Step::Release);
         let is_unfinished = !self.received.is_empty() || self.outbound.iter().any(is_releasing);
-        if std::mem::replace(&mut self.last_node, node) != node && is_unfinished {
+        let has_moved = std::mem::replace(&mut self.last_node, node) != node;
+        let is_sent = self
+            .outbound
+            .iter()
+            .any(|exchange| exchange.sent_on.is_some());
+        self.has_given_up |= has_moved && is_sent && self.ctx.oracle.now() > self.wait.0 + STALL;
+        if has_moved && is_unfinished {
             let text = format_args!("moves an unfinished QoS 2 exchange to {}", node_name(node));
             self.ctx.oracle.record(&self.id, text);
         }

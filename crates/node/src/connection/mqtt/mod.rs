@@ -100,9 +100,14 @@ impl QueueProtocol for Mqtt {
         self.connection.input_max()
     }
 
-    /// The notice of a takeover may have come before the reply to the connection's own claim.
+    /// The client id is first checked right after the claim. No notice reports an earlier connection's will.
     fn deadline(&self) -> Option<Instant> {
-        (self.connection.has_client_id() && self.checked_version.is_none()).then(Instant::now)
+        if self.connection.has_client_id() && self.checked_version.is_none() {
+            return Some(Instant::now());
+        }
+        self.connection
+            .awaits_will()
+            .then(|| Instant::now() + driver::BLOCKED_RETRY_DELAY)
     }
 
     fn heartbeats(&self) -> Heartbeats {
@@ -132,12 +137,16 @@ impl QueueProtocol for Mqtt {
             && std::mem::replace(&mut self.checked_version, version) != version
         {
             let table = cluster.metadata().table().read();
-            let ownership = match table.mqtt_client(session).map(|client| client.state) {
-                Some(ClientState::Connected) => Ownership::Held,
-                Some(ClientState::Replaced) if table.is_up(session.node, session.incarnation) => {
-                    Ownership::Replaced
+            let ownership = match table.mqtt_client(session) {
+                Some(own) if own.state == ClientState::Connected => {
+                    let mut all = table.mqtt_clients_with_id(&own.vhost, &own.client_id);
+                    match all.any(|(other, client)| other != session && client.will.is_some()) {
+                        true => Ownership::AwaitsWill,
+                        false => Ownership::Held,
+                    }
                 }
-                Some(ClientState::Replaced | ClientState::Ended) | None => Ownership::Lost,
+                _ if table.may_mqtt_client_publish(session) => Ownership::Replaced,
+                _ => Ownership::Lost,
             };
             drop(table);
             self.connection.set_ownership(ownership, host);

@@ -27,6 +27,7 @@ impl SessionHost {
     /// Serves [`warren_host::HostRequest::ClaimClientId`].
     pub(super) fn claim_client_id(&mut self, channel: u16, id: u64, mut claim: ClientClaim) {
         self.set_will_fate(WillFate::Discard);
+        self.publisher.has_client_id = true;
         let in_flight = InFlightCounter::enter(&self.proposals);
         let (handles, inbox, session) = (self.handles.clone(), self.inbox.clone(), self.id);
         let (principal, actor) = (self.identity.principal().clone(), self.identity.actor());
@@ -92,8 +93,8 @@ async fn authorize_will(
     }
 }
 
-/// Waits until the earlier connections with the id have finished, and their wills are published. One
-/// whose node does not respond is not waited for.
+/// Waits until the earlier connections with the id have finished. One whose node does not respond is
+/// not waited for.
 async fn wait_for_predecessors(handles: &ConnectionHandles, session: SessionId) {
     let must_wait = || {
         let table = handles.cluster.metadata().table().read();
@@ -103,14 +104,9 @@ async fn wait_for_predecessors(handles: &ConnectionHandles, session: SessionId) 
         else {
             return false;
         };
-        let can_publish =
-            !handles.alarms.is_active() && !handles.alarms.is_vhost_blocked(&own.vhost);
         let mut others = table.mqtt_clients_with_id(&own.vhost, &own.client_id);
-        others.any(|(other, client)| {
-            other != session
-                && (!table.has_mqtt_client_ended(other, client)
-                    || (client.will.is_some() && can_publish))
-        })
+        others
+            .any(|(other, client)| other != session && !table.has_mqtt_client_ended(other, client))
     };
     let (until, mut pause) = (Instant::now() + COMMAND_TIMEOUT, POLL_INTERVALS.min);
     while must_wait() && Instant::now() < until {

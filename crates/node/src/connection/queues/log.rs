@@ -92,9 +92,22 @@ impl SessionHost {
 
     #[inline]
     pub(super) fn note_unroutable(&mut self, publish: &Publish<'_>) {
-        // An MQTT topic without subscribers is normal.
-        let is_mistake = self.identity.protocol != ClientProtocol::Mqtt;
-        if is_mistake && self.now_ms >= self.log.next_unroutable_sample_ms {
+        // A topic without subscribers is normal in these protocols.
+        let is_topic = || match self.identity.protocol {
+            ClientProtocol::Mqtt => true,
+            ClientProtocol::Stomp => {
+                publish.exchange
+                    == self
+                        .handles
+                        .cluster
+                        .settings()
+                        .stomp
+                        .topic_exchange
+                        .as_bytes()
+            }
+            ClientProtocol::Amqp091 | ClientProtocol::Amqp10 | ClientProtocol::Stream => false,
+        };
+        if self.now_ms >= self.log.next_unroutable_sample_ms && !is_topic() {
             self.log_unroutable(publish);
         }
     }

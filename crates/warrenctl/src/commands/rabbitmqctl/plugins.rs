@@ -206,7 +206,16 @@ fn apply(context: &Context, change: Change, names: &[String], mode: &Mode) -> Re
         write_file(&state.configured)?;
     }
     if is_pending {
-        return Err(Failure::Unavailable("enabled_plugins has the change, but listeners open and close only when the node starts; restart it".to_owned()));
+        let is_new = |name: &String| name.ends_with("mqtt") || name.ends_with("stomp");
+        let exception = match is_wanted && names.iter().any(is_new) {
+            true => {
+                "; a cluster that was upgraded from 1.0 also needs the protocol's listen key, such as mqtt.listen"
+            }
+            false => "",
+        };
+        return Err(Failure::Unavailable(format!(
+            "enabled_plugins has the change, but listeners open and close only when the node starts; restart it{exception}"
+        )));
     }
     let verb = if is_wanted { "enabled" } else { "disabled" };
     context.print_status(&format!("{verb}: {}", names.join(", ")));
