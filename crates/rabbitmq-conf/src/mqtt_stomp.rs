@@ -17,18 +17,26 @@ const SESSION_EXPIRY: &str = "mqtt.session_expiry_max_s";
 
 impl Conversion {
     pub(crate) fn convert_mqtt_and_stomp(&mut self, has_tls: bool) {
-        if self.uses_plugin(plugins::MQTT, "mqtt") {
+        let has_mqtt = self.uses_plugin(plugins::MQTT, "mqtt");
+        let has_stomp = self.uses_plugin(plugins::STOMP, "stomp");
+        let has_web_mqtt = self.uses_plugin(&["rabbitmq_web_mqtt"], "web_mqtt");
+        let has_web_stomp = self.uses_plugin(&["rabbitmq_web_stomp"], "web_stomp");
+        if has_mqtt {
             self.convert_socket_listeners("mqtt", 1883, has_tls);
+        }
+        if has_mqtt || has_web_mqtt {
             self.convert_mqtt();
         }
-        if self.uses_plugin(plugins::STOMP, "stomp") {
+        if has_stomp {
             self.convert_socket_listeners("stomp", 61613, has_tls);
+        }
+        if has_stomp || has_web_stomp {
             self.convert_stomp();
         }
-        if self.uses_plugin(&["rabbitmq_web_mqtt"], "web_mqtt") {
+        if has_web_mqtt {
             self.convert_websockets("web_mqtt", [15675, 15676], has_tls);
         }
-        if self.uses_plugin(&["rabbitmq_web_stomp"], "web_stomp") {
+        if has_web_stomp {
             self.convert_websockets("web_stomp", [15674, 15673], has_tls);
             self.convert_choice(
                 "web_stomp.ws_frame",

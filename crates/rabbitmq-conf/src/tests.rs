@@ -418,6 +418,8 @@ fn mqtt_and_stomp_settings_convert() -> Result<(), Error> {
             "stomp.default_user",
             r#""guest""#,
         ),
+        ("web_stomp.tcp.port = 1", "stomp.default_user", r#""guest""#),
+        ("web_mqtt.tcp.port = 1", "mqtt.vhost", r#""/""#),
         (terms, "stomp.listen", r#"["10.0.0.1:1"]"#),
         (terms, "stomp.default_user", r#""u""#),
         (terms, "stomp.default_password", r#""guest""#),

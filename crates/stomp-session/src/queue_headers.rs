@@ -64,7 +64,11 @@ pub(crate) fn subscription_queue(
     );
     let name = match (chosen, frame.header("id")) {
         (Some(name), _) => chosen_name(name)?,
-        (None, Some(id)) if is_durable => durable_name(exchange, key.as_bytes(), id),
+        (None, Some(id)) if is_durable => {
+            // RabbitMQ keeps the queue of an `/exchange/` destination only with this header.
+            let is_importable = frame.flag("exclusive") == Some(false);
+            durable_name(exchange.filter(|_| !is_importable), key.as_bytes(), id)
+        }
         (None, _) => format!("{SUBSCRIPTION_PREFIX}{}", host.unique_name_suffix()),
     };
     let mut queue = QueueDeclaration::new(vhost, name, host.session(), DeclareMode::Uncounted);
@@ -105,8 +109,8 @@ fn chosen_name(header: &[u8]) -> Result<String> {
 }
 
 /// Returns RabbitMQ's name for the queue of a durable subscription, so that imported queues are
-/// found. It is a hash of the Erlang term `{Key, Id}`. RabbitMQ has no such queue for an `/exchange/`
-/// destination, whose exchange is hashed too.
+/// found. It is a hash of the Erlang term `{Key, Id}`. An `exchange` is hashed too, which keeps the
+/// subscriptions to two exchanges apart.
 fn durable_name(exchange: Option<&str>, key: &[u8], id: &[u8]) -> String {
     const PAIR: [u8; 3] = [0x83, 0x68, 2];
     const EMPTY_STRING: u8 = 0x6A;

@@ -106,14 +106,14 @@ impl Socket {
         }
     }
 
-    /// Like [`Self::read`], for a response. A client with less patience than [`RESPONSE_TIMEOUT`]
+    /// Like [`Self::read`], for a response. A client with a shorter limit than [`RESPONSE_TIMEOUT`]
     /// gives up without blaming the node.
     pub(super) async fn read_response<T: fmt::Debug>(
         &mut self,
-        patience: Duration,
+        limit: Duration,
         decode: fn(&[u8]) -> Decoded<T>,
     ) -> ClientResult<T> {
-        self.read(patience, decode).await?.ok_or(give_up(patience))
+        self.read(limit, decode).await?.ok_or(give_up(limit))
     }
 
     fn server(&self) -> String {
@@ -121,9 +121,9 @@ impl Socket {
     }
 }
 
-/// Returns the error of a client that has waited for `patience` without a response.
-pub(crate) fn give_up(patience: Duration) -> ClientError {
-    match patience < RESPONSE_TIMEOUT {
+/// Returns the error of a client that has waited for `limit` without a response.
+pub(crate) fn give_up(limit: Duration) -> ClientError {
+    match limit < RESPONSE_TIMEOUT {
         true => ClientError::Disconnected,
         false => ClientError::TimedOut,
     }

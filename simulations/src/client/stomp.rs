@@ -58,13 +58,13 @@ impl StompClient {
         oracle: &Oracle,
         host: &str,
         node: usize,
-        patience: Duration,
+        limit: Duration,
     ) -> ClientResult<Self> {
         let socket = Socket::dial(oracle, host, node, STOMP_PORT).await?;
         let mut client = Self { socket };
         let opened = async {
             client.send("CONNECT\naccept-version:1.2", "").await?;
-            client.response("CONNECTED", patience).await
+            client.response("CONNECTED", limit).await
         };
         let opened = opened.await;
         opened.inspect_err(|error| client.socket.check_error("CONNECT", error))?;
@@ -92,12 +92,8 @@ impl StompClient {
     }
 
     /// Like [`Self::receive`], for a frame that the server owes the client.
-    pub(crate) async fn response(
-        &mut self,
-        command: &str,
-        patience: Duration,
-    ) -> ClientResult<Frame> {
-        let frame = self.socket.read_response(patience, Frame::decode).await?;
+    pub(crate) async fn response(&mut self, command: &str, limit: Duration) -> ClientResult<Frame> {
+        let frame = self.socket.read_response(limit, Frame::decode).await?;
         self.expect(command, frame)
     }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the subscribers are promised, apart from getting every acknowledged message.
+/// The promise to the subscribers, apart from the arrival of every acknowledged message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Promise {
     /// Nothing more, as for a shared subscription.

@@ -39,7 +39,7 @@ pub(crate) fn check_no_records(table: &Table) -> Result<(), String> {
     }
 }
 
-/// What one connection may get as the retained value of a topic. The topic's only publisher sends
+/// The bounds on the retained value that one connection may get. The topic's only publisher sends
 /// ascending numbers, and waits for the response to each.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedView {

@@ -52,8 +52,8 @@ impl Round {
         finished_at.is_some_and(|at| at + duration <= self.oracle.now())
     }
 
-    /// Runs the clients. If they do not end, it reports the failure of `check_complete`, which says
-    /// what they wait for.
+    /// Runs the clients. If they do not end, it reports the failure of `check_complete`, which names
+    /// the missing message.
     pub(super) async fn complete(
         &self,
         clients: impl Future,
@@ -89,7 +89,7 @@ impl WorkloadContext {
 
     /// Picks how long to wait for a response. An impatient client leaves a node during its fault, and
     /// only a patient one detects a response that never comes.
-    pub(super) fn patience(&mut self) -> Duration {
+    pub(super) fn response_limit(&mut self) -> Duration {
         match self.oracle.phase() == Phase::Working && self.chance(0.8) {
             true => Duration::from_millis(*self.pick(&[700, 1500, 4000])),
             false => RESPONSE_TIMEOUT,

@@ -67,7 +67,7 @@ impl Queue {
                 client.send(&head, &last.to_string()).await?;
             }
             for _ in 0..count {
-                let receipt = client.response("RECEIPT", ctx.patience()).await?;
+                let receipt = client.response("RECEIPT", ctx.response_limit()).await?;
                 let number = receipt.header("receipt-id").parse();
                 let number = number.map_err(|_| client.socket().report_unexpected(&receipt))?;
                 self.flow.borrow_mut().record_acknowledgement(number, 0);
@@ -121,8 +121,8 @@ impl Queue {
 }
 
 async fn connect(ctx: &mut WorkloadContext) -> Option<StompClient> {
-    let (node, patience) = (ctx.any_node(), ctx.patience());
-    let client = StompClient::connect(&ctx.oracle, &ctx.host, node, patience).await;
+    let (node, limit) = (ctx.any_node(), ctx.response_limit());
+    let client = StompClient::connect(&ctx.oracle, &ctx.host, node, limit).await;
     match &client {
         Ok(_) => ctx.cover_workload(),
         Err(_) => ctx.pause_before_retry().await,

@@ -174,6 +174,7 @@ def test_persistent_client_that_may_only_publish_connects(cluster, vhost, connec
     cluster.api(1).put("permissions", vhost, device, body={"configure": "", "write": "^amq.topic$", "read": ""})
     client = connect(1, "d1", device, expiry=60)
     assert (client.code, client.granted["session_expiry"], client.publish("d1/state", b"", 2)) == (0, 0, 0x10)
+    client.disconnect(session_expiry=60)
 
 
 @pytest.mark.parametrize(

@@ -71,6 +71,15 @@ def test_takeover_ends_the_older_connection_and_publishes_its_will_first(connect
     assert new.payloads(1) == [b"1"]
 
 
+def test_takeover_keeps_the_publishes_of_the_older_connection(connect, watcher):
+    assert watcher.subscribe("data") == [1]
+    for number in range(10):
+        client = connect(1, "meter", will={**WILL, "topic": "unwatched"})
+        client.start_publish("data", b"%d" % number, 0)
+        client.drop()
+    assert sorted(watcher.payloads(10)) == [b"%d" % number for number in range(10)]
+
+
 def test_will_is_published_unless_the_client_disconnects_normally(connect, watcher):
     connect(1, "a", will={**WILL, "payload": b"discarded"}).disconnect()
     connect(1, "b", will={**WILL, "payload": b"asked"}).disconnect(4)

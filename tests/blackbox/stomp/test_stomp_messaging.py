@@ -75,14 +75,21 @@ def test_queue_is_declared_again_after_its_deletion(broker):
         assert not broker.queues()
 
 
-@pytest.mark.parametrize("destination", ["/topic/key", "/exchange/amq.direct/key"])
-def test_durable_subscription_lasts_until_it_is_deleted(broker, destination):
-    digest = hashlib.md5(b"\x83\x68\x02\x6b\0\3key\x6b\0\1s").digest()
-    broker.connect().subscribe(destination, DURABLE).call("DISCONNECT")
+@pytest.mark.parametrize(
+    ("destination", "headers", "hashed_exchange"),
+    [
+        ("/topic/key", DURABLE, b""),
+        ("/exchange/amq.direct/key", DURABLE | {"exclusive": "false"}, b""),
+        ("/exchange/amq.direct/key", DURABLE, b"\x6b\0\x0aamq.direct"),
+    ],
+)
+def test_durable_subscription_lasts_until_it_is_deleted(broker, destination, headers, hashed_exchange):
+    digest = hashlib.md5(b"\x83\x68\x02\x6b\0\3key\x6b\0\1s" + hashed_exchange).digest()
+    broker.connect().subscribe(destination, headers).call("DISCONNECT")
     assert list(broker.queues()) == ["stomp-subscription-" + base64.urlsafe_b64encode(digest).decode().rstrip("=")]
     client = broker.connect()
     client.send(destination, b"missed")
-    assert bodies(client.subscribe(destination, DURABLE).take(1)) == [b"missed"]
+    assert bodies(client.subscribe(destination, headers).take(1)) == [b"missed"]
     client.call("UNSUBSCRIBE", {"id": "s", "durable": "true"})
     assert not broker.queues()
 

@@ -105,6 +105,14 @@ mod tests {
                 .filter(|(_, byte)| ![0, 0xff].contains(*byte));
             Vec::from_iter(used.map(|(at, byte)| format!("{at}:{byte:x}"))).join(" ")
         });
-        assert_eq!(encoded, ["", "", "", ""]);
+        assert_eq!(
+            encoded,
+            [
+                "0:7 17:3 26:76 34:63 42:1 43:1 44:5 48:1 49:75 57:c7 61:1 65:2d 66:bf",
+                "16:3 24:1 26:6 64:2d 65:bf",
+                "16:3 24:1 25:1 64:2d 65:bf",
+                "16:3 24:2 64:2d 65:bf"
+            ]
+        );
     }
 }

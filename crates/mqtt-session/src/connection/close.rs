@@ -20,8 +20,6 @@ const TAKEN_OVER: &str = "another connection has taken over the client id";
 pub enum Ownership {
     /// It has the id.
     Held,
-    /// It has the id, but the will of an earlier connection has yet to be published.
-    AwaitsWill,
     /// Another connection has claimed the id, and waits until this one has finished.
     Replaced,
     /// The other connection no longer waits.
@@ -32,6 +30,8 @@ pub enum Ownership {
 pub(super) struct Ending {
     /// Whether the connection ends once it has processed the input that it has.
     is_requested: bool,
+    has_successor: bool,
+    /// Whether the input has been read since the successor became known.
     is_replaced: bool,
     has_changed_expiry: bool,
     cause: Option<CloseCause>,
@@ -41,6 +41,16 @@ impl Ending {
     #[inline]
     pub(super) fn is_requested(&self) -> bool {
         self.is_requested
+    }
+
+    /// Lets a takeover end the connection. The input that arrived before it may have acknowledgements.
+    #[inline]
+    pub(super) fn record_read(&mut self) {
+        self.is_replaced = self.has_successor;
+    }
+
+    pub(super) fn has_successor(&self) -> bool {
+        self.has_successor
     }
 
     pub(super) fn cause(&self) -> Option<&CloseCause> {
@@ -54,7 +64,12 @@ impl Connection {
         self.client.has_claimed && self.phase < Phase::Leaving
     }
 
-    /// Returns whether a publish waits for [`Ownership::Held`].
+    /// Holds the client's publishes back while the will of an earlier connection is unpublished.
+    pub fn set_earlier_will(&mut self, is_unpublished: bool) {
+        self.client.awaits_will = is_unpublished;
+    }
+
+    /// Returns whether a publish waits for the will of an earlier connection.
     pub fn awaits_will(&self) -> bool {
         self.client.awaits_will && self.input.has_backlog()
     }
@@ -62,10 +77,8 @@ impl Connection {
     /// Follows the routing table's record of the client id.
     pub fn set_ownership(&mut self, ownership: Ownership, host: &mut impl Host) {
         match ownership {
-            Ownership::Held => self.client.awaits_will = false,
-            Ownership::AwaitsWill => {}
-            // The input that has arrived is processed first, since it may have acknowledgements.
-            Ownership::Replaced => (self.ending.is_replaced, self.is_runnable) = (true, true),
+            Ownership::Held => {}
+            Ownership::Replaced => (self.ending.has_successor, self.is_runnable) = (true, true),
             Ownership::Lost => {
                 self.abort(Failure::new(reason::SESSION_TAKEN_OVER, TAKEN_OVER), host)
             }
@@ -105,13 +118,16 @@ impl Connection {
         host: &mut impl Host,
     ) -> Result<(), Failure> {
         if let Some(seconds) = properties.number(SESSION_EXPIRY) {
-            if seconds > 0 && self.client.session_expiry_s == 0 {
+            if seconds > 0 && !self.client.has_requested_expiry {
                 return Err(Failure::protocol_error(
                     "DISCONNECT cannot raise the session expiry from 0",
                 ));
             }
-            self.client.session_expiry_s = seconds.min(self.config.settings.session_expiry_max_s);
-            self.ending.has_changed_expiry = true;
+            if self.client.session_expiry_s > 0 {
+                self.client.session_expiry_s =
+                    seconds.min(self.config.settings.session_expiry_max_s);
+                self.ending.has_changed_expiry = true;
+            }
         }
         let fate = match code {
             reason::SUCCESS => WillFate::Discard,
@@ -181,7 +197,7 @@ impl Connection {
                 self.input.shut();
             }
             // The successor must not wait for the end of an alarm.
-            if self.pressure.is_alarm || self.client.awaits_will {
+            if self.pressure.is_alarm {
                 self.publishes.clear();
                 self.begin_draining(host);
             }

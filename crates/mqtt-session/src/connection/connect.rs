@@ -35,6 +35,8 @@ pub(super) struct Client {
     pub(super) has_claimed: bool,
     /// Whether publishes wait, because the will of an earlier connection may have to precede them.
     pub(super) awaits_will: bool,
+    /// Whether CONNECT asked for a session expiry, even if the server has not granted one.
+    pub(super) has_requested_expiry: bool,
     pub(super) is_accepted: bool,
     mechanism: &'static str,
     refused_login: Option<String>,
@@ -153,6 +155,7 @@ impl Connection {
             None => u32::MAX,
         };
         self.client.session_expiry_s = requested_s.min(settings.session_expiry_max_s);
+        self.client.has_requested_expiry = requested_s > 0;
         self.client.keep_alive_s = connect.keep_alive_s;
         let mut properties = Vec::new();
         let mut put = |id: u8, value: &[u8]| properties.extend([id].iter().chain(value));

@@ -352,7 +352,8 @@ impl ConsumerSession for Connection {
 
     fn cancel_with_cause(&mut self, consumer: u32, cause: CancelCause, host: &mut impl Host) {
         host.release(consumer);
-        if self.queues.remove(consumer).is_none() {
+        // A takeover deletes the exclusive queues, and ends the connection by itself.
+        if self.queues.remove(consumer).is_none() || self.ending.has_successor() {
             return;
         }
         let failure = match cause {

@@ -268,12 +268,10 @@ impl Connection {
     pub(super) fn rejoin_steps(&self, filter: &str, host: &mut impl Host) -> Option<[Step; 2]> {
         let (queue, (_, inner)) = QueueName::shared(filter).zip(split_shared(filter))?;
         let bind = Action::Bind(self.group_binding(&queue, inner, host));
-        // Like any other subscription, an existing one outlasts the permission for its topic.
-        let next = match host.topology().describe_queue(&queue.name) {
-            Some(_) => Next::Optional,
-            None => Next::Required,
-        };
-        Some([self.declare_step(queue, host), Step::run([bind], next)])
+        Some([
+            self.declare_step(queue, host),
+            Step::run([bind], Next::Rejoined),
+        ])
     }
 
     fn group_binding(&self, queue: &QueueName, filter: &str, host: &impl Host) -> Binding {

@@ -308,6 +308,7 @@ impl DuplexSession for Connection {
             self.advance(host);
         }
         let consumed = self.read_packets(input, host);
+        self.ending.record_read();
         self.advance(host);
         consumed
     }

@@ -24,8 +24,9 @@ const QOS0_BYTES_MAX: i64 = 32 << 20;
 /// The shortest expiry of a session's durable queue. It applies if the node of a session without an
 /// expiry fails before it has deleted the queue.
 const SESSION_EXPIRY_MIN_S: u32 = 1;
-/// The shortest expiry of a shared subscription's queue, which must outlast its first member's steps.
-const SHARED_EXPIRY_MIN_S: u32 = 5;
+/// The shortest expiry of a queue that has yet to get its consumer. The reply to its declaration may wait
+/// for the lease of an unreachable node. The queue of a shared subscription never gets a shorter one.
+const DECLARED_EXPIRY_MIN_S: u32 = 30;
 
 /// One of the queues that a connection consumes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -166,7 +167,7 @@ impl Connection {
                 "x-queue-type",
                 &if is_quorum { "quorum" } else { "classic" }.into(),
             );
-            if let Some(ms) = self.expiry_ms(queue.kind) {
+            if let Some(ms) = self.expiry_ms(DECLARED_EXPIRY_MIN_S) {
                 arguments.put("x-expires", &ms.into());
             }
         } else if queue.kind == QueueKind::Qos0 {
@@ -180,12 +181,7 @@ impl Connection {
     }
 
     /// Returns the `x-expires` that this session needs, or `None` if it never expires.
-    fn expiry_ms(&self, kind: QueueKind) -> Option<i64> {
-        let min_s = if kind == QueueKind::Shared {
-            SHARED_EXPIRY_MIN_S
-        } else {
-            SESSION_EXPIRY_MIN_S
-        };
+    fn expiry_ms(&self, min_s: u32) -> Option<i64> {
         let seconds = self.client.session_expiry_s;
         (seconds < u32::MAX).then(|| i64::from(seconds.clamp(min_s, TTL_MAX_S)) * 1000)
     }
@@ -269,7 +265,10 @@ impl Connection {
             .get("x-expires")
             .and_then(|ms| ms.as_integer())
             .unwrap_or(i128::MAX);
-        let wanted_ms = self.expiry_ms(queue.kind);
+        let wanted_ms = self.expiry_ms(match queue.kind {
+            QueueKind::Shared => DECLARED_EXPIRY_MIN_S,
+            QueueKind::Qos0 | QueueKind::Qos1 => SESSION_EXPIRY_MIN_S,
+        });
         let wanted = wanted_ms.map_or(i128::MAX, i128::from);
         if wanted == current || (wanted < current && queue.kind == QueueKind::Shared) {
             return None;

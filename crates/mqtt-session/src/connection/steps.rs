@@ -34,6 +34,8 @@ pub(super) enum Next {
     /// The reply has values of the deleted session with this queue. Otherwise they expire.
     PacketIdsFound(QueueId),
     Accept,
+    /// The queue of a resumed shared subscription is bound.
+    Rejoined,
     /// A refusal ends the connection.
     Required,
     /// A refusal has no consequence.
@@ -174,9 +176,16 @@ impl Connection {
             }
             (Next::Accept, _) => self.accept(host),
             (Next::Leave, _) => self.leave(host),
-            (Next::Required, Ok(_)) | (Next::Optional | Next::PacketIdsFound(_), _) => {}
+            // Like any other subscription, a shared one outlasts the permission for its topic.
+            (Next::Rejoined, Err(refusal)) if refusal.code == Refusal::ACCESS_REFUSED => {}
+            (Next::Required | Next::Rejoined, Ok(_))
+            | (Next::Optional | Next::PacketIdsFound(_), _) => {}
             (
-                Next::Claimed | Next::Replace | Next::PacketIdsRead | Next::Required,
+                Next::Claimed
+                | Next::Replace
+                | Next::PacketIdsRead
+                | Next::Rejoined
+                | Next::Required,
                 Err(refusal),
             ) => {
                 return Err(opening_failure(refusal));

@@ -148,6 +148,24 @@ impl Table {
             .is_some_and(|client| !self.has_mqtt_client_ended(session, client))
     }
 
+    /// Returns whether an earlier connection with the same client id has an unpublished will.
+    pub fn has_earlier_will(&self, session: SessionId) -> bool {
+        // One entry may have several claims, whose order is not recorded. Any fixed one prevents a cycle.
+        let rank = |session, client: &MqttClient| {
+            (
+                client.state == ClientState::Connected,
+                client.claimed_at,
+                session,
+            )
+        };
+        self.mqtt_client(session).is_some_and(|own| {
+            self.mqtt_clients_with_id(&own.vhost, &own.client_id)
+                .any(|(other, client)| {
+                    client.will.is_some() && rank(other, client) < rank(session, own)
+                })
+        })
+    }
+
     /// Returns whether the virtual host is still the one to which the client has connected.
     pub fn has_vhost_of_client(&self, client: &MqttClient) -> bool {
         self.has_vhost_of(&client.vhost, QueueId::new(client.claimed_at, 0))

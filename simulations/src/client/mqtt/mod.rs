@@ -22,25 +22,25 @@ pub(crate) struct MqttClient {
 }
 
 impl MqttClient {
-    /// Connects to a node, and waits for its CONNACK for as long as `patience`.
+    /// Connects to a node, and waits for its CONNACK for as long as `limit`.
     pub(crate) async fn connect(
         oracle: &Oracle,
         node: usize,
         connect: &Connect,
-        patience: Duration,
+        limit: Duration,
     ) -> ClientResult<Self> {
         let mut client = Self {
             socket: Socket::dial(oracle, &connect.client_id, node, MQTT_PORT).await?,
             is_session_present: false,
         };
-        let opened = client.open(connect, patience).await;
+        let opened = client.open(connect, limit).await;
         opened.inspect_err(|error| client.check_error("CONNECT", error))?;
         Ok(client)
     }
 
-    async fn open(&mut self, connect: &Connect, patience: Duration) -> ClientResult<()> {
+    async fn open(&mut self, connect: &Connect, limit: Duration) -> ClientResult<()> {
         self.send(Request::Connect(connect)).await?;
-        let response = self.response(patience).await?;
+        let response = self.response(limit).await?;
         let Packet::Connack { is_session_present } = response else {
             return Err(self.socket.report_unexpected(response));
         };
@@ -75,8 +75,8 @@ impl MqttClient {
     }
 
     /// Returns the next packet, which the server owes the client.
-    pub(crate) async fn response(&mut self, patience: Duration) -> ClientResult<Packet> {
-        self.receive(patience).await?.ok_or(give_up(patience))
+    pub(crate) async fn response(&mut self, limit: Duration) -> ClientResult<Packet> {
+        self.receive(limit).await?.ok_or(give_up(limit))
     }
 
     /// Reports a violation, unless a disturbance or a takeover explains the error. A CONNECT that its

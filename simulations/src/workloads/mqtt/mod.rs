@@ -47,8 +47,8 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
 
 /// Makes one attempt to connect to a node, and pauses if it fails.
 async fn connect(ctx: &mut WorkloadContext, node: usize, connect: &Connect) -> Option<MqttClient> {
-    let patience = ctx.patience();
-    let client = MqttClient::connect(&ctx.oracle, node, connect, patience).await;
+    let limit = ctx.response_limit();
+    let client = MqttClient::connect(&ctx.oracle, node, connect, limit).await;
     match &client {
         Ok(_) => ctx.cover_workload(),
         Err(_) => ctx.pause_before_retry().await,

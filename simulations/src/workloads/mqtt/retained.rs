@@ -97,7 +97,7 @@ impl Topic<'_> {
             let mut is_granted = false;
             while let Some(packet) = match is_granted && !view.is_value_due() {
                 true => client.receive(POLL_INTERVAL / 4).await?,
-                false => Some(client.response(ctx.patience()).await?),
+                false => Some(client.response(ctx.response_limit()).await?),
             } {
                 match packet {
                     Packet::Suback { code, .. } if code >= FAILURE => {

@@ -20,7 +20,7 @@ const STALL: Duration = Duration::from_secs(2);
 /// The length of [`Session::rest`], within which most faults end.
 const REST: Duration = Duration::from_secs(4);
 
-/// What the session tells its application. The session numbers its connections in ascending order.
+/// A notice to the session's application. The session numbers its connections in ascending order.
 #[derive(Debug)]
 pub(super) enum Event {
     Sent {
@@ -129,7 +129,7 @@ impl Session {
         self.outbound.push(Exchange { id, step, sent_on });
     }
 
-    /// Tries to connect, or sends what is due and handles at most one packet.
+    /// Tries to connect, or sends the due packets and handles at most one of the server's.
     pub(super) async fn poll(&mut self) -> Vec<Event> {
         match self.client.take() {
             None => self.connect().await,
@@ -215,10 +215,10 @@ impl Session {
         let packet = client.receive(POLL_INTERVAL).await?;
         self.leave_at_random()?;
         let Some(packet) = packet else {
-            let (since, patience) = self.wait;
-            let is_overdue = !self.is_idle() && self.ctx.oracle.now() > since + patience;
+            let (since, limit) = self.wait;
+            let is_overdue = !self.is_idle() && self.ctx.oracle.now() > since + limit;
             return if is_overdue {
-                Err(give_up(patience))
+                Err(give_up(limit))
             } else {
                 Ok(())
             };
@@ -334,7 +334,7 @@ impl Session {
     }
 
     fn restart_wait(&mut self) {
-        self.wait = (self.ctx.oracle.now(), self.ctx.patience());
+        self.wait = (self.ctx.oracle.now(), self.ctx.response_limit());
     }
 
     fn leave_at_random(&mut self) -> Result<(), ClientError> {

@@ -40,6 +40,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             connection: Connection::new(config(&identity.handles.cluster, origin)),
             carrier,
             checked_version: None,
+            accepted_at: Instant::now(),
         };
         Adapter::new(mqtt, SessionHost::new(identity))
     });
@@ -68,11 +69,15 @@ fn config(cluster: &Cluster, origin: &ConnectionOrigin) -> Config {
     }
 }
 
+/// The longest interval at which a connection checks whether an earlier will is published.
+const WILL_CHECK_DELAY_MAX: Duration = Duration::from_millis(500);
+
 struct Mqtt {
     connection: Connection,
     carrier: Carrier,
     /// The version of the routing table in which the client id was last checked.
     checked_version: Option<u64>,
+    accepted_at: Instant,
 }
 
 impl QueueProtocol for Mqtt {
@@ -105,9 +110,11 @@ impl QueueProtocol for Mqtt {
         if self.connection.has_client_id() && self.checked_version.is_none() {
             return Some(Instant::now());
         }
-        self.connection
-            .awaits_will()
-            .then(|| Instant::now() + driver::BLOCKED_RETRY_DELAY)
+        // The checks become rarer, since an alarm may keep thousands of clients waiting.
+        self.connection.awaits_will().then(|| {
+            let delay = self.accepted_at.elapsed() / 8;
+            Instant::now() + delay.clamp(driver::BLOCKED_RETRY_DELAY, WILL_CHECK_DELAY_MAX)
+        })
     }
 
     fn heartbeats(&self) -> Heartbeats {
@@ -138,16 +145,12 @@ impl QueueProtocol for Mqtt {
         {
             let table = cluster.metadata().table().read();
             let ownership = match table.mqtt_client(session) {
-                Some(own) if own.state == ClientState::Connected => {
-                    let mut all = table.mqtt_clients_with_id(&own.vhost, &own.client_id);
-                    match all.any(|(other, client)| other != session && client.will.is_some()) {
-                        true => Ownership::AwaitsWill,
-                        false => Ownership::Held,
-                    }
-                }
+                Some(own) if own.state == ClientState::Connected => Ownership::Held,
                 _ if table.may_mqtt_client_publish(session) => Ownership::Replaced,
                 _ => Ownership::Lost,
             };
+            self.connection
+                .set_earlier_will(table.has_earlier_will(session));
             drop(table);
             self.connection.set_ownership(ownership, host);
         }
@@ -185,6 +188,9 @@ impl QueueProtocol for Mqtt {
         _: ConnectionDetail,
         _: &SessionHost,
     ) {
+        if self.connection.awaits_will() {
+            "blocked".clone_into(&mut status.state);
+        }
         status.stats = meter::stats(
             &self.connection.counts(),
             &self.connection.recent_counts(),
