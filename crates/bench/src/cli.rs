@@ -8,6 +8,7 @@ use crate::workloads::amqp10::Amqp10Options;
 use crate::workloads::amqp10_idle::Amqp10IdleOptions;
 use crate::workloads::http::HttpOptions;
 use crate::workloads::overload::OverloadOptions;
+use crate::workloads::pubsub::PubSubOptions;
 use crate::workloads::queue_features::QueueFeature;
 use crate::workloads::sequential::SequentialOptions;
 use crate::workloads::stream::StreamPhase;
@@ -59,6 +60,8 @@ pub enum Command {
     Amqp10(Amqp10Options),
     /// Measure the memory per idle AMQP 1.0 connection of a freshly started broker.
     Amqp10Idle(Amqp10IdleOptions),
+    /// Measure deliveries over MQTT or STOMP.
+    Pubsub(PubSubOptions),
     /// Measure the CPU use of a broker without clients.
     Idle(IdleOptions),
     /// Run named workloads against two brokers alternately and print the ratios.
@@ -326,7 +329,7 @@ pub struct CompareOptions {
         requires = "base_pids"
     )]
     pub other_pids: Vec<u32>,
-    /// Workloads to run; defaults to all but those of streams, AMQP 1.0 and HTTP.
+    /// Workloads to run; defaults to all but those of streams, AMQP 1.0, MQTT, STOMP and HTTP.
     #[arg(value_parser = catalog::find, value_name = "NAME")]
     pub names: Vec<Workload>,
     /// Run the workloads of the manual's comparison with RabbitMQ.

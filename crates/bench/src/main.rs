@@ -6,8 +6,8 @@
 //! checks them against the publishes, and [`report`] prints a summary line and a line of JSON.
 //!
 //! The other workloads measure overload, sequential clients, declarations, queue features, message
-//! groups, RPC, streams, AMQP 1.0, the HTTP API and idle CPU use, or run named command lines of
-//! this program against two brokers alternately.
+//! groups, RPC, streams, AMQP 1.0, MQTT, STOMP, the HTTP API and idle CPU use, or run named
+//! command lines of this program against two brokers alternately.
 //!
 //! It uses only the workspace's clients and codecs, so it works with any broker.
 //!
@@ -47,8 +47,8 @@ use clap::Parser as _;
 
 use cli::{Cli, Command};
 use workloads::{
-    amqp10, amqp10_idle, compare, declare, groups, http, idle, load, overload, queue_features, rpc,
-    sequential, stream,
+    amqp10, amqp10_idle, compare, declare, groups, http, idle, load, overload, pubsub,
+    queue_features, rpc, sequential, stream,
 };
 
 /// Exit code for lost confirmed messages.
@@ -77,6 +77,7 @@ fn main() -> ExitCode {
         Command::Calls(options) => rpc::run(&options).map(print_rate),
         Command::Stream(options) => stream::run(&options).map(print_rate),
         Command::Amqp10(options) => amqp10::run(&options).map(print_rate),
+        Command::Pubsub(options) => pubsub::run(&options).map(print_rate),
         Command::Amqp10Idle(options) => amqp10_idle::run(&options).map(|kib| {
             let json = serde_json::json!({"kib_per_connection": kib});
             println!("{kib:.1} KiB per connection\n{json}");

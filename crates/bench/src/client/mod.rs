@@ -1,4 +1,4 @@
-//! The AMQP side of a benchmark: connections, producers, consumers and declarations.
+//! The client side of a benchmark: connections, producers, consumers and declarations.
 
 pub mod amqp10;
 pub mod connection;
@@ -6,5 +6,6 @@ pub mod consumer;
 pub mod delivery_parser;
 pub mod producer;
 pub mod publish_ring;
+pub mod pubsub;
 pub mod target;
 pub mod topology;

@@ -34,6 +34,11 @@ pub const MANUAL: &[Workload] = &[
     workload("replicated-fanout-10", "Fanout to ten quorum queues, 1 KiB", First, &[Deliveries], "load --queue-type quorum --confirm 1000 --multi-ack --size 1024 --exchange-type fanout --queues 10 --consumers 10"),
     workload("replicated-topic-10k", "Topic, 10,000 bindings to ten quorum queues, 1 KiB", First, &[Confirms], "load --queue-type quorum --confirm 1000 --multi-ack --size 1024 --exchange-type topic --bindings 10000 --queues 10 --consumers 10"),
     workload("amqp10-replicated-1k", "Quorum queue over AMQP 1.0, 1 KiB", First, &[Confirms], "amqp10"),
+    workload("mqtt-qos0", "MQTT at QoS 0, 100 B", First, &[Deliveries], "pubsub mqtt-qos0"),
+    workload("mqtt-qos1", "MQTT at QoS 1, one persistent session, 100 B", First, &[Deliveries], "pubsub mqtt-qos1"),
+    workload("mqtt-qos1-20", "MQTT at QoS 1, 20 persistent sessions, 100 B", First, &[Deliveries], "pubsub mqtt-qos1 --pairs 20"),
+    workload("stomp-classic", "STOMP with receipts, classic queue, 100 B", First, &[Deliveries], "pubsub stomp-classic"),
+    workload("stomp-quorum", "STOMP with receipts, quorum queue, 100 B", First, &[Deliveries], "pubsub stomp-quorum"),
     workload("ordered-1k-keys", "1,000 keys in order, 16 consumers, 1 KiB", All, &[Deliveries], "groups"),
     workload("latency-200", "Quorum queue at 200 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 200")),
     workload("latency-2000", "Quorum queue at 2,000 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 2000")),
@@ -158,6 +163,7 @@ mod tests {
                 Command::Idle(_) => assert_eq!(workload.figures, [Cpu]),
                 Command::Amqp10Idle(_) => assert_eq!(workload.figures, [Memory]),
                 Command::Amqp10(_)
+                | Command::Pubsub(_)
                 | Command::Declare(_)
                 | Command::Sequential(_)
                 | Command::Http(_)

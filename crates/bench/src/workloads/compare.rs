@@ -112,7 +112,7 @@ fn select(options: &CompareOptions) -> Result<Vec<Workload>> {
     } else if options.names.is_empty() {
         // A broker may support no other protocol than AMQP 0-9-1.
         let is_amqp091 = |workload: &Workload| {
-            let others = ["stream ", "amqp10", "http "];
+            let others = ["stream ", "amqp10", "pubsub ", "http "];
             !others
                 .iter()
                 .any(|other| workload.command.starts_with(other))

@@ -11,6 +11,7 @@ pub mod http;
 pub mod idle;
 pub mod load;
 pub mod overload;
+pub mod pubsub;
 pub mod queue_features;
 pub mod rpc;
 pub mod sequential;
@@ -261,6 +262,11 @@ impl Workload {
                 (options.urls.url, options.seconds) = (urls, settings.seconds);
                 options.warmup = settings.warmup;
                 amqp10::run(&options)?
+            }
+            Command::Pubsub(mut options) => {
+                (options.urls.url, options.seconds) = (urls, settings.seconds);
+                options.warmup = settings.warmup;
+                pubsub::run(&options)?
             }
             Command::Amqp10Idle(mut options) => {
                 (options.urls.url, options.seconds) = (urls, settings.seconds);

@@ -52,6 +52,7 @@ pub fn svg(report: &Report) -> String {
     let bottom = ROWS_TOP + ROW_HEIGHT * report.rows.len() as f64;
     let (height, header) = (bottom + MARGIN, ROWS_TOP - 8.0);
     let title = format!("Warren compared with {}", report.rabbitmq);
+    let product = report.rabbitmq.split(' ').next().unwrap_or_default();
     let mut parts = vec![
         format!(
             r##"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}" role="img" font-family="Helvetica, Arial, sans-serif" font-size="12" fill="#1f2328">"##
@@ -67,13 +68,13 @@ pub fn svg(report: &Report) -> String {
         ),
         text(MARGIN, 50.0, "start", MUTED, &report.conditions),
         text(VALUE_COLUMNS[0], header, "end", MUTED, "Warren"),
-        text(VALUE_COLUMNS[1], header, "end", MUTED, "RabbitMQ"),
+        text(VALUE_COLUMNS[1], header, "end", MUTED, product),
         text(
             scale.x(1.0) - 8.0,
             header - 18.0,
             "end",
             &fill(BEHIND_COLOR),
-            "RabbitMQ is ahead",
+            &format!("{product} is ahead"),
         ),
         text(
             scale.x(1.0) + 8.0,

@@ -2,12 +2,13 @@
 //!
 //! The command starts both brokers ([`warren`], [`rabbitmq`]) and runs `warren-bench compare`, which
 //! defines the workloads and alternates them. It then writes the results as a table ([`report`]) and
-//! a [`chart`].
+//! a [`chart`]. For MQTT, [`mosquitto`] can take the place of RabbitMQ.
 //!
 //! Invariant: however the command ends, other than by SIGKILL, it kills its [`processes`] and deletes
 //! the brokers' data.
 
 mod chart;
+mod mosquitto;
 mod processes;
 pub mod rabbitmq;
 mod report;
@@ -66,6 +67,14 @@ pub struct Arguments {
     /// Use the RabbitMQ that is installed in this directory.
     #[arg(long, value_name = "DIR")]
     rabbitmq: Option<PathBuf>,
+    /// Compare with this mosquitto program instead of RabbitMQ, in the named MQTT workloads.
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "workloads",
+        conflicts_with = "rabbitmq"
+    )]
+    mosquitto: Option<PathBuf>,
 }
 
 /// The ports of a broker's first node. The other nodes have the following ones. They differ from the
@@ -91,6 +100,16 @@ impl Ports {
     fn stream(self) -> u16 {
         self.amqp - 120
     }
+
+    /// Returns the port at which `warren-bench` expects MQTT.
+    fn mqtt(self) -> u16 {
+        self.amqp - (5672 - 1883)
+    }
+
+    /// Returns the port at which `warren-bench` expects STOMP.
+    fn stomp(self) -> u16 {
+        self.amqp + (61613 - 5672)
+    }
 }
 
 fn loopback(port: u16) -> SocketAddr {
@@ -104,15 +123,26 @@ struct Broker {
     pids: Vec<u32>,
 }
 
+/// The broker that Warren is compared with.
+enum Peer<'a> {
+    RabbitMq(Installation),
+    Mosquitto(&'a Path),
+}
+
 /// Runs the comparison and writes its results.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let mut repository = Repository::find()?;
     let target = repository.target();
     let nodes: u16 = arguments.nodes.parse()?;
-    let installation = match &arguments.rabbitmq {
-        Some(directory) => Installation::at(&std::path::absolute(directory)?)?,
-        None => Installation::find_or_install(&repository)?
-            .ok_or_else(|| ExitError::error(EX_UNAVAILABLE, rabbitmq::MISSING))?,
+    let peer = match (&arguments.mosquitto, &arguments.rabbitmq) {
+        (Some(program), _) => Peer::Mosquitto(program.as_path()),
+        (None, Some(directory)) => {
+            Peer::RabbitMq(Installation::at(&std::path::absolute(directory)?)?)
+        }
+        (None, None) => Peer::RabbitMq(
+            Installation::find_or_install(&repository)?
+                .ok_or_else(|| ExitError::error(EX_UNAVAILABLE, rabbitmq::MISSING))?,
+        ),
     };
     let generator = match (&arguments.warren_bench, &arguments.binaries) {
         (Some(file), _) => std::path::absolute(file)?,
@@ -135,9 +165,16 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     // Declared after `data`, so that the processes end before their data is deleted.
     let mut processes = Processes::default();
     let warren = warren::start(&repository, data.path(), nodes, &mut processes, &interrupt)?;
-    let rabbitmq = installation.start(data.path(), nodes, &mut processes, &interrupt)?;
+    let base = match peer {
+        Peer::RabbitMq(installation) => {
+            installation.start(data.path(), nodes, &mut processes, &interrupt)?
+        }
+        Peer::Mosquitto(program) => {
+            mosquitto::start(program, data.path(), &mut processes, &interrupt)?
+        }
+    };
     let mut compare = compare();
-    for (side, broker) in [("base", &rabbitmq), ("other", &warren)] {
+    for (side, broker) in [("base", &base), ("other", &warren)] {
         compare.arg(format!("--{side}-name={}", broker.name));
         compare.args(broker.pids.iter().map(|pid| format!("--{side}-pids={pid}")));
     }
@@ -243,8 +280,9 @@ mod tests {
         for first in [warren::PORTS, rabbitmq::PORTS] {
             for node in (1..=3).map(|number| first.of_node(number)) {
                 ports.extend([node.amqp, node.stream(), node.http, node.cluster]);
+                ports.extend([node.mqtt(), node.stomp()]);
             }
         }
-        assert_eq!(ports.len(), 24);
+        assert_eq!(ports.len(), 36);
     }
 }

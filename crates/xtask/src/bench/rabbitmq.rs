@@ -1,8 +1,8 @@
 //! Finds or installs RabbitMQ, and starts its nodes for a benchmark.
 //!
-//! The nodes have default settings, with the management, stream and consistent-hash plugins.
-//! They use their own port
-//! mapper, cookie and files, so they cannot affect another RabbitMQ on this machine.
+//! The nodes have default settings, with the management, stream, consistent-hash, MQTT and STOMP
+//! plugins. Persistent MQTT sessions get quorum queues, to be replicated like Warren's. The nodes use
+//! their own port mapper, cookie and files, so they cannot affect another RabbitMQ on this machine.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -95,7 +95,7 @@ impl Installation {
         write_cookie(&home).context("failed to write the Erlang cookie")?;
         fs::write(
             home.join("plugins"),
-            "[rabbitmq_management,rabbitmq_stream,rabbitmq_consistent_hash_exchange].",
+            "[rabbitmq_management,rabbitmq_stream,rabbitmq_consistent_hash_exchange,rabbitmq_mqtt,rabbitmq_stomp].",
         )?;
         ports::ensure_tcp_free(&[PORT_MAPPER_PORT])?;
         processes.spawn(
@@ -143,7 +143,14 @@ impl Installation {
             PORTS.of_node(number),
             home.join(format!("rabbit{number}.conf")),
         );
-        ports::ensure_tcp_free(&[own.amqp, own.stream(), own.http, own.cluster])?;
+        ports::ensure_tcp_free(&[
+            own.amqp,
+            own.stream(),
+            own.mqtt(),
+            own.stomp(),
+            own.http,
+            own.cluster,
+        ])?;
         fs::write(&config, configuration(own, count))?;
         let erlang = "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}";
         let mut command = self.command(&self.server, home);
@@ -192,6 +199,11 @@ fn configuration(own: Ports, count: u16) -> String {
         loopback(own.stream()),
         own.http
     );
+    text += &format!(
+        "mqtt.listeners.tcp.1 = {}\nmqtt.durable_queue_type = quorum\nstomp.listeners.tcp.1 = {}\n",
+        loopback(own.mqtt()),
+        loopback(own.stomp())
+    );
     if count > 1 {
         text += "cluster_formation.peer_discovery_backend = classic_config\n";
         for number in 1..=count {
@@ -221,6 +233,8 @@ fn is_ready(own: Ports, count: u16) -> bool {
     let is_listening = |port| TcpStream::connect(loopback(port)).is_ok();
     is_listening(own.amqp)
         && is_listening(own.stream())
+        && is_listening(own.mqtt())
+        && is_listening(own.stomp())
         && get(own, "/api/nodes").is_some_and(|nodes| running_count(&nodes) == usize::from(count))
 }
 

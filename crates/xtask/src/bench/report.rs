@@ -64,7 +64,7 @@ impl Report {
             );
         }
         text + "\nThe figures are medians, except for totals. An advantage above 1 means that Warren is ahead: it is Warren's rate\n\
-                divided by RabbitMQ's, or RabbitMQ's latency or CPU use divided by Warren's.\n"
+                divided by the other broker's, or that broker's latency or CPU use divided by Warren's.\n"
             + &self.conditions
             + "\n"
     }

@@ -34,7 +34,7 @@ pub(super) fn start(
             PORTS.of_node(number),
             data.join(format!("{}.toml", name(number))),
         );
-        ports::ensure_tcp_free(&[own.amqp, own.stream(), own.http])?;
+        ports::ensure_tcp_free(&[own.amqp, own.stream(), own.mqtt(), own.stomp(), own.http])?;
         fs::write(&config, configuration(number, count))?;
         nodes.push(Node::load(number.into(), &config, data)?);
     }
@@ -65,10 +65,13 @@ fn configuration(number: u16, count: u16) -> String {
     let (name, own) = (name(number), PORTS.of_node(number));
     let [amqp, stream, http, cluster] =
         [own.amqp, own.stream(), own.http, own.cluster].map(loopback);
+    let [mqtt, stomp] = [own.mqtt(), own.stomp()].map(loopback);
     format!(
         r#"node.name = "{name}"
 amqp.listen = "{amqp}"
 stream.listen = "{stream}"
+mqtt.listen = "{mqtt}"
+stomp.listen = "{stomp}"
 http.listen = "{http}"
 cluster.listen = "{cluster}"
 cluster.peers = [{peers}]

@@ -9,13 +9,15 @@ use crate::repository::Repository;
 use crate::run;
 
 /// These workloads measure each kind of figure but memory, and use all protocols and the plugins.
-const WORKLOADS: [&str; 8] = [
+const WORKLOADS: [&str; 10] = [
     "amqp10-replicated-1k",
     "classic-rpc",
     "http-queue",
     "latency-200",
+    "mqtt-qos1",
     "ordered-1k-keys",
     "replicated-1k-remote",
+    "stomp-quorum",
     "stream-replay-100",
     "overload",
 ];
