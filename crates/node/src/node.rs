@@ -205,7 +205,7 @@ impl Node {
         self: Arc<Self>,
         stream: S,
         origin: ConnectionOrigin,
-        carrier: crate::Carrier,
+        carrier: crate::stats::protocol::Carrier,
     ) {
         crate::connection::mqtt::serve(self.connections.clone(), stream, origin, carrier).await;
     }
@@ -233,7 +233,7 @@ impl Node {
         self: Arc<Self>,
         stream: S,
         origin: ConnectionOrigin,
-        carrier: crate::Carrier,
+        carrier: crate::stats::protocol::Carrier,
     ) {
         crate::connection::stomp::serve(self.connections.clone(), stream, origin, carrier).await;
     }
