@@ -98,7 +98,7 @@ pub enum HostRequest {
     /// Takes an MQTT client id, and waits until its previous connection has finished. The host releases
     /// the id when the session ends. Reply: [`HostReply::Bindings`] of the client's queues, or a refusal.
     ClaimClientId(Box<ClientClaim>),
-    /// Decides what that release does with the will, which is discarded by default. It has no reply.
+    /// Decides whether that release publishes the will, which is discarded by default. It has no reply.
     SetWillFate(WillFate),
     /// Reads one page of a store, after the session's earlier writes to it. Reply:
     /// [`HostReply::Stored`] or a refusal.

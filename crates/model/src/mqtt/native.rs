@@ -14,7 +14,7 @@ const QOS_MASK: u8 = 0b11;
 const RETAIN: u8 = 1 << 2;
 const EXPIRES: u8 = 1 << 3;
 
-/// What AMQP 0-9-1 cannot express of an MQTT message.
+/// The fields of an MQTT message that AMQP 0-9-1 cannot express.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MqttPart<'a> {
     /// The QoS of the publish.

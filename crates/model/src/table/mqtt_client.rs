@@ -51,7 +51,7 @@ pub struct Will {
     pub record: Vec<u8>,
 }
 
-/// What happens to the will of a connection that has ended.
+/// Whether the will of a connection that has ended is published.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WillFate {
     /// It is published after its delay, but at the latest after this number of seconds.

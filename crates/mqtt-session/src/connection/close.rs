@@ -1,6 +1,6 @@
 //! The end of a connection.
 //!
-//! Whoever ends it, the connection first finishes the publishes that it has begun, and then releases
+//! In an orderly end, the connection first finishes the publishes that it has begun, and then releases
 //! its client id. That publishes its will, and lets a successor resume the session.
 
 use super::queues::QueueName;

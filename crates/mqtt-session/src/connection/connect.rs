@@ -22,7 +22,7 @@ use warren_protocol::{TableBuilder, Value};
 /// The longest virtual host that a user name can select.
 const VHOST_BYTES_MAX: usize = 255;
 
-/// What CONNECT has said of the client, and the results of its login.
+/// The client's values from CONNECT, and the results of its login.
 #[derive(Debug, Default)]
 pub(super) struct Client {
     pub(super) id: String,

@@ -188,7 +188,7 @@ impl Connection {
         let is_changed = old.as_ref() != Some(&new);
         let is_recorded = shared.is_none() || self.records_memberships();
         if is_changed && is_recorded {
-            // No message matches this binding. It only tells a later connection to join the group.
+            // No message matches this binding. It only makes a later connection join the group.
             requests.extend(
                 shared.map(|_| propose(Command::Bind(self.own_binding(filter, &new, host)))),
             );

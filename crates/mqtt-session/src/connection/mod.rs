@@ -9,7 +9,7 @@
 //!   them until the client has acknowledged them.
 //! - [`packet_ids`] stores the state of QoS 2 for a persistent session.
 //!
-//! Replies and outcomes only record their results. [`Connection::advance`] then runs whatever can
+//! Replies and outcomes only record their results. [`Connection::advance`] then runs the work that can
 //! continue.
 
 mod aliases;
@@ -36,7 +36,7 @@ use warren_host::{
 };
 use warren_model::mqtt::MqttSettings;
 
-/// The host's channels, which tell the purposes of requests and publishes apart.
+/// The host's channels, which distinguish the purposes of requests and publishes.
 mod channel {
     /// Routed publishes, and steps.
     pub(super) const MAIN: u16 = 1;
@@ -55,7 +55,7 @@ mod channel {
     pub(super) const UNAWAITED: u16 = 9;
 }
 
-/// The settings of a connection, and what its listener knows of the client.
+/// The settings of a connection, and its listener's information about the client.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     /// The node's settings.

@@ -68,7 +68,7 @@ struct Write {
     sequence: u64,
 }
 
-/// What must happen to a QoS 2 publish.
+/// The handling that a QoS 2 publish needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Arrival {
     /// It only needs its PUBREC again.

@@ -54,7 +54,7 @@ impl RetainedReads {
         self.waiting.remove(filter);
     }
 
-    /// A failed read ends the connection, because the client would otherwise not know what it has missed.
+    /// A failed read ends the connection, because the client would otherwise miss messages without notice.
     pub(super) fn record_reply(&mut self, reply: HostReply) -> Result<(), Failure> {
         let Some(read) = &mut self.current else {
             return Ok(());

@@ -19,7 +19,7 @@ pub enum ClientProtocol {
     Stomp,
 }
 
-/// What carries the bytes of an MQTT or STOMP connection.
+/// The transport of an MQTT or STOMP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carrier {
     /// A socket, with or without TLS.
