@@ -213,7 +213,7 @@ def failover(cluster: Cluster, count: int, timeout: float) -> bool:
     # The loss of the metadata leader is the worst case.
     victim = cluster.nodes[cluster.leader(1) - 1]
     survivors = [node for node in cluster.nodes if node is not victim]
-    crowd = Crowd([mqtt_subscriber(victim.mqtt, number, qos=1) for number in range(count)])
+    at_start, crowd = elections(), Crowd([mqtt_subscriber(victim.mqtt, number, qos=1) for number in range(count)])
     crowd.run(WINDOW, timeout)
     assert len(crowd.sockets) == count, f"only {len(crowd.sockets)} devices subscribed"
     print(f"{count} subscribed in {crowd.seconds[1]:.1f} s", flush=True)
@@ -233,7 +233,7 @@ def failover(cluster: Cluster, count: int, timeout: float) -> bool:
     for step, name in enumerate(["resumed their session", "have the earlier message", "have the later message"]):
         finished = sum(each.done > step for each in resumed.subscribers)
         print(f"{finished} of {count} {name}, the last {delay + resumed.seconds.get(step, timeout):.1f} s after the kill")
-    print(f"{resumed.retries} retries; {elections() - earlier} elections for the {expected} groups that the node led; {earlier} before the kill")
+    print(f"{resumed.retries} retries; {elections() - earlier} elections for the {expected} groups that the node led; {earlier - at_start} while subscribing")
     publisher.result()
     return resumed.count_open() == count
 
