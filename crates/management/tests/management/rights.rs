@@ -209,6 +209,8 @@ async fn access_outcome(client: &Api, method: &Method, path: &str, vhost: &str) 
     });
     let body = match *method {
         Method::GET | Method::DELETE => String::new(),
+        // The permissions of this route depend on the filter, and it refuses other fields.
+        _ if path.starts_with("retained/") => json!({"filter": "k"}).to_string(),
         _ => body.to_string(),
     };
     let (status, _, response) = client
