@@ -26,6 +26,10 @@ impl Stores {
     pub fn len(&self) -> usize {
         self.kinds.len()
     }
+
+    pub fn ids(&self) -> impl Iterator<Item = QueueId> {
+        self.kinds.keys().copied()
+    }
 }
 
 impl Table {

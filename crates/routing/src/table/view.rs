@@ -358,17 +358,14 @@ impl Table {
         (until < end).then_some(until)
     }
 
-    /// Returns the queues stored at a location, including history queues. Scans all queues.
+    /// Returns the queues stored at a location, including histories and stores. Scans all queues.
     pub fn queues_at(&self, place: QueueLocation) -> impl Iterator<Item = QueueId> {
         let vhosts = self.visible_vhosts();
         let slots = vhosts.flat_map(|vhost| self.vhosts[vhost].queues.values());
-        let histories = self
-            .histories
-            .keys()
-            .filter_map(|id| self.find_queue_id(*id));
+        let unnamed = self.histories.keys().copied().chain(self.stores.ids());
         let queues = slots
             .copied()
-            .chain(histories)
+            .chain(unnamed.filter_map(|id| self.find_queue_id(id)))
             .map(|slot| &self.queues[slot]);
         queues
             .filter(move |queue| queue.place == place)
