@@ -46,6 +46,23 @@ pub(crate) fn is_drained(exchange: &str, key: &str) -> bool {
     shared || (exchange.is_empty() && QUEUES.contains(&key))
 }
 
+/// Returns whether the in-memory queue is missing while the end of a node's process is unnoticed. A
+/// locator can then put the new queue on that node, with which it is lost.
+fn may_create_on_dead_node(oracle: &Oracle) -> bool {
+    let running = oracle.running();
+    let routing = running.iter().filter(|(number, _)| oracle.routes(*number));
+    let routing = Vec::from_iter(routing.map(|(_, node)| node.id()));
+    let tables = running.iter().map(|(_, node)| node.metadata().table());
+    let Some(newest) = tables.max_by_key(|table| table.read().index()) else {
+        return false;
+    };
+    let table = newest.read();
+    let has_dead_node = table
+        .nodes()
+        .any(|node| node.up && !routing.contains(&node.id));
+    has_dead_node && table.queue("/", MEMORY_QUEUE).is_none()
+}
+
 /// Declares all shared objects. This is idempotent.
 pub(crate) async fn declare(oracle: &Oracle, client: &mut Client) -> Result<(), ClientError> {
     for (exchange, kind) in EXCHANGES {
@@ -55,14 +72,14 @@ pub(crate) async fn declare(oracle: &Oracle, client: &mut Client) -> Result<(), 
     for queue in QUEUES {
         client.declare_queue(queue, true, false).await?;
     }
-    let began = oracle.now();
+    let (began, may_be_lost) = (oracle.now(), may_create_on_dead_node(oracle));
     client.declare_queue(MEMORY_QUEUE, false, false).await?;
     let during = began..oracle.now();
     let last_end = oracle.state().deletions.incarnations.last_end;
-    oracle
-        .state()
-        .messages
-        .memory_queue_declared(during, last_end);
+    if !may_be_lost {
+        let messages = &mut oracle.state().messages;
+        messages.memory_queue_declared(during, last_end);
+    }
     for (queue, exchange, key) in BINDINGS {
         client.bind(queue, exchange, key).await?;
     }
