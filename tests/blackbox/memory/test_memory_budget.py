@@ -27,7 +27,7 @@ def driven_cluster(directory: Path, size: int = 1, shards: int = 12) -> Iterator
     (port,) = free_ports(1)
     # The nodes share their configuration, so only a single one can have this listener.
     listener = {"stream.listen": f"{HOST}:{port}"} if size == 1 else {}
-    with Cluster(directory, size, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB", "runtime.threads": 2, **listener}, shards=shards) as cluster:
+    with Cluster(directory, size, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB", "runtime.threads": 2, **listener}, shards=shards, protocols=True) as cluster:
         cluster.settle(size)
         with contextlib.closing(Driver(cluster, port)) as driver:
             yield driver

@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import Any
 
 import backups
+import mqtt_client
+import stomp_client
 import wire
 from amqp import Channel, Connection
 from amqp10_client import Client, Closed, Session
@@ -68,6 +70,17 @@ class Driver:
         client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
         self.clients.callback(client.drop)
         return client
+
+    def mqtt(self, client_id: str = "", expiry: int = 0) -> mqtt_client.Client:
+        client = mqtt_client.Client(self.cluster.nodes[0].mqtt, "guest", client_id, expiry=expiry)
+        client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
+        self.clients.callback(client.drop)
+        return client
+
+    def stomp(self) -> stomp_client.Client:
+        client = self.clients.enter_context(stomp_client.Client(self.cluster.nodes[0].stomp))
+        client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
+        return client.connect()
 
     def declare(self, *names: str, durable: bool = True, arguments: dict[str, Any] | None = None, bound_to: str | None = None) -> None:
         queues = [{"name": name, "vhost": self.vhost, "durable": durable, "auto_delete": False, "arguments": arguments or {}} for name in names]
@@ -551,6 +564,27 @@ def distinct_keys_of_watched_exchanges(driver: Driver) -> None:
     assert api.get("exchanges", driver.vhost, exchanges[0], "traffic")["more_keys"]
 
 
+@workload("Sessions", "Publish", "Shared subscriptions", "List and delete them", "x-mqtt-publish-id")
+def mqtt_subscribers_that_read_nothing(driver: Driver) -> None:
+    """Retains messages that two persistent sessions and a group also get. Further clients then ask for all of them."""
+    for client_id, topic_filter in (("first", "load/#"), ("second", "load/+"), ("member", "$share/group/load/#")):
+        assert driver.mqtt(client_id, expiry=3600).subscribe(topic_filter) == [1]
+    publisher, size = driver.mqtt("publisher", expiry=3600), 128 * KIB
+    for number in range(LOAD // size):
+        assert publisher.publish(f"load/{number}", bytes(size), qos=1 + number % 2, retain=True) == 0
+    for _ in range(32):
+        assert driver.mqtt().subscribe("load/#", qos=0) == [0]
+    assert driver.cluster.api(1).get("retained", "/")["total"] == LOAD // size
+
+
+@workload("Destinations", "Messages", "Acknowledgements", "Receipts and errors")
+def stomp_subscribers_that_read_nothing(driver: Driver) -> None:
+    for mode in ("auto", "client", "client-individual") * 8:
+        driver.stomp().subscribe("/queue/q", {"ack": mode})
+    size = 128 * KIB
+    driver.stomp().send("/queue/q", *[bytes(size)] * (LOAD // size))
+
+
 @workload()
 def routing_history(driver: Driver) -> None:
     padding = "p" * (32 * KIB)
@@ -565,7 +599,7 @@ def routing_history(driver: Driver) -> None:
 BOUNDED = {
     "It only selects a message's queues. Its definitions are part of the routing table, which the manual lists as not counted.": (
         *("Headers exchange", "Consistent-hash exchange", "Modulus-hash exchange", "Random exchanges", "Exchange-to-exchange bindings", "Alternate exchange"),
-        *("x-match", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-hash-on", "x-alternate-exchange"),
+        *("x-match", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-hash-on", "x-alternate-exchange", "Topics", "x-mqtt-filter"),
     ),
     "It is one setting of an exchange, queue, consumer or connection.": (
         *("Arguments and policies", "Durable exchanges", "Leader placement", "Update a secret", "URIs", "x-expires", "x-consumer-*", "x-cancel-on-ha-failover"),
@@ -574,9 +608,10 @@ BOUNDED = {
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages", "The management link"),
     "It is a header that stands for a property, and counts with its message.": ("x-message-id", "x-correlation-id", "x-group-id"),
     "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Find out why a message did not arrive", "Check a change against traffic", "Operating streams", "Find blocked groups", "HTTP", "Losses", "Full targets"),
+    "It is one packet or request of limited size, which precedes the login.": ("Connect", "Handshake"),
     "It is a fixed set of counters for each queue, and a log of bounded length.": ("Discarded messages",),
     "The section describes no state of a node.": (
         *("Example", "Limits", "Required permissions", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
-        *("What clients see during a failure", "Addresses", "Addresses and load balancers", "What cannot change"),
+        *("What clients see during a failure", "Addresses", "Addresses and load balancers", "What cannot change", "Differences from RabbitMQ"),
     ),
 }
