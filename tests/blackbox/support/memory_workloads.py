@@ -406,7 +406,7 @@ def shovel_into_memory(driver: Driver) -> None:
     shovel = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "target", "dest-predeclared": True}
     api = driver.cluster.api(1)
     api.put("parameters", "shovel", "/", "move", body={"value": shovel})
-    eventually(lambda: api.get("nodes", "node1")["mem_alarm"], TIMEOUT_S, "the target raises the alarm")
+    eventually(lambda: api.get("queues", "/", "target")["messages"] == LOAD // (8 * KIB), TIMEOUT_S, "the paged target has all messages")
 
 
 @workload("Shovels over AMQP 1.0", may_block=True)
@@ -419,7 +419,7 @@ def amqp10_shovel_into_memory(driver: Driver) -> None:
     for end, queue in ("src", "q"), ("dest", "target"):
         shovel |= {f"{end}-protocol": "amqp10", f"{end}-uri": f"amqp://guest:guest@{host}:{port}", f"{end}-address": f"/queues/{queue}"}
     api.put("parameters", "shovel", "/", "move", body={"value": shovel})
-    eventually(lambda: api.get("nodes", "node1")["mem_alarm"], TIMEOUT_S, "the target raises the alarm")
+    eventually(lambda: api.get("queues", "/", "target")["messages"] == LOAD // (8 * KIB), TIMEOUT_S, "the paged target has all messages")
 
 
 @workload("Operating links")
