@@ -27,6 +27,7 @@ const LATENCY: &[Figure] = &[LatencyMedian, LatencyP99, Cpu];
 pub const MANUAL: &[Workload] = &[
     workload("idle", "No clients", All, &[Cpu], "idle"),
     workload("transient-1k-local", "Non-durable queue, 1 KiB", First, &[Deliveries], "load --transient --prefetch 0 --size 1024"),
+    workload("transient-1k-remote", "Non-durable queue, clients on other nodes, 1 KiB", Several, &[Deliveries], "load --transient --prefetch 0 --size 1024 --leader-locator client-local"),
     workload("replicated-16", "Quorum queue, 16 B", First, &[Confirms], replicated!("client-local", "--multi-ack")),
     workload("replicated-1k", "Quorum queue, 1 KiB", First, &[Confirms], replicated!("client-local", "--multi-ack --size 1024")),
     workload("replicated-1k-remote", "Quorum queue, clients on other nodes, 1 KiB", Several, &[Confirms], replicated!("client-local", "--multi-ack --size 1024")),
@@ -40,7 +41,6 @@ pub const MANUAL: &[Workload] = &[
     workload("stomp-classic", "STOMP with receipts, classic queue, 100 B", First, &[Deliveries], "pubsub stomp-classic"),
     workload("stomp-quorum", "STOMP with receipts, quorum queue, 100 B", First, &[Deliveries], "pubsub stomp-quorum"),
     workload("ordered-1k-keys", "1,000 keys in order, 16 consumers, 1 KiB", All, &[Deliveries], "groups"),
-    workload("latency-200", "Quorum queue at 200 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 200")),
     workload("latency-2000", "Quorum queue at 2,000 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 2000")),
     workload("declare-quorum-queues", "Quorum queues, one at a time", First, &[Declarations], "declare queues --queue-type quorum --count 300"),
     workload("declare-bindings", "Bindings, one at a time", First, &[Declarations], "declare bindings --count 20000"),
@@ -66,7 +66,6 @@ pub const MANUAL: &[Workload] = &[
     workload("quorum-get-ack", "Quorum queue, get and ack", First, &[Deliveries], "sequential get-ack --queue-type quorum"),
     workload("quorum-get-no-ack", "Quorum queue, get without acks", First, &[Deliveries], "sequential get-no-ack --queue-type quorum"),
     workload("quorum-rpc", "Quorum queue, RPC", First, &[RoundTrips], "sequential rpc --queue-type quorum"),
-    workload("quorum-1k", "Quorum queue, default placement, 1 KiB", First, &[Confirms], "load --queue-type quorum --confirm 1000 --prefetch 1000 --multi-ack --size 1024"),
     workload("quorum-64k", "Quorum queue, default placement, 64 KiB", First, &[Confirms], "load --queue-type quorum --confirm 20 --prefetch 20 --multi-ack --size 65536"),
     workload("quorum-1m", "Quorum queue, default placement, 1 MiB", First, &[Confirms], "load --queue-type quorum --confirm 4 --prefetch 4 --multi-ack --size 1048576"),
     workload("http-queue", "One queue over HTTP, beside 1,000 consumers", All, &[Requests], "http queue"),
@@ -82,6 +81,8 @@ pub const OTHERS: &[Workload] = &[
     workload("transient-1k", "Non-durable queue, clients on any node, 1 KiB", All, &[Deliveries], "load --transient --prefetch 0 --size 1024"),
     workload("confirmed-16", "Durable queue, 16 B", All, &[Deliveries], "load --confirm 2000 --prefetch 2000 --multi-ack"),
     workload("confirmed-1k", "Durable queue, 1 KiB", All, &[Deliveries], "load --confirm 2000 --prefetch 2000 --multi-ack --size 1024"),
+    workload("latency-200", "Quorum queue at 200 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 200")),
+    workload("quorum-1k", "Quorum queue, default placement, 1 KiB", First, &[Confirms], "load --queue-type quorum --confirm 1000 --prefetch 1000 --multi-ack --size 1024"),
     workload("topic-10", "Topic, ten bindings to non-durable queues", All, &[Deliveries], "load --transient --prefetch 0 --exchange-type topic --queues 10 --bindings 10"),
     workload("topic-10k-bindings", "Topic, 10,000 bindings to non-durable queues", All, &[Deliveries], "load --transient --prefetch 0 --exchange-type topic --queues 10 --bindings 10000"),
     workload("fanout-10", "Fanout to ten non-durable queues", All, &[Deliveries], "load --transient --prefetch 0 --exchange-type fanout --queues 10"),
@@ -149,6 +150,21 @@ pub fn help() -> String {
 mod tests {
     use super::*;
     use crate::cli::Command;
+
+    #[test]
+    fn latencies_are_measured_for_at_least_ten_thousand_messages() {
+        let seconds = |name, requested| {
+            let workload = find(name).unwrap();
+            let Command::Load(load) = workload.parse().unwrap() else {
+                panic!("{name} should be a load")
+            };
+            workload.seconds_of_load(&load, requested)
+        };
+        assert_eq!(seconds("latency-200", 3), 50);
+        assert_eq!(seconds("latency-2000", 3), 5);
+        assert_eq!(seconds("latency-2000", 8), 8);
+        assert_eq!(seconds("replicated-1k", 3), 3);
+    }
 
     #[test]
     fn every_workload_has_a_unique_name_and_a_command_that_measures_its_figures() {

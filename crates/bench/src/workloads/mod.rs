@@ -20,13 +20,15 @@ pub mod stream;
 use anyhow::{Result, bail};
 use clap::Parser as _;
 
-use crate::cli::{Cli, Command};
+use crate::cli::{Cli, Command, LoadOptions};
 use crate::client::target::Target;
 use crate::report::LoadReport;
 
 /// CPU time is counted in hundredths of a second, of which an idle broker uses few. It is therefore
 /// measured for this many times as long as other workloads.
 const IDLE_TIME_FACTOR: u32 = 4;
+/// With fewer messages, one stall would decide the 99th percentile.
+const LATENCY_MESSAGES_MIN: u32 = 10_000;
 
 /// A named workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -210,7 +212,8 @@ impl Workload {
         let value = match self.parse()? {
             Command::Load(mut options) => {
                 (options.urls.url, options.pids) = (urls, broker.pids.to_vec());
-                (options.seconds, options.warmup) = (settings.seconds, settings.warmup);
+                options.seconds = self.seconds_of_load(&options, settings.seconds);
+                options.warmup = settings.warmup;
                 options.durable_queues = settings.durable_queues;
                 return Ok(self.result_of_load(load::run(&options)?));
             }
@@ -284,6 +287,16 @@ impl Workload {
     /// Returns whether the workload measures only the broker's processes.
     pub const fn needs_pids(self) -> bool {
         matches!(self.figures, [Figure::Cpu | Figure::Memory])
+    }
+
+    /// Returns the requested duration, or a longer one if the percentiles need more messages.
+    fn seconds_of_load(self, load: &LoadOptions, requested: u32) -> u32 {
+        match load.rate {
+            Some(rate) if self.figures.contains(&Figure::LatencyP99) => {
+                requested.max(LATENCY_MESSAGES_MIN.div_ceil(rate))
+            }
+            Some(_) | None => requested,
+        }
     }
 
     fn result_of_load(self, report: LoadReport) -> WorkloadResult {

@@ -34,7 +34,7 @@ pub const OUTPUT_FILES: [&str; 3] = ["comparison.md", "comparison.svg", "compari
 /// Options of `bench`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples: cargo xtask bench\n          cargo xtask bench --nodes 1 --rounds 1 replicated-1k latency-200"
+    after_help = "Examples: cargo xtask bench\n          cargo xtask bench --nodes 1 --rounds 1 replicated-1k latency-2000"
 )]
 pub struct Arguments {
     /// Workloads of `warren-bench compare` [default: those of the manual's comparison].

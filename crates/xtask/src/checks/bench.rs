@@ -13,7 +13,7 @@ const WORKLOADS: [&str; 10] = [
     "amqp10-replicated-1k",
     "classic-rpc",
     "http-queue",
-    "latency-200",
+    "latency-2000",
     "mqtt-qos1",
     "ordered-1k-keys",
     "replicated-1k-remote",
