@@ -142,6 +142,14 @@ mutants! {
     DisplacementIgnored "displacement-ignored" "a full queue drops its oldest message for a moved one",
     ReplyLossIgnored "reply-loss-ignored" "a caller is not cancelled when its reply was lost with a link",
     AbsentConsumersIgnored "absent-consumers-ignored" "a delete with if-unused ignores the consumers of a silent node",
+
+    ReplacedClientResends "replaced-client-resends" "an MQTT connection that was taken over resends its publishes to a new leader",
+    TakeoverIgnored "takeover-ignored" "an MQTT connection stays open after another has taken over its client id",
+    PacketIdsForgotten "packet-ids-forgotten" "a resumed MQTT session forgets the QoS 2 publishes that its client has not released",
+    DisconnectKeepsWill "disconnect-keeps-will" "a will is published after a normal DISCONNECT",
+    OrphanedWillWithheld "orphaned-will-withheld" "a will is not published when its node is lost",
+    RetainedNotReplaced "retained-not-replaced" "a store keeps the first value of each key",
+    AbortCommits "abort-commits" "STOMP's ABORT commits the transaction",
 }
 
 #[cfg(feature = "mutants")]

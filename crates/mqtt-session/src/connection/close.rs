@@ -77,6 +77,7 @@ impl Connection {
     /// Follows the routing table's record of the client id.
     pub fn set_ownership(&mut self, ownership: Ownership, host: &mut impl Host) {
         match ownership {
+            _ if warren_model::mutant!(TakeoverIgnored) => {}
             Ownership::Held => {}
             Ownership::Replaced => (self.ending.has_successor, self.is_runnable) = (true, true),
             Ownership::Lost => {
@@ -130,7 +131,7 @@ impl Connection {
             }
         }
         let fate = match code {
-            reason::SUCCESS => WillFate::Discard,
+            reason::SUCCESS if !warren_model::mutant!(DisconnectKeepsWill) => WillFate::Discard,
             _ => WillFate::PublishWithin(self.client.session_expiry_s),
         };
         self.request(channel::UNAWAITED, HostRequest::SetWillFate(fate), host);

@@ -225,7 +225,7 @@ impl Connection {
             if state == RELEASED {
                 self.in_flight
                     .restore(id, rest.first_chunk().copied().map(u64::from_be_bytes));
-            } else {
+            } else if !warren_model::mutant!(PacketIdsForgotten) {
                 let received = Received {
                     publish_id: Some(String::from_utf8_lossy(rest).into_owned()),
                     is_unfinished: state == STARTED,

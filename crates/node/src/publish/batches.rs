@@ -404,6 +404,7 @@ impl Publisher {
     fn may_resend(&self) -> bool {
         let metadata = self.handles.cluster.metadata();
         !self.has_client_id
+            || mutant!(ReplacedClientResends)
             || (metadata.may_route() && metadata.table().read().may_mqtt_client_publish(self.id))
     }
 

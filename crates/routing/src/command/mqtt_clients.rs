@@ -136,6 +136,7 @@ impl Table {
     /// does so as soon as its node is silent, and any other when its node is down.
     pub fn has_mqtt_client_ended(&self, session: SessionId, client: &MqttClient) -> bool {
         match client.state {
+            ClientState::Connected if warren_model::mutant!(OrphanedWillWithheld) => false,
             ClientState::Connected => !self.is_alive(session.node, session.incarnation),
             ClientState::Replaced => !self.is_up(session.node, session.incarnation),
             ClientState::Ended => true,

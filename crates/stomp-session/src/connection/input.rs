@@ -236,6 +236,7 @@ impl Connection {
             b"SUBSCRIBE" => self.subscribe(frame, host),
             b"UNSUBSCRIBE" => self.unsubscribe(frame),
             b"BEGIN" => self.transactions.begin(frame).map(|()| Handling::Done),
+            b"ABORT" if warren_model::mutant!(AbortCommits) => self.commit(frame),
             b"ABORT" => self.transactions.end(frame).map(|_| Handling::Done),
             b"COMMIT" => self.commit(frame),
             b"DISCONNECT" => Ok(self.disconnect(frame, host)),

@@ -115,6 +115,9 @@ impl Queue {
             }
             return Admission::Deletion;
         }
+        if warren_model::mutant!(RetainedNotReplaced) && previous.is_some() {
+            return Admission::Duplicate;
+        }
         let has_free_key = self.value_count() < limits.values_max.into();
         let (store, size) = (self.store_mut(), record.len() as u64);
         let room = u64::from(limits.bytes_max).saturating_sub(store.bytes + store.unread_bytes);
