@@ -233,9 +233,10 @@ def failover(cluster: Cluster, count: int, timeout: float) -> bool:
     for step, name in enumerate(["resumed their session", "have the earlier message", "have the later message"]):
         finished = sum(each.done > step for each in resumed.subscribers)
         print(f"{finished} of {count} {name}, the last {delay + resumed.seconds.get(step, timeout):.1f} s after the kill")
-    print(f"{resumed.retries} retries; {elections() - earlier} elections for the {expected} groups that the node led; {earlier - at_start} while subscribing")
+    held = elections() - earlier
+    print(f"{resumed.retries} retries; {held} elections for the {expected} groups that the node led; {earlier - at_start} while subscribing")
     publisher.result()
-    return resumed.count_open() == count
+    return resumed.count_open() == count and held <= expected
 
 
 @contextlib.contextmanager
@@ -243,6 +244,8 @@ def rabbitmq_cluster(installed: Path, folder: Path) -> Iterator[list[Addresses]]
     """Runs three nodes with Erlang's default schedulers, which share the first one's port mapper and cookie."""
     settings = "cluster_formation.peer_discovery_backend = classic_config\n"
     settings += "".join(f"cluster_formation.classic_config.nodes.{number} = rabbit{number}@localhost\n" for number in (1, 2, 3))
+    # With the default backlog of 128, the clients would mostly wait to resend their SYN. Warren's is 4,096.
+    settings += "tcp_listen_options.backlog = 4096\nmqtt.tcp_listen_options.backlog = 4096\n"
     (folder / ".erlang.cookie").touch(0o600)
     (folder / ".erlang.cookie").write_text(uuid.uuid4().hex)
     epmd, *ports = free_ports(4)

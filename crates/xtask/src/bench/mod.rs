@@ -134,6 +134,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let mut repository = Repository::find()?;
     let target = repository.target();
     let nodes: u16 = arguments.nodes.parse()?;
+    let mut workloads = arguments.workloads.iter();
+    if arguments.mosquitto.is_some()
+        && let Some(other) = workloads.find(|name| !name.starts_with("mqtt-"))
+    {
+        let text = format!("mosquitto cannot run the workload {other}; name only mqtt- workloads");
+        return Err(ExitError::error(EX_USAGE, text));
+    }
     let peer = match (&arguments.mosquitto, &arguments.rabbitmq) {
         (Some(program), _) => Peer::Mosquitto(program.as_path()),
         (None, Some(directory)) => {
@@ -221,8 +228,12 @@ impl Arguments {
             .lines()
             .filter(|line| line.starts_with("model name"))
             .find_map(|line| Some(line.split_once(':')?.1.trim()));
+        let brokers = match self.mosquitto {
+            Some(_) => "Nodes of Warren",
+            None => "Nodes per broker",
+        };
         format!(
-            "Nodes per broker: {nodes}. Runs per figure: {}, of {} s. Cores: {cores} ({}).",
+            "{brokers}: {nodes}. Runs per figure: {}, of {} s. Cores: {cores} ({}).",
             self.rounds,
             self.seconds,
             model.unwrap_or(std::env::consts::ARCH)

@@ -24,7 +24,8 @@ pub(super) fn start(
 ) -> Result<Broker> {
     let (port, config) = (rabbitmq::PORTS.mqtt(), data.join("mosquitto.conf"));
     ports::ensure_tcp_free(&[port])?;
-    let settings = "allow_anonymous true\nset_tcp_nodelay true\nmax_queued_messages 0\n";
+    // The limit on messages in flight equals Warren's default `mqtt.prefetch`.
+    let settings = "allow_anonymous true\nset_tcp_nodelay true\nmax_queued_messages 0\nmax_inflight_messages 10\n";
     fs::write(&config, format!("listener {port} 127.0.0.1\n{settings}"))?;
     let mut command = Command::new(program);
     command.arg("-c").arg(&config);
