@@ -34,7 +34,7 @@ pub struct RoutingChange {
     pub user: Option<String>,
     /// The address of that user's client.
     pub peer: Option<String>,
-    /// `amqp`, `stream`, `http`, `local`, `link`, `startup` or `broker`.
+    /// `amqp`, `mqtt`, `stomp`, `stream`, `http`, `local`, `link`, `startup` or `broker`.
     pub via: String,
     /// The kind of request, such as `queue.delete`.
     pub action: String,

@@ -254,6 +254,8 @@ impl FeatureLevel {
     pub const DISK_MAJORITIES: FeatureLevel = FeatureLevel(11);
     /// A node that supports this level reports the traffic of its bindings and exchanges.
     pub const ROUTING_TRAFFIC: FeatureLevel = FeatureLevel(11);
+    /// A request to delete or prune a queue names the client's protocol before its address.
+    pub const FORWARDED_PROTOCOLS: FeatureLevel = FeatureLevel(11);
 }
 
 impl Default for FeatureLevel {

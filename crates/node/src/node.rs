@@ -33,7 +33,6 @@ use crate::cluster::directory::leader_directory::LeaderDirectory;
 use crate::cluster::messaging::Messenger;
 use crate::config::{Config, Settings};
 use crate::connection::ConnectionHandles;
-use crate::connection::amqp091::LinkSession;
 use crate::connection::registry::{ConnectionOrigin, Registry};
 use crate::connection::sockets::SocketBudget;
 use crate::connection::stream::StreamListener;
@@ -168,25 +167,21 @@ impl Node {
         }
     }
 
-    /// Like [`Node::serve`], but the EXTERNAL mechanism logs in as `operator`, who must be a
-    /// [`Principal::local_operator`].
-    pub async fn serve_local_operator<S: AsyncRead + AsyncWrite + Unpin>(
+    /// Serves an AMQP 0-9-1 session that the HTTP API has opened for its user. The EXTERNAL mechanism
+    /// logs in as `operator`, who must be a [`Principal::local_operator`].
+    pub async fn serve_api<S: AsyncRead + AsyncWrite + Unpin>(
         self: Arc<Self>,
         stream: S,
         peer: std::net::SocketAddr,
-        operator: Principal,
+        operator: Option<Principal>,
     ) {
         let origin = ConnectionOrigin {
             peer,
             local: None,
             tls: None,
         };
-        let session = Some(LinkSession {
-            principal: operator,
-            routing: None,
-            moves_from: None,
-        });
-        crate::connection::amqp091::serve(self.connections.clone(), stream, origin, session).await;
+        crate::connection::amqp091::serve_api(self.connections.clone(), stream, origin, operator)
+            .await;
     }
 
     /// Returns the protocol and address of each listener that the node's record in the routing table lacks.

@@ -25,7 +25,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use warren_auth::{BackendError, Credentials};
-use warren_node::audit::{self, Actor};
+use warren_node::audit::{self, Actor, VIA_HTTP, VIA_LOCAL};
 use warren_node::{
     ConnectionFilter, ConnectionInfo, LoginProtocol, Node, Principal, Ticket, TicketError,
 };
@@ -279,22 +279,11 @@ pub(crate) fn is_current_user_internal() -> bool {
 
 impl HttpLogin {
     pub(crate) fn audit_actor(&self) -> Actor {
-        if self.principal.is_local_operator() {
-            return Actor {
-                user: self.principal.name().to_owned(),
-                peer: String::new(),
-                via: "local",
-            };
-        }
-        http_actor(self.principal.name(), self.peer)
-    }
-}
-
-fn http_actor(user: &str, peer: SocketAddr) -> Actor {
-    Actor {
-        user: user.to_owned(),
-        peer: peer.to_string(),
-        via: "http",
+        let via = match self.principal.is_local_operator() {
+            true => VIA_LOCAL,
+            false => VIA_HTTP,
+        };
+        Actor::of_client(self.principal.name(), self.peer, via)
     }
 }
 
@@ -404,7 +393,7 @@ async fn identify(
 fn report_refused_login(node: &Node, user: &str, peer: SocketAddr, reason: &str) {
     let (user, reason) = warren_model::redact::refused_login(user, reason);
     let reason = reason.as_str();
-    audit::login_refused(&http_actor(user, peer), reason);
+    audit::login_refused(&Actor::of_client(user, peer, VIA_HTTP), reason);
     node.events()
         .emit(|| warren_node::Event::login(user, peer, "HTTP", Some(reason)));
     tracing::warn!(%peer, user, reason, "HTTP API login refused");

@@ -7,22 +7,32 @@
 //! as deleting a queue with its connection or last consumer, are not recorded. Secrets are never
 //! recorded.
 //!
-//! Changes also go to the operator log, except for the declarations and bindings that AMQP clients
-//! make as part of their normal work.
+//! Changes also go to the operator log, except for the declarations and bindings that AMQP, MQTT and
+//! STOMP clients make as part of their normal work.
 
 use crate::spans;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use tracing::Span;
 use warren_consensus::{ProposeError, Proposed, SharedTable};
 use warren_model::change::{Cause, Origin};
 use warren_model::command::{Destination, Policy};
 use warren_model::link::LinkAction;
 use warren_model::ring::RingCommand;
-use warren_model::{Command, CommandOutcome, Definition, NodeId, QueueId};
+use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, NodeId, QueueId};
 use warren_routing::{Table, changed_arguments};
 
 /// The tracing target of audit records.
 pub const TARGET: &str = "audit";
+
+/// The [`Actor::via`] of the HTTP API.
+pub const VIA_HTTP: &str = "http";
+/// The [`Actor::via`] of the node's local socket.
+pub const VIA_LOCAL: &str = "local";
+/// The values of [`Actor::via`] that a request to a queue's leader can carry.
+const FORWARDED_VIAS: [&str; 7] = [
+    "amqp", "mqtt", "stomp", "stream", "startup", VIA_HTTP, VIA_LOCAL,
+];
 
 /// The user who performs an audited action.
 #[derive(Clone, Debug, Default)]
@@ -31,12 +41,51 @@ pub struct Actor {
     pub user: String,
     /// Client address.
     pub peer: String,
-    /// The protocol: `amqp`, `stream`, `http`, or `local` for the node's local socket, in which
-    /// case `user` is the operating system user.
+    /// The protocol: `amqp`, `mqtt`, `stomp`, `stream`, `http`, or `local` for the node's local socket,
+    /// in which case `user` is the operating system user.
     pub via: &'static str,
 }
 
 impl Actor {
+    /// Returns the actor of a client. The local socket has no address.
+    pub fn of_client(user: &str, peer: SocketAddr, via: &'static str) -> Self {
+        Self {
+            user: user.to_owned(),
+            peer: match via {
+                VIA_LOCAL => String::new(),
+                _ => peer.to_string(),
+            },
+            via,
+        }
+    }
+
+    /// Returns the `peer` of a request to a queue's leader. Those requests have no field for the
+    /// protocol, so it precedes the address once all nodes expect that.
+    pub(crate) fn forwarded_peer(&self, level: FeatureLevel) -> String {
+        match level >= FeatureLevel::FORWARDED_PROTOCOLS && FORWARDED_VIAS.contains(&self.via) {
+            true => format!("{} {}", self.via, self.peer),
+            false => self.peer.clone(),
+        }
+    }
+
+    /// Reverses [`Self::forwarded_peer`]. `default_via` applies if `peer` names no protocol.
+    pub(crate) fn from_forwarded(user: &str, peer: &str, default_via: &'static str) -> Self {
+        let named = FORWARDED_VIAS
+            .into_iter()
+            .find_map(|via| Some((via, peer.strip_prefix(via)?.strip_prefix(' ')?)));
+        let (via, peer) = named.unwrap_or((default_via, peer));
+        Self {
+            user: user.to_owned(),
+            peer: peer.to_owned(),
+            via,
+        }
+    }
+
+    /// Whether the protocol's clients declare and bind as part of their normal work.
+    fn declares_routinely(&self) -> bool {
+        matches!(self.via, "amqp" | "mqtt" | "stomp")
+    }
+
     /// Returns the origin that the routing history records for this user's changes.
     pub(crate) fn into_origin(self, cause: Option<Cause>) -> Origin {
         Origin {
@@ -197,10 +246,10 @@ fn record_change(
 ) {
     let Actor { user, peer, via } = actor;
     tracing::info!(target: TARGET, event = "change", user, peer, via, action, vhost, object, detail, outcome, reason);
-    // A deletion can destroy messages, so it is logged whoever requests it. A refusal over AMQP is
-    // already logged as a channel or connection error.
+    // A deletion can destroy messages, so it is logged whoever requests it. A refusal in these
+    // protocols is already logged as an error of the operation or the connection.
     let is_deletion = matches!(action, "queue.delete" | "exchange.delete") && outcome != "refused";
-    if *via != "amqp" || is_deletion {
+    if !actor.declares_routinely() || is_deletion {
         let [vhost, object, detail, reason] =
             [vhost, object, detail, reason].map(|text| (!text.is_empty()).then_some(text));
         tracing::info!(action, vhost, object, detail, user, %peer, via, outcome, reason, "administrative change");
@@ -223,7 +272,7 @@ impl PendingAudit {
             Command::DeleteQueue { .. } | Command::DeleteExchange { .. }
         );
         let is_collected =
-            actor.via != "amqp" || is_deletion || is_enabled() || spans::is_enabled();
+            !actor.declares_routinely() || is_deletion || is_enabled() || spans::is_enabled();
         let audit_action = is_collected
             .then(|| AuditAction::from_command(command))??
             .with_node_name(command, &table.read());
@@ -618,6 +667,16 @@ mod tests {
             !format!("{audit_action:?}").contains("SECRET"),
             "{audit_action:?}"
         );
+    }
+
+    #[test]
+    fn forwarded_peer_names_protocol_from_level_11() {
+        let actor = Actor::of_client("u", ([10, 0, 0, 1], 5).into(), "mqtt");
+        for (level, peer, via) in [(10, "10.0.0.1:5", "amqp"), (11, "mqtt 10.0.0.1:5", "mqtt")] {
+            assert_eq!(actor.forwarded_peer(FeatureLevel(level)), peer);
+            let received = Actor::from_forwarded("u", peer, "amqp");
+            assert_eq!((received.peer.as_str(), received.via), ("10.0.0.1:5", via));
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! them.
 
 use super::{QueueGroup, Worker, WorkerHandles, WorkerMessage};
-use crate::auth::audit::Actor;
+use crate::auth::audit::{Actor, VIA_HTTP};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::auth::proposals::into_refusal_result;
 use crate::cluster::wire::{QueueResponse, ToSession};
@@ -156,17 +156,12 @@ fn propose(
             .propose_as(&cause.into(), command(None), COMMAND_TIMEOUT)
             .boxed()
     };
-    let actor = |user: &str, peer: &str, via| Actor {
-        user: user.to_owned(),
-        peer: peer.to_owned(),
-        via,
-    };
     let actor = match &deletion.reason {
         DeletionReason::Expired => return automatic(Cause::Expired),
         DeletionReason::Unused => return automatic(Cause::LastConsumerGone),
         DeletionReason::Inherited => Actor::default(),
-        DeletionReason::Pruned { user, peer } => actor(user, peer, "http"),
-        DeletionReason::Requested { user, peer, .. } => actor(user, peer, "amqp"),
+        DeletionReason::Pruned { user, peer } => Actor::from_forwarded(user, peer, VIA_HTTP),
+        DeletionReason::Requested { user, peer, .. } => Actor::from_forwarded(user, peer, "amqp"),
     };
     // The deletion of a sealed queue must not be refused because of its session.
     let requester = deletion.awaited.filter(|_| !deletion.is_sealed);

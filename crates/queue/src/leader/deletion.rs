@@ -62,7 +62,7 @@ pub enum DeletionReason {
     Pruned {
         /// The operator's user name.
         user: String,
-        /// The operator's address.
+        /// The operator's protocol and address, as in the request.
         peer: String,
     },
     /// An earlier leader has sealed the queue. The log does not record why.
@@ -71,7 +71,7 @@ pub enum DeletionReason {
     Requested {
         /// The client's user name.
         user: String,
-        /// The client's address.
+        /// The client's protocol and address, as in the request.
         peer: String,
         /// The number of ready messages deleted with the queue.
         messages: u64,

@@ -1,7 +1,7 @@
 //! An in-process AMQP client. The API uses it to get messages and to purge and delete queues
 //! through an ordinary session.
 //!
-//! `LocalClient::open` passes one end of an in-memory pipe to [`Node::serve`] and logs in on the
+//! `LocalClient::open` passes one end of an in-memory pipe to [`Node::serve_api`] and logs in on the
 //! other end with the HTTP user's credentials and address. The handler runs one or two operations
 //! and then calls `LocalClient::close`. Dropping the client also ends the session, which requeues
 //! its unacknowledged messages.
@@ -143,12 +143,8 @@ impl LocalClient {
             ..Login::guest()
         });
         let (stream, server_end) = tokio::io::duplex(PIPE_BYTES);
-        if is_operator {
-            let (node, operator) = (node.clone(), login.principal.clone());
-            tokio::spawn(node.serve_local_operator(server_end, login.peer, operator));
-        } else {
-            tokio::spawn(node.clone().serve(server_end, login.peer));
-        }
+        let operator = is_operator.then(|| login.principal.clone());
+        tokio::spawn(node.clone().serve_api(server_end, login.peer, operator));
         let mut client = Self {
             node: node.clone(),
             stream,

@@ -14,6 +14,7 @@ use super::header::ProtocolHeader;
 use super::identity::ClientIdentity;
 use super::queues::SessionHost;
 use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
+use crate::auth::audit::{VIA_HTTP, VIA_LOCAL};
 use crate::auth::login::counts::LoginProtocol;
 use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
@@ -50,6 +51,27 @@ pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     driver::serve(handles, stream, origin, |identity, origin| {
         start(identity, origin, link)
     })
+}
+
+/// Serves a session that the HTTP API has opened for its user. The local operator is `operator`, and
+/// logs in with the EXTERNAL mechanism.
+pub(crate) async fn serve_api<S: AsyncRead + AsyncWrite + Unpin>(
+    handles: Arc<ConnectionHandles>,
+    stream: S,
+    origin: ConnectionOrigin,
+    operator: Option<Principal>,
+) {
+    let via = operator.as_ref().map_or(VIA_HTTP, |_| VIA_LOCAL);
+    let session = operator.map(|principal| LinkSession {
+        principal,
+        routing: None,
+        moves_from: None,
+    });
+    driver::serve(handles, stream, origin, |mut identity, origin| {
+        identity.via = via;
+        start(identity, origin, session)
+    })
+    .await;
 }
 
 fn start(

@@ -60,6 +60,8 @@ pub(crate) enum Timeout {
 pub(crate) struct Lifecycle {
     handles: Arc<ConnectionHandles>,
     pub(crate) profile: &'static Profile,
+    /// The protocol in the audit log.
+    pub(crate) via: &'static str,
     id: SessionId,
     pub(crate) origin: ConnectionOrigin,
     /// The sending end of the inbox.
@@ -94,6 +96,7 @@ impl Lifecycle {
             memory: ConnectionMemory::new(handles.alarms.clone()),
             handles,
             profile,
+            via: profile.protocol.audit_name(),
             origin,
             sender,
             kill: Arc::default(),
@@ -172,13 +175,18 @@ impl Lifecycle {
         }
     }
 
+    /// Returns whether the server has been working on the login for as long as a handshake may take.
+    pub(crate) fn is_login_slow(&self) -> bool {
+        self.stage == Stage::Login && self.since.elapsed() >= HANDSHAKE_TIMEOUT
+    }
+
     /// Fails if the handshake or the close has taken too long.
-    pub(crate) fn check_timeout(&self, wants_input: bool) -> Result<(), Timeout> {
+    pub(crate) fn check_timeout(&self, is_input_full: bool) -> Result<(), Timeout> {
         let is_overdue = self.deadline().is_some_and(|at| at <= Instant::now());
         match self.stage {
-            // A client that fills the read buffer during login is no longer read from, so its
+            // A client that fills the read buffer during a slow login is no longer read from, so its
             // disconnect would go unnoticed.
-            Stage::Login if !wants_input => Err(Timeout::LoginInput),
+            Stage::Login if is_input_full && self.is_login_slow() => Err(Timeout::LoginInput),
             Stage::Login | Stage::Running => Ok(()),
             _ if !is_overdue => Ok(()),
             Stage::Connected | Stage::Handshake => Err(Timeout::Handshake),
@@ -349,11 +357,7 @@ impl Lifecycle {
 
     /// Returns the client's identity for the audit log.
     fn actor(&self, session: &SessionView<'_>) -> Actor {
-        Actor {
-            user: self.logged_user(session).to_owned(),
-            peer: self.origin.peer.to_string(),
-            via: self.profile.protocol.audit_name(),
-        }
+        Actor::of_client(self.logged_user(session), self.origin.peer, self.via)
     }
 }
 

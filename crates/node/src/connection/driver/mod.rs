@@ -39,7 +39,7 @@ use crate::stats::connection::ConnectionStatus;
 use inbox::SessionInbox;
 use lifecycle::{Lifecycle, LoopEnd, Timeout};
 use lingering_close::lingering_close;
-use socket::{ClientSocket, Readiness};
+use socket::{ClientSocket, READ_MAX, Readiness};
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -126,8 +126,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     ) -> Self {
         let mut lifecycle = accepted.lifecycle;
         lifecycle.profile = P::PROFILE;
+        let mut protocol = start(lifecycle.initial_identity(), &lifecycle.origin);
+        lifecycle.via = protocol.identity().via;
         Self {
-            protocol: start(lifecycle.initial_identity(), &lifecycle.origin),
+            protocol,
             handles: accepted.handles,
             socket: accepted.socket,
             lifecycle,
@@ -449,12 +451,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     /// Sends heartbeats and enforces timeouts.
     fn check_timeouts(&mut self) -> Result<(), Timeout> {
         let wants_input = self.wants_input();
-        if let Err(timeout @ Timeout::Cleanup) = self.lifecycle.check_timeout(wants_input) {
-            // Many clients take a dropped socket for a successful close.
+        let is_input_full = !wants_input && !self.socket.is_at_eof();
+        if self.lifecycle.registration.is_some()
+            && let Err(timeout @ Timeout::Cleanup) = self.lifecycle.check_timeout(is_input_full)
+        {
+            // Many clients take a dropped socket for a successful close. Before the connection has opened,
+            // this close would only hide that its socket was lost during the login.
             self.protocol.close(&timeout.to_string());
             self.track_stage();
         }
-        self.lifecycle.check_timeout(wants_input)?;
+        self.lifecycle.check_timeout(is_input_full)?;
         if !matches!(self.stage(), Stage::Running | Stage::Ending) {
             return Ok(());
         }
@@ -470,13 +476,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         Ok(())
     }
 
-    /// Returns whether to read from the socket. While the protocol is blocked, reading continues
-    /// until the buffer is full, so that a disconnect is noticed.
+    /// Returns whether to read from the socket. While the protocol is blocked or its login is slow,
+    /// reading continues until the buffer is full, so that a disconnect is noticed.
     fn wants_input(&mut self) -> bool {
         if self.lifecycle.is_ending() {
             return false;
         }
-        self.protocol.input_max().is_some_and(|input_max| {
+        let during_login = || self.lifecycle.is_login_slow().then_some(READ_MAX);
+        let input_max = self.protocol.input_max().or_else(during_login);
+        input_max.is_some_and(|input_max| {
             let input_max = self
                 .lifecycle
                 .memory

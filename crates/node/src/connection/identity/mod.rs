@@ -28,6 +28,8 @@ pub(crate) struct ClientIdentity {
     pub(super) handles: Arc<ConnectionHandles>,
     pub(super) id: SessionId,
     pub(super) protocol: ClientProtocol,
+    /// The protocol in the audit log. It differs from `protocol` for the sessions of the HTTP API.
+    pub(super) via: &'static str,
     pub(super) peer: SocketAddr,
     pub(super) inbox: mpsc::UnboundedSender<InboxMessage>,
     /// The user who has logged in. Until then, it is a user without a name or permissions.
@@ -65,6 +67,7 @@ impl ClientIdentity {
             handles,
             id,
             protocol,
+            via: protocol.audit_name(),
             peer,
             inbox,
             principal: Principal::internal(""),
@@ -94,11 +97,7 @@ impl ClientIdentity {
 
     /// Returns the client's identity for the audit log.
     pub(super) fn actor(&self) -> Actor {
-        Actor {
-            user: self.user().to_owned(),
-            peer: self.peer.to_string(),
-            via: self.protocol.audit_name(),
-        }
+        Actor::of_client(self.user(), self.peer, self.via)
     }
 
     /// Records a permission refusal in the audit log, unless it is provisional, and returns it.
