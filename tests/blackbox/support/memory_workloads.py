@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import backups
+import listener_clients
 import mqtt_client
 import stomp_client
 import wire
@@ -81,6 +82,11 @@ class Driver:
         client = self.clients.enter_context(stomp_client.Client(self.cluster.nodes[0].stomp))
         client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
         return client.connect()
+
+    def websocket(self, section: str) -> listener_clients.Client:
+        client = self.clients.enter_context(listener_clients.Client(section, getattr(self.cluster.nodes[0], section)))
+        client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * KIB)
+        return client.log_in(client_id="")
 
     def declare(self, *names: str, durable: bool = True, arguments: dict[str, Any] | None = None, bound_to: str | None = None) -> None:
         queues = [{"name": name, "vhost": self.vhost, "durable": durable, "auto_delete": False, "arguments": arguments or {}} for name in names]
@@ -583,6 +589,28 @@ def stomp_subscribers_that_read_nothing(driver: Driver) -> None:
         driver.stomp().subscribe("/queue/q", {"ack": mode})
     size = 128 * KIB
     driver.stomp().send("/queue/q", *[bytes(size)] * (LOAD // size))
+
+
+@workload(may_block=True)
+def stomp_uncommitted_transactions(driver: Driver) -> None:
+    """Each connection offers a transaction of 24 MiB, and sends as much of it as the node reads."""
+    driver.declare("q")
+    frame = stomp_client.encode("SEND", {"destination": "/amq/queue/q", "transaction": "t"}, bytes(32 * KIB))
+    for client in [driver.stomp() for _ in range(12)]:
+        client.call("BEGIN", {"transaction": "t"})
+        client.socket.settimeout(2)
+        with contextlib.suppress(TimeoutError, ConnectionError):
+            for _ in range(LOAD // 12 // len(frame)):
+                client.socket.sendall(frame)
+    eventually(lambda: "memory alarm raised" in driver.cluster.nodes[0].log, TIMEOUT_S, "the transactions count towards the watermark")
+
+
+@workload("Messages", may_block=True)
+def websocket_subscribers_that_read_nothing(driver: Driver) -> None:
+    """Each subscriber is offered more than its socket takes, which fills the buffer of its WebSocket too."""
+    for section in ("web_mqtt", "web_stomp") * 40:
+        driver.websocket(section).subscribe("load")
+    driver.flood("amq.topic", "load", total=8 * MIB, properties={"delivery_mode": 2})
 
 
 @workload()

@@ -1,7 +1,8 @@
 //! Writes a session's output to the client and flushes it.
 //!
-//! The flush is required because a stream may buffer bytes that it has accepted, as TLS does while
-//! its socket is full, and sends them only when polled again.
+//! The flush is required because a stream may buffer bytes that it has accepted, as TLS and
+//! WebSockets do while their socket is full, and sends them only when polled again. A flush that does not
+//! complete reveals such bytes, which count as the connection's memory like the rest of its output.
 
 use std::io;
 use std::pin::Pin;
@@ -11,6 +12,8 @@ use tokio::io::AsyncWrite;
 /// With this much pending output, the client is considered not to be reading, and its deliveries
 /// wait.
 pub(crate) const WRITE_HIGH: usize = 512 * 1024;
+/// The most that a stream buffers: 64 KiB each for TLS and a WebSocket.
+const STREAM_BUFFER_MAX: usize = 128 * 1024;
 
 /// Tracks how much of a session's output buffer has been written. The session appends to the
 /// buffer, and only this type removes bytes from its front.
@@ -18,8 +21,8 @@ pub(crate) const WRITE_HIGH: usize = 512 * 1024;
 pub(crate) struct Output {
     /// Bytes at the front of the buffer that the stream has accepted.
     written: usize,
-    /// Whether the stream may still be buffering accepted bytes.
-    needs_flush: bool,
+    /// Bytes that the stream has accepted since its last complete flush, up to [`STREAM_BUFFER_MAX`].
+    unflushed: usize,
     /// Bytes that the stream has accepted since the buffer was last empty.
     accepted: usize,
     /// Bytes of deliveries appended since the buffer was last empty.
@@ -41,6 +44,11 @@ impl Output {
         out.len() - self.written
     }
 
+    /// Returns an upper bound on the bytes that wait in the stream's own buffers.
+    pub(crate) fn unflushed(&self) -> usize {
+        self.unflushed
+    }
+
     /// Returns an upper bound on the pending bytes that are responses to the client's requests.
     /// Deliveries are excluded, because consumer credit already bounds them.
     pub(crate) fn pending_responses(&self, out: &[u8]) -> usize {
@@ -52,7 +60,7 @@ impl Output {
         self.delivered += bytes;
     }
 
-    /// Writes as much as the stream accepts, and flushes it once the buffer is empty.
+    /// Writes as much as the stream accepts, and flushes it.
     pub(crate) fn poll_write<S: AsyncWrite + Unpin>(
         &mut self,
         stream: &mut S,
@@ -66,7 +74,7 @@ impl Output {
                 Poll::Ready(Ok(n)) => {
                     self.written += n;
                     self.accepted += n;
-                    self.needs_flush = true;
+                    self.unflushed = STREAM_BUFFER_MAX.min(self.unflushed + n);
                     wrote.bytes += n as u64;
                     wrote.writes += 1;
                     wrote.drained = self.written == out.len();
@@ -80,16 +88,12 @@ impl Output {
             (self.written, self.accepted, self.delivered) = (0, 0, 0);
             // Release the capacity left over from a burst.
             out.shrink_to(4 * WRITE_HIGH);
-            if self.needs_flush {
-                match Pin::new(stream).poll_flush(cx) {
-                    Poll::Ready(Ok(())) => self.needs_flush = false,
-                    Poll::Ready(Err(error)) => return Err(error),
-                    Poll::Pending => {}
-                }
-            }
         } else if self.written > WRITE_HIGH && self.written >= out.len() / 2 {
             out.drain(..self.written);
             self.written = 0;
+        }
+        if self.unflushed > 0 && Pin::new(stream).poll_flush(cx)?.is_ready() {
+            self.unflushed = 0;
         }
         Ok(wrote)
     }
@@ -143,11 +147,13 @@ mod tests {
         };
         let wrote = output.poll_write(&mut stream, &mut out, &mut cx).unwrap();
         assert!(wrote.drained && out.is_empty() && stream.forwarded.is_empty());
+        assert_eq!(output.unflushed(), stream.buffered.len());
         // The socket becomes writable and wakes the connection, which has nothing new to write.
         stream.is_full = false;
         let wrote = output.poll_write(&mut stream, &mut out, &mut cx).unwrap();
         assert_eq!(wrote, WriteProgress::default());
         assert_eq!(stream.forwarded, b"the last of a burst");
+        assert_eq!(output.unflushed(), 0);
     }
 
     #[test]

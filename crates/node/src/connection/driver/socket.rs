@@ -53,7 +53,7 @@ pub(crate) struct Readiness {
     pub(crate) input: bool,
     /// The last pending byte of the output was written.
     pub(crate) drained: bool,
-    /// That byte had waited for the client, and was counted as its memory.
+    /// The socket has taken all output that had waited for the client, and was counted as its memory.
     pub(crate) caught_up: bool,
     /// The deadline has passed.
     pub(crate) timer: bool,
@@ -121,11 +121,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
             self.traffic.total.writes += wrote.writes;
             self.last_write = Instant::now();
         }
-        let was_full = std::mem::replace(&mut self.is_full, !out.is_empty());
+        let is_full = !out.is_empty() || self.output.unflushed() > 0;
+        let was_full = std::mem::replace(&mut self.is_full, is_full);
         Ok(Readiness {
             input: wants_input && self.poll_read(cx)?.is_ready(),
             drained: wrote.drained,
-            caught_up: wrote.drained && was_full,
+            caught_up: was_full && !is_full,
             timer: self.poll_deadline(cx).is_ready(),
         })
     }
@@ -233,12 +234,13 @@ impl<S> ClientSocket<S> {
         self.is_full
     }
 
-    /// Returns the memory of both buffers. Output is required only while it waits for the client.
+    /// Returns the memory of both buffers, and of the stream's. Output is required only while it waits for
+    /// the client.
     pub(crate) fn memory(&self, out: &Vec<u8>) -> MemoryUse {
         let is_unread = self.is_full || !self.client_is_reading(out);
         let unread = usize::from(is_unread) * out.len();
         MemoryUse {
-            required: unread as u64,
+            required: (unread + self.output.unflushed()) as u64,
             reclaimable: (self.read_allocated + out.capacity() - unread) as u64,
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! Both protocols delimit and limit their own packets, so no message is ever assembled. Input is
 //! unmasked in the reader's buffer, and a frame's announced length only sets a counter. Output waits
-//! in one bounded buffer, which is freed when it has been written. An idle connection has no buffer.
+//! in one bounded buffer, which the connection counts as unread output until a flush completes. An idle
+//! connection has no buffer.
 //!
 //! No extension is negotiated, so messages are not compressed.
 
