@@ -79,7 +79,9 @@ pub struct Conversion {
     /// The directories that were chosen for RabbitMQ's data, each after the name of its variable or
     /// setting. The most important one comes first.
     pub data_dirs: Vec<(&'static str, PathBuf)>,
-    config: Table,
+    pub(crate) config: Table,
+    /// Whether `[client_tls]` comes from a WebSocket plugin. It then opens no other listener.
+    pub(crate) has_websocket_certificate: bool,
     /// Settings that ask for what Warren does anyway.
     unnecessary: Vec<Setting>,
     /// Settings without an equivalent, each with the reason.

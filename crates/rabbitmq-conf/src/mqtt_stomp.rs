@@ -34,10 +34,10 @@ impl Conversion {
             self.convert_stomp();
         }
         if has_web_mqtt {
-            self.convert_websockets("web_mqtt", [15675, 15676], has_tls);
+            self.convert_websockets("web_mqtt", [15675, 15676]);
         }
         if has_web_stomp {
-            self.convert_websockets("web_stomp", [15674, 15673], has_tls);
+            self.convert_websockets("web_stomp", [15674, 15673]);
             self.convert_choice(
                 "web_stomp.ws_frame",
                 "web_stomp.binary_frames",
@@ -159,7 +159,7 @@ impl Conversion {
         }
     }
 
-    fn convert_websockets(&mut self, section: &str, [port, tls_port]: [u16; 2], has_tls: bool) {
+    fn convert_websockets(&mut self, section: &str, [port, tls_port]: [u16; 2]) {
         self.convert_proxy_protocol(section);
         if let Some(setting) = self.settings.take(&format!("{section}.ws_path")) {
             match is_path(&setting.value) {
@@ -179,11 +179,11 @@ impl Conversion {
         }
         let addresses = self.websocket_addresses(&plain, &plain_settings, port);
         self.set_listener(&format!("{section}.listen"), plain_settings, addresses);
-        if !has_tls {
-            self.skip_all(
-                tls_settings,
-                "set certificate and key in [client_tls], and tls_listen",
+        if self.get("client_tls.certificate").is_none() {
+            let reason = format!(
+                "the listener stays closed; to open it, set {section}.tls_listen, and certificate and key in [client_tls]"
             );
+            self.skip_all(tls_settings, &reason);
         } else if self.loses_client_certificates(&tls) {
             let reason =
                 "this listener requires client certificates, but client_tls.verify does not";

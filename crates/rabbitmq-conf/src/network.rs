@@ -19,7 +19,18 @@ const TLS_PREFIXES: [&str; 4] = [
     "management.listener.ssl_opts",
     "prometheus.ssl",
 ];
-const WEBSOCKET_TLS_PREFIXES: [&str; 2] = ["web_mqtt.ssl", "web_stomp.ssl"];
+/// The WebSocket plugins, each with the prefix of its TLS options.
+const WEBSOCKET_TLS_PREFIXES: [(&str, &str); 2] = [
+    ("rabbitmq_web_mqtt", "web_mqtt.ssl"),
+    ("rabbitmq_web_stomp", "web_stomp.ssl"),
+];
+/// The TLS options that name or unlock a file, each with Warren's key.
+const TLS_FILES: [(&str, &str); 4] = [
+    ("certfile", "client_tls.certificate"),
+    ("keyfile", "client_tls.key"),
+    ("password", "client_tls.key_password"),
+    ("cacertfile", "client_tls.ca"),
+];
 const METRICS_LOGIN: &str = "prometheus.authentication.enabled";
 pub(crate) const NO_CERTIFICATE: &str = "a TLS listener needs a certfile";
 
@@ -36,28 +47,35 @@ impl Conversion {
         Ok(())
     }
 
-    /// Fills `[client_tls]`. Returns false if the file has no certificate.
+    /// Fills `[client_tls]`. Returns false if the file has no certificate, apart from those of the
+    /// WebSocket plugins.
     fn convert_tls(&mut self) -> Result<bool, Error> {
-        let has = |prefix: &str, file: &str| {
-            let setting = self.settings.get(&format!("{prefix}.{file}"));
+        let has_certificate = |prefix: &&str| {
+            let setting = self.settings.get(&format!("{prefix}.certfile"));
             setting.is_some_and(|setting| !setting.value.is_empty())
         };
+        let mut prefixes = Vec::from_iter(TLS_PREFIXES.into_iter().filter(has_certificate));
+        let has_tls = !prefixes.is_empty();
         let of_websockets = WEBSOCKET_TLS_PREFIXES.into_iter();
-        let of_websockets = of_websockets.filter(|_| !self.settings.ignores_websocket_certificates);
-        let prefixes = TLS_PREFIXES.into_iter().chain(of_websockets);
-        let prefixes: Vec<&str> = prefixes.filter(|p| has(p, "certfile")).collect();
-        let Some(main) = prefixes.first() else {
-            return Ok(false);
-        };
+        let of_websockets = of_websockets
+            .filter(|(plugin, _)| {
+                self.plugins
+                    .as_ref()
+                    .is_none_or(|all| all.has_any(&[plugin]))
+            })
+            .map(|(_, prefix)| prefix);
+        let mut of_websockets = Vec::from_iter(of_websockets.filter(has_certificate));
+        if !has_tls
+            && !of_websockets.is_empty()
+            && self.settings.websocket_certificate_refusal.is_none()
+        {
+            prefixes.push(of_websockets.remove(0));
+            self.has_websocket_certificate = true;
+        }
         for prefix in &prefixes {
-            for (from, to) in [
-                ("certfile", "certificate"),
-                ("keyfile", "key"),
-                ("password", "key_password"),
-                ("cacertfile", "ca"),
-            ] {
+            for (from, to) in TLS_FILES {
                 if let Some(setting) = self.settings.take(&format!("{prefix}.{from}")) {
-                    self.convert_text(setting, &format!("client_tls.{to}"));
+                    self.convert_text(setting, to);
                 }
             }
             // Without a keyfile, the key is in the certificate's file.
@@ -68,6 +86,12 @@ impl Conversion {
                 self.set("client_tls.key", key);
             }
         }
+        for prefix in of_websockets {
+            self.compare_websocket_certificate(prefix);
+        }
+        let Some(main) = prefixes.first() else {
+            return Ok(false);
+        };
         self.convert_verification(main)?;
         self.convert_tls_versions(main);
         if let Some(setting) = self.settings.take("ssl_cert_login_from") {
@@ -78,7 +102,33 @@ impl Conversion {
                 self.skip(setting, reason);
             }
         }
-        Ok(true)
+        Ok(has_tls)
+    }
+
+    /// Reports the files below `prefix` that `[client_tls]` does not use. They add nothing to it, because
+    /// their CA must not become one that the other listeners trust.
+    fn compare_websocket_certificate(&mut self, prefix: &str) {
+        for (from, to) in TLS_FILES {
+            let Some(setting) = self.settings.take(&format!("{prefix}.{from}")) else {
+                continue;
+            };
+            let text = |key| self.get(key).and_then(|value| value.as_str());
+            let reason = match &self.settings.websocket_certificate_refusal {
+                Some(refusal) => refusal.clone(),
+                None if text(to) == Some(setting.value.as_str()) => continue,
+                None => format!(
+                    "all listeners share [client_tls], and serve the certificate {}",
+                    text("client_tls.certificate").unwrap_or_default()
+                ),
+            };
+            self.skip(setting, reason);
+        }
+    }
+
+    /// Returns `[client_tls]` if it comes from a WebSocket plugin.
+    pub fn websocket_tls(&self) -> Option<&toml::Value> {
+        let section = self.config.get("client_tls");
+        section.filter(|_| self.has_websocket_certificate)
     }
 
     fn convert_verification(&mut self, prefix: &str) -> Result<(), Error> {

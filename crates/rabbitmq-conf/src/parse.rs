@@ -66,7 +66,8 @@ pub struct Settings {
     pub(crate) has_prometheus: bool,
     /// Other input that has no effect, as `what (where): why`.
     pub(crate) ignored: Vec<String>,
-    pub(crate) ignores_websocket_certificates: bool,
+    /// Why the certificates of the WebSocket plugins must not be used.
+    pub(crate) websocket_certificate_refusal: Option<String>,
     ignores_erlang_clustering: bool,
     lines_read: usize,
     files_read: usize,
@@ -208,10 +209,9 @@ impl Settings {
         self.ignores_erlang_clustering = true;
     }
 
-    /// Keeps the certificates of the WebSocket plugins out of `[client_tls]`. Earlier releases did not
-    /// read those files, so a missing one must not stop an upgraded node.
-    pub fn ignore_websocket_certificates(&mut self) {
-        self.ignores_websocket_certificates = true;
+    /// Keeps the certificates of the WebSocket plugins out of `[client_tls]`, and reports `reason`.
+    pub fn refuse_websocket_certificates(&mut self, reason: String) {
+        self.websocket_certificate_refusal = Some(reason);
     }
 
     /// Enables the Prometheus plugin in the absence of a list of plugins.

@@ -105,6 +105,8 @@ impl Conversion {
 
     fn restriction_of(&self, setting: &Setting) -> Option<Restriction> {
         let verify = self.get("client_tls.verify").and_then(|mode| mode.as_str());
+        // These settings do not concern the WebSocket plugins.
+        let verify = verify.filter(|_| !self.has_websocket_certificate);
         let is_on = !matches!(setting.flag(), Ok(false));
         let (consequence, replacement) = match setting.key.as_str() {
             "ssl_options.crl_check" if is_on && verify.is_some_and(|mode| mode != "none") => {

@@ -3,12 +3,16 @@
 //! They are read only if `rabbitmq.config_dir` or one of RabbitMQ's variables asks for it, because
 //! during a migration they belong to a RabbitMQ node on the same machine.
 
-use super::{ConfigError, ConfigFile, Environment};
+use super::{ClientTlsSection, ConfigError, ConfigFile, Environment, VerifyMode};
+use crate::listen::tls::ClientTls;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use warren_rabbitmq_conf::{
     Conversion, EnvFile, Error, Plugins, Settings, advanced_file, classic_file, conf_files,
 };
+
+const OWN_CERTIFICATE: &str =
+    "all listeners serve the client_tls.certificate of Warren's own configuration";
 
 /// `[rabbitmq]`
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -17,6 +21,14 @@ pub struct RabbitmqSection {
     /// The directory with `rabbitmq.conf`, `conf.d` and `enabled_plugins`, relative to the
     /// configuration file.
     pub config_dir: Option<PathBuf>,
+}
+
+/// What Warren's own configuration determines about `[client_tls]`.
+#[derive(Clone, Copy)]
+pub(super) struct OwnTls<'a> {
+    pub(super) has_certificate: bool,
+    /// The directory that the section's paths are relative to.
+    pub(super) dir: &'a Path,
 }
 
 /// RabbitMQ's configuration in Warren's terms.
@@ -30,6 +42,7 @@ impl RabbitmqFiles {
     /// Returns `None` if there is no `config_dir`, and no variable names an existing file.
     pub(super) fn read(
         config_dir: Option<&Path>,
+        own: OwnTls<'_>,
         environment: &Environment,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Self>, ConfigError> {
@@ -78,16 +91,30 @@ impl RabbitmqFiles {
         if config_dir.is_none() && paths.is_empty() && plugins.is_none() && env_file.is_empty() {
             return Ok(None);
         }
-        let mut settings = Settings::default();
-        settings.ignore_erlang_clustering();
-        settings.ignore_websocket_certificates();
-        paths.iter().try_for_each(|path| settings.add_file(path))?;
-        settings.add_env_file(&env_file);
-        if config_dir.is_some() && plugins.is_none() {
-            // RabbitMQ's image enables this plugin.
-            settings.enable_prometheus();
-        }
-        let conversion = Conversion::of(settings, plugins, &variables)?;
+        let convert = |refusal: Option<String>| {
+            let mut settings = Settings::default();
+            settings.ignore_erlang_clustering();
+            if let Some(reason) = refusal {
+                settings.refuse_websocket_certificates(reason);
+            }
+            paths.iter().try_for_each(|path| settings.add_file(path))?;
+            settings.add_env_file(&env_file);
+            if config_dir.is_some() && plugins.is_none() {
+                // RabbitMQ's image enables this plugin.
+                settings.enable_prometheus();
+            }
+            Conversion::of(settings, plugins.clone(), &variables)
+        };
+        // Release 1.0 did not read the certificates of the WebSocket plugins, so an unusable one must not
+        // stop an upgraded node. Any other error recurs in the second conversion.
+        let conversion = convert(own.has_certificate.then(|| OWN_CERTIFICATE.to_owned()))
+            .map_err(anyhow::Error::from)
+            .and_then(|conversion| check_websocket_tls(&conversion, own.dir).map(|()| conversion))
+            .or_else(|error| {
+                convert(Some(format!(
+                    "no listener serves this certificate: {error}"
+                )))
+            })?;
         conversion.check_references()?;
         warnings.extend(conversion.warnings());
         Ok(Some(Self { conversion, paths }))
@@ -112,6 +139,20 @@ impl ConfigFile {
         });
         warnings.collect()
     }
+}
+
+/// Checks that the node can start with `[client_tls]`, if it comes from a WebSocket plugin.
+fn check_websocket_tls(conversion: &Conversion, dir: &Path) -> anyhow::Result<()> {
+    let Some(section) = conversion.websocket_tls() else {
+        return Ok(());
+    };
+    let section = ClientTlsSection::deserialize(section.clone())?;
+    anyhow::ensure!(
+        section.verify != VerifyMode::Required || section.ca.is_some(),
+        "verifying client certificates requires a cacertfile"
+    );
+    ClientTls::load(section, dir.to_owned())?;
+    Ok(())
 }
 
 /// Returns the file that `name` stands for. RabbitMQ lets its extension be left out.

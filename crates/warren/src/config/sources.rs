@@ -7,7 +7,7 @@
 
 use super::ConfigError;
 use super::environment::{Environment, VariableValue};
-use super::rabbitmq::{RabbitmqFiles, RabbitmqSection};
+use super::rabbitmq::{OwnTls, RabbitmqFiles, RabbitmqSection};
 use super::schema::{self, Key, VARIABLE_PREFIX, ValueKind};
 use serde::Deserialize as _;
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
@@ -128,7 +128,13 @@ impl Sources {
         let section =
             section.and_then(|value| RabbitmqSection::deserialize(value.into_deserializer()).ok());
         let dir = section.and_then(|section| Some(self.dir().join(section.config_dir?)));
-        let Some(files) = RabbitmqFiles::read(dir.as_deref(), environment, &mut self.warnings)?
+        let own_dir = self.dir().to_owned();
+        let own = OwnTls {
+            has_certificate: self.is_own("client_tls.certificate"),
+            dir: &own_dir,
+        };
+        let Some(files) =
+            RabbitmqFiles::read(dir.as_deref(), own, environment, &mut self.warnings)?
         else {
             return Ok(String::new());
         };
