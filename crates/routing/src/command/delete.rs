@@ -242,11 +242,9 @@ impl Table {
             return;
         }
         let exchange = &self.exchanges[slot];
-        let (outgoing, incoming) = (exchange.outgoing, exchange.incoming);
-        let hides = outgoing.hidden + incoming.hidden > 0
-            || self
-                .hidden
-                .exceeds_step(1 + outgoing.stored_len() + incoming.stored_len());
+        let records = self.stored_records_of(EndKind::Exchange, slot);
+        let hides = exchange.outgoing.hidden + exchange.incoming.hidden > 0
+            || self.hidden.exceeds_step(records);
         // The broker creates a system exchange again without a command that names it.
         match hides && !is_system_exchange(exchange.name.as_bytes()) {
             true => self.hide_exchange(slot, unused, applied),

@@ -211,7 +211,7 @@ impl Table {
     }
 
     /// Counts the records that the removal of an exchange or a queue erases, apart from its mark.
-    fn stored_records_of(&self, kind: EndKind, slot: u32) -> usize {
+    pub(crate) fn stored_records_of(&self, kind: EndKind, slot: u32) -> usize {
         let [(_, outgoing), (_, incoming)] = self.lists_of(kind, slot);
         1 + outgoing.stored_len() + incoming.stored_len()
     }

@@ -2,7 +2,7 @@
 //!
 //! Cost: each node scans the bindings in the scope, a chunk at a time.
 
-use super::{Matches, Observation, TrafficRequest, TrafficResponse};
+use super::{Matches, Observation, Page, TrafficRequest, TrafficResponse};
 use crate::admin::Admin;
 use crate::streams::super_streams;
 use serde::{Deserialize, Serialize};
@@ -60,14 +60,6 @@ impl BindingScope {
             ))),
         }
     }
-}
-
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct MatchesPage {
-    rows: Vec<(u64, Matches)>,
-    /// The slot at which the next page starts.
-    next: Option<u32>,
 }
 
 /// The counts of the bindings in a scope, summed over the observed nodes.
@@ -193,26 +185,18 @@ impl Admin {
         scope: &BindingScope,
         timeout: Duration,
     ) -> Option<TrafficResponse<Vec<(u64, Matches)>>> {
-        let (mut body, mut from) = (Vec::new(), 0);
-        loop {
-            let request = TrafficRequest::Bindings {
-                scope: scope.clone(),
-                from,
-            };
-            let TrafficResponse {
-                observed_ms,
-                body: page,
-            } = self.ask::<MatchesPage>(node, request, timeout).await?;
-            body.extend(page.rows);
-            // The last response shows a restart between the pages.
-            match page.next.filter(|next| *next > from) {
-                Some(next) => from = next,
-                None => return Some(TrafficResponse { observed_ms, body }),
-            }
-        }
+        let request = |from| TrafficRequest::Bindings {
+            scope: scope.clone(),
+            from,
+        };
+        self.ask_pages(node, 0, request, timeout).await
     }
 
-    pub(super) async fn local_matches(&self, scope: &BindingScope, from: u32) -> MatchesPage {
+    pub(super) async fn local_matches(
+        &self,
+        scope: &BindingScope,
+        from: u32,
+    ) -> Page<(u64, Matches), u32> {
         if from == 0 {
             self.counters.routing.credit_hits().await;
         }
@@ -238,6 +222,6 @@ impl Admin {
             });
             tokio::task::yield_now().await;
         }
-        MatchesPage { rows, next }
+        Page { rows, next }
     }
 }

@@ -1,6 +1,6 @@
 //! Collects the frequent keys and the recent rates of exchanges.
 
-use super::{Observation, SeenKeys, TrafficRequest, TrafficResponse};
+use super::{Observation, Page, SeenKeys, TrafficRequest, TrafficResponse};
 use crate::admin::Admin;
 use crate::stats::traffic::ExchangeAccount;
 use serde::{Deserialize, Serialize};
@@ -50,14 +50,6 @@ impl ExchangeReport {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct ExchangesPage {
-    rows: Vec<(String, ExchangeReport)>,
-    /// The name at which the next page starts.
-    next: Option<String>,
-}
-
 impl Admin {
     /// Returns the reports of a virtual host's exchanges that have seen messages, or of `only`, by name.
     pub async fn exchange_traffic(
@@ -84,23 +76,13 @@ impl Admin {
         only: Option<&str>,
         timeout: Duration,
     ) -> Option<TrafficResponse<Vec<(String, ExchangeReport)>>> {
-        let (mut body, mut from) = (Vec::new(), only.unwrap_or_default().to_owned());
-        loop {
-            let request = TrafficRequest::Exchanges {
-                vhost: vhost.to_owned(),
-                from: from.clone(),
-                only: only.is_some(),
-            };
-            let TrafficResponse {
-                observed_ms,
-                body: page,
-            } = self.ask::<ExchangesPage>(node, request, timeout).await?;
-            body.extend(page.rows);
-            match page.next.filter(|next| *next > from) {
-                Some(next) => from = next,
-                None => return Some(TrafficResponse { observed_ms, body }),
-            }
-        }
+        let request = |from| TrafficRequest::Exchanges {
+            vhost: vhost.to_owned(),
+            from,
+            only: only.is_some(),
+        };
+        let from = only.unwrap_or_default().to_owned();
+        self.ask_pages(node, from, request, timeout).await
     }
 
     pub(super) async fn local_exchanges(
@@ -108,7 +90,7 @@ impl Admin {
         vhost: &str,
         mut from: String,
         only: bool,
-    ) -> ExchangesPage {
+    ) -> Page<(String, ExchangeReport), String> {
         if only || from.is_empty() {
             self.counters.routing.credit_hits().await;
         }
@@ -120,7 +102,11 @@ impl Admin {
                 Vec::new()
             },
         };
-        let (accounts, mut page, mut items) = (&self.counters.traffic, ExchangesPage::default(), 0);
+        let (accounts, mut items) = (&self.counters.traffic, 0);
+        let mut page = Page {
+            rows: Vec::new(),
+            next: None,
+        };
         if only {
             page.rows.extend(
                 accounts

@@ -55,6 +55,14 @@ struct TrafficResponse<T> {
     body: T,
 }
 
+/// A part of a node's rows. Field names are part of the wire format.
+#[derive(Serialize, Deserialize)]
+struct Page<R, P> {
+    rows: Vec<R>,
+    /// The position at which the next page starts.
+    next: Option<P>,
+}
+
 /// The periods that a result covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
@@ -103,6 +111,31 @@ impl Admin {
                 .collect(),
             Observation { nodes },
         )
+    }
+
+    /// Collects a node's rows from the position `from` on.
+    async fn ask_pages<R: DeserializeOwned, P: DeserializeOwned + Clone + Ord>(
+        &self,
+        node: NodeId,
+        mut from: P,
+        request: impl Fn(P) -> TrafficRequest,
+        timeout: Duration,
+    ) -> Option<TrafficResponse<Vec<R>>> {
+        let mut body = Vec::new();
+        loop {
+            let TrafficResponse {
+                observed_ms,
+                body: page,
+            } = self
+                .ask::<Page<R, P>>(node, request(from.clone()), timeout)
+                .await?;
+            body.extend(page.rows);
+            // The last response shows a restart between the pages.
+            match page.next.filter(|next| *next > from) {
+                Some(next) => from = next,
+                None => return Some(TrafficResponse { observed_ms, body }),
+            }
+        }
     }
 
     async fn ask<T: DeserializeOwned>(

@@ -7,7 +7,7 @@ pub mod file;
 mod interrupt;
 mod plan;
 pub mod rabbitmq_export;
-mod yaml;
+pub(super) mod yaml;
 
 use std::fs::{File, Permissions};
 use std::io::Write as _;

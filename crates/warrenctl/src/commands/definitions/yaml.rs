@@ -70,8 +70,9 @@ fn key(name: &str, indent: &str) -> String {
     }
 }
 
-/// Quotes a string as JSON does, and also escapes what YAML forbids or reads as a line break.
-fn quote(string: &str) -> String {
+/// Quotes a string as JSON does, and also escapes what YAML forbids or reads as a line break. No
+/// control character is left, so the result passes unchanged through the escaping of output for terminals.
+pub(crate) fn quote(string: &str) -> String {
     let mut quoted = String::new();
     for c in Value::from(string).to_string().chars() {
         match c {

@@ -6,6 +6,7 @@ use warren_definitions::routing_tests::LIST;
 
 use super::Context;
 use crate::client::segment;
+use crate::commands::definitions::yaml::quote;
 use crate::failure::Failure;
 use crate::output::{self, cell_of};
 
@@ -35,22 +36,12 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
 
 fn to_yaml(tests: &[RecordedTest]) -> String {
     let lines = tests.iter().map(|test| {
-        let queues = Vec::from_iter(test.queues.iter().map(|name| quoted(name))).join(", ");
-        let (exchange, key) = (quoted(&test.exchange), quoted(&test.routing_key));
+        let queues = Vec::from_iter(test.queues.iter().map(|name| quote(name))).join(", ");
+        let (exchange, key) = (quote(&test.exchange), quote(&test.routing_key));
         format!("  - {{exchange: {exchange}, routing_key: {key}, queues: [{queues}]}}\n")
     });
     match tests {
         [] => format!("{LIST}: []\n"),
         _ => format!("{LIST}:\n{}", lines.collect::<String>()),
     }
-}
-
-/// Formats a YAML string that passes unchanged through the escaping of output for terminals.
-fn quoted(text: &str) -> String {
-    let escaped = text.chars().map(|c| match c {
-        '"' | '\\' => format!("\\{c}"),
-        _ if c == ' ' || c.is_ascii_graphic() || c.is_alphanumeric() => c.to_string(),
-        _ => format!("\\U{:08x}", u32::from(c)),
-    });
-    format!("\"{}\"", escaped.collect::<String>())
 }
