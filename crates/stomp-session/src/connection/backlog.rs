@@ -30,6 +30,10 @@ impl RawFrame<'_> {
         &self.bytes[..self.extent.head_len]
     }
 
+    pub(super) fn is_command(&self, command: &[u8]) -> bool {
+        matches!(self.head().strip_prefix(command), Some([b'\r' | b'\n', ..]))
+    }
+
     /// Returns the memory that is counted for the frame.
     pub(super) fn cost(&self) -> u64 {
         (self.extent.len + FRAME_OVERHEAD) as u64
@@ -71,13 +75,15 @@ impl Entry {
 /// The waiting work, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
+    /// The oldest entries, which a `SUBSCRIBE` may pass. Keeping them apart makes its search linear.
+    passed: VecDeque<Entry>,
     entries: VecDeque<Entry>,
     bytes: u64,
 }
 
 impl Backlog {
     pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.passed.is_empty() && self.entries.is_empty()
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -91,19 +97,58 @@ impl Backlog {
 
     pub(super) fn push_front(&mut self, entry: Entry) {
         self.bytes += entry.cost();
-        self.entries.push_front(entry);
+        match self.passed.is_empty() {
+            true => self.entries.push_front(entry),
+            false => self.passed.push_front(entry),
+        }
     }
 
     pub(super) fn pop_front(&mut self) -> Option<Entry> {
-        let entry = self.entries.pop_front()?;
+        let oldest = match self.passed.is_empty() {
+            true => &mut self.entries,
+            false => &mut self.passed,
+        };
+        let entry = oldest.pop_front()?;
         self.bytes -= entry.cost();
-        shrink_if_sparse(&mut self.entries);
+        shrink_if_sparse(oldest);
         Some(entry)
+    }
+
+    /// Removes the first `SUBSCRIBE`, if `may_pass` is true for all frames before it.
+    pub(super) fn take_subscribe(
+        &mut self,
+        mut may_pass: impl FnMut(&RawFrame<'_>) -> bool,
+    ) -> Option<RawFrame<'static>> {
+        loop {
+            match self.entries.pop_front()? {
+                Entry::Frame(raw) if raw.is_command(b"SUBSCRIBE") => {
+                    self.bytes -= raw.cost();
+                    return Some(raw);
+                }
+                Entry::Frame(raw) if may_pass(&raw) => self.passed.push_back(Entry::Frame(raw)),
+                entry @ (Entry::Frame(_) | Entry::CommitEnd(_)) => {
+                    self.entries.push_front(entry);
+                    return None;
+                }
+            }
+            shrink_if_sparse(&mut self.entries);
+        }
+    }
+
+    /// Returns the number of `SEND` frames.
+    pub(super) fn sends(&self) -> usize {
+        let is_send =
+            |entry: &&Entry| matches!(entry, Entry::Frame(raw) if raw.is_command(b"SEND"));
+        self.iter().filter(is_send).count()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Entry> {
+        self.passed.iter().chain(&self.entries)
     }
 
     /// Returns the receipt of the `COMMIT` whose frames are being processed.
     pub(super) fn commit_receipt(&self) -> Option<&[u8]> {
-        self.entries.iter().find_map(|entry| match entry {
+        self.iter().find_map(|entry| match entry {
             Entry::CommitEnd(receipt) => Some(&**receipt),
             Entry::Frame(_) => None,
         })

@@ -34,6 +34,11 @@ impl Connection {
         continues
     }
 
+    /// Returns the number of `SEND` frames that wait for their turn, or were dropped while they waited.
+    pub fn unrouted_publishes(&self) -> usize {
+        self.dropped_sends + self.backlog.sends()
+    }
+
     pub(super) fn disconnect(&mut self, frame: &Frame<'_>, host: &mut impl Host) -> Handling {
         self.close_cause = Some(CloseCause::by_client(REPLY_SUCCESS, ""));
         self.disconnect_receipt = frame.receipt();
@@ -106,6 +111,7 @@ impl Connection {
         self.phase = phase;
         (self.task, self.request, self.is_input_stalled) = (None, None, false);
         self.partial = PartialFrame::default();
+        self.dropped_sends += self.backlog.sends();
         self.backlog = Backlog::default();
         self.transactions = Transactions::default();
     }

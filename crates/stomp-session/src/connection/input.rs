@@ -2,16 +2,17 @@
 //!
 //! A frame that waits for the host is kept in the backlog. The input behind it normally stalls.
 //! During an alarm it joins the backlog instead, so that the acknowledgements which may end the
-//! alarm are still read.
+//! alarm are still read. For the same reason, `SUBSCRIBE` then passes the waiting `SEND` frames.
 
 use super::backlog::{Entry, Origin, PartialFrame, RawFrame};
 use super::task::Task;
 use super::{Connection, Phase, Version};
 use crate::codec::{Extent, Frame, Scanner, find_receipt, gap_len};
 use crate::config::HEAD_BYTES_MAX;
+use crate::destination;
 use crate::error::{Failure, Result, quoted};
 use std::borrow::Cow;
-use warren_host::{DuplexSession, Host, Pressure};
+use warren_host::{Address, DuplexSession, Host, Pressure};
 
 /// The result of processing a frame.
 pub(super) enum Handling {
@@ -49,6 +50,7 @@ impl DuplexSession for Connection {
         while let taken @ 1.. = self.take_input(&input[done..], host) {
             done += taken;
         }
+        self.subscribe_during_alarm(host);
         self.continue_ending(host);
         done
     }
@@ -192,6 +194,28 @@ impl Connection {
         }
     }
 
+    /// Processes the `SUBSCRIBE` frames that wait only for blocked messages. None passes a `SEND` that
+    /// has yet to declare its queue, because the first declaration decides the queue's arguments.
+    fn subscribe_during_alarm(&mut self, host: &mut impl Host) {
+        while self.pressure.is_alarm && self.task.is_none() {
+            let may_pass = |raw: &RawFrame<'_>| {
+                let Ok(frame) = Frame::decode(&raw.bytes, raw.extent, self.version == Version::V10)
+                else {
+                    return false;
+                };
+                frame.command == b"SEND"
+                    && match destination::parse(&frame) {
+                        Ok(Address::DeclaredQueue(name)) => self.declared.contains(&name, host),
+                        address => address.is_ok(),
+                    }
+            };
+            let Some(raw) = self.backlog.take_subscribe(may_pass) else {
+                return;
+            };
+            self.process(raw, host);
+        }
+    }
+
     /// Processes a frame, or puts it at the front of the backlog. Returns false if the host is busy.
     fn process(&mut self, raw: RawFrame<'_>, host: &mut impl Host) -> bool {
         let trims = self.version == Version::V10 && self.phase != Phase::Connect;
@@ -250,9 +274,6 @@ impl Connection {
 
 /// Returns whether a frame is an acknowledgement outside any transaction.
 fn may_overtake(raw: &RawFrame<'_>) -> bool {
-    let is_settlement = matches!(
-        raw.head(),
-        [b'A', b'C', b'K', b'\r' | b'\n', ..] | [b'N', b'A', b'C', b'K', b'\r' | b'\n', ..]
-    );
+    let is_settlement = raw.is_command(b"ACK") || raw.is_command(b"NACK");
     is_settlement && memchr::memmem::find(raw.head(), b"\ntransaction:").is_none()
 }

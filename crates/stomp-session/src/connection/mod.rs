@@ -83,6 +83,7 @@ pub struct Connection {
     counts: SampledCounts,
     disconnect_receipt: Receipt,
     close_cause: Option<CloseCause>,
+    dropped_sends: usize,
 }
 
 impl Connection {
@@ -110,6 +111,7 @@ impl Connection {
             counts: SampledCounts::default(),
             disconnect_receipt: None,
             close_cause: None,
+            dropped_sends: 0,
         }
     }
 

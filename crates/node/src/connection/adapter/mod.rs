@@ -43,6 +43,24 @@ impl<P: QueueProtocol> Adapter<P> {
     pub(super) fn intake(&mut self) -> &mut P::Intake {
         &mut self.intake
     }
+
+    /// The client may have closed normally, and may expect no acknowledgements, so nothing else
+    /// reports this loss.
+    fn log_dropped_publishes(&self) {
+        let publishes = self.protocol.unrouted_publishes();
+        if publishes > 0 {
+            let (actor, session) = (self.host.identity.actor(), self.protocol.session().view());
+            tracing::warn!(
+                peer = %actor.peer,
+                user = session.user,
+                vhost = session.vhost,
+                client = session.client,
+                publishes,
+                blocked_by = self.host.blocked_reason(),
+                "dropped the waiting publishes of a closed connection"
+            );
+        }
+    }
 }
 
 impl<P: QueueProtocol> Protocol for Adapter<P> {
@@ -119,6 +137,7 @@ impl<P: QueueProtocol> Protocol for Adapter<P> {
     }
 
     fn process<S>(&mut self, socket: &mut ClientSocket<S>, wakeup: Wakeup) {
+        self.protocol.observe_socket(socket.last_read(), wakeup);
         let session = self.protocol.session_mut();
         self.intake.process(session, &mut self.host, socket, wakeup);
         self.host.advance(session, wakeup.is_timer);
@@ -173,6 +192,7 @@ impl<P: QueueProtocol> Protocol for Adapter<P> {
     fn disconnect(&mut self) {
         self.intake
             .disconnect(self.protocol.session_mut(), &mut self.host);
+        self.log_dropped_publishes();
         self.protocol.disconnect(&mut self.host);
         self.host.disconnect();
     }

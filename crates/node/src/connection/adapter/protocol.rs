@@ -50,6 +50,8 @@ pub(in crate::connection) trait QueueProtocol {
     fn begin_iteration(&mut self, _: &mut SessionHost, _now: Instant) {}
     /// Sees a message from the inbox before the host handles it.
     fn observe_message(&mut self, _: &InboxMessage, _: &mut SessionHost) {}
+    /// Runs before the session gets the socket's input. `heard_at` is the time of the last read.
+    fn observe_socket(&mut self, _heard_at: Instant, _: Wakeup) {}
 
     fn complete_login(&mut self, result: Result<(), LoginError>, host: &mut SessionHost);
     fn negotiated(&self) -> ConnectionInfo;
@@ -62,6 +64,11 @@ pub(in crate::connection) trait QueueProtocol {
     }
     fn handle_socket_loss(&mut self, _: &mut SessionHost) -> bool {
         false
+    }
+    /// Returns the number of publishes that the session has read and not routed, for the log of a
+    /// connection that has ended.
+    fn unrouted_publishes(&self) -> usize {
+        0
     }
     /// Runs after the event loop has ended, before the host releases the session's resources.
     fn disconnect(&mut self, _: &mut SessionHost) {}

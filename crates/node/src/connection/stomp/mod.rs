@@ -117,6 +117,10 @@ impl QueueProtocol for Stomp {
         self.connection.handle_socket_loss()
     }
 
+    fn unrouted_publishes(&self) -> usize {
+        self.connection.unrouted_publishes()
+    }
+
     fn describe(
         &self,
         status: &mut ConnectionStatus,
