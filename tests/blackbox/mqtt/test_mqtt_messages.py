@@ -8,7 +8,7 @@ import pika
 import pytest
 
 from launcher import TIMEOUT_S, Node
-from mqtt_client import PINGREQ, PUBACK, PUBREC, Client, binary, packet
+from mqtt_client import DISCONNECT, PINGREQ, PUBACK, PUBREC, Client, binary, packet
 from targets import eventually
 
 NO_LOCAL, RETAIN_AS_PUBLISHED, RETAINED_IF_NEW, NO_RETAINED = 4, 8, 16, 32
@@ -140,6 +140,44 @@ def test_full_queue_refuses_a_publish(connect, channel):
     old.start_publish("t", b"")
     with pytest.raises(EOFError):
         old.read()
+
+
+@pytest.mark.parametrize("version", [4, 5])
+def test_qos_2_message_that_one_queue_refuses_reaches_each_session_once(connect, channel, version):
+    channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    channel.queue_bind("full", "amq.topic", "pay")
+    channel.basic_publish("", "full", b"filler")
+    reader = connect(3, "reader", expiry=60)
+    reader.subscribe("pay", qos=2)
+    refusals = []
+    for node in 1, 2:
+        sender = connect(node, "till", version=version, expiry=60)
+        sender.start_publish("pay", b"first", 2, packet_id=7, dup=node > 1)
+        # Whatever the answer is, the client behaves as if it were lost.
+        with contextlib.suppress(EOFError):
+            first_byte, body = sender.read()
+            refusals.append((first_byte >> 4, body.number(1)))
+        sender.drop()
+    channel.queue_purge("full")
+    sender = connect(1, "till", version=version, expiry=60)
+    assert sender.publish("pay", b"first", 2, packet_id=7, dup=True) == 0
+    assert channel.basic_get("full", auto_ack=True)[2] == b"first"
+    channel.queue_delete("full")
+    assert sender.publish("pay", b"second", 2, packet_id=7) == 0
+    assert reader.payloads(2) == [b"first", b"second"]
+    assert refusals == [(DISCONNECT, 0x97)] * 2 * (version == 5)
+
+
+def test_qos_2_message_that_all_queues_refuse_frees_its_identifier(connect, channel):
+    channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    channel.queue_bind("full", "amq.topic", "pay")
+    channel.basic_publish("", "full", b"filler")
+    assert connect(1, "till", expiry=60).publish("pay", b"refused", 2, packet_id=7) == 0x97
+    sender = connect(2, "till", expiry=60)
+    assert sender.publish("pay", b"refused", 2, packet_id=7, dup=True) == 0x97
+    channel.queue_purge("full")
+    assert sender.publish("pay", b"other", 2, packet_id=7) == 0
+    assert channel.basic_get("full", auto_ack=True)[2] == b"other"
 
 
 def test_rejected_delivery_is_dead_lettered(cluster, vhost, connect, channel):

@@ -171,10 +171,10 @@ class Client:
         self.send(UNSUBSCRIBE, b"\xff\xff" + self.properties({}) + b"".join(map(binary, filters)))
         return list(self.expect(UNSUBACK).data[3:])
 
-    def start_publish(self, topic: str, payload: bytes, qos: int = 1, retain: bool = False, packet_id: int = 0, **properties: Any) -> int:
+    def start_publish(self, topic: str, payload: bytes, qos: int = 1, retain: bool = False, packet_id: int = 0, dup: bool = False, **properties: Any) -> int:
         self.last_id = packet_id or self.last_id % 65_000 + 1
         head = binary(topic) + (self.last_id.to_bytes(2) if qos else b"") + self.properties(properties)
-        self.socket.sendall(packet(PUBLISH << 4 | qos << 1 | retain, head + payload))
+        self.socket.sendall(packet(PUBLISH << 4 | dup << 3 | qos << 1 | retain, head + payload))
         return self.last_id
 
     def publish(self, topic: str, payload: bytes, qos: int = 1, retain: bool = False, **properties: Any) -> int:

@@ -11,6 +11,10 @@
 //!
 //! A message that is sent again between the first two writes gets the same publish id. The queues of
 //! sessions deduplicate by it.
+//!
+//! Invariant: a persistent session gets no failing PUBREC for a message that some queue may have. That
+//! PUBREC would free the identifier, and if it were lost, the resend would count as a new message
+//! (MQTT-4.3.3-9). The connection ends instead, and the first value stays.
 
 use super::steps::{Next, Step};
 use super::{Connection, channel};
@@ -57,6 +61,8 @@ struct Received {
     publish_id: Option<String>,
     /// Whether an earlier connection may not have routed the message.
     is_unfinished: bool,
+    /// Whether an earlier connection may have routed it to some of its queues.
+    is_restored: bool,
 }
 
 #[derive(Debug)]
@@ -143,6 +149,7 @@ impl PacketIds {
         let received = Received {
             publish_id: self.queue.map(|_| host.unique_name_suffix()),
             is_unfinished: false,
+            is_restored: false,
         };
         self.received.insert(id, received);
         Ok(if self.is_persistent() {
@@ -150,6 +157,13 @@ impl PacketIds {
         } else {
             Arrival::Unstored
         })
+    }
+
+    /// Returns whether a failed publish must keep its identifier, because the client can resend it and a
+    /// queue may have it. `has_queue` is whether one has accepted it from this connection.
+    pub(super) fn must_keep(&self, id: u16, has_queue: bool) -> bool {
+        let received = self.received.get(&id).filter(|_| self.is_persistent());
+        received.is_some_and(|received| has_queue || received.is_restored)
     }
 
     /// Records the result of routing a publish. Returns whether its PUBREC must wait for a write. After a
@@ -229,6 +243,7 @@ impl Connection {
                 let received = Received {
                     publish_id: Some(String::from_utf8_lossy(rest).into_owned()),
                     is_unfinished: state == STARTED,
+                    is_restored: true,
                 };
                 self.packet_ids.received.insert(id, received);
             }

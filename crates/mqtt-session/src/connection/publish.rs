@@ -69,6 +69,8 @@ struct Response {
     id: u16,
     outcomes: PendingOutcomes,
     code: u8,
+    /// Whether a queue may have the message, even if another has refused it.
+    has_queue: bool,
     /// Whether the state of its packet identifier is being written.
     is_storing: bool,
     is_repeat: bool,
@@ -134,6 +136,7 @@ impl Publishes {
             return;
         };
         let is_complete = response.outcomes.record(outcome);
+        response.has_queue |= matches!(outcome, PublishOutcome::Accepted | PublishOutcome::Neutral);
         if let PublishOutcome::Rejected { .. } = outcome {
             response.code = failure_code(outcome);
         } else if is_complete && response.outcomes.combined() == CombinedOutcome::QueueDeleted {
@@ -168,6 +171,7 @@ impl Publishes {
                 id,
                 outcomes: PendingOutcomes::new(outcomes),
                 code,
+                has_queue: false,
                 is_storing: false,
                 is_repeat,
             });
@@ -449,8 +453,9 @@ impl Connection {
         Err(Failure::new(reason::QUOTA_EXCEEDED, text))
     }
 
-    /// Returns false if the next response is a failure that the client's version cannot express. The
-    /// connection must then end, so that the client sends the message again.
+    /// Returns false if the next response is a failure that the client's version cannot express, or that
+    /// must not free its packet identifier. The connection must then end, so that the client sends the
+    /// message again.
     #[inline]
     fn decide_responses(&mut self) -> bool {
         let publishes = &mut self.publishes;
@@ -458,11 +463,17 @@ impl Connection {
             && response.outcomes.is_complete()
         {
             let has_failed = response.code >= reason::UNSPECIFIED_ERROR;
-            if has_failed && response.code != reason::NOT_AUTHORIZED && !self.output.is_v5() {
+            let is_exactly_once = response.qos == Qos::ExactlyOnce;
+            let needs_resend = || {
+                !self.output.is_v5()
+                    || (is_exactly_once
+                        && self.packet_ids.must_keep(response.id, response.has_queue))
+            };
+            if has_failed && response.code != reason::NOT_AUTHORIZED && needs_resend() {
                 // The earlier publishes get their responses first.
                 return publishes.decided > 0;
             }
-            if response.qos == Qos::ExactlyOnce && !response.is_repeat {
+            if is_exactly_once && !response.is_repeat {
                 let sequence = publishes.first_response + publishes.decided as u64;
                 response.is_storing =
                     self.packet_ids
