@@ -28,7 +28,7 @@ pub(crate) enum InboxMessage {
     Stream(Box<StreamEvent>),
     /// One of the session's subscriptions may have gained or must give up its group's turn.
     ConsumerGroupChanged,
-    /// Another connection may have claimed the session's MQTT client id.
+    /// Another connection may have claimed the session's MQTT client id, or an earlier one's will is gone.
     ClientIdChanged,
     RetryRequest(u64),
     /// The result of verifying the client's login, or a new login on an open connection.

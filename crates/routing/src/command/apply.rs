@@ -171,7 +171,7 @@ pub enum TableEvent {
     },
     /// A new binding waits for the history of its exchange.
     ReplayNeeded,
-    /// The record of an MQTT connection was written or deleted.
+    /// The record of an MQTT connection was written or deleted, or a will of its client id is gone.
     MqttClientChanged {
         /// The connection.
         session: warren_model::SessionId,

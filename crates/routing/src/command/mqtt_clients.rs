@@ -294,6 +294,15 @@ impl Table {
         let [previous, value] =
             [&old, &client].map(|client| client.as_ref().map(record::mqtt_client_value));
         self.update_record(applied, record::mqtt_client_key(session), previous, value);
+        let has_will = |client: &MqttClient| client.will.is_some();
+        if let Some(old) = old.filter(|old| has_will(old) && !client.as_ref().is_some_and(has_will))
+        {
+            // The publishes of the later connections wait for this will.
+            let others = self.mqtt_clients_with_id(&old.vhost, &old.client_id);
+            let open = others.filter(|(_, other)| other.state != ClientState::Ended);
+            let changed = open.map(|(session, _)| TableEvent::MqttClientChanged { session });
+            applied.events.extend(changed);
+        }
         if let Some(client) = client {
             self.mqtt_clients.insert(session, client);
         }

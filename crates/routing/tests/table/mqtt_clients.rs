@@ -4,6 +4,7 @@ use crate::world::{TableFixture, node_down, node_up, session};
 use warren_model::mqtt_client::{ClientAction, ClientClaim, WILL_BYTES_MAX, Will, WillFate};
 use warren_model::{CommandOutcome, Refusal};
 use warren_routing::ClientState::{self, Connected, Ended, Replaced};
+use warren_routing::TableEvent;
 
 fn claim(client_id: &str, resumes: bool, delay_s: Option<u32>) -> ClientAction {
     ClientAction::Claim(ClientClaim {
@@ -30,6 +31,23 @@ fn records(world: &TableFixture) -> Vec<(u64, ClientState, Option<u32>)> {
         )
     })
     .collect()
+}
+
+#[test]
+fn removal_of_a_will_is_reported_to_the_successor() {
+    for removal in [
+        ClientAction::Release(WillFate::Discard),
+        ClientAction::Forget,
+    ] {
+        let (mut world, successor) = (TableFixture::new(), session(1, 2));
+        world.run_ok(claim("a", true, Some(0)).of(session(1, 1)));
+        world.run_ok(claim("a", true, None).of(successor));
+        assert!(world.table.has_earlier_will(successor));
+        world.run_ok(removal.of(session(1, 1)));
+        assert!(!world.table.has_earlier_will(successor));
+        let event = TableEvent::MqttClientChanged { session: successor };
+        assert!(world.events.contains(&event));
+    }
 }
 
 #[test]

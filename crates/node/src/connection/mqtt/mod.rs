@@ -40,7 +40,6 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             connection: Connection::new(config(&identity.handles.cluster, origin)),
             carrier,
             checked_version: None,
-            accepted_at: Instant::now(),
         };
         Adapter::new(mqtt, SessionHost::new(identity))
     });
@@ -69,15 +68,11 @@ fn config(cluster: &Cluster, origin: &ConnectionOrigin) -> Config {
     }
 }
 
-/// The longest interval at which a connection checks whether an earlier will is published.
-const WILL_CHECK_DELAY_MAX: Duration = Duration::from_millis(500);
-
 struct Mqtt {
     connection: Connection,
     carrier: Carrier,
     /// The version of the routing table in which the client id was last checked.
     checked_version: Option<u64>,
-    accepted_at: Instant,
 }
 
 impl QueueProtocol for Mqtt {
@@ -105,16 +100,9 @@ impl QueueProtocol for Mqtt {
         self.connection.input_max()
     }
 
-    /// The client id is first checked right after the claim. No notice reports an earlier connection's will.
+    /// The client id is first checked right after the claim. Later changes wake the connection.
     fn deadline(&self) -> Option<Instant> {
-        if self.connection.has_client_id() && self.checked_version.is_none() {
-            return Some(Instant::now());
-        }
-        // The checks become rarer, since an alarm may keep thousands of clients waiting.
-        self.connection.awaits_will().then(|| {
-            let delay = self.accepted_at.elapsed() / 8;
-            Instant::now() + delay.clamp(driver::BLOCKED_RETRY_DELAY, WILL_CHECK_DELAY_MAX)
-        })
+        (self.connection.has_client_id() && self.checked_version.is_none()).then(Instant::now)
     }
 
     fn heartbeats(&self) -> Heartbeats {
