@@ -558,7 +558,7 @@ pub enum QueueResponse {
     Progress(Box<QueueProgress>),
     /// The response to [`QueueOperation::Survey`].
     Survey(Box<Survey>),
-    /// The get must be repeated with memory for a body of this size. Requires feature level 10.
+    /// The get or the read of a store must be repeated with this much memory. Requires feature level 10.
     NeedsReservation(u32),
     /// The leader cannot predict the result of an `EarlyCount`. The session must send `Count` once its batch
     /// has an outcome.

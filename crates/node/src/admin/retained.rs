@@ -76,6 +76,7 @@ impl<'a> RetainedMessages<'a> {
             filter: self.filter.unwrap_or_default().into(),
             after,
             count,
+            reserved_bytes: None,
         };
         let operation = QueueOperation::ReadStore(read.into());
         let QueueResponse::Stored(mut page) = execute(self.handles, queue, operation).await? else {

@@ -67,19 +67,15 @@ fn check_supported(cluster: &Cluster) -> Result<(), Refusal> {
 }
 
 impl Publisher {
-    /// Writes the value of `key`, which gets one outcome. An empty body deletes the value. Returns false
-    /// if the virtual host has no such store. The key must have 1 to 255 bytes.
+    /// Writes the value of `key` to a store's queue, which reports one outcome. An empty body deletes the
+    /// value. The key must have 1 to 255 bytes.
     pub(crate) fn store(
         &mut self,
-        vhost: &str,
-        store: Store,
+        queue: QueueRef,
         key: &[u8],
         message: &OutgoingMessage<'_>,
         tag: PublishTag,
-    ) -> bool {
-        let Some(queue) = find(&self.handles.cluster, vhost, store) else {
-            return false;
-        };
+    ) {
         let assignment = self.handles.cluster.current_assignment();
         let hop = self.hop(&assignment, queue.id, queue.location);
         let value = OutgoingMessage {
@@ -87,6 +83,5 @@ impl Publisher {
             ..*message
         };
         self.enqueue(&value, RecordFlags::default(), &[hop], Some(tag));
-        true
     }
 }

@@ -441,6 +441,7 @@ fn store_messages() -> [(&'static str, Vec<u8>); 2] {
         filter: "f".into(),
         after: "a".into(),
         count: 3,
+        reserved_bytes: Some(4),
     }));
     let response = QueueResponse::Stored(Box::new(store::StorePage {
         records: vec!["r".into()],

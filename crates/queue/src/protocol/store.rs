@@ -11,6 +11,10 @@ pub struct StoreRead {
     pub after: Vec<u8>,
     /// Maximum number of values.
     pub count: u32,
+    /// The memory that the reader has reserved for the page, or `None` if it needs no reservation. Only a
+    /// small page may exceed it. For any other, the response is
+    /// [`NeedsReservation`](super::QueueResponse::NeedsReservation).
+    pub reserved_bytes: Option<u32>,
 }
 
 /// The result of a [`StoreRead`].

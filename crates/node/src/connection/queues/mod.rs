@@ -146,7 +146,8 @@ pub(super) struct SessionHost {
     /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
     pub(super) unread: UnreadAccount,
-    /// Gets that wait for a reservation or for the client to read. They do not time out meanwhile.
+    /// Gets and reads of retained messages that wait for a reservation or for the client to read. They do
+    /// not time out meanwhile.
     waiting_gets: BTreeMap<u64, PendingQueueRequest>,
     /// Gets that await their settlement, keyed by request id.
     pending_gets: BTreeMap<u64, PendingGet>,

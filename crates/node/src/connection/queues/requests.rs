@@ -2,6 +2,7 @@
 //! them out, and turning responses into replies to the client.
 
 use super::attachment::{ATTACHMENT_SHIFT, Attachment};
+use super::stores::reads_deliveries;
 use super::{
     INTERNAL_REQUEST, PendingGet, PendingQueueRequest, RETRY_DELAY, ResponseAction, Retries,
     SessionHost,
@@ -73,7 +74,7 @@ impl SessionHost {
                 if request
                     .kind
                     .consumer()
-                    .is_some_and(|getter| self.attachments.contains_key(&getter))
+                    .is_none_or(|getter| self.attachments.contains_key(&getter))
                 {
                     self.unread.request(Recipient::Get(id), bytes);
                     self.waiting_gets.insert(id, request);
@@ -405,7 +406,7 @@ impl SessionHost {
             return;
         }
         // No credit bounds the gets that a client sends without reading their responses.
-        if matches!(request.kind, QueueRequestKind::Get { .. })
+        if (matches!(request.kind, QueueRequestKind::Get { .. }) || reads_deliveries(&request.kind))
             && self.withheld.is_some()
             && self.unread.reservation(Recipient::Get(id)).is_none()
         {
@@ -465,6 +466,7 @@ impl SessionHost {
             queue: request.queue.id,
             kind: self
                 .attach_link(&request.kind)
+                .or_else(|| self.reserved_read(id, &request.kind))
                 .unwrap_or_else(|| request.kind.clone()),
         };
         if self

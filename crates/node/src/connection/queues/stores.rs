@@ -1,15 +1,19 @@
 //! A session's writes to the keyed stores of its virtual host, and its reads from them.
+//!
+//! A page of retained messages stays in memory until the client has read it. Like a get, its read
+//! therefore waits for a client that is behind, and for a reservation if the leader asks for one.
 
 use super::publish::{NO_LEASE, outgoing};
 use super::{ResponseAction, SessionHost};
 use crate::auth::audit;
 use crate::cluster::wire::{QueueOperation, QueueRequestKind};
+use crate::connection::unread::Recipient;
 use crate::publish::{PublishTag, stores};
 use warren_host::{HostReply, NoLease, Publish, PublishStatus, StoredPage};
 use warren_model::command::QueueLocation;
 use warren_model::mqtt::Store;
 use warren_model::mqtt::topic::NAME_BYTES_MAX;
-use warren_model::{QueueRef, Refusal, ShardId};
+use warren_model::{Refusal, ShardId};
 use warren_queue::protocol::store::StoreRead;
 
 const NOT_CREATED: &str = "timed out waiting for the cluster to create the virtual host's store";
@@ -36,10 +40,8 @@ impl SessionHost {
         {
             return PublishStatus::Refused(refusal);
         }
-        let Some(QueueRef {
-            location: QueueLocation::Shard(shard),
-            ..
-        }) = stores::find(&self.handles.cluster, self.identity.vhost(), store)
+        let found = stores::find(&self.handles.cluster, self.identity.vhost(), store);
+        let Some((queue, QueueLocation::Shard(shard))) = found.map(|queue| (queue, queue.location))
         else {
             return self.wait_for_store(store);
         };
@@ -47,15 +49,10 @@ impl SessionHost {
         if self.must_wait_to_store(shard, adds_message.then_some(publish)) {
             return PublishStatus::Busy;
         }
-        let (series, vhost) = (publish.channel, self.identity.vhost());
+        let series = publish.channel;
         let tag = PublishTag { series, sequence };
-        match self
-            .publisher
-            .store(vhost, store, key, &outgoing(publish), tag)
-        {
-            true => PublishStatus::Routed(1),
-            false => self.wait_for_store(store),
-        }
+        self.publisher.store(queue, key, &outgoing(publish), tag);
+        PublishStatus::Routed(1)
     }
 
     fn check_retain(&self, publish: &Publish<'_>) -> Result<(), Refusal> {
@@ -125,8 +122,31 @@ impl SessionHost {
             filter,
             after: after.unwrap_or_default(),
             count: u32::MAX,
+            reserved_bytes: (store == Store::Retained).then_some(0),
         };
         let kind = QueueRequestKind::Admin(QueueOperation::ReadStore(read.into()).into());
         self.start_request(channel, id, queue, kind, ResponseAction::Reply);
     }
+
+    /// Returns the request with its reservation, if it is a read that has one.
+    pub(super) fn reserved_read(
+        &self,
+        id: u64,
+        kind: &QueueRequestKind,
+    ) -> Option<QueueRequestKind> {
+        let unreserved = kind.store_read()?;
+        let read = StoreRead {
+            reserved_bytes: Some(self.unread.reservation(Recipient::Get(id))?),
+            ..unreserved.clone()
+        };
+        Some(QueueRequestKind::Admin(
+            QueueOperation::ReadStore(read.into()).into(),
+        ))
+    }
+}
+
+/// Returns whether the request reads messages for the client from a store.
+pub(super) fn reads_deliveries(kind: &QueueRequestKind) -> bool {
+    kind.store_read()
+        .is_some_and(|read| read.reserved_bytes.is_some())
 }

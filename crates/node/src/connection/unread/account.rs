@@ -27,7 +27,7 @@ const SMALL_ENTRY_BYTES: usize = 128 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Recipient {
     Consumer(u32),
-    /// The get with this request id.
+    /// The get, or the read of retained messages, with this request id.
     Get(u64),
     /// Any of the connection's stream readers.
     Streams,

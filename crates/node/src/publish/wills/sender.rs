@@ -184,10 +184,11 @@ fn advance(
     if let Some(topic) =
         retained.filter(|_| super::check(&handles.cluster, &principal, vhost, will).is_ok())
     {
-        return match publisher.store(vhost, Store::Retained, &topic, &message, tag) {
-            true => Started::Outcomes(1),
-            false => Started::MustWait,
+        let Some(store) = stores::find(&handles.cluster, vhost, Store::Retained) else {
+            return Started::MustWait;
         };
+        publisher.store(store, &topic, &message, tag);
+        return Started::Outcomes(1);
     }
     let actor = || Actor {
         user: principal.name().to_owned(),

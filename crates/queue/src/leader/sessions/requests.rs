@@ -506,10 +506,9 @@ impl ServedQueue {
                     .map_or(Disposition::Later, respond);
             }
             QueueOperation::ReadStore(read) => {
-                let respond = |page| Disposition::Now(QueueResponse::Stored(Box::new(page)));
                 return queue
                     .read_store(read, context)
-                    .map_or(Disposition::Later, respond);
+                    .map_or(Disposition::Later, Disposition::Now);
             }
             QueueOperation::LastValue { routing_key } => {
                 // Position 0 is never used, so browsing before position 1 finds nothing.

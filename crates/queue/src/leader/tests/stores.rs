@@ -78,6 +78,7 @@ fn request_page(rig: &mut Rig, filter: &str, after: Vec<u8>) -> Option<StorePage
         filter: filter.into(),
         after,
         count: u32::MAX,
+        reserved_bytes: None,
     };
     page_of(rig.operate(QueueOperation::ReadStore(read.into())))
 }
@@ -179,6 +180,32 @@ fn pages_have_bounded_size_and_work() {
         let steps = steps_of(|| assert_eq!(read(&mut rig, filter).len(), matches));
         assert!(steps < 10, "{filter} took {steps} steps");
     }
+}
+
+#[test]
+fn only_a_small_page_exceeds_its_reservation() {
+    let mut rig = store(100, 1 << 20);
+    fill(&mut rig, "big/", 3, 10_000);
+    fill(&mut rig, "small/", 3, 1000);
+    rig.env.is_warm = true;
+    let mut request = |filter: &str, reserved_bytes| {
+        let read = StoreRead {
+            filter: filter.into(),
+            after: Vec::new(),
+            count: u32::MAX,
+            reserved_bytes: Some(reserved_bytes),
+        };
+        match rig.operate(QueueOperation::ReadStore(read.into())) {
+            Some(QueueResponse::NeedsReservation(bytes)) => Err(bytes),
+            response => Ok(page_of(response).unwrap().records.len()),
+        }
+    };
+    let size = record(("big/0000", 10_000, None)).len() as u32;
+    assert_eq!(request("small/#", 0), Ok(3));
+    assert_eq!(request("big/#", 0), Err(3 * size));
+    assert_eq!(request("big/#", 3 * size), Ok(3));
+    assert_eq!(request("big/#", 3 * size - 1), Ok(2));
+    assert_eq!(request("big/#", size - 1), Err(size));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! ends early at a record that is only on disk.
 
 use super::values::StoredValue;
+use crate::protocol::QueueResponse;
 use crate::protocol::store::{StorePage, StoreRead};
 use crate::queue::records::lookup::{LookupMiss, SizeAccuracy};
 use crate::queue::{Queue, QueueEnv};
@@ -11,6 +12,8 @@ use warren_model::mqtt::topic;
 
 /// The record bytes of a page that has more than one value.
 const PAGE_BYTES_MAX: usize = 256 << 10;
+/// The record bytes of a page that needs no reservation. Every connection of a node may have one.
+const UNRESERVED_BYTES_MAX: u32 = 4 << 10;
 /// Maximum keys that a page examines.
 const EXAMINED_MAX: usize = 4096;
 /// The record bytes that all readers of a store request from one disk read.
@@ -32,26 +35,31 @@ impl Queue {
         self.is_rebuilding() && !is_exact(&read.filter)
     }
 
-    /// Returns a page, or `None` if its first value is not in memory yet. A read that
+    /// Returns the response, or `None` if the page's first value is not in memory yet. A read that
     /// [awaits the rebuild](Self::awaits_rebuild) makes no progress.
     pub(crate) fn read_store(
         &mut self,
         read: &StoreRead,
         context: &mut impl QueueEnv,
-    ) -> Option<StorePage> {
+    ) -> Option<QueueResponse> {
         let mut page = StorePage {
             total: self.value_count(),
             ..StorePage::default()
         };
         if self.awaits_rebuild(read) {
             page.next = Some(read.after.clone());
-            return Some(page);
+            return Some(QueueResponse::Stored(page.into()));
         }
         if self.is_rebuilding() {
             self.read_out_of_turn(&read.filter, context)?;
         }
         let mut matches;
         (matches, page.next) = self.find_matches(read, context.now_ms());
+        let bytes: u32 = matches.iter().map(|value| value.record_bytes).sum();
+        let is_exceeded = |reserved: u32| bytes > reserved.max(UNRESERVED_BYTES_MAX);
+        if read.reserved_bytes.is_some_and(is_exceeded) {
+            return Some(QueueResponse::NeedsReservation(bytes));
+        }
         for n in 0..matches.len() {
             let cached = matches[n].record.take();
             match cached.or_else(|| self.fetch_value(&matches[n..], context)) {
@@ -62,7 +70,7 @@ impl Queue {
                 }
             }
         }
-        Some(page)
+        Some(QueueResponse::Stored(page.into()))
     }
 
     /// Adds one key's value before the rebuild reaches it. Returns `None` if that must wait.
@@ -89,6 +97,9 @@ impl Queue {
             value.expires_ms > now_ms
                 && (read.filter.is_empty() || topic::matches(&read.filter, key))
         };
+        // Values that have grown since a reservation only shorten its page.
+        let reserved = read.reserved_bytes.filter(|bytes| *bytes > 0);
+        let bytes_max = reserved.map_or(PAGE_BYTES_MAX, |bytes| PAGE_BYTES_MAX.min(bytes as usize));
         let (mut matches, mut bytes, mut last) = (Vec::new(), 0, &read.after[..]);
         let candidates = store.values.candidates(&read.filter, &read.after);
         for (examined, (key, value)) in candidates.enumerate() {
@@ -100,7 +111,7 @@ impl Queue {
             if is_selected(key, value) {
                 bytes += value.record_bytes as usize;
                 if matches.len() == read.count as usize
-                    || (bytes > PAGE_BYTES_MAX && !matches.is_empty())
+                    || (bytes > bytes_max && !matches.is_empty())
                 {
                     return (matches, Some(last.to_vec()));
                 }

@@ -1,0 +1,43 @@
+"""The memory of retained messages that subscribers do not read."""
+
+import contextlib
+
+import pytest
+
+from launcher import TIMEOUT_S, Node
+from memory_workloads import KIB, MIB, WATERMARK, peak_rss
+from mqtt_client import Client
+from targets import eventually
+
+
+def unread_bytes(node):
+    lines = [line for line in node.metrics().splitlines() if line.startswith("warren_memory_pool_bytes") and 'pool="deliveries"' in line]
+    return float(lines[0].split()[-1])
+
+
+@pytest.mark.parametrize(("clients", "count", "size", "qos"), [(800, 32, 16 * KIB, 1), (40, 1, 12 * MIB, 0)], ids=["full window", "full socket"])
+def test_subscribers_that_do_not_read_take_turns(tmp_path, clients, count, size, qos):
+    with Node(tmp_path, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB"}, protocols=True) as node, contextlib.ExitStack() as stack:
+
+        def connect():
+            client = Client(node.mqtt, "guest", receive_max=1)
+            stack.callback(client.drop)
+            return client
+
+        sender, probe, *frozen, last = (connect() for _ in range(clients + 3))
+        for number in range(count):
+            sender.publish(f"state/{number:02}", bytes(size), retain=True)
+        sender.publish("$small", b"small", retain=True)
+        before = peak_rss(node.process.pid)
+        for client in *frozen, last:
+            assert client.subscribe("#", qos=qos) == [qos]
+        # A small page needs no turn.
+        probe.subscribe("$small")
+        assert probe.payloads(1) == [b"small"]
+        eventually(lambda: unread_bytes(node) > WATERMARK / 4, TIMEOUT_S, "the pages are counted")
+        assert unread_bytes(node) < WATERMARK
+        assert sender.publish("other", b"") == 0
+        for client in frozen:
+            client.drop()
+        assert [last.receive().topic for _ in range(count)] == [f"state/{number:02}" for number in range(count)]
+        assert peak_rss(node.process.pid) - before < 3 * WATERMARK
