@@ -11,6 +11,7 @@ use warren_host::{
     Publishing, QueueDescription, Topology,
 };
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
+use warren_model::mqtt::Store;
 use warren_model::{
     Command, CommandOutcome, Incarnation, NodeId, QueueId, QueueRef, Refusal, SessionId,
     Settlement, ShardId,
@@ -289,9 +290,17 @@ impl Publishing for FakeHost {
         };
         let key = String::from_utf8_lossy(publish.routing_key).into_owned();
         self.published.push((key, publish.body.to_vec()));
-        let tag = (publish.channel, publish.sequence.unwrap());
-        self.outcomes.extend((0..queues).map(|_| tag));
+        let tag = publish.sequence.map(|sequence| (publish.channel, sequence));
+        self.outcomes.extend((0..queues).filter_map(|_| tag));
         PublishStatus::Routed(queues)
+    }
+    fn store(&mut self, store: Store, _: &[u8], publish: &Publish<'_>) -> PublishStatus {
+        if self.lacks_lease || (self.is_busy && store == Store::Retained) {
+            return PublishStatus::Busy;
+        }
+        self.outcomes
+            .push_back((publish.channel, publish.sequence.unwrap()));
+        PublishStatus::Routed(1)
     }
     fn stage(&mut self, _: &Publish<'_>) -> PublishStatus {
         unreachable!("no transactions")

@@ -21,6 +21,7 @@ pub fn clippy(repository: &Repository) -> Result<()> {
         "crates/protocol/fuzz/Cargo.toml",
         "crates/amqp10/fuzz/Cargo.toml",
         "crates/amqp10-session/fuzz/Cargo.toml",
+        "crates/mqtt-session/fuzz/Cargo.toml",
         "crates/stomp-session/fuzz/Cargo.toml",
     ] {
         // The default feature is the fuzzer itself, which needs nightly Rust.
