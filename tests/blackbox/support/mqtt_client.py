@@ -27,8 +27,10 @@ PROPERTIES: dict[str, tuple[int, int | str]] = {
     "receive_max": (33, 2),
     "alias_max": (34, 2),
     "alias": (35, 2),
+    "qos_max": (36, 1),
     "user": (38, "pair"),
     "packet_max": (39, 4),
+    "shared_available": (42, 1),
 }
 NAMES = {number: (name, kind) for name, (number, kind) in PROPERTIES.items()}
 REPEATED = {"user", "subscription_id"}
