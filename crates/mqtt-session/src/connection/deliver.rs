@@ -2,7 +2,7 @@
 //!
 //! A delivery waits in the *outbox* before CONNACK, behind a subscription's retained messages, and
 //! while the client's window is full. Its consumer gets no credit for it meanwhile, which bounds the
-//! outbox.
+//! outbox. A shared subscription gets no permits meanwhile, so its messages go to other members.
 
 use super::aliases::OutboundAliases;
 use super::in_flight::Unsettled;
@@ -87,6 +87,28 @@ impl Connection {
         self.phase == Phase::Open && self.filters.is_none() && !self.ending.is_requested()
     }
 
+    /// Returns whether nothing has to be sent before a new delivery.
+    #[inline]
+    fn is_caught_up(&self) -> bool {
+        self.may_send() && self.retained.is_idle() && self.outbox.waiting.is_empty()
+    }
+
+    /// Returns the number of new deliveries that would not have to wait.
+    #[inline]
+    fn delivery_room(&self) -> u32 {
+        if self.is_caught_up() {
+            self.in_flight.room()
+        } else {
+            0
+        }
+    }
+
+    #[inline]
+    fn grant_permits(&mut self, host: &mut impl Host) {
+        let room = self.delivery_room();
+        self.queues.permits.grant(room, host);
+    }
+
     /// Sends the retained messages and the deliveries that no longer have to wait.
     pub(super) fn send_waiting(&mut self, host: &mut impl Host) {
         if !self.may_send() {
@@ -107,6 +129,7 @@ impl Connection {
             shrink_if_sparse(&mut self.outbox.waiting);
         }
         self.outbox.written_bytes += self.output.bytes.len() - before;
+        self.grant_permits(host);
     }
 
     /// Sends or drops a delivery. Returns false if it must wait for the window.
@@ -153,8 +176,10 @@ impl Connection {
         let published_qos = message::qos_of(message, part.as_ref());
         let matched = self.match_delivery(arrival, topic, part.as_ref(), published_qos);
         let qos = matched.qos.map(|granted| granted.min(published_qos));
-        // The client may have received a redelivered message, so QoS 0 must drop it.
-        let is_repeat = |qos: &Qos| *qos == Qos::AtMostOnce && arrival.redelivered;
+        // The client may have received a redelivered message, so QoS 0 must drop it. In a group, another
+        // member may have failed to process it, so only its publisher's QoS counts.
+        let is_owed = arrival.kind == QueueKind::Shared && published_qos != Qos::AtMostOnce;
+        let is_repeat = |qos: &Qos| *qos == Qos::AtMostOnce && arrival.redelivered && !is_owed;
         let Some(qos) = qos.filter(|qos| !is_repeat(qos)) else {
             self.settle(unsettled, Settlement::AutoAck, host);
             return true;
@@ -297,13 +322,35 @@ impl ConsumerSession for Connection {
         if arrival.needs_settlement().is_some() {
             consumer.progress.record_delivery(host.now_ms());
         }
-        let is_next = self.may_send() && self.retained.is_idle() && self.outbox.waiting.is_empty();
-        if !is_next || !self.try_deliver(arrival, &delivery.message, host) {
+        if !self.is_caught_up() || !self.try_deliver(arrival, &delivery.message, host) {
             let record = delivery.message.to_record();
             self.outbox.waiting_bytes += record.len();
             self.outbox.waiting.push_back((arrival, record));
         }
+        if arrival.kind == QueueKind::Shared {
+            self.return_permits(delivery.consumer, 1, host);
+        }
         true
+    }
+
+    fn accept_offer(&mut self, consumer: u32, count: u32) -> u32 {
+        if !self.queues.is_active(consumer) {
+            return 0;
+        }
+        let room = self.delivery_room();
+        self.queues.permits.reserve(consumer, count, room)
+    }
+
+    fn request_permits(&mut self, consumer: u32, host: &mut impl Host) {
+        if self.queues.is_active(consumer) {
+            self.queues.permits.record_request(consumer);
+            self.grant_permits(host);
+        }
+    }
+
+    fn return_permits(&mut self, consumer: u32, unused: u32, host: &mut impl Host) {
+        self.queues.permits.take_back(consumer, unused);
+        self.grant_permits(host);
     }
 
     fn for_each_unacked(&self, mut each: impl FnMut(u32, u64, u64)) {

@@ -87,6 +87,12 @@ impl InFlight {
         self.window
     }
 
+    /// Returns the number of further deliveries that the window allows.
+    #[inline]
+    pub(super) fn room(&self) -> u32 {
+        u32::from(self.window).saturating_sub(self.sent.len() as u32)
+    }
+
     pub(super) fn is_cleaned_up(&self) -> bool {
         self.newly_settled == 0 && !self.awaits_commit
     }
@@ -131,7 +137,7 @@ impl InFlight {
     /// Returns the identifier for a new delivery, or `None` if it must wait.
     #[inline]
     pub(super) fn next_id(&mut self, queue_position: Option<u64>) -> Option<u16> {
-        if self.sent.len() >= self.window.into() {
+        if self.room() == 0 {
             return None;
         }
         if let Some(position) = queue_position {

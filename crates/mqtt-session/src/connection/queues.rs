@@ -1,10 +1,13 @@
 //! The queues of a session and of its shared subscriptions, and their consumers.
 
+mod permits;
+
 use super::steps::{Next, Step};
 use super::{Connection, Phase, channel};
 use crate::failure::Failure;
 use crate::message::TTL_MAX_S;
 use crate::subscriptions::SHARE_PREFIX;
+use permits::Permits;
 use std::collections::BTreeMap;
 use warren_host::{
     Action, ConsumerProgress, ConsumerStatus, DeclareMode, Host, HostRequest, QueueDeclaration,
@@ -53,6 +56,7 @@ pub(super) struct Queues {
     by_name: BTreeMap<String, u32>,
     /// Whether the session's own queues outlive the connection.
     are_durable: bool,
+    pub(super) permits: Permits,
 }
 
 impl QueueName {
@@ -107,6 +111,10 @@ impl Queues {
         self.by_name.contains_key(&queue.name)
     }
 
+    pub(super) fn is_active(&self, consumer: u32) -> bool {
+        self.get(consumer).is_some_and(|found| !found.is_cancelled)
+    }
+
     pub(super) fn are_durable(&self) -> bool {
         self.are_durable
     }
@@ -122,6 +130,7 @@ impl Queues {
             .remove(&consumer)
             .filter(|removed| !removed.is_cancelled)?;
         self.by_name.retain(|_, number| *number != consumer);
+        self.permits.remove(consumer);
         Some(removed)
     }
 
@@ -218,7 +227,7 @@ impl Connection {
                 } else {
                     self.in_flight.window().into()
                 },
-                needs_permits: false,
+                needs_permits: queue.kind == QueueKind::Shared,
             },
             terms: ConsumerOptions {
                 no_ack,
@@ -321,6 +330,7 @@ impl Connection {
     ) -> Option<HostRequest> {
         let number = self.queues.by_name.remove(&queue.name)?;
         self.queues.get_mut(number)?.is_cancelled = true;
+        self.queues.permits.remove(number);
         host.consumer_cancelled(number);
         self.queues.release_if_finished(number, host);
         self.queues
@@ -334,6 +344,7 @@ impl Connection {
             host.release(number);
         }
         self.queues.by_name.clear();
+        self.queues.permits = Permits::default();
         self.outbox.clear();
     }
 }
