@@ -361,7 +361,10 @@ impl Connection {
         opening.is_session_present = true;
         let duplicates = self.restore_subscriptions(bindings, &existing, host);
         let has_qos1 = existing.iter().any(|queue| queue.kind == QueueKind::Qos1);
-        let mut steps = Vec::from_iter(
+        // These checks come first, so that a refused connection neither takes messages nor leaves a queue.
+        let groups = self.subscriptions.shared_filters();
+        let mut steps = Vec::from_iter(groups.filter_map(|filter| self.rejoin_check(filter, host)));
+        steps.extend(
             existing
                 .into_iter()
                 .map(|queue| Step::Continue(Next::Declared(queue))),

@@ -264,13 +264,22 @@ impl Connection {
         steps
     }
 
+    /// Returns the step that checks whether a resumed session may restore a group's queue, if that is
+    /// gone. A binding's permissions are checked before its queue is looked up.
+    pub(super) fn rejoin_check(&self, filter: &str, host: &mut impl Host) -> Option<Step> {
+        let (queue, (_, inner)) = QueueName::shared(filter).zip(split_shared(filter))?;
+        let is_gone = host.topology().describe_queue(&queue.name).is_none();
+        let bind = Action::Bind(self.group_binding(&queue, inner, host));
+        is_gone.then(|| Step::run([bind], Next::RejoinChecked(queue)))
+    }
+
     /// Returns the steps with which a resumed session joins a group again. Its queue may be gone.
     pub(super) fn rejoin_steps(&self, filter: &str, host: &mut impl Host) -> Option<[Step; 2]> {
         let (queue, (_, inner)) = QueueName::shared(filter).zip(split_shared(filter))?;
         let bind = Action::Bind(self.group_binding(&queue, inner, host));
         Some([
-            self.declare_step(queue, host),
-            Step::run([bind], Next::Rejoined),
+            self.declare_step(queue.clone(), host),
+            Step::run([bind], Next::Rejoined(queue)),
         ])
     }
 

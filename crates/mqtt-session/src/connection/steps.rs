@@ -4,7 +4,7 @@
 
 use super::queues::QueueName;
 use super::{Connection, channel};
-use crate::failure::Failure;
+use crate::failure::{Failure, reason};
 use std::collections::VecDeque;
 use warren_host::{Action, Completion, Host, HostReply, HostRequest, Operation};
 use warren_model::{CommandOutcome, QueueId, Refusal};
@@ -34,8 +34,10 @@ pub(super) enum Next {
     /// The reply has values of the deleted session with this queue. Otherwise they expire.
     PacketIdsFound(QueueId),
     Accept,
+    /// The permission to bind the missing queue of a resumed shared subscription is checked.
+    RejoinChecked(QueueName),
     /// The queue of a resumed shared subscription is bound.
-    Rejoined,
+    Rejoined(QueueName),
     /// A refusal ends the connection.
     Required,
     /// A refusal has no consequence.
@@ -176,15 +178,32 @@ impl Connection {
             }
             (Next::Accept, _) => self.accept(host),
             (Next::Leave, _) => self.leave(host),
+            // Session Present would claim a subscription that is gone, and its absence would discard the
+            // session's messages.
+            (Next::RejoinChecked(queue), Err(refusal))
+                if refusal.code == Refusal::ACCESS_REFUSED =>
+            {
+                let text = format!(
+                    "failed to restore the shared subscription of queue '{}': {}; grant the permission, or connect with Clean Start",
+                    queue.name, refusal.text
+                );
+                return Err(Failure::new(reason::NOT_AUTHORIZED, text));
+            }
             // Like any other subscription, a shared one outlasts the permission for its topic.
-            (Next::Rejoined, Err(refusal)) if refusal.code == Refusal::ACCESS_REFUSED => {}
-            (Next::Required | Next::Rejoined, Ok(_))
-            | (Next::Optional | Next::PacketIdsFound(_), _) => {}
+            (Next::Rejoined(queue), Err(refusal)) if refusal.code == Refusal::ACCESS_REFUSED => {
+                let text = format!(
+                    "the shared subscription of queue '{}' continues only with its existing binding: {}",
+                    queue.name, refusal.text
+                );
+                host.channel_failed(channel::FILTERS, refusal.code, &text);
+            }
+            (Next::Required | Next::Rejoined(_), Ok(_))
+            | (Next::Optional | Next::PacketIdsFound(_) | Next::RejoinChecked(_), _) => {}
             (
                 Next::Claimed
                 | Next::Replace
                 | Next::PacketIdsRead
-                | Next::Rejoined
+                | Next::Rejoined(_)
                 | Next::Required,
                 Err(refusal),
             ) => {
@@ -213,7 +232,7 @@ pub(super) fn into_result(reply: HostReply) -> Result<HostReply, Refusal> {
 pub(super) fn opening_failure(refusal: Refusal) -> Failure {
     let failure = Failure::from(refusal);
     match failure.code {
-        crate::failure::reason::UNSPECIFIED_ERROR => Failure::unavailable(failure.text),
+        reason::UNSPECIFIED_ERROR => Failure::unavailable(failure.text),
         _ => failure,
     }
 }
