@@ -4,7 +4,8 @@
 //! batch *waits*: it leaves the publisher's window, and its items are *waived*, which reports them as
 //! neutral. Below feature level 10, a batch is sent once and fails with its link.
 //!
-//! Invariant: the last item of a message is never waived, so a confirmed message is in at least one queue.
+//! Invariant: a confirmed message is in at least one queue, because its last item is not waived. The
+//! exception is a message only for the QoS 0 queues of clean MQTT sessions, which promise nothing.
 
 use super::TaggedItems;
 use crate::cluster::directory::assignment::WorkerAddress;
@@ -13,6 +14,7 @@ use crate::cluster::wire::{PublishBatch, SettlementBatch, ToQueueLeader};
 use crate::publish::Publisher;
 use crate::publish::outcomes::ItemOutcome;
 use std::collections::BTreeMap;
+use warren_model::mqtt::queues::QueueKind;
 use warren_model::{FeatureLevel, NodeId, QueueId};
 
 /// A tagged item for a peer, whose message also has other queues.
@@ -32,8 +34,29 @@ pub(in crate::publish) struct WorkerBatches {
     in_flight: BTreeMap<u64, WorkerBatch>,
     /// Only batches that still have tagged items.
     waiting: BTreeMap<u64, WorkerBatch>,
-    /// The number of waived items, for the messages that may have further items to waive.
-    waived: BTreeMap<u64, u32>,
+    /// The waived items of the messages that may have further items to waive.
+    waived: BTreeMap<u64, WaivedItems>,
+}
+
+/// The waived items of one message.
+#[derive(Default)]
+struct WaivedItems {
+    count: u32,
+    /// Whether any of them is for a queue other than a QoS 0 queue.
+    has_reliable_queue: bool,
+}
+
+impl WaivedItems {
+    /// Adds an item of a message with this many `queues`. Returns its outcome, or `None` if it must wait.
+    fn add(&mut self, queues: u32, is_qos0: bool) -> Option<ItemOutcome> {
+        self.count += 1;
+        self.has_reliable_queue |= !is_qos0;
+        if self.count < queues {
+            return Some(ItemOutcome::Neutral);
+        }
+        // No other item is left to decide the message's result.
+        (!self.has_reliable_queue).then_some(ItemOutcome::Accepted)
+    }
 }
 
 impl WorkerBatches {
@@ -143,7 +166,7 @@ impl Publisher {
         self.fail_batch(number);
     }
 
-    /// Takes a retained batch out of the window, and waives the items whose messages have other queues.
+    /// Takes a retained batch out of the window, and waives the items that need not wait.
     pub(crate) fn let_batch_wait(&mut self, number: u64) {
         let Some(mut batch) = self.take_batch(number) else {
             return;
@@ -151,17 +174,24 @@ impl Publisher {
         let mut fanout_items = std::mem::take(&mut batch.fanout_items)
             .into_iter()
             .peekable();
-        let waived = batch.tagged.extract(|item| {
-            fanout_items
-                .next_if(|next| next.item == item)
-                .is_some_and(|next| {
-                    let count = self.to_workers.waived.entry(next.message).or_default();
-                    *count += 1;
-                    *count < next.queues
-                })
-        });
-        self.outcomes
-            .extend(waived.map(|tag| (tag, ItemOutcome::Neutral)));
+        let table = self.handles.cluster.metadata().table().read();
+        let mut outcomes = Vec::new();
+        let tags = Vec::from_iter(batch.tagged.extract(|item| {
+            let queue = table.queue_by_id(batch.queues[item as usize]);
+            let is_qos0 = queue.is_some_and(|queue| {
+                queue.exclusive.is_some() && QueueKind::of(queue.name) == Some(QueueKind::Qos0)
+            });
+            let outcome = match fanout_items.next_if(|next| next.item == item) {
+                Some(next) => {
+                    let waived = self.to_workers.waived.entry(next.message).or_default();
+                    waived.add(next.queues, is_qos0)
+                }
+                None => WaivedItems::default().add(1, is_qos0),
+            };
+            outcomes.extend(outcome);
+            outcome.is_some()
+        }));
+        self.outcomes.extend(tags.into_iter().zip(outcomes));
         if batch.tagged.len() > 0 {
             self.to_workers.waiting.insert(number, batch);
         }
