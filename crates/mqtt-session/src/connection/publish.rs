@@ -74,6 +74,9 @@ struct Response {
     /// Whether the state of its packet identifier is being written.
     is_storing: bool,
     is_repeat: bool,
+    /// Empty unless a queue's refusal may end the connection.
+    topic: Vec<u8>,
+    refusing_queue: Option<Box<str>>,
 }
 
 /// The result of passing a message to the host.
@@ -90,6 +93,24 @@ enum Submission {
 impl Held {
     fn bytes(&self) -> usize {
         size_of::<Self>() + self.record.len()
+    }
+}
+
+impl Response {
+    /// Describes a queue's refusal, so that an operator can find the queue that stops a publisher.
+    fn describe_refusal(&self) -> Option<String> {
+        let queue = self.refusing_queue.as_ref()?.escape_debug();
+        let topic = String::from_utf8_lossy(&self.topic);
+        let cause = match self.code {
+            reason::QUOTA_EXCEEDED => {
+                "is full; consume or delete the queue, or set its overflow to drop-head"
+            }
+            _ => "is unavailable",
+        };
+        Some(format!(
+            "queue '{queue}' refused a message for topic '{}', because it {cause}",
+            topic.escape_debug()
+        ))
     }
 }
 
@@ -137,8 +158,9 @@ impl Publishes {
         };
         let is_complete = response.outcomes.record(outcome);
         response.has_queue |= matches!(outcome, PublishOutcome::Accepted | PublishOutcome::Neutral);
-        if let PublishOutcome::Rejected { .. } = outcome {
+        if let PublishOutcome::Rejected { queue, .. } = outcome {
             response.code = failure_code(outcome);
+            response.refusing_queue = Some(queue.into());
         } else if is_complete && response.outcomes.combined() == CombinedOutcome::QueueDeleted {
             // The subscribers have left meanwhile.
             response.code = reason::NO_MATCHING_SUBSCRIBERS;
@@ -174,6 +196,8 @@ impl Publishes {
                 has_queue: false,
                 is_storing: false,
                 is_repeat,
+                topic: Vec::new(),
+                refusing_queue: None,
             });
         }
     }
@@ -382,6 +406,13 @@ impl Connection {
             }
         };
         self.publishes.push_response(packet, outcomes, code, false);
+        let may_disconnect = !self.output.is_v5() || packet.0 == Qos::ExactlyOnce;
+        if let Some(sequence) = sequence.filter(|_| may_disconnect)
+            && let Some(response) = self.publishes.response(sequence)
+        {
+            let part = MqttPart::read(message.native);
+            message::put_topic(&mut response.topic, message, part.as_ref());
+        }
         Ok(true)
     }
 
@@ -449,7 +480,12 @@ impl Connection {
         if self.decide_responses() {
             return Ok(());
         }
-        let text = "a queue or store did not accept a message, because it is full or unavailable";
+        let failed = self.publishes.responses.front();
+        let text = failed
+            .and_then(Response::describe_refusal)
+            .unwrap_or_else(|| {
+                "a store did not accept a message, because it is full or unavailable".to_owned()
+            });
         Err(Failure::new(reason::QUOTA_EXCEEDED, text))
     }
 
