@@ -20,7 +20,8 @@ const TAKEN_OVER: &str = "another connection has taken over the client id";
 pub enum Ownership {
     /// It has the id.
     Held,
-    /// Another connection has claimed the id, and waits until this one has finished.
+    /// Another connection has claimed the id, and waits until this one has finished. Input is still
+    /// processed until [`Connection::close_replaced`].
     Replaced,
     /// The other connection no longer waits.
     Lost,
@@ -31,22 +32,17 @@ pub(super) struct Ending {
     /// Whether the connection ends once it has processed the input that it has.
     is_requested: bool,
     has_successor: bool,
-    /// Whether the input has been read since the successor became known.
+    /// Whether the successor waits for no further input.
     is_replaced: bool,
     has_changed_expiry: bool,
     cause: Option<CloseCause>,
+    dropped_publishes: usize,
 }
 
 impl Ending {
     #[inline]
     pub(super) fn is_requested(&self) -> bool {
         self.is_requested
-    }
-
-    /// Lets a takeover end the connection. The input that arrived before it may have acknowledgements.
-    #[inline]
-    pub(super) fn record_read(&mut self) {
-        self.is_replaced = self.has_successor;
     }
 
     pub(super) fn has_successor(&self) -> bool {
@@ -79,10 +75,24 @@ impl Connection {
         match ownership {
             _ if warren_model::mutant!(TakeoverIgnored) => {}
             Ownership::Held => {}
-            Ownership::Replaced => (self.ending.has_successor, self.is_runnable) = (true, true),
+            Ownership::Replaced => self.ending.has_successor = true,
             Ownership::Lost => {
                 self.abort(Failure::new(reason::SESSION_TAKEN_OVER, TAKEN_OVER), host)
             }
+        }
+    }
+
+    /// Ends a [replaced](Ownership::Replaced) connection, once it has finished the input that it has.
+    pub fn close_replaced(&mut self) {
+        (self.ending.is_replaced, self.is_runnable) = (self.ending.has_successor, true);
+    }
+
+    /// Returns the number of an accepted client's publishes that were read and are not routed.
+    pub fn unrouted_publishes(&self) -> usize {
+        let waiting = self.input.waiting_publishes() + self.publishes.held_len();
+        match self.client.is_accepted {
+            true => self.ending.dropped_publishes + waiting,
+            false => 0,
         }
     }
 
@@ -158,7 +168,7 @@ impl Connection {
         }
         self.write_responses();
         self.report(failure);
-        self.publishes.clear();
+        self.drop_publishes();
         self.begin_draining(host);
     }
 
@@ -166,7 +176,7 @@ impl Connection {
     pub(super) fn abort(&mut self, failure: Failure, host: &mut impl Host) {
         if self.phase != Phase::Closed {
             self.report(failure);
-            self.publishes.clear();
+            self.drop_publishes();
             self.begin_draining(host);
             self.phase = Phase::Closed;
         }
@@ -180,6 +190,12 @@ impl Connection {
         self.ending
             .cause
             .get_or_insert_with(|| CloseCause::by_server(failure.code.into(), failure.text));
+    }
+
+    fn drop_publishes(&mut self) {
+        self.ending.dropped_publishes = self.unrouted_publishes();
+        self.input.discard();
+        self.publishes.clear();
     }
 
     fn begin_draining(&mut self, host: &mut impl Host) {
@@ -199,7 +215,7 @@ impl Connection {
             }
             // The successor must not wait for the end of an alarm.
             if self.pressure.is_alarm {
-                self.publishes.clear();
+                self.drop_publishes();
                 self.begin_draining(host);
             }
         }

@@ -1,7 +1,8 @@
 //! Splits the client's bytes into packets, and dispatches them.
 //!
 //! PUBLISH, SUBSCRIBE and UNSUBSCRIBE take effect in order. While one of them must wait, the later
-//! ones are copied to the *backlog*, so that acknowledgements and pings are still read.
+//! ones are copied to the *backlog*, so that acknowledgements and pings are still read. During an
+//! alarm, all other packets pass the publishes, because a new subscriber may be what ends the alarm.
 
 use super::{Connection, Phase};
 use crate::codec::{FixedHeader, Packet, kind};
@@ -20,6 +21,8 @@ pub(super) struct Input {
     /// Whole packets, of which those before `start` are done.
     backlog: Vec<u8>,
     start: usize,
+    /// The offset before which only publishes still wait.
+    passed: usize,
     /// Whether a whole packet waits in the caller's buffer.
     is_stalled: bool,
     /// The length of the large packet that is being read, and how much of it has arrived.
@@ -35,6 +38,15 @@ impl Input {
 
     pub(super) fn backlog_bytes(&self) -> usize {
         self.backlog.len()
+    }
+
+    pub(super) fn waiting_publishes(&self) -> usize {
+        let (mut rest, mut count) = (&self.backlog[self.start..], 0);
+        while let Ok(Some(header)) = FixedHeader::read(rest) {
+            count += usize::from(header.kind() == kind::PUBLISH);
+            rest = &rest[header.packet_len..];
+        }
+        count
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -159,26 +171,57 @@ impl Connection {
         if self.phase != Phase::Open || !self.input.has_backlog() {
             return Ok(());
         }
-        let (mut backlog, mut start) = (
-            std::mem::take(&mut self.input.backlog),
-            std::mem::take(&mut self.input.start),
-        );
-        while let Some(header) = FixedHeader::read(&backlog[start..])? {
-            if !self.handle_packet(header, &backlog[start..][..header.packet_len], host)? {
+        let mut backlog = std::mem::take(&mut self.input.backlog);
+        let result = self.handle_deferred(&mut backlog, host);
+        let input = &mut self.input;
+        if input.start > backlog.len() / 2 {
+            backlog = backlog.split_off(input.start);
+            (input.start, input.passed) = (0, input.passed.saturating_sub(input.start));
+        }
+        input.backlog = backlog;
+        result
+    }
+
+    fn handle_deferred(
+        &mut self,
+        backlog: &mut Vec<u8>,
+        host: &mut impl Host,
+    ) -> Result<(), Failure> {
+        while let Some(header) = FixedHeader::read(&backlog[self.input.start..])? {
+            let start = self.input.start;
+            let is_done = start < self.input.passed && header.kind() != kind::PUBLISH;
+            if !is_done && !self.handle_deferred_packet(header, backlog, start, host)? {
                 break;
             }
-            start = match header.kind() {
-                kind::DISCONNECT => backlog.len(),
-                _ => start + header.packet_len,
-            };
+            self.input.start += header.packet_len;
             // The stalled input may fit now.
             self.is_runnable |= self.input.is_stalled;
         }
-        if start > backlog.len() / 2 {
-            backlog = backlog.split_off(std::mem::take(&mut start));
+        self.input.passed = self.input.passed.max(self.input.start);
+        while self.pressure.is_alarm
+            && let Some(header) = FixedHeader::read(&backlog[self.input.passed..])?
+            && (header.kind() == kind::PUBLISH
+                || self.handle_deferred_packet(header, backlog, self.input.passed, host)?)
+        {
+            self.input.passed += header.packet_len;
         }
-        (self.input.backlog, self.input.start) = (backlog, start);
         Ok(())
+    }
+
+    /// Handles the packet at `offset`, unless it must wait. DISCONNECT drops the packets behind it.
+    fn handle_deferred_packet(
+        &mut self,
+        header: FixedHeader,
+        backlog: &mut Vec<u8>,
+        offset: usize,
+        host: &mut impl Host,
+    ) -> Result<bool, Failure> {
+        let end = offset + header.packet_len;
+        let is_handled = self.handle_packet(header, &backlog[offset..end], host)?;
+        if header.kind() == kind::DISCONNECT {
+            backlog.truncate(end);
+        }
+        Ok(is_handled)
     }
 
     /// Returns false if the packet must wait, and has had no effect.
@@ -192,7 +235,7 @@ impl Connection {
         let must_wait = match header.kind() {
             kind::PUBLISH => self.filters.is_some() || !self.may_start_publish(),
             kind::SUBSCRIBE | kind::UNSUBSCRIBE => {
-                self.filters.is_some() || self.publishes.has_held()
+                self.filters.is_some() || (self.publishes.has_held() && !self.pressure.is_alarm)
             }
             _ => false,
         };

@@ -308,7 +308,6 @@ impl DuplexSession for Connection {
             self.advance(host);
         }
         let consumed = self.read_packets(input, host);
-        self.ending.record_read();
         self.advance(host);
         consumed
     }

@@ -120,6 +120,10 @@ impl Publishes {
         !self.held.is_empty()
     }
 
+    pub(super) fn held_len(&self) -> usize {
+        self.held.len()
+    }
+
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes
     }

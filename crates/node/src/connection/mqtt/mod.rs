@@ -4,10 +4,12 @@
 //! changed. That follows the check of the lease, so a node that was cut off routes nothing for a
 //! connection that has been replaced meanwhile.
 
+mod takeover;
+
 use super::ConnectionHandles;
 use super::adapter::{Adapter, Duplex, QueueProtocol};
 use super::driver::socket::Heartbeats;
-use super::driver::{self, Profile};
+use super::driver::{self, Profile, Wakeup};
 use super::queues::SessionHost;
 use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
 use crate::auth::login::counts::LoginProtocol;
@@ -18,9 +20,10 @@ use crate::stats::meter;
 use crate::stats::protocol::{Carrier, ClientProtocol};
 use std::sync::Arc;
 use std::time::Duration;
+use takeover::Takeover;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
-use warren_host::{LoginError, MessageCounts, ProtocolSession as _};
+use warren_host::{DuplexSession as _, LoginError, MessageCounts, ProtocolSession as _};
 use warren_mqtt_session::{Conditions, Config, Connection, Ownership, reason};
 use warren_routing::ClientState;
 
@@ -40,6 +43,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             connection: Connection::new(config(&identity.handles.cluster, origin)),
             carrier,
             checked_version: None,
+            takeover: None,
         };
         Adapter::new(mqtt, SessionHost::new(identity))
     });
@@ -73,6 +77,7 @@ struct Mqtt {
     carrier: Carrier,
     /// The version of the routing table in which the client id was last checked.
     checked_version: Option<u64>,
+    takeover: Option<Takeover>,
 }
 
 impl QueueProtocol for Mqtt {
@@ -102,7 +107,9 @@ impl QueueProtocol for Mqtt {
 
     /// The client id is first checked right after the claim. Later changes wake the connection.
     fn deadline(&self) -> Option<Instant> {
-        (self.connection.has_client_id() && self.checked_version.is_none()).then(Instant::now)
+        (self.connection.has_client_id() && self.checked_version.is_none())
+            .then(Instant::now)
+            .or_else(|| self.takeover.as_ref().map(Takeover::deadline))
     }
 
     fn heartbeats(&self) -> Heartbeats {
@@ -121,7 +128,7 @@ impl QueueProtocol for Mqtt {
         self.connection.sample_counts();
     }
 
-    fn begin_iteration(&mut self, host: &mut SessionHost, _: Instant) {
+    fn begin_iteration(&mut self, host: &mut SessionHost, now: Instant) {
         let (cluster, session) = (&host.identity.handles.cluster, host.identity.id);
         self.connection.set_conditions(Conditions {
             unix_ms: cluster.clock.now_ms(),
@@ -141,6 +148,24 @@ impl QueueProtocol for Mqtt {
                 .set_earlier_will(table.has_earlier_will(session));
             drop(table);
             self.connection.set_ownership(ownership, host);
+            if ownership == Ownership::Replaced {
+                self.takeover.get_or_insert_with(|| Takeover::new(now));
+            }
+        }
+    }
+
+    fn observe_socket(&mut self, heard_at: Instant, wakeup: Wakeup) {
+        let Some(takeover) = &mut self.takeover else {
+            return;
+        };
+        // The socket is not read while the input is stalled.
+        takeover.record_input(match self.connection.is_input_stalled() {
+            true => wakeup.now,
+            false => heard_at,
+        });
+        if takeover.is_due(wakeup) {
+            self.takeover = None;
+            self.connection.close_replaced();
         }
     }
 
@@ -167,6 +192,10 @@ impl QueueProtocol for Mqtt {
 
     fn handle_socket_loss(&mut self, _: &mut SessionHost) -> bool {
         self.connection.handle_socket_loss()
+    }
+
+    fn unrouted_publishes(&self) -> usize {
+        self.connection.unrouted_publishes()
     }
 
     fn describe(
