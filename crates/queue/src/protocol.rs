@@ -221,8 +221,9 @@ pub enum QueueRequestKind {
     Delete {
         if_unused: bool,
         if_empty: bool,
-        /// The requesting user, recorded in the audit log together with the `peer` address.
+        /// The requesting user, recorded in the audit log together with `peer`.
         user: String,
+        /// The client's address. From feature level 11, its protocol and a space precede it.
         peer: String,
     },
     /// Completes once all earlier messages of the session have been processed and the deletions
