@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from containers import CONTAINER_FILES, REMOTE, Network
+from containers import CONTAINER_FILES, DEFAULT_PORTS, REMOTE, Network
 from programs import WARREN, WARRENCTL
 from targets import REPOSITORY, eventually
 
@@ -146,6 +146,18 @@ def test_derived_image_keeps_its_files_and_relocated_data(buildah: Buildah, tmp_
         assert buildah.network.run_client(f"amqp://guest:guest@{REMOTE}").returncode == 0
     with buildah.running("warren:drop-in", f"--volume={tmp_path}:/data", "--env=RABBITMQ_MNESIA_DIR=/data/mq") as shell:
         assert "kept" in shell(PEEK)
+
+
+def test_variables_or_rabbitmqs_plugins_open_the_listeners_for_mqtt_and_stomp(buildah: Buildah) -> None:
+    login = ["--env=RABBITMQ_DEFAULT_USER=shop", "--env=RABBITMQ_DEFAULT_PASS=secret"]
+    with buildah.running("warren", *login):
+        sockets = output(*buildah.network.enter, "ss", "-tln")
+        assert ":5672 " in sockets and not [port for port in DEFAULT_PORTS.values() if f":{port} " in sockets]
+    variables = [f"--env=WARREN_{section.upper()}_LISTEN=0.0.0.0:{port}" for section, port in DEFAULT_PORTS.items()]
+    buildah.derive("plugins", "FROM warren:drop-in\nRUN rabbitmq-plugins enable --offline rabbitmq_web_mqtt rabbitmq_web_stomp")
+    for image, options in [("warren", variables), ("plugins", [])]:
+        with buildah.running(image, *login, *options):
+            buildah.network.log_in(REMOTE, DEFAULT_PORTS, "shop", "secret")
 
 
 def test_image_has_the_tools_of_the_charts_job(buildah: Buildah) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import yaml
 from containers import CONTAINER_FILES, REMOTE, Container, Image, Network, in_build_context
+from launcher import PROTOCOL_PORTS
 from own import Authority
 from targets import REPOSITORY, eventually
 
@@ -214,7 +215,7 @@ def test_development_target_serves_remote_guest_after_startup_line(network: Netw
         image.remove_programs()
 
 
-def test_compose_file_forms_cluster(image: Image, network: Network, new_container: NewContainer, tmp_path: Path) -> None:
+def test_compose_files_form_cluster_with_all_protocols(image: Image, network: Network, new_container: NewContainer, tmp_path: Path) -> None:
     text = (CONTAINER_FILES / "compose.yaml").read_text()
     (exports,) = re.findall(r"^# +export (.*)$", text, re.M)
     shell = dict(word.split("=") for word in exports.split())
@@ -238,7 +239,11 @@ def test_compose_file_forms_cluster(image: Image, network: Network, new_containe
     addresses = {f"node{number}": f"127.0.1.{number}" for number in (1, 2, 3)}
     assert set(compose["services"]) == {"certificates", *addresses}
     network.publish({**addresses})
-    nodes = [create(name, own_address(address)) for name, address in addresses.items()]
+    protocols = yaml.safe_load((CONTAINER_FILES / "compose.protocols.yaml").read_text())["services"]
+    nodes = []
+    for name, address in addresses.items():
+        listeners = {key: value.replace("0.0.0.0", address) for key, value in protocols[name]["environment"].items()}
+        nodes.append(create(name, own_address(address) | listeners))
     for node in nodes:
         assert not [key for volume, _, _ in node.mounts for key in volume.rglob("ca.key")]
         node.start()
@@ -246,6 +251,10 @@ def test_compose_file_forms_cluster(image: Image, network: Network, new_containe
         wait_healthy(node)
     login = ["--user", shell["WARREN_USER"], "--password", shell["WARREN_PASSWORD"]]
     assert node_names(nodes[1], *login) == list(addresses)
+    for offset, (name, address) in enumerate(addresses.items()):
+        published = {int(outer): int(inner) for _, outer, inner in (entry.split(":") for entry in protocols[name]["ports"])}
+        ports = {section: published[first + offset] for section, first in PROTOCOL_PORTS.items()}
+        network.log_in(address, ports, shell["WARREN_USER"], shell["WARREN_PASSWORD"])
     assert [node.stop() for node in nodes] == [0, 0, 0]
 
 

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 import yaml
+from containers import DEFAULT_PORTS
 from control_plane import CHART, TIMEOUT_S, ControlPlane, Object
 from kubelet import ZONES, Kubelet, address
 from programs import WARREN, run
@@ -171,6 +172,17 @@ def test_plain_manifest_creates_administrator(plane: ControlPlane, kubelet: Kube
     await_rollout(kubelet)
     store_message(kubelet, "SECRET")
     assert_message_is_kept(kubelet, "SECRET")
+
+
+def test_plain_manifest_can_be_generated_with_mqtt_and_stomp(plane: ControlPlane, kubelet: Kubelet, tmp_path: Path) -> None:
+    manifest = tmp_path / "warren.yaml"
+    manifest.write_text(plane.shell("cluster-config/kubernetes/generate --set mqtt.enabled=true,stomp.enabled=true,webMqtt.enabled=true,webStomp.enabled=true"))
+    follow_instructions(plane, manifest, tmp_path)
+    await_rollout(kubelet)
+    (container,) = plane.request("GET", "pods/warren-1")["spec"]["containers"]
+    named = {port["name"]: port["containerPort"] for port in container["ports"]}
+    targets = {port["port"]: named[port["targetPort"]] for port in plane.request("GET", "services/warren")["spec"]["ports"]}
+    kubelet.network.log_in(address("warren-1"), {section: targets[port] for section, port in DEFAULT_PORTS.items()}, "admin", "SECRET")
 
 
 def test_plain_manifest_replaces_released_one(plane: ControlPlane, kubelet: Kubelet, tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from programs import WARREN, WARRENCTL
+from programs import WARREN, WARRENCTL, run
 from targets import REPOSITORY
 
 CONTAINER_FILES = REPOSITORY / "cluster-config/container"
@@ -26,6 +26,8 @@ TOOLS = ["bash", "chgrp", "chmod", "chown", "cp", "env", "find", "grep", "groupa
 PATH = "/usr/sbin:/usr/bin"
 #: A client that connects to this address of the loopback interface counts as one on another host.
 REMOTE = "192.0.2.1"
+#: RabbitMQ's ports for MQTT and STOMP, by configuration section.
+DEFAULT_PORTS = {"mqtt": 1883, "stomp": 61613, "web_mqtt": 15675, "web_stomp": 15674}
 
 
 def in_build_context(path: str) -> bool:
@@ -82,6 +84,16 @@ class Network:
         """Runs Python code with pika's `channel` on a connection to `url`."""
         script = f"import pika; channel = pika.BlockingConnection(pika.URLParameters({url!r})).channel(); channel.confirm_delivery(); {code}"
         return subprocess.run([*self.enter, sys.executable, "-c", script], capture_output=True, text=True, timeout=60)
+
+    def log_in(self, address: str, ports: dict[str, int], user: str, password: str) -> None:
+        """Logs in over MQTT or STOMP on each port, whose key is the listener's configuration section."""
+        script = f"""if True:
+            from listener_clients import Client
+            for section, port in {ports!r}.items():
+                with Client(section, port, host={address!r}) as client:
+                    client.log_in(section, {user!r}, {password!r})"""
+        support = Path(__file__).parent
+        run(*self.enter, sys.executable, "-c", script, environment={"PYTHONPATH": f"{support}:{support.parent}"})
 
     def close(self) -> None:
         self.process.kill()

@@ -24,31 +24,31 @@ def mqtt_packet(first: int, body: bytes) -> bytes:
     return bytes([first, len(body)]) + body
 
 
-def mqtt_connect(client_id: str, user: str | None = "guest", clean: bool = True) -> bytes:
-    """Returns a CONNECT of MQTT 3.1.1. The password equals the user."""
-    flags, login = (0xC0, 2 * mqtt_string(user)) if user else (0, b"")
+def mqtt_connect(client_id: str, user: str | None = "guest", clean: bool = True, password: str = "") -> bytes:
+    """Returns a CONNECT of MQTT 3.1.1. By default, the password equals the user."""
+    flags, login = (0xC0, mqtt_string(user) + mqtt_string(password or user)) if user else (0, b"")
     return mqtt_packet(0x10, mqtt_string("MQTT") + bytes([4, flags | 2 * clean, 0, 0]) + mqtt_string(client_id) + login)
 
 
-def stomp_connect(user: str | None = "guest") -> bytes:
-    login = f"login:{user}\npasscode:{user}\n" if user else ""
+def stomp_connect(user: str | None = "guest", password: str = "") -> bytes:
+    login = f"login:{user}\npasscode:{password or user}\n" if user else ""
     return f"CONNECT\naccept-version:1.2\n{login}\n\0".encode()
 
 
 class Client:
     """A connection to the listener of a configuration section. `prefix` precedes all other bytes."""
 
-    def __init__(self, section: str, port: int, *, tls: ssl.SSLContext | None = None, prefix: bytes = b"", path: str = "/ws", **options: Any) -> None:
+    def __init__(self, section: str, port: int, *, host: str = HOST, tls: ssl.SSLContext | None = None, prefix: bytes = b"", path: str = "/ws", **options: Any) -> None:
         self.is_mqtt, self.web, self.input = section.endswith("mqtt"), None, b""
-        self.socket = socket.create_connection((HOST, port), TIMEOUT_S)
+        self.socket = socket.create_connection((host, port), TIMEOUT_S)
         try:
             self.socket.sendall(prefix)
             if tls:
                 self.socket = tls.wrap_socket(self.socket, server_hostname="warren-node")
-            self.name = f"{HOST}:{self.socket.getsockname()[1]} -> {HOST}:{port}"
+            self.name = f"{HOST}:{self.socket.getsockname()[1]} -> {host}:{port}"
             if section.startswith("web"):
                 options = {"subprotocols": ["mqtt" if self.is_mqtt else "v12.stomp"], "suppress_origin": "origin" not in options, **options}
-                self.web = websocket.create_connection(f"ws://{HOST}:{port}{path}", TIMEOUT_S, socket=self.socket, **options)
+                self.web = websocket.create_connection(f"ws://{host}:{port}{path}", TIMEOUT_S, socket=self.socket, **options)
         except BaseException:
             self.socket.close()
             raise
@@ -74,8 +74,8 @@ class Client:
                 raise EOFError(data)
             self.input += data
 
-    def log_in(self, client_id: str = "client", user: str | None = "guest") -> Client:
-        self.send(mqtt_connect(client_id, user) if self.is_mqtt else stomp_connect(user))
+    def log_in(self, client_id: str = "client", user: str | None = "guest", password: str = "") -> Client:
+        self.send(mqtt_connect(client_id, user, password=password) if self.is_mqtt else stomp_connect(user, password))
         response = self.receive()
         assert response.startswith(CONNACK if self.is_mqtt else b"CONNECTED\n"), response
         return self
