@@ -353,7 +353,7 @@ impl FaultDriver {
                 self.start(node, sim, cluster);
             }
             FaultKind::FullDisk
-                if fault.recovers_in_place() && has_working_storage(node, cluster, oracle) =>
+                if fault.recovers_in_place() && has_working_storage(node, oracle) =>
             {
                 self.set_disk(node, cluster);
             }
@@ -564,7 +564,7 @@ impl FaultDriver {
 }
 
 /// Returns whether a node is running, and none of its writes has failed.
-fn has_working_storage(number: usize, cluster: &Cluster, oracle: &Oracle) -> bool {
+fn has_working_storage(number: usize, oracle: &Oracle) -> bool {
     let mut running = oracle.running().into_iter();
-    running.any(|(other, _)| other == number) && !cluster.disk(number).has_failed()
+    running.any(|(other, node)| other == number && node.storage_failure().is_none())
 }

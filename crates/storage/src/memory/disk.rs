@@ -147,12 +147,6 @@ impl Disk {
         self.inner.lock().waiting.len()
     }
 
-    /// Returns whether a write or sync of this process has failed.
-    #[must_use]
-    pub fn has_failed(&self) -> bool {
-        self.inner.lock().stopped.is_some()
-    }
-
     /// Schedules a sync on the simulator's clock, unless one is in flight or no write is pending.
     pub(super) fn spawn_sync(&self) {
         let (spawner, delay, job): (_, _, super::Job) = {

@@ -65,6 +65,10 @@ impl Storage for MemoryStorage {
             .map_or_else(|_| StorageStats::default(), |inner| inner.stats)
     }
 
+    fn failure(&self) -> Option<StorageError> {
+        self.process.lock_disk().ok()?.stopped.clone()
+    }
+
     fn corruption(&self) -> Option<StorageError> {
         self.process.corruption.first()
     }

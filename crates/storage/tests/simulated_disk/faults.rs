@@ -176,10 +176,12 @@ fn failed_sync_stops_engine() {
             .append(1, entries(1..=1), completions.done("good"));
         disk.pump();
         disk.fail_syncs(1);
+        assert_eq!(storage.failure(), None);
         storage
             .log()
             .append(1, entries(2..=2), completions.done("fails"));
         disk.pump();
+        assert!(matches!(storage.failure(), Some(StorageError::Io { .. })));
         storage
             .log()
             .append(1, entries(3..=3), completions.done("too late"));
