@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::sync::Mutex;
 use std::time::Instant;
 use warren_simulations::coverage::{Coverage, Subject};
-use warren_simulations::options::SCENARIOS;
+use warren_simulations::options::Scenario;
 
 /// The most further seeds that run to complete the coverage of a batch.
 const EXTRA_RUNS_MAX: usize = 60;
@@ -133,14 +133,14 @@ impl Batch {
 
     /// Runs every scenario with its fixed seeds, and requires that it reaches its case.
     pub(crate) fn run_scenarios(&mut self) -> anyhow::Result<()> {
-        let specs = SCENARIOS.iter().flat_map(|scenario| {
+        let specs = Scenario::all().flat_map(|scenario| {
             SCENARIO_SEEDS.map(|seed| Script::of(Some(scenario)).with_seed(seed))
         });
         let mut results: Vec<(&str, Coverage)> = Vec::new();
         self.run_with(specs, |spec, coverage| {
             results.extend(spec.script.scenario.map(|s| (s.name, coverage.clone())));
         })?;
-        for scenario in SCENARIOS {
+        for scenario in Scenario::all() {
             let own = results.iter().filter(|(name, _)| *name == scenario.name);
             if own.clone().count() < SCENARIO_SEEDS.len() {
                 println!("scenario {} was SKIPPED: time limit reached", scenario.name);

@@ -86,11 +86,19 @@ pub enum Case {
     OrphanedWill,
     /// An MQTT client left a node that had not answered its publish, and continued on another.
     AbandonedWrite,
+    /// A STOMP client closed its socket between BEGIN and COMMIT.
+    AbandonedTransaction,
+    /// Retained messages were restored from a backup, and read.
+    RetainedRestore,
+    /// A declare succeeded for an in-memory queue on a node whose end was unnoticed.
+    QueueOnDeadNode,
+    /// A node noticed that its storage had stopped after a failed write.
+    StorageFailure,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 28] = [
+    const ALL: [(Self, &'static str, &'static str); 32] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -150,6 +158,26 @@ impl Case {
             Self::AbandonedWrite,
             "abandoned-write",
             "leaving a stalled node",
+        ),
+        (
+            Self::AbandonedTransaction,
+            "abandoned-transaction",
+            "leaves an open transaction",
+        ),
+        (
+            Self::RetainedRestore,
+            "retained-restore",
+            "restored retained messages",
+        ),
+        (
+            Self::QueueOnDeadNode,
+            "queue-on-dead-node",
+            "on a dead node",
+        ),
+        (
+            Self::StorageFailure,
+            "storage-failure",
+            "storage failed; not participating",
         ),
     ];
 

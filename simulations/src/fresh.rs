@@ -9,7 +9,7 @@ use anyhow::bail;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use std::process::Command;
-use warren_simulations::options::{SCENARIOS, hash};
+use warren_simulations::options::{Scenario, hash};
 
 /// The revision of the checked-out commit.
 pub(crate) const HEAD: &str = "HEAD";
@@ -45,7 +45,7 @@ pub(crate) fn numbers(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
 /// Returns an endless sequence of runs for a commit. Three in four come from the generator, and the
 /// others follow each scenario in turn.
 fn specs(id: &str) -> impl Iterator<Item = RunSpec> + Send + use<> {
-    let scenarios = SCENARIOS.iter().cycle();
+    let scenarios = Scenario::all().cycle();
     let scenarios = scenarios.flat_map(|scenario| [None, None, None, Some(scenario)]);
     scenarios
         .zip(numbers(id))
@@ -80,12 +80,12 @@ mod tests {
 
     #[test]
     fn runs_depend_only_on_commit_and_include_every_scenario() {
-        let count = 4 * SCENARIOS.len();
+        let count = 4 * Scenario::all().count();
         let of = |id| Vec::from_iter(specs(id).take(count).map(|spec| spec.to_string()));
         let one = of("f639f76");
         assert_eq!(one, of("f639f76"));
         assert_ne!(one, of("f639f77"));
         let scenarios = one.iter().filter_map(|run| Some(run.split_once(" of ")?.1));
-        assert!(scenarios.eq(SCENARIOS.iter().map(|scenario| scenario.name)));
+        assert!(scenarios.eq(Scenario::all().map(|scenario| scenario.name)));
     }
 }

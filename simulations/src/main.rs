@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use warren_simulations::faults::FaultKind;
 use warren_simulations::invariants;
-use warren_simulations::options::SCENARIOS;
+use warren_simulations::options::Scenario;
 use warren_simulations::random_operator::Operation;
 use warren_simulations::workloads::Workload;
 
@@ -111,6 +111,9 @@ enum Action {
         /// Start no new seed after MINUTES of wall-clock time, and report what was skipped.
         #[arg(long, value_name = "MINUTES")]
         limit: Option<f64>,
+        /// Number of parallel runs [default: number of cores].
+        #[arg(long)]
+        jobs: Option<usize>,
     },
     /// Run seeds that are derived from a commit id. Fails if any seed fails.
     Fresh {
@@ -200,8 +203,8 @@ fn run_action(action: Action) -> anyhow::Result<bool> {
             }
             Ok(batch.report())
         }
-        Action::Scenarios { limit } => {
-            let mut batch = Batch::new(limit, None);
+        Action::Scenarios { limit, jobs } => {
+            let mut batch = Batch::new(limit, jobs);
             batch.run_scenarios()?;
             Ok(batch.report())
         }
@@ -257,7 +260,7 @@ fn list() {
     println!("Faults: {}", FaultKind::ALL.map(FaultKind::name).join(", "));
     println!("Operations: {}", operations.join(", "));
     println!("Scenarios:");
-    for scenario in SCENARIOS {
+    for scenario in Scenario::all() {
         println!("  {:<20} {}", scenario.name, scenario.description);
     }
 }

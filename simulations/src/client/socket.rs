@@ -86,7 +86,7 @@ impl Socket {
     pub(super) async fn read<T: fmt::Debug>(
         &mut self,
         within: Duration,
-        decode: fn(&[u8]) -> Decoded<T>,
+        decode: impl Fn(&[u8]) -> Decoded<T>,
     ) -> ClientResult<Option<T>> {
         let until = Instant::now() + within;
         loop {

@@ -43,7 +43,7 @@ const JUMP_SPREAD_MS: u64 = 61;
 /// The size of the disk reserve during a full-disk fault that has one.
 const RESERVE_BYTES: u64 = 1 << 20;
 /// The bits of a full disk's parameter that give it a reserve, and spare its node the restart.
-const RECOVERS_IN_PLACE: u64 = 0b11;
+pub(crate) const RECOVERS_IN_PLACE: u64 = 0b11;
 /// Minimum sync time of a slow disk.
 const SLOW_SYNC_MIN: Duration = Duration::from_millis(80);
 /// While all disks are slow, the sync time exceeds the minimum by less than this.

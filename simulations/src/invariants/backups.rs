@@ -38,6 +38,25 @@ impl Backups {
         }
     }
 
+    /// Checks that the sorted values of a backup are the result of the first `acknowledged` writes, or
+    /// of more. The value 0 deletes a topic.
+    pub(crate) fn check_retained(
+        writes: &[(String, u32)],
+        acknowledged: usize,
+        saved: &[(String, u32)],
+    ) -> Result<(), String> {
+        let values_after = |count: usize| {
+            let last = BTreeMap::from_iter(writes[..count].iter().cloned());
+            Vec::from_iter(last.into_iter().filter(|(_, value)| *value != 0))
+        };
+        match (acknowledged..=writes.len()).any(|count| values_after(count) == saved) {
+            true => Ok(()),
+            false => Err(format!(
+                "the backup has the retained values {saved:?} after {acknowledged} of {writes:?}"
+            )),
+        }
+    }
+
     pub(crate) fn check_restored<T: PartialEq + std::fmt::Debug>(
         queue: &str,
         saved: &[T],
@@ -69,5 +88,21 @@ mod tests {
         assert_eq!(model.check(1, &[d]), Ok(()));
         assert!(model.check(2, &[a, c, d]).is_err());
         assert!(Backups::check_restored("q", &[a, b], &[a, b, b]).is_err());
+    }
+
+    #[test]
+    fn retained_values_show_one_instant_after_the_acknowledged_writes() {
+        let owned = |pairs: &[(&str, u32)]| {
+            Vec::from_iter(
+                pairs
+                    .iter()
+                    .map(|(topic, value)| (topic.to_string(), *value)),
+            )
+        };
+        let writes = owned(&[("a", 1), ("b", 2), ("a", 3), ("b", 0)]);
+        let is_allowed =
+            |saved: &[(&str, u32)]| Backups::check_retained(&writes, 2, &owned(saved)).is_ok();
+        assert!(is_allowed(&[("a", 1), ("b", 2)]) && is_allowed(&[("a", 3)]));
+        assert!(!is_allowed(&[("a", 1)]) && !is_allowed(&[("a", 1), ("a", 3), ("b", 2)]));
     }
 }

@@ -36,6 +36,8 @@ struct History {
     acknowledged_on: Option<u32>,
     /// The packet identifiers of its deliveries.
     ids: BTreeSet<u16>,
+    /// Whether the subscriber has left it unacknowledged, and has not received it since.
+    is_returned: bool,
 }
 
 impl Flow {
@@ -64,6 +66,18 @@ impl Flow {
         }
     }
 
+    pub(crate) fn is_acknowledged(&self, number: u32) -> bool {
+        let history = self.messages.get(&number);
+        history.is_some_and(|history| history.acknowledged_on.is_some())
+    }
+
+    /// Records that the subscriber has acknowledged no delivery of a message, which must arrive again.
+    pub(crate) fn record_return(&mut self, number: u32) {
+        if let Some(history) = self.messages.get_mut(&number) {
+            history.is_returned = true;
+        }
+    }
+
     /// Checks a message that a client has passed to its application.
     pub(crate) fn check_delivery(
         &mut self,
@@ -73,9 +87,10 @@ impl Flow {
     ) -> Result<(), String> {
         let failure = |problem| Err(format!("message {number} of '{}' {problem}", self.name));
         let Some(history) = self.messages.get_mut(&number) else {
-            return failure("arrived, but was never sent");
+            return failure("arrived, but was never sent or committed");
         };
         let (is_first, is_new_id) = (history.ids.is_empty(), history.ids.insert(id));
+        history.is_returned = false;
         self.arrivals.extend(is_first.then_some(number));
         match self.promise {
             Promise::ExactlyOnce if !is_first => failure("arrived twice at QoS 2"),
@@ -94,15 +109,16 @@ impl Flow {
 
     /// Checks that every acknowledged message has arrived.
     pub(crate) fn check_complete(&self) -> Result<(), String> {
-        let is_missing =
-            |history: &History| history.acknowledged_on.is_some() && history.ids.is_empty();
+        let is_missing = |history: &History| {
+            history.acknowledged_on.is_some() && (history.ids.is_empty() || history.is_returned)
+        };
         match self
             .messages
             .iter()
             .find(|(_, history)| is_missing(history))
         {
             Some((number, _)) => Err(format!(
-                "message {number} of '{}' was acknowledged, but has not arrived",
+                "message {number} of '{}' was acknowledged, but has not arrived, or not again after its return",
                 self.name
             )),
             None => Ok(()),
@@ -154,6 +170,18 @@ mod tests {
         flow.check_delivery(1, 2, false).unwrap();
         assert_eq!(flow.check_complete(), Ok(()));
         assert!(flow.check_delivery(4, 3, false).is_err());
+    }
+
+    #[test]
+    fn returned_message_must_arrive_again() {
+        let mut flow = acknowledged(Promise::FlaggedRepeats);
+        for number in [1, 2] {
+            flow.check_delivery(number, 0, false).unwrap();
+        }
+        flow.record_return(2);
+        assert!(flow.check_complete().unwrap_err().contains("message 2"));
+        flow.check_delivery(2, 0, true).unwrap();
+        assert_eq!(flow.check_complete(), Ok(()));
     }
 
     #[test]

@@ -289,7 +289,7 @@ pub const ALL: [(&str, &str); 59] = [
     ),
     (
         Flow::NAME,
-        "every acknowledged MQTT or STOMP message arrives; between persistent MQTT sessions in order, at QoS 1 under one packet identifier, and at QoS 2 exactly once",
+        "every acknowledged MQTT or STOMP message arrives, and no uncommitted one does; between persistent MQTT sessions in order, at QoS 1 under one packet identifier, and at QoS 2 exactly once",
     ),
     (
         mqtt::NAME,

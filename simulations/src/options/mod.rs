@@ -10,7 +10,7 @@ mod scenarios;
 
 pub use draws::hash;
 pub(crate) use draws::{Draws, pick};
-pub use scenarios::{SCENARIOS, Scenario};
+pub use scenarios::Scenario;
 
 use crate::coverage::Subject;
 use crate::faults::{Fault, FaultKind};

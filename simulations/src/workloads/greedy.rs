@@ -235,7 +235,7 @@ fn has_saturated_disks(ctx: &WorkloadContext) -> bool {
 }
 
 /// Creates a virtual host that `guest` may use.
-async fn create_vhost(node: Arc<Node>, vhost: String, is_limited: bool) -> Option<()> {
+pub(super) async fn create_vhost(node: Arc<Node>, vhost: String, is_limited: bool) -> Option<()> {
     let put = Command::PutVhost {
         name: vhost.clone(),
     };

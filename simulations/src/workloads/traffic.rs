@@ -1,7 +1,10 @@
 //! The exchanges, queues and bindings that the publish and consume workloads share.
 
 use crate::client::{Client, ClientError};
+use crate::options::node_name;
 use crate::oracle::Oracle;
+use std::time::Duration;
+use warren_model::command::QueueLocation;
 
 /// The durable queues. They are never deleted.
 pub(crate) const QUEUES: [&str; 3] = ["w.a", "w.b", "w.c"];
@@ -46,23 +49,6 @@ pub(crate) fn is_drained(exchange: &str, key: &str) -> bool {
     shared || (exchange.is_empty() && QUEUES.contains(&key))
 }
 
-/// Returns whether the in-memory queue is missing while the end of a node's process is unnoticed. A
-/// locator can then put the new queue on that node, with which it is lost.
-fn may_create_on_dead_node(oracle: &Oracle) -> bool {
-    let running = oracle.running();
-    let routing = running.iter().filter(|(number, _)| oracle.routes(*number));
-    let routing = Vec::from_iter(routing.map(|(_, node)| node.id()));
-    let tables = running.iter().map(|(_, node)| node.metadata().table());
-    let Some(newest) = tables.max_by_key(|table| table.read().index()) else {
-        return false;
-    };
-    let table = newest.read();
-    let has_dead_node = table
-        .nodes()
-        .any(|node| node.up && !routing.contains(&node.id));
-    has_dead_node && table.queue("/", MEMORY_QUEUE).is_none()
-}
-
 /// Declares all shared objects. This is idempotent.
 pub(crate) async fn declare(oracle: &Oracle, client: &mut Client) -> Result<(), ClientError> {
     for (exchange, kind) in EXCHANGES {
@@ -72,16 +58,34 @@ pub(crate) async fn declare(oracle: &Oracle, client: &mut Client) -> Result<(), 
     for queue in QUEUES {
         client.declare_queue(queue, true, false).await?;
     }
-    let (began, may_be_lost) = (oracle.now(), may_create_on_dead_node(oracle));
+    let began = oracle.now();
     client.declare_queue(MEMORY_QUEUE, false, false).await?;
-    let during = began..oracle.now();
-    let last_end = oracle.state().deletions.incarnations.last_end;
-    if !may_be_lost {
-        let messages = &mut oracle.state().messages;
-        messages.memory_queue_declared(during, last_end);
-    }
+    record_memory_queue(oracle, client.node(), began);
     for (queue, exchange, key) in BINDINGS {
         client.bind(queue, exchange, key).await?;
     }
     Ok(())
+}
+
+/// Records a declare of the in-memory queue through the node `number`. A locator may have put the queue
+/// on a node whose end is still unnoticed, and it is then lost without a further end.
+fn record_memory_queue(oracle: &Oracle, number: usize, began: Duration) {
+    let node = oracle.running().into_iter().find(|(n, _)| *n == number);
+    let place = node.and_then(|(_, node)| {
+        let table = node.metadata().table().read();
+        table.queue("/", MEMORY_QUEUE).map(|queue| queue.place)
+    });
+    let Some(QueueLocation::Node(host, incarnation)) = place else {
+        return;
+    };
+    if oracle.state().deletions.incarnations.running(host) != Some(incarnation) {
+        return oracle.record(
+            &node_name(number),
+            format_args!("has '{MEMORY_QUEUE}' on a dead node"),
+        );
+    }
+    let during = began..oracle.now();
+    let last_end = oracle.state().deletions.incarnations.last_end;
+    let messages = &mut oracle.state().messages;
+    messages.memory_queue_declared(during, last_end);
 }

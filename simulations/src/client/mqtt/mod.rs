@@ -1,8 +1,8 @@
-//! One MQTT 5.0 connection. The state of its session belongs to the workload.
+//! One MQTT connection. The state of its session belongs to the workload.
 
 mod packet;
 
-pub(crate) use packet::{Ack, Connect, Message, Packet, Request};
+pub(crate) use packet::{Ack, Connect, Message, Packet, Request, Version};
 
 use super::socket::{Socket, give_up};
 use super::{ClientError, ClientResult};
@@ -12,12 +12,18 @@ use std::time::Duration;
 
 /// The lowest reason code of a failure.
 pub(crate) const FAILURE: u8 = 0x80;
-/// The reason codes that blame the client for a malformed or forbidden packet.
-const PROTOCOL_ERRORS: [u8; 9] = [0x81, 0x82, 0x84, 0x85, 0x8F, 0x90, 0x93, 0x94, 0x95];
+/// The reason codes that blame the client for a malformed or forbidden packet. The first three are
+/// return codes of MQTT 3.1.1.
+const PROTOCOL_ERRORS: [u8; 12] = [
+    1, 2, 4, 0x81, 0x82, 0x84, 0x85, 0x8F, 0x90, 0x93, 0x94, 0x95,
+];
 
 /// A connection that the server has accepted.
 pub(crate) struct MqttClient {
     socket: Socket,
+    version: Version,
+    /// See [`Connect::has_rival`].
+    has_rival: bool,
     is_session_present: bool,
 }
 
@@ -31,6 +37,8 @@ impl MqttClient {
     ) -> ClientResult<Self> {
         let mut client = Self {
             socket: Socket::dial(oracle, &connect.client_id, node, MQTT_PORT).await?,
+            version: connect.version,
+            has_rival: connect.has_rival,
             is_session_present: false,
         };
         let opened = client.open(connect, limit).await;
@@ -52,17 +60,25 @@ impl MqttClient {
         &self.socket
     }
 
+    pub(crate) fn version(&self) -> Version {
+        self.version
+    }
+
     pub(crate) fn is_session_present(&self) -> bool {
         self.is_session_present
     }
 
     pub(crate) async fn send(&mut self, request: Request<'_>) -> ClientResult<()> {
-        self.socket.write(&request.encode(), request).await
+        self.socket
+            .write(&request.encode(self.version), request)
+            .await
     }
 
     /// Returns the next packet, or `None` if none arrives in time.
     pub(crate) async fn receive(&mut self, within: Duration) -> ClientResult<Option<Packet>> {
-        let packet = self.socket.read(within, Packet::decode).await?;
+        let version = self.version;
+        let decode = |input: &[u8]| Packet::decode(input, version);
+        let packet = self.socket.read(within, decode).await?;
         let Some(Packet::Closing { code, reason }) = packet else {
             return Ok(packet);
         };
@@ -79,16 +95,18 @@ impl MqttClient {
         self.receive(limit).await?.ok_or(give_up(limit))
     }
 
-    /// Reports a violation, unless a disturbance or a takeover explains the error. A CONNECT that its
-    /// client has given up may still take over the next connection.
+    /// Reports a violation, unless a disturbance or a rival's takeover explains the error.
     pub(crate) fn check_error(&self, operation: &str, error: &ClientError) {
-        match error {
-            ClientError::ConnectionClosed(_, reason) if reason.contains("taken over") => {}
-            ClientError::ConnectionClosed(..)
-            | ClientError::TimedOut
-            | ClientError::Lost(_)
-            | ClientError::Disconnected
-            | ClientError::ChannelClosed(..) => self.socket.check_error(operation, error),
+        let may_be_takeover = match error {
+            ClientError::ConnectionClosed(_, reason) if reason.contains("taken over") => true,
+            // That version gives no reasons.
+            ClientError::ConnectionClosed(..) | ClientError::Lost(_) => self.version == Version::V3,
+            ClientError::TimedOut | ClientError::Disconnected | ClientError::ChannelClosed(..) => {
+                false
+            }
+        };
+        if !(self.has_rival && may_be_takeover) {
+            self.socket.check_error(operation, error);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The packets of MQTT 5.0 that the simulated clients use. This codec shares no code with the
-//! server's, so that their mistakes cannot cancel each other out.
+//! The packets of MQTT 3.1.1 and 5.0 that the simulated clients use. This codec shares no code with
+//! the server's, so that their mistakes cannot cancel each other out.
 
 use crate::client::socket::Decoded;
 use bytes::{Buf as _, BufMut as _};
@@ -7,6 +7,14 @@ use bytes::{Buf as _, BufMut as _};
 const SESSION_EXPIRY: u8 = 0x11;
 const WILL_DELAY: u8 = 0x18;
 const RECEIVE_MAXIMUM: u8 = 0x21;
+
+/// A version of MQTT. The discriminants are the protocol levels.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Version {
+    /// MQTT 3.1.1, which has no properties, few reason codes, and no DISCONNECT from the server.
+    V3 = 4,
+    V5 = 5,
+}
 
 /// An application message.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,15 +26,20 @@ pub(crate) struct Message {
     pub(crate) retain: bool,
 }
 
-/// The fields of CONNECT. The client is anonymous, and has no Keep Alive.
+/// The fields of CONNECT. The client is anonymous, and has no Keep Alive. MQTT 3.1.1 omits the session
+/// expiry, the Receive Maximum and the will's delay.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Connect {
+    pub(crate) version: Version,
     pub(crate) client_id: String,
     pub(crate) clean_start: bool,
     pub(crate) session_expiry_s: u32,
     pub(crate) receive_maximum: u16,
     /// The will, and its delay in seconds.
     pub(crate) will: Option<(Message, u32)>,
+    /// Whether the client has given up an earlier CONNECT, which may still take over this connection.
+    /// This is not sent.
+    pub(crate) has_rival: bool,
 }
 
 /// The packets that respond to a PUBLISH or to each other. The discriminants are their types.
@@ -53,6 +66,7 @@ pub(crate) enum Request<'a> {
         filter: &'a str,
         qos: u8,
     },
+    /// MQTT 3.1.1 has only the code 0.
     Disconnect {
         code: u8,
     },
@@ -85,6 +99,23 @@ pub(crate) enum Packet {
     },
 }
 
+impl Version {
+    fn put_properties(self, out: &mut Vec<u8>, properties: &[&[u8]]) {
+        if self == Self::V5 {
+            let properties = properties.concat();
+            out.put_u8(properties.len() as u8);
+            out.extend(properties);
+        }
+    }
+
+    fn take_properties<'a>(self, input: &mut &'a [u8]) -> Option<&'a [u8]> {
+        match self {
+            Self::V3 => Some(&[]),
+            Self::V5 => take_sized(input),
+        }
+    }
+}
+
 impl Message {
     fn payload(&self) -> String {
         match self.number {
@@ -96,13 +127,15 @@ impl Message {
 
 impl Connect {
     /// Returns the CONNECT of a session that ends with its connection.
-    pub(crate) fn clean(client_id: &str) -> Self {
+    pub(crate) fn clean(client_id: &str, version: Version) -> Self {
         Self {
+            version,
             client_id: client_id.to_owned(),
             clean_start: true,
             session_expiry_s: 0,
             receive_maximum: u16::MAX,
             will: None,
+            has_rival: false,
         }
     }
 
@@ -110,17 +143,21 @@ impl Connect {
         let will_flags =
             |(will, _): &(Message, u32)| 4 | will.qos << 3 | u8::from(will.retain) << 5;
         put_text(body, "MQTT");
-        body.put_u8(5);
+        body.put_u8(self.version as u8);
         body.put_u8(u8::from(self.clean_start) << 1 | self.will.as_ref().map_or(0, will_flags));
         body.put_u16(0);
-        body.extend([8, SESSION_EXPIRY]);
-        body.put_u32(self.session_expiry_s);
-        body.put_u8(RECEIVE_MAXIMUM);
-        body.put_u16(self.receive_maximum);
+        let (expiry, maximum) = (
+            self.session_expiry_s.to_be_bytes(),
+            self.receive_maximum.to_be_bytes(),
+        );
+        self.version.put_properties(
+            body,
+            &[&[SESSION_EXPIRY], &expiry, &[RECEIVE_MAXIMUM], &maximum],
+        );
         put_text(body, &self.client_id);
         if let Some((will, delay_s)) = &self.will {
-            body.extend([5, WILL_DELAY]);
-            body.put_u32(*delay_s);
+            self.version
+                .put_properties(body, &[&[WILL_DELAY], &delay_s.to_be_bytes()]);
             put_text(body, &will.topic);
             put_text(body, &will.payload());
         }
@@ -128,7 +165,7 @@ impl Connect {
 }
 
 impl Request<'_> {
-    pub(super) fn encode(self) -> Vec<u8> {
+    pub(super) fn encode(self, version: Version) -> Vec<u8> {
         let mut body = Vec::new();
         let first_byte = match self {
             Self::Connect(connect) => {
@@ -144,7 +181,7 @@ impl Request<'_> {
                 if message.qos > 0 {
                     body.put_u16(id);
                 }
-                body.put_u8(0);
+                version.put_properties(&mut body, &[]);
                 body.extend(message.payload().bytes());
                 0x30 | u8::from(is_duplicate) << 3 | message.qos << 1 | u8::from(message.retain)
             }
@@ -154,13 +191,13 @@ impl Request<'_> {
             }
             Self::Subscribe { id, filter, qos } => {
                 body.put_u16(id);
-                body.put_u8(0);
+                version.put_properties(&mut body, &[]);
                 put_text(&mut body, filter);
                 body.put_u8(qos);
                 0x82
             }
             Self::Disconnect { code } => {
-                body.put_u8(code);
+                body.extend((code != 0).then_some(code));
                 0xE0
             }
         };
@@ -170,53 +207,61 @@ impl Request<'_> {
 }
 
 impl Packet {
-    pub(super) fn decode(input: &[u8]) -> Decoded<Self> {
+    pub(super) fn decode(input: &[u8], version: Version) -> Decoded<Self> {
         let mut rest = input;
         let (Ok(first_byte), Some(body)) = (rest.try_get_u8(), take_sized(&mut rest)) else {
             return Ok(None);
         };
-        let packet = Self::decode_body(first_byte, body);
+        let packet = Self::decode_body(first_byte, body, version);
         let packet = packet.ok_or_else(|| format!("the packet {first_byte:#x} {body:x?}"))?;
         Ok(Some((packet, input.len() - rest.len())))
     }
 
-    fn decode_body(first_byte: u8, mut body: &[u8]) -> Option<Self> {
+    fn decode_body(first_byte: u8, mut body: &[u8], version: Version) -> Option<Self> {
         let ack = |kind, mut body: &[u8]| {
             let (id, code) = (body.try_get_u16().ok()?, body.try_get_u8().unwrap_or(0));
             Some(Self::Ack { kind, id, code })
         };
         match (first_byte, body) {
+            (0xE0, _) | (0x20 | 0x40 | 0x50 | 0x62 | 0x70, [_, _, _, ..])
+                if version == Version::V3 =>
+            {
+                None
+            }
             (0x20, [flags @ (0 | 1), 0, ..]) => Some(Self::Connack {
                 is_session_present: *flags == 1,
             }),
             (0x20, [0, code, rest @ ..]) | (0xE0, [code, rest @ ..]) => {
                 // The only property is the Reason String.
-                let text = take_sized(&mut &rest[..])?.get(3..).unwrap_or_default();
+                let text = version
+                    .take_properties(&mut &rest[..])?
+                    .get(3..)
+                    .unwrap_or_default();
                 let (code, reason) = (*code, String::from_utf8_lossy(text).into_owned());
                 Some(Self::Closing { code, reason })
             }
-            (0x30..=0x3D, _) => Self::decode_publish(first_byte, body),
+            (0x30..=0x3D, _) => Self::decode_publish(first_byte, body, version),
             (0x40, _) => ack(Ack::Puback, body),
             (0x50, _) => ack(Ack::Pubrec, body),
             (0x62, _) => ack(Ack::Pubrel, body),
             (0x70, _) => ack(Ack::Pubcomp, body),
             (0x90, _) => {
                 let id = body.try_get_u16().ok()?;
-                take_sized(&mut body)?;
+                version.take_properties(&mut body)?;
                 (body.len() == 1).then(|| Self::Suback { id, code: body[0] })
             }
             _ => None,
         }
     }
 
-    fn decode_publish(first_byte: u8, mut body: &[u8]) -> Option<Self> {
+    fn decode_publish(first_byte: u8, mut body: &[u8], version: Version) -> Option<Self> {
         let (qos, topic_len) = (first_byte >> 1 & 3, body.try_get_u16().ok()?);
         let topic = str::from_utf8(body.split_off(..usize::from(topic_len))?).ok()?;
         let id = match qos {
             0 => 0,
             _ => body.try_get_u16().ok().filter(|id| *id != 0)?,
         };
-        take_sized(&mut body)?;
+        version.take_properties(&mut body)?;
         let number = match str::from_utf8(body).ok()? {
             "" => 0,
             digits => digits.parse().ok()?,
@@ -264,19 +309,25 @@ mod tests {
             qos: 2,
             retain: true,
         };
-        let (id, is_duplicate, bytes) = (10, true, b"\x3d\x0a\0\x03a/b\0\x0a\x0042");
+        let (id, is_duplicate) = (10, true);
         let request = Request::Publish {
             id,
             is_duplicate,
             message: &message,
         };
-        assert_eq!(request.encode(), bytes);
-        assert!((0..bytes.len()).all(|len| Packet::decode(&bytes[..len]) == Ok(None)));
         let packet = Packet::Publish {
             id,
             is_duplicate,
-            message,
+            message: message.clone(),
         };
-        assert_eq!(Packet::decode(bytes), Ok(Some((packet, bytes.len()))));
+        for (version, bytes) in [
+            (Version::V3, &b"\x3d\x09\0\x03a/b\0\x0a42"[..]),
+            (Version::V5, &b"\x3d\x0a\0\x03a/b\0\x0a\x0042"[..]),
+        ] {
+            let decode = |len| Packet::decode(&bytes[..len], version);
+            assert_eq!(request.encode(version), bytes);
+            assert!((0..bytes.len()).all(|len| decode(len) == Ok(None)));
+            assert_eq!(decode(bytes.len()), Ok(Some((packet.clone(), bytes.len()))));
+        }
     }
 }

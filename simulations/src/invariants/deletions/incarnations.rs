@@ -107,7 +107,7 @@ impl Incarnations {
     }
 
     /// Returns the incarnation under which a node has routed, if its process still runs.
-    pub(super) fn running(&self, id: NodeId) -> Option<Incarnation> {
+    pub(crate) fn running(&self, id: NodeId) -> Option<Incarnation> {
         let found = self.watched.values().find(|(other, _)| *other == id);
         found.map(|(_, incarnation)| *incarnation)
     }

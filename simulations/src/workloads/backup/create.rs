@@ -133,6 +133,12 @@ impl SavedBackup {
             .find(|queue| queue.kind != QueueKind::History && queue.name == name)
     }
 
+    /// Returns the store of the default virtual host's retained messages.
+    pub(super) fn retained_store(&self) -> Option<&QueueInfo> {
+        let mut queues = self.queues.iter();
+        queues.find(|queue| queue.kind == QueueKind::Retained && queue.vhost == "/")
+    }
+
     pub(super) fn messages_of(&self, name: &str) -> Vec<MessageId> {
         self.placements_of(name).map(|(id, _)| id).collect()
     }
@@ -149,10 +155,12 @@ impl SavedBackup {
     }
 
     pub(super) fn states_of(&self, name: &str) -> &[Frame] {
-        let frames = self
-            .queue(name)
-            .and_then(|queue| self.states.get(&queue.number));
-        frames.map_or(&[], Vec::as_slice)
+        self.queue(name)
+            .map_or(&[], |queue| self.states(queue.number))
+    }
+
+    pub(super) fn states(&self, queue: QueueNumber) -> &[Frame] {
+        self.states.get(&queue).map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn bindings_of(&self, name: &str) -> usize {

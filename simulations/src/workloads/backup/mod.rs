@@ -1,5 +1,6 @@
 //! The backup workload: backs up the cluster while messages circulate in a ring of private queues, and
-//! restores those queues under other names. Each round then does the same with a stream or a grouped queue.
+//! restores those queues under other names. Each round then does the same with a stream, a grouped queue
+//! or retained messages.
 //!
 //! After each new message is confirmed, the ring's first queue gets another binding. A backup's
 //! definitions therefore show which confirms preceded its instant.
@@ -8,6 +9,7 @@ mod create;
 mod grouped_queue;
 mod inert_copy;
 mod restore;
+mod retained;
 mod stream;
 
 use super::WorkloadContext;
@@ -17,6 +19,7 @@ use crate::message::MessageId;
 use create::SavedBackup;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
+use warren_model::FeatureLevel;
 use warren_node::backup::BackupError;
 use warren_protocol::OwnedTable;
 
@@ -49,9 +52,11 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         }
         delete(ctx, &ring.queues).await;
         let names = ["", ".restored"].map(|suffix| format!("b.{}.{round}{suffix}", ctx.host));
-        match ctx.chance(0.5) {
-            true => stream::run(ctx, &names).await,
-            false => grouped_queue::run(ctx, &names).await,
+        let has_mqtt = ctx.oracle.level() >= FeatureLevel::MQTT_AND_STOMP;
+        match ctx.below(2 + usize::from(has_mqtt)) {
+            0 => stream::run(ctx, &names).await,
+            1 => grouped_queue::run(ctx, &names).await,
+            _ => retained::run(ctx, &names).await,
         };
         delete(ctx, &names).await;
         ctx.think().await;

@@ -34,8 +34,25 @@ pub(super) async fn run(
     queues: &[String],
     targets: &[String],
 ) -> Option<()> {
-    let job = Arc::new(Job::new(ctx, backup, queues, targets));
+    let renamed = queues.iter().zip(targets).filter_map(|(queue, name)| {
+        Some(QueueInfo {
+            name: name.clone(),
+            ..backup.queue(queue)?.clone()
+        })
+    });
+    load(ctx, backup, renamed.collect()).await
+}
+
+/// Loads each target with the contents of the saved queue that has its number. Returns `None` after
+/// reporting a failure.
+pub(super) async fn load(
+    ctx: &mut WorkloadContext,
+    backup: &SavedBackup,
+    targets: Vec<QueueInfo>,
+) -> Option<()> {
+    let job = Arc::new(Job::new(ctx, backup, targets));
     if let Err(error) = complete(ctx, &job).await {
+        let targets = Vec::from_iter(job.targets.iter().map(|to| (&to.vhost, &to.name)));
         let description = format_args!("failed to restore {targets:?}: {error}");
         ctx.oracle.report_violation(Backups::NAME, description);
         return None;
@@ -89,18 +106,7 @@ async fn complete(ctx: &mut WorkloadContext, job: &Arc<Job>) -> Result<(), Strin
 }
 
 impl Job {
-    fn new(
-        ctx: &mut WorkloadContext,
-        backup: &SavedBackup,
-        queues: &[String],
-        names: &[String],
-    ) -> Self {
-        let targets = Vec::from_iter(queues.iter().zip(names).filter_map(|(queue, name)| {
-            Some(QueueInfo {
-                name: name.clone(),
-                ..backup.queue(queue)?.clone()
-            })
-        }));
+    fn new(ctx: &mut WorkloadContext, backup: &SavedBackup, targets: Vec<QueueInfo>) -> Self {
         let is_selected = |message: &&MessageFrame| {
             message
                 .placements
@@ -110,7 +116,7 @@ impl Job {
         let messages = Vec::from_iter(backup.messages().filter(is_selected).cloned());
         let bytes: usize = messages.iter().map(|message| message.record.len()).sum();
         ctx.oracle.state().kept_bytes += bytes as u64;
-        let states = queues.iter().flat_map(|queue| backup.states_of(queue));
+        let states = targets.iter().flat_map(|queue| backup.states(queue.number));
         let messages = messages.into_iter().map(Frame::Message);
         let options = RestoreOptions {
             id: ctx.rng.random(),
@@ -119,8 +125,8 @@ impl Job {
         };
         Self {
             options,
-            targets,
             contents: messages.chain(states.cloned()).collect(),
+            targets,
         }
     }
 

@@ -54,7 +54,9 @@ impl FlowRound<'_> {
     async fn publish(&self, ctx: &mut WorkloadContext) {
         let mut session = Session::new(ctx, format!("{}-pub", self.round.name));
         let mut number = 0;
-        while self.round.is_open() || session.has_given_up() {
+        // A server that refuses everything must not pass.
+        let is_acknowledged = |number| self.flow.borrow().is_acknowledged(number);
+        while self.round.is_open() || session.has_given_up() || !is_acknowledged(number) {
             if session.has_given_up() {
                 session.rest().await;
             }

@@ -8,7 +8,7 @@ mod wills;
 
 use super::WorkloadContext;
 use super::rounds::Round;
-use crate::client::mqtt::{Connect, MqttClient};
+use crate::client::mqtt::{Connect, MqttClient, Version};
 use crate::invariants::Promise;
 
 /// The part of MQTT that a client tests.
@@ -45,8 +45,17 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     }
 }
 
+/// Picks the version of a client.
+pub(super) fn any_version(ctx: &mut WorkloadContext) -> Version {
+    *ctx.pick(&[Version::V3, Version::V5, Version::V5])
+}
+
 /// Makes one attempt to connect to a node, and pauses if it fails.
-async fn connect(ctx: &mut WorkloadContext, node: usize, connect: &Connect) -> Option<MqttClient> {
+pub(super) async fn connect(
+    ctx: &mut WorkloadContext,
+    node: usize,
+    connect: &Connect,
+) -> Option<MqttClient> {
     let limit = ctx.response_limit();
     let client = MqttClient::connect(&ctx.oracle, node, connect, limit).await;
     match &client {

@@ -41,7 +41,9 @@ impl Topic<'_> {
         for number in 1.. {
             // A late write of the old connection shows only if a newer value precedes it.
             let has_given_up = session.has_given_up();
-            if !has_given_up && !self.round.is_open() {
+            // A server that refuses everything must not pass.
+            let was_refused = self.acknowledged.get() < number - 1;
+            if !has_given_up && !was_refused && !self.round.is_open() {
                 break;
             }
             self.retain(session, number).await;
@@ -71,7 +73,10 @@ impl Topic<'_> {
 
     async fn read(&self, ctx: &mut WorkloadContext) {
         for reader in (0u32..).take_while(|_| !self.round.is_finished_for(Duration::ZERO)) {
-            let connect = Connect::clean(&format!("{}-sub{reader}", self.round.name));
+            let connect = Connect::clean(
+                &format!("{}-sub{reader}", self.round.name),
+                super::any_version(ctx),
+            );
             let node = ctx.any_node();
             if let Some(mut client) = super::connect(ctx, node, &connect).await
                 && let Err(error) = self.subscribe_repeatedly(ctx, &mut client).await

@@ -4,7 +4,7 @@
 //! It leaves its connection at any step of an exchange, and resumes on a random node.
 
 use crate::client::ClientError;
-use crate::client::mqtt::{Ack, Connect, FAILURE, Message, MqttClient, Packet, Request};
+use crate::client::mqtt::{Ack, Connect, FAILURE, Message, MqttClient, Packet, Request, Version};
 use crate::client::socket::give_up;
 use crate::invariants::mqtt;
 use crate::options::node_name;
@@ -41,6 +41,9 @@ pub(super) enum Event {
 pub(super) struct Session {
     ctx: WorkloadContext,
     id: String,
+    version: Version,
+    /// See [`Connect::has_rival`].
+    has_rival: bool,
     client: Option<MqttClient>,
     /// A connection that the client has left, and that stays open until it is taken over.
     abandoned: Option<MqttClient>,
@@ -79,6 +82,8 @@ impl Session {
         let mut ctx = parent.fork();
         Self {
             id,
+            version: super::any_version(&mut ctx),
+            has_rival: false,
             client: None,
             abandoned: None,
             connections: 0,
@@ -162,10 +167,8 @@ impl Session {
     /// Deletes the session with a Clean Start.
     pub(super) async fn end(mut self) {
         self.abandoned = self.client.take();
-        let connect = Connect::clean(&self.id);
         loop {
-            let node = self.ctx.any_node();
-            if let Some(client) = super::connect(&mut self.ctx, node, &connect).await {
+            if let Some(client) = self.dial(Connect::clean(&self.id, self.version)).await {
                 return self.check_presence(Some(false), &client);
             }
         }
@@ -176,16 +179,16 @@ impl Session {
             clean_start: false,
             session_expiry_s: *self.ctx.pick(&EXPIRIES_S),
             receive_maximum: *self.ctx.pick(&[1, 3, 100]),
-            ..Connect::clean(&self.id)
+            ..Connect::clean(&self.id, self.version)
         };
-        let node = self.ctx.any_node();
-        let Some(client) = super::connect(&mut self.ctx, node, &connect).await else {
+        let Some(client) = self.dial(connect).await else {
             self.is_present = self.is_present.filter(|is_present| *is_present);
             return;
         };
         self.check_presence(self.is_present, &client);
         let is_releasing = |exchange: &Exchange| matches!(exchange.step, Step::Release);
         let is_unfinished = !self.received.is_empty() || self.outbound.iter().any(is_releasing);
+        let node = client.socket().node();
         let has_moved = std::mem::replace(&mut self.last_node, node) != node;
         let is_sent = self
             .outbound
@@ -199,6 +202,15 @@ impl Session {
         (self.client, self.abandoned, self.is_present) = (Some(client), None, Some(true));
         self.connections += 1;
         self.restart_wait();
+    }
+
+    /// Sends a CONNECT to a random node.
+    async fn dial(&mut self, mut connect: Connect) -> Option<MqttClient> {
+        connect.has_rival = self.has_rival;
+        let node = self.ctx.any_node();
+        let client = super::connect(&mut self.ctx, node, &connect).await;
+        self.has_rival |= client.is_none();
+        client
     }
 
     fn check_presence(&self, expected: Option<bool>, client: &MqttClient) {
@@ -263,6 +275,20 @@ impl Session {
         packet: Packet,
         client: &MqttClient,
     ) -> Result<Option<(Ack, u16)>, ClientError> {
+        // A PUBCOMP may report that an earlier connection has released the identifier.
+        if let Packet::Suback { code, .. }
+        | Packet::Ack {
+            kind: Ack::Puback | Ack::Pubrec,
+            code,
+            ..
+        } = packet
+            && code >= FAILURE
+        {
+            let refusal = ClientError::ConnectionClosed(code.into(), "refused".to_owned());
+            client
+                .socket()
+                .check_error("PUBLISH or SUBSCRIBE", &refusal);
+        }
         let is_expected = match packet {
             Packet::Publish {
                 id,
@@ -319,12 +345,6 @@ impl Session {
             }
             _ => return false,
         };
-        // A PUBCOMP may report that an earlier connection has released the identifier.
-        if code >= FAILURE && kind != Some(Ack::Pubcomp) {
-            let text = format!("{} was refused with {code:#x}", self.id);
-            self.ctx.oracle.record(&self.ctx.host, &text);
-            self.ctx.oracle.check_overload(text);
-        }
         if let Some(step) = next {
             let sent_on = None;
             self.outbound.insert(index, Exchange { id, step, sent_on });

@@ -9,7 +9,7 @@ use crate::workloads::WorkloadContext;
 use crate::workloads::rounds::Round;
 
 pub(super) async fn run(ctx: &mut WorkloadContext, round: &Round) {
-    let (id, mut current) = (&round.name, None);
+    let (id, mut current, mut has_rival) = (&round.name, None, false);
     let message = |qos| Message {
         topic: format!("{id}/late"),
         number: 1,
@@ -21,10 +21,12 @@ pub(super) async fn run(ctx: &mut WorkloadContext, round: &Round) {
             clean_start: ctx.chance(0.5),
             // The queues of these sessions expire while others resume or replace them.
             session_expiry_s: *ctx.pick(&[0, 0, 1]),
-            ..Connect::clean(id)
+            has_rival,
+            ..Connect::clean(id, super::any_version(ctx))
         };
         let node = ctx.any_node();
         let Some(mut client) = super::connect(ctx, node, &connect).await else {
+            has_rival = true;
             continue;
         };
         if ctx.chance(0.5) {

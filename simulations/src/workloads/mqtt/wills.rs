@@ -3,9 +3,9 @@
 
 use super::session::{Event, Session};
 use crate::client::ClientError;
-use crate::client::mqtt::{Connect, Message, MqttClient, Request};
+use crate::client::mqtt::{Connect, Message, MqttClient, Request, Version};
 use crate::invariants::mqtt::{self, Wills};
-use crate::oracle::Oracle;
+use crate::oracle::{Oracle, STEADY_AFTER};
 use crate::workloads::WorkloadContext;
 use crate::workloads::rounds::Round;
 use futures::future::join;
@@ -97,7 +97,7 @@ impl Topic<'_> {
         let connect = Connect {
             session_expiry_s: 2 * delay_s,
             will: Some((will, delay_s)),
-            ..self.clean_connect(number)
+            ..self.clean_connect(ctx, number)
         };
         let node = ctx.any_node();
         let incarnation = live_incarnation(&ctx.oracle, node);
@@ -121,10 +121,12 @@ impl Topic<'_> {
         // The will is due whether or not the node gets the DISCONNECT, or the takeover succeeds.
         match ctx.below(5) {
             0 | 1 => return self.disconnect(ctx, device).await,
-            2 => drop(client.send(Request::Disconnect { code: WITH_WILL }).await),
+            2 if client.version() == Version::V5 => {
+                drop(client.send(Request::Disconnect { code: WITH_WILL }).await)
+            }
             3 => {
-                let node = ctx.any_node();
-                super::connect(ctx, node, &self.clean_connect(number)).await;
+                let (node, connect) = (ctx.any_node(), self.clean_connect(ctx, number));
+                super::connect(ctx, node, &connect).await;
             }
             _ => {}
         }
@@ -142,13 +144,17 @@ impl Topic<'_> {
             );
         let incarnation = live_incarnation(&ctx.oracle, client.socket().node());
         let is_alive = incarnation.is_some() && incarnation == device.incarnation;
-        if is_closed && is_alive && client.socket().was_reachable() {
+        // In MQTT 3.1.1, a connection that the node ends for a fault gets no packet either.
+        let is_unambiguous =
+            client.version() == Version::V5 || ctx.oracle.is_steady_for(STEADY_AFTER);
+        if is_closed && is_alive && is_unambiguous && client.socket().was_reachable() {
             self.wills.borrow_mut().record_discarded(device.number);
         }
     }
 
-    fn clean_connect(&self, number: u32) -> Connect {
-        Connect::clean(&format!("{}-dev{number}", self.round.name))
+    fn clean_connect(&self, ctx: &mut WorkloadContext, number: u32) -> Connect {
+        let id = format!("{}-dev{number}", self.round.name);
+        Connect::clean(&id, super::any_version(ctx))
     }
 }
 

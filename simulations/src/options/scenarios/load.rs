@@ -1,0 +1,96 @@
+//! Scenarios of overload and of large clusters and changes.
+
+use super::{Scenario, add_fault, publish_and_consume};
+use crate::coverage::{Case, Subject};
+use crate::faults::FaultKind;
+use crate::options::Options;
+use crate::workloads::Workload;
+use std::time::Duration;
+
+pub(super) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "many-shards",
+        description: "each node leads more shards than tokio's budget of 128 operations per poll",
+        reaches: &[Subject::Workload(Workload::Publish)],
+        seconds: 3,
+        script: |options| {
+            *options = Options {
+                shards: 450,
+                time_after_recovery: options.time_after_recovery,
+                ..Options::bench(options.seed, options.work)
+            };
+            options.habits.think = Duration::from_millis(300);
+        },
+    },
+    Scenario {
+        name: "saturated-disks",
+        description: "greedy tenants publish more than the disks write within a publish's timeout",
+        reaches: &[Subject::Case(Case::SlowFlood)],
+        seconds: 28,
+        script: saturated_disks,
+    },
+    Scenario {
+        name: "stalls",
+        description: "the nodes keep stalling for longer than a leader lease, and elections must end",
+        reaches: &[Subject::Case(Case::ElectionDelay)],
+        seconds: 20,
+        script: |options| {
+            (options.nodes, options.shards) = (3, 3);
+            publish_and_consume(options, 2, 2);
+            options.add_overload(&[FaultKind::Stalls]);
+        },
+    },
+    Scenario {
+        name: "greedy-tenants",
+        description: "forgotten queues are paged or block their virtual host, while leaders change",
+        reaches: &[
+            Subject::Case(Case::Paging),
+            Subject::Case(Case::BlockedVhost),
+        ],
+        seconds: 12,
+        script: greedy_tenants,
+    },
+    Scenario {
+        name: "large-changes",
+        description: "nodes crash, and take snapshots and backups, during large deletions and imports",
+        reaches: &[
+            Subject::Case(Case::Sweep),
+            Subject::Case(Case::InterruptedSweep),
+            Subject::Case(Case::SweepSnapshot),
+        ],
+        seconds: 12,
+        script: large_changes,
+    },
+];
+
+fn saturated_disks(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 1);
+    publish_and_consume(options, 1, 1);
+    options.workloads.extend([Workload::Greedy; 4]);
+    let habits = &mut options.habits;
+    (habits.think, habits.disconnect_probability) = (Duration::from_millis(300), 0.0);
+    // The fault's parameter is 0, which selects the lowest bandwidth.
+    add_fault(options, FaultKind::SaturatedDisks, 0, 1..28);
+}
+
+fn greedy_tenants(options: &mut Options) {
+    options.nodes = 3;
+    options.workloads = vec![Workload::Greedy; 4];
+    options.draw_paging();
+    add_fault(options, FaultKind::Move, 0, 1..2);
+    add_fault(options, FaultKind::Kill, 0, 9..11);
+}
+
+/// Each node fails once, so one of the faults strikes the leader that sweeps.
+fn large_changes(options: &mut Options) {
+    use Workload::{Apply, Backup, Exclusive, Hash, Topology, Undo, Vhost};
+    options.nodes = 3;
+    options.workloads = vec![
+        Vhost, Vhost, Vhost, Backup, Undo, Apply, Exclusive, Hash, Topology,
+    ];
+    options.tuning.entry_records_max = options.draws().pick("step size", &[1, 2, 4]);
+    options.tuning.metadata_snapshot_every = 40;
+    add_fault(options, FaultKind::Kill, 0, 2..4);
+    add_fault(options, FaultKind::PowerLoss, 1, 6..7);
+    add_fault(options, FaultKind::Kill, 2, 9..11);
+}
