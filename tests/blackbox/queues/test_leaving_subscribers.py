@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
+from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -120,6 +121,18 @@ def test_subscriber_that_is_lost_with_its_node_fails_no_publish(tmp_path: Path, 
         check_publishes_during(site, mode, lambda: cluster.nodes[2].stop(stop))
 
 
+def return_dead_letters(site: Site) -> tuple[Counter[str], Counter[str]]:
+    """Counts the messages of the queue `dead` that returned, and those whose queue is missing. One request works for a limited time."""
+    returned, missing, query = Counter[str](), Counter[str](), ""
+    while True:
+        _, page = site.api.request("POST", "queues", site.vhost, "dead", "return", body={}, query=query)
+        returned.update(page["queues"])
+        missing.update(page["missing"])
+        if not page["more"]:
+            return returned, missing
+        query = f"from={page['from']}"
+
+
 @pytest.mark.suite("scenarios")
 def test_return_of_dead_letters_continues_without_a_deleted_queue(site: Site) -> None:
     count, channel = 10_000, site.channel
@@ -135,10 +148,10 @@ def test_return_of_dead_letters_continues_without_a_deleted_queue(site: Site) ->
     channel.qos(1)
     channel.consume("leaves")
     with ThreadPoolExecutor() as pool:
-        returning = pool.submit(site.api.post, "queues", site.vhost, "dead", "return")
+        returning = pool.submit(return_dead_letters, site)
         channel.deliveries(1)
         channel.queue_delete("leaves")
-        result = returning.result()
-    left = result["missing"].get("leaves", 0)
-    assert result["queues"] == {"leaves": count - left, "stays": count}
+        returned, missing = returning.result()
+    left = missing["leaves"]
+    assert returned == {"leaves": count - left, "stays": count}
     assert (site.counts("stays")[0], site.counts("dead")[0]) == (count, left)
