@@ -248,28 +248,49 @@ async fn fanout_fills_the_window_by_its_items() {
     assert!(messages > 100 && !publisher.has_room_for_items());
 }
 
+/// Returns the hop to a queue on a peer that has no link.
+fn hop_to_unlinked(publisher: &mut Publisher, peer: u64, queue: QueueId) -> super::Hop {
+    let node = warren_model::NodeId(peer);
+    let retained = publisher.handles.messenger.retained.of(node);
+    let incarnation = Some(warren_model::Incarnation(1));
+    retained.lock().set_incarnation(incarnation);
+    let target = super::BatchTarget::Worker(super::WorkerAddress { node, worker: 0 });
+    super::Hop {
+        queue,
+        outgoing: Some(publisher.outgoing_index(target) as u16),
+        is_delayed: false,
+        is_history: false,
+    }
+}
+
+#[tokio::test]
+async fn qos_0_queue_confirms_no_message_that_has_another_queue() {
+    let (mut fixture, name) = (Fixture::new().await, "mqtt-subscription-cqos0");
+    let mut declare = warren_client::request::declare_queue(name, false);
+    declare.exclusive = true;
+    fixture.client.send(1, declare).await;
+    fixture.client.wait_for("queue.declare-ok").await;
+    let node = &fixture.node;
+    let mut publisher = Publisher::new(node.publish.clone(), node.cluster.local.own_session());
+    let hops = ["a", name].map(|name| hop_to_unlinked(&mut publisher, 1, fixture.queue(name).id));
+    for (sequence, hops) in (1..).zip([&hops[1..], &hops[..]]) {
+        let series = 0;
+        let tag = Some(PublishTag { series, sequence });
+        publisher.enqueue_with(hops, tag, |block| block.push(0));
+    }
+    publisher.flush();
+    let waived = publisher.outcomes.drain(..).map(|(_, outcome)| outcome);
+    assert!(waived.eq([ItemOutcome::Accepted, ItemOutcome::Neutral]));
+    publisher.let_batch_wait(1);
+    publisher.batch_stranded(1);
+    assert!(publisher.outcomes().map(|(_, ok)| ok).eq([false]));
+}
+
 #[tokio::test]
 async fn only_the_last_queue_of_a_message_delays_its_confirm() {
     let node = start().await;
     let mut publisher = Publisher::new(node.publish.clone(), node.cluster.local.own_session());
-    let hops = [1, 2].map(warren_model::NodeId).map(|peer| {
-        let incarnation = Some(warren_model::Incarnation(1));
-        node.messenger
-            .retained
-            .of(peer)
-            .lock()
-            .set_incarnation(incarnation);
-        let target = super::BatchTarget::Worker(super::WorkerAddress {
-            node: peer,
-            worker: 0,
-        });
-        super::Hop {
-            queue: QueueId(peer.0),
-            outgoing: Some(publisher.outgoing_index(target) as u16),
-            is_delayed: false,
-            is_history: false,
-        }
-    });
+    let hops = [1, 2].map(|peer| hop_to_unlinked(&mut publisher, peer, QueueId(peer)));
     let tag = Some(PublishTag {
         series: 0,
         sequence: 1,

@@ -168,7 +168,8 @@ impl Publisher {
 
     /// Takes a retained batch out of the window, and waives the items that need not wait.
     pub(crate) fn let_batch_wait(&mut self, number: u64) {
-        let Some(mut batch) = self.take_batch(number) else {
+        // A batch that already waits has no fanout items, so each of its items would seem a whole message.
+        let Some(mut batch) = self.take_in_flight(number) else {
             return;
         };
         let mut fanout_items = std::mem::take(&mut batch.fanout_items)
@@ -226,9 +227,12 @@ impl Publisher {
     }
 
     fn take_batch(&mut self, number: u64) -> Option<WorkerBatch> {
-        let Some(batch) = self.to_workers.in_flight.remove(&number) else {
-            return self.to_workers.waiting.remove(&number);
-        };
+        self.take_in_flight(number)
+            .or_else(|| self.to_workers.waiting.remove(&number))
+    }
+
+    fn take_in_flight(&mut self, number: u64) -> Option<WorkerBatch> {
+        let batch = self.to_workers.in_flight.remove(&number)?;
         self.leave_window(batch.bytes, batch.items);
         Some(batch)
     }
