@@ -224,12 +224,12 @@ export type Channel = Client & {
   messages_unconfirmed: number;
   message_stats: Stats;
   connection_details: { name: string };
-  user_provided_name?: string | null;
+  user_provided_name?: string;
   consumer_details?: Consumer[];
 };
 export type Consumer = {
   consumer_tag: string;
-  user_provided_name?: string | null;
+  user_provided_name?: string;
   queue: Named;
   ack_required: boolean;
   prefetch_count: number;

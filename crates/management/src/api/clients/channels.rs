@@ -105,7 +105,7 @@ pub(crate) async fn get(
 
 fn channel_json(conn: &NodeConnection, channel: &ChannelInfo) -> Value {
     let (peer_host, peer_port) = host_and_port(conn.info.peer);
-    json!({
+    conn.with_client_name(json!({
         "name": channel_name(&conn.info.name, channel.number),
         "number": channel.number,
         "node": conn.node_name,
@@ -124,6 +124,5 @@ fn channel_json(conn: &NodeConnection, channel: &ChannelInfo) -> Value {
         "global_prefetch_count": channel.global_prefetch,
         "message_stats": channel_stats_json(&channel.stats),
         "connection_details": {"name": conn.info.name, "peer_host": peer_host, "peer_port": peer_port},
-        "user_provided_name": conn.info.client_name(),
-    })
+    }))
 }

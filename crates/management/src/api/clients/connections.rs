@@ -52,6 +52,17 @@ pub(crate) struct NodeConnection {
     pub(crate) info: ConnectionInfo,
 }
 
+impl NodeConnection {
+    /// Adds the client's name, if it has one, to the row of a channel or consumer. rabbitmqadmin
+    /// fails to print a table that contains null.
+    pub(super) fn with_client_name(&self, mut row: Value) -> Value {
+        if let Some(name) = self.info.client_name() {
+            row["user_provided_name"] = name.into();
+        }
+        row
+    }
+}
+
 /// The response headers and body of a listing.
 pub(crate) type ListResponse = Result<(HeaderMap, Json<Value>), Error>;
 

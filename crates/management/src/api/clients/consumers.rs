@@ -121,10 +121,9 @@ fn consumer_json(
     let queue = table.queue_by_id(QueueId(consumer.queue))?;
     let (peer_host, peer_port) = host_and_port(conn.info.peer);
     let channel = conn.info.protocol.channel_number(consumer.channel);
-    Some(json!({
+    Some(conn.with_client_name(json!({
         "consumer_tag": consumer.tag,
         "queue": {"name": queue.name, "vhost": queue.vhost},
-        "user_provided_name": conn.info.client_name(),
         "ack_required": consumer.acks,
         "exclusive": consumer.exclusive,
         "prefetch_count": consumer.prefetch,
@@ -148,5 +147,5 @@ fn consumer_json(
             "peer_port": peer_port,
             "user": conn.info.user,
         },
-    }))
+    })))
 }

@@ -35,7 +35,7 @@ pub(crate) fn channel() -> Schema {
         .field("messages_uncommitted acks_uncommitted", integer())
         .field("message_stats", message_stats())
         .field("connection_details", peer().field("name", text()))
-        .field("user_provided_name", text().nullable())
+        .field("user_provided_name", text())
         .field("consumer_details", array(consumer()))
         .explained("publishes deliveries", array(table()), "Always empty")
         .named("Channel")
@@ -80,7 +80,7 @@ pub(crate) fn consumer() -> Schema {
         .field("prefetch_count consumer_timeout", integer())
         .field("arguments", table())
         .field("channel_details", channel)
-        .field("user_provided_name", text().nullable())
+        .field("user_provided_name", text())
         .named("Consumer")
 }
 
