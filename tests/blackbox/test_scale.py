@@ -1,6 +1,7 @@
 """A35: removing one destination with thousands of bindings, or thousands of queues at once, does not hold up the rest. Nor does exporting them."""
 
 import http.client
+import math
 import os
 import threading
 import time
@@ -19,6 +20,8 @@ RATE = int(os.environ.get("WARREN_A35_RATE", "1000"))
 OTHERS = 50
 DOOMED_EVERY = 11  # no divisor of OTHERS, so that each of those still has its share
 EXPORTED_BINDINGS, EXPORTED_QUEUES = 100_000, 100
+#: The records that one log entry of a sweep removes.
+SWEEP_STEP = 2048
 
 pytestmark = pytest.mark.timed("it bounds the latency of confirms at full load")
 
@@ -246,7 +249,7 @@ def test_a35_one_queue_with_thousands_of_bindings(nodes, target, way, as_written
     if as_written:
         for load in loads:
             load.check_doomed()
-    quiet.check(entries=5, octets=4 << 20)
+    quiet.check(entries=5 + math.ceil(BINDINGS / SWEEP_STEP), octets=4 << 20)
 
 
 @pytest.mark.slow
