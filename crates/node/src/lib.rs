@@ -91,6 +91,7 @@ pub use admin::vhosts::VhostTotals;
 pub use alarms::majorities::DiskAlarmScope;
 pub use alarms::vhosts::VhostUsage;
 pub use alarms::{Alarms, LowResources};
+pub use auth::limits::ApiSession;
 pub use auth::login::backends::{LoginError, LoginReport, RenewalError};
 pub use auth::login::counts::{LoginCount, LoginProtocol};
 pub use auth::login::refusal::UserRefusal;

@@ -24,6 +24,7 @@ use crate::admin::nodes::certificates::{Certificate, CertificateUse};
 use crate::alarms::Alarms;
 use crate::auth::AccessControl;
 use crate::auth::audit::Actor;
+use crate::auth::limits::ApiSession;
 use crate::auth::principal::Principal;
 use crate::auth::proposals::Proposer;
 use crate::cluster::Cluster;
@@ -174,14 +175,15 @@ impl Node {
         stream: S,
         peer: std::net::SocketAddr,
         operator: Option<Principal>,
+        kind: ApiSession,
     ) {
         let origin = ConnectionOrigin {
             peer,
             local: None,
             tls: None,
         };
-        crate::connection::amqp091::serve_api(self.connections.clone(), stream, origin, operator)
-            .await;
+        let handles = self.connections.clone();
+        crate::connection::amqp091::serve_api(handles, stream, origin, operator, kind).await;
     }
 
     /// Returns the protocol and address of each listener that the node's record in the routing table lacks.

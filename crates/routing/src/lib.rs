@@ -71,7 +71,7 @@ pub use policy::restored_copy::is_restored_copy;
 pub use policy::stream_arguments::stream_consumer;
 pub use record::RoutingRecordError;
 pub use record::describe::{RecordDescription, describe_record};
-pub use record::events::ChangeEvent;
+pub use record::events::{ChangeEvent, user_limit_name, vhost_limit_name};
 pub use record::restore::TableLoader;
 pub use record_scope::{is_binding_record, is_record_in_scope};
 pub use route::cc_keys;

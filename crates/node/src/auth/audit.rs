@@ -20,7 +20,7 @@ use warren_model::command::{Destination, Policy};
 use warren_model::link::LinkAction;
 use warren_model::ring::RingCommand;
 use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, NodeId, QueueId};
-use warren_routing::{Table, changed_arguments};
+use warren_routing::{Table, changed_arguments, user_limit_name, vhost_limit_name};
 
 /// The tracing target of audit records.
 pub const TARGET: &str = "audit";
@@ -559,10 +559,11 @@ impl AuditAction {
                 "vhost-limit.set",
                 vhost,
                 vhost,
-                format!("{limit:?} {value:?}"),
+                limit_detail(vhost_limit_name(*limit), *value),
             ),
             Command::SetUserLimit { user, limit, value } => {
-                Self::new("user-limit.set", "", user, format!("{limit:?} {value:?}"))
+                let detail = limit_detail(user_limit_name(*limit), *value);
+                Self::new("user-limit.set", "", user, detail)
             }
             Command::Apply(change) => {
                 let [set, removed] =
@@ -631,6 +632,13 @@ fn describe_binding(source: &str, destination: &Destination, key: &[u8]) -> (Str
     };
     let key = String::from_utf8_lossy(key);
     (source.to_owned(), format!("to {kind} {name}, key {key}"))
+}
+
+fn limit_detail(name: &str, value: Option<i64>) -> String {
+    match value {
+        Some(value) => format!("{name} {value}"),
+        None => format!("{name} cleared"),
+    }
 }
 
 #[cfg(test)]

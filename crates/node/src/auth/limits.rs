@@ -27,6 +27,16 @@ use warren_routing::Table;
 /// Minimum time between broadcasts. Changes within this interval are coalesced.
 const BROADCAST_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The lifetime of a session that the HTTP API opens for its user, which decides whether it counts
+/// towards the connection and channel limits. The API has its own limits on both kinds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApiSession {
+    /// It ends with its request and never counts, so that a full virtual host can still be managed.
+    OneRequest,
+    /// Its client can keep it open, so it counts unless the user is an administrator.
+    ManyRequests,
+}
+
 /// The vhost and user connection limits that apply to a new connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ConnectionLimits {

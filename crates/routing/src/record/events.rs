@@ -236,7 +236,8 @@ fn with_binding(event: ChangeEvent, binding: &BindingKey<'_>) -> ChangeEvent {
         .with_table("arguments", &binding.arguments)
 }
 
-pub(crate) fn vhost_limit_name(limit: VhostLimit) -> &'static str {
+/// Returns the name by which operators set a virtual host's limit.
+pub fn vhost_limit_name(limit: VhostLimit) -> &'static str {
     match limit {
         VhostLimit::MaxConnections => "max-connections",
         VhostLimit::MaxQueues => "max-queues",
@@ -244,7 +245,8 @@ pub(crate) fn vhost_limit_name(limit: VhostLimit) -> &'static str {
     }
 }
 
-pub(crate) fn user_limit_name(limit: UserLimit) -> &'static str {
+/// Returns the name by which operators set a user's limit.
+pub fn user_limit_name(limit: UserLimit) -> &'static str {
     match limit {
         UserLimit::MaxConnections => "max-connections",
         UserLimit::MaxChannels => "max-channels",

@@ -384,6 +384,11 @@ impl Client {
                     let hint = LOGIN_HINT;
                     return Failure::Login { refused, hint };
                 }
+                if reason.contains(" limit ") && reason.contains("reached") {
+                    return Failure::NoPermission(format!(
+                        "{refused}; close a connection, or ask an administrator to raise the limit"
+                    ));
+                }
                 Failure::NoPermission(format!("{refused}; {LOGIN_HINT}"))
             }
             403 => Failure::NoPermission(format!(
@@ -412,6 +417,13 @@ impl Client {
                 })
             }
             400..=499 => Failure::Data(format!("{address} returned {status}{cause}")),
+            // Every node would give the same response to these two.
+            503 if reason.contains("publishers are blocked") => Failure::Unavailable(format!(
+                "{address} returned {status}{cause}; `warrenctl doctor` shows the cause and the remedy"
+            )),
+            503 if reason.contains("requires feature level") => {
+                Failure::Unavailable(format!("{address} returned {status}{cause}"))
+            }
             503 => Failure::Unavailable(format!(
                 "{} is unavailable{cause}; retry, or select another node with --url",
                 self.addresses.current()

@@ -549,6 +549,16 @@ fn failed_login_hints_at_intended_password_option() {
 }
 
 #[test]
+fn unfinished_upgrade_does_not_suggest_another_node() {
+    let refusal = r#"{"reason":"this operation requires feature level 11"}"#;
+    let server = MockServer::start([("/api/", 503, refusal)]);
+    let output = server.run(&["limit", "set", "max-bytes", "1", "--vhost", "team"]);
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(69), "{stderr}");
+    assert!(stderr.ends_with("feature level 11\n"), "{stderr}");
+}
+
+#[test]
 fn default_exchange_is_amq_default_in_paths() {
     let server = MockServer::start([
         ("/api/exchanges/%2F/amq.default/traffic", 404, "{}"),

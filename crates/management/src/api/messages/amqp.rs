@@ -22,7 +22,7 @@ use warren_client::{
 };
 use warren_model::Refusal;
 use warren_model::message::{GET_RECORDS_CAPABILITY, Message};
-use warren_node::Node;
+use warren_node::{ApiSession, Node};
 use warren_protocol::{
     BasicGet, BasicNack, CONNECTION_FORCED, INTERNAL_ERROR, Method, NOT_ALLOWED, QueueDeclare,
     QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, reply_name,
@@ -105,13 +105,13 @@ fn close_error(end: Termination) -> Error {
 }
 
 impl LocalClient {
-    /// Opens a session in `vhost`.
+    /// Opens a session in `vhost` for one request.
     pub(crate) async fn open(
         node: &Arc<Node>,
         login: &HttpLogin,
         vhost: &str,
     ) -> Result<Self, Error> {
-        Self::connect(node, login, vhost, false).await
+        Self::connect(node, login, vhost, ApiSession::OneRequest, false).await
     }
 
     /// Like [`Self::open`], for a session that also fetches the native part of each message.
@@ -119,14 +119,16 @@ impl LocalClient {
         node: &Arc<Node>,
         login: &HttpLogin,
         vhost: &str,
+        kind: ApiSession,
     ) -> Result<Self, Error> {
-        Self::connect(node, login, vhost, true).await
+        Self::connect(node, login, vhost, kind, true).await
     }
 
     async fn connect(
         node: &Arc<Node>,
         login: &HttpLogin,
         vhost: &str,
+        kind: ApiSession,
         gets_records: bool,
     ) -> Result<Self, Error> {
         // Otherwise a refused login would close the pipe without giving a reason.
@@ -144,7 +146,10 @@ impl LocalClient {
         });
         let (stream, server_end) = tokio::io::duplex(PIPE_BYTES);
         let operator = is_operator.then(|| login.principal.clone());
-        tokio::spawn(node.clone().serve_api(server_end, login.peer, operator));
+        tokio::spawn(
+            node.clone()
+                .serve_api(server_end, login.peer, operator, kind),
+        );
         let mut client = Self {
             node: node.clone(),
             stream,

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle};
+use warren_node::ApiSession;
 
 /// A session ends after this time without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,8 +82,9 @@ pub(crate) async fn consume(
     };
     let mut session = if key.receipt.is_empty() {
         idle.check_limits(&key.user)?;
+        let kind = ApiSession::ManyRequests;
         Session {
-            client: Some(LocalClient::open_lossless(&node, &login, &key.vhost).await?),
+            client: Some(LocalClient::open_lossless(&node, &login, &key.vhost, kind).await?),
             queue: key.queue.clone(),
             acknowledged: 0,
             unacknowledged: 0,

@@ -261,7 +261,8 @@ pub(crate) async fn get(
 ) -> Result<Json<Value>, Error> {
     queues::find(&node.metadata().table().read(), &vhost, &queue)?;
     let options = GetOptions::parse(&body)?;
-    let mut client = LocalClient::open_lossless(&node, &login, &vhost).await?;
+    let kind = warren_node::ApiSession::OneRequest;
+    let mut client = LocalClient::open_lossless(&node, &login, &vhost, kind).await?;
     let format = |fetched| options.format_message(fetched);
     let (rows, memory) = fetch(&mut client, &queue, options.count, &node, format).await?;
     if !rows.is_empty() {

@@ -15,6 +15,7 @@ use super::identity::ClientIdentity;
 use super::queues::SessionHost;
 use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
 use crate::auth::audit::{VIA_HTTP, VIA_LOCAL};
+use crate::auth::limits::ApiSession;
 use crate::auth::login::counts::LoginProtocol;
 use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
@@ -60,6 +61,7 @@ pub(crate) async fn serve_api<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     origin: ConnectionOrigin,
     operator: Option<Principal>,
+    kind: ApiSession,
 ) {
     let via = operator.as_ref().map_or(VIA_HTTP, |_| VIA_LOCAL);
     let session = operator.map(|principal| LinkSession {
@@ -69,6 +71,7 @@ pub(crate) async fn serve_api<S: AsyncRead + AsyncWrite + Unpin>(
     });
     driver::serve(handles, stream, origin, |mut identity, origin| {
         identity.via = via;
+        identity.api_session = Some(kind);
         start(identity, origin, session)
     })
     .await;

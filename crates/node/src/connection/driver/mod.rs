@@ -203,7 +203,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         self.lifecycle.withdraw();
         self.protocol.disconnect();
         let is_finished = self.is_finished();
-        self.lifecycle.finish(&self.protocol.session().view(), end);
+        let refused_vhost = self.protocol.identity().take_refused_vhost();
+        let mut session = self.protocol.session().view();
+        session.vhost = refused_vhost.as_deref().unwrap_or(session.vhost);
+        self.lifecycle.finish(&session, end);
         let id = self.protocol.identity().id;
         match self.protocol.into_unfinished_publisher() {
             Some(publisher) => publisher.finish_settlements(self.inbox.into_receiver()),

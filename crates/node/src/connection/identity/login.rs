@@ -12,7 +12,9 @@ use crate::cluster::inbox::InboxMessage;
 use crate::tasks;
 use futures::FutureExt as _;
 use tokio::sync::oneshot;
-use warren_host::{AdmissionError, Credentials, HostReply, Identity, LoginError};
+use warren_host::{
+    AdmissionError, AdmissionErrorKind, Credentials, HostReply, Identity, LoginError,
+};
 use warren_model::{QueueId, Refusal};
 use warren_protocol::NOT_ALLOWED;
 
@@ -113,7 +115,16 @@ impl Identity for ClientIdentity {
     }
 
     fn open_vhost(&mut self, vhost: &str) -> Result<(), AdmissionError> {
-        self.usage = self.admit(vhost)?;
+        let admitted = self.admit(vhost);
+        // Any other name is unverified client input.
+        let is_refused = admitted.as_ref().is_err_and(|error| {
+            matches!(
+                error.kind,
+                AdmissionErrorKind::ConnectionLimit | AdmissionErrorKind::Forbidden
+            )
+        });
+        self.refused_vhost = is_refused.then(|| vhost.into());
+        self.usage = admitted?;
         self.vhost = vhost.to_owned();
         Ok(())
     }

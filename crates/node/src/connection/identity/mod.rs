@@ -10,7 +10,7 @@ mod tests;
 
 use super::ConnectionHandles;
 use crate::auth::audit::{self, Actor};
-use crate::auth::limits::{ConnectionLimits, CountedConnection};
+use crate::auth::limits::{ApiSession, ConnectionLimits, CountedConnection};
 use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
 use crate::stats::churn::ChurnEvent;
@@ -30,6 +30,8 @@ pub(crate) struct ClientIdentity {
     pub(super) protocol: ClientProtocol,
     /// The protocol in the audit log. It differs from `protocol` for the sessions of the HTTP API.
     pub(super) via: &'static str,
+    /// `None` for a client's own connection and for a link.
+    pub(super) api_session: Option<ApiSession>,
     pub(super) peer: SocketAddr,
     pub(super) inbox: mpsc::UnboundedSender<InboxMessage>,
     /// The user who has logged in. Until then, it is a user without a name or permissions.
@@ -40,6 +42,8 @@ pub(crate) struct ClientIdentity {
     answer_generation: u64,
     /// Empty until the connection is open.
     vhost: String,
+    /// The existing virtual host that the client was not allowed to open, for the log.
+    refused_vhost: Option<Box<str>>,
     /// This connection's entry in the usage counts, while it is open.
     usage: Option<CountedConnection>,
 }
@@ -68,12 +72,14 @@ impl ClientIdentity {
             id,
             protocol,
             via: protocol.audit_name(),
+            api_session: None,
             peer,
             inbox,
             principal: Principal::internal(""),
             next_principal: None,
             answer_generation: 0,
             vhost: String::new(),
+            refused_vhost: None,
             usage: None,
         }
     }
@@ -93,6 +99,10 @@ impl ClientIdentity {
 
     pub(super) fn vhost(&self) -> &str {
         &self.vhost
+    }
+
+    pub(super) fn take_refused_vhost(&mut self) -> Option<Box<str>> {
+        self.refused_vhost.take()
     }
 
     /// Returns the client's identity for the audit log.
@@ -171,13 +181,22 @@ impl ClientIdentity {
             return Ok(None);
         }
         let permitted = self.principal.check_vhost(&table, vhost);
+        let is_counted = match self.api_session {
+            None => true,
+            Some(ApiSession::OneRequest) => false,
+            Some(ApiSession::ManyRequests) => !self.principal.is_administrator(&table),
+        };
         let limits = ConnectionLimits::lookup(&table, vhost, self.user());
         drop(table);
         let access = &self.handles.access;
-        let counted = access
-            .usage
-            .open(vhost, self.user(), limits, permitted.is_ok())
-            .map_err(|refusal| AdmissionErrorKind::ConnectionLimit.with_text(refusal.text))?;
+        let counted = if is_counted {
+            access
+                .usage
+                .open(vhost, self.user(), limits, permitted.is_ok())
+                .map_err(|refusal| AdmissionErrorKind::ConnectionLimit.with_text(refusal.text))?
+        } else {
+            None
+        };
         if let Err(Refusal { text: reason, .. }) = permitted {
             if !self.principal.has_open_questions() {
                 audit::change_refused(&self.actor(), "connection.open", vhost, "", &reason);

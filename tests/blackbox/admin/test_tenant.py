@@ -1,0 +1,86 @@
+"""A tenant that is set up as in the manual, and what can still be done at its limits."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+
+import pika
+import pytest
+
+from launcher import TIMEOUT_S, Node, logged
+from programs import warrenctl
+from targets import ApiError, eventually
+
+MANUAL = Path(__file__).parents[3] / "crates/docs/operate/security.md"
+PASSWORD = "a-long-secret"
+ALICE = ("--user", "alice", "--password", PASSWORD)
+TEAM = ("--vhost", "team")
+
+
+@pytest.fixture
+def node(tmp_path):
+    """A node with the manual's tenant, whose queue `jobs` has three messages."""
+    block = re.search(r"(?s)### Set up a tenant\n.*?```sh\n(.*?)```", MANUAL.read_text())
+    assert block
+    with Node(tmp_path / "node") as node:
+        for line in block[1].splitlines():
+            warrenctl(node, *shlex.split(line.removesuffix("< secret.txt"))[1:], stdin=PASSWORD)
+        with node.connect("alice", PASSWORD, "team") as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("jobs", durable=True)
+            for _ in range(3):
+                channel.basic_publish("", "jobs", b"job")
+        yield node
+
+
+@pytest.mark.parametrize("owner", [TEAM, ("--of-user", "alice")], ids=["vhost", "user"])
+def test_tenant_at_connection_limit_can_purge_and_delete_but_not_consume(node, owner):
+    warrenctl(node, "limit", "set", "max-connections", "0", *owner)
+    assert "job" in warrenctl(node, *ALICE, "message", "get", "jobs", *TEAM).stdout
+    for command in ("consume", "--count", "1"), ("get", "--take"):
+        refusal = warrenctl(node, *ALICE, "message", *command, "jobs", *TEAM, status=77).stderr
+        assert "connection limit (0) is reached; close a connection" in refusal
+    warrenctl(node, *ALICE, "queue", "purge", "jobs", *TEAM, "--yes")
+    warrenctl(node, *ALICE, "queue", "delete", "jobs", *TEAM, "--if-empty", "--yes")
+    assert node.api().get("queues", "team") == []
+
+
+def test_only_a_tenants_http_consumer_takes_a_connection(node):
+    def start_consumer(*login):
+        return node.api(*login).post("queues", "team", "jobs", "consume", body={"count": 1})
+
+    warrenctl(node, "limit", "set", "max-connections", "1", *TEAM)
+    start_consumer()
+    start_consumer("alice", PASSWORD)
+    with pytest.raises(ApiError, match="connection limit"):
+        start_consumer("alice", PASSWORD)
+    start_consumer()
+    warrenctl(node, "queue", "purge", "jobs", *TEAM, "--yes")
+
+
+def test_purge_still_needs_permissions_in_the_virtual_host(node):
+    node.api().delete("permissions", "team", "guest")
+    warrenctl(node, "queue", "purge", "jobs", *TEAM, "--yes", status=77)
+
+
+def test_log_names_the_limit_and_the_refused_virtual_host(node):
+    warrenctl(node, "limit", "set", "max-connections", "0", *TEAM)
+    logged(node, "vhost-limit.set", 'detail="max-connections 0"')
+    with pytest.raises(pika.exceptions.ProbableAccessDeniedError):
+        node.connect("alice", PASSWORD, "team")
+    assert 'vhost="team"' in logged(node, "connection closed before it was opened", "connection limit (0)")
+    warrenctl(node, "limit", "clear", "max-channels", "--of-user", "alice", "--yes")
+    logged(node, "user-limit.set", 'detail="max-channels cleared"')
+
+
+def test_blocked_publish_suggests_the_doctor_and_no_other_node(node):
+    warrenctl(node, "limit", "set", "max-bytes", "1", *TEAM)
+    eventually(lambda: node.api().get("vhost-limits", "team")[0].get("usage", {}).get("blocked"), TIMEOUT_S, "the limit blocks publishes")
+    refusal = warrenctl(node, "message", "publish", "--queue", "jobs", "--payload", "job", *TEAM, status=69).stderr
+    assert "max-bytes" in refusal and "warrenctl doctor" in refusal and "--url" not in refusal
+    warrenctl(node, "check", "alarms")
+    for command in ("connection", "list"), ("limit", "list", "--users"):
+        warrenctl(node, *command)
