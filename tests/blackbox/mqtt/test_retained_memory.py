@@ -1,6 +1,7 @@
 """The memory of retained messages that subscribers do not read."""
 
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -41,3 +42,26 @@ def test_subscribers_that_do_not_read_take_turns(tmp_path, clients, count, size,
             client.drop()
         assert [last.receive().topic for _ in range(count)] == [f"state/{number:02}" for number in range(count)]
         assert peak_rss(node.process.pid) - before < 3 * WATERMARK
+
+
+def test_deliveries_that_fill_the_pool_do_not_delay_the_pages_before_them(tmp_path):
+    clients, count = 100, 40
+    with Node(tmp_path, {"limits.memory_watermark": "16MiB"}, protocols=True) as node, contextlib.ExitStack() as stack:
+        sender = Client(node.mqtt, "guest")
+        subscribers = [Client(node.mqtt, "guest", receive_max=1) for _ in range(clients)]
+        for client in sender, *subscribers:
+            stack.callback(client.drop)
+        # These fill the window, so the other filter is not read before the client acknowledges them.
+        for number in range(2):
+            sender.publish(f"first/{number}", b"x", retain=True)
+        for number in range(count):
+            sender.publish(f"state/{number:02}", bytes(8 * KIB), retain=True)
+        for client in subscribers:
+            assert [client.subscribe("live", qos=0), client.subscribe("first/#"), client.subscribe("state/#", qos=0)] == [[0], [1], [0]]
+        for _ in range(3):
+            sender.publish("live", bytes(56 * KIB), qos=0)
+        eventually(lambda: unread_bytes(node) > 14 * MIB, TIMEOUT_S, "the waiting deliveries fill the pool")
+        expected = ["first/0", "first/1", *(f"state/{number:02}" for number in range(count)), *["live"] * 3]
+        with ThreadPoolExecutor(clients) as pool:
+            topics = pool.map(lambda client: [client.receive().topic for _ in expected], subscribers)
+            assert list(topics) == [expected] * clients

@@ -81,6 +81,15 @@ impl Connection {
         (self.outbox.waiting_bytes + self.retained.bytes()) as u64
     }
 
+    /// Returns the bytes of the deliveries that wait until all retained messages are sent.
+    pub fn bytes_behind_retained(&self) -> u64 {
+        if self.retained.is_idle() {
+            0
+        } else {
+            self.outbox.waiting_bytes as u64
+        }
+    }
+
     /// Returns whether retained messages may be sent.
     #[inline]
     pub(super) fn may_send(&self) -> bool {

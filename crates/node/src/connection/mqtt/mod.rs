@@ -134,6 +134,8 @@ impl QueueProtocol for Mqtt {
             unix_ms: cluster.clock.now_ms(),
             is_stopping: cluster.local.is_stopping(),
         });
+        host.unread
+            .set_blocked(self.connection.bytes_behind_retained());
         let version = Some(cluster.metadata().table().version());
         if self.connection.has_client_id()
             && std::mem::replace(&mut self.checked_version, version) != version

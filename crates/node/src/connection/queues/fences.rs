@@ -1,6 +1,7 @@
 //! Fences, with which a closing channel or connection waits until the queue leaders have processed
 //! its earlier messages.
 
+use super::stores::reads_deliveries;
 use super::{PendingQueueRequest, SessionHost};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
@@ -27,6 +28,9 @@ impl SessionHost {
     pub(super) fn fence(&mut self, channel: u16, id: u64) {
         if channel == CONNECTION_CHANNEL {
             self.send_last_batches();
+            // Nobody would read these pages.
+            self.waiting_gets
+                .retain(|_, request| !reads_deliveries(&request.kind));
         }
         self.flush();
         if channel == CONNECTION_CHANNEL && self.has_unfinished_work() {

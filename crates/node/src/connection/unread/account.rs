@@ -65,6 +65,8 @@ pub(crate) struct UnreadAccount {
     /// Whether that link empties a queue that refuses publishes, on which other links may be stalled.
     pub(crate) unblocks_links: bool,
     unread_bytes: u64,
+    /// The part of the unread bytes that cannot be sent before a page of retained messages.
+    blocked_bytes: u64,
     /// This account's part of the node's stalled bytes.
     stalled_bytes: u64,
     /// The direct replies in the inbox, which have charges of their own.
@@ -99,6 +101,7 @@ impl UnreadAccount {
             link_charge: None,
             unblocks_links: false,
             unread_bytes: 0,
+            blocked_bytes: 0,
             stalled_bytes: 0,
             reply_bytes: Arc::default(),
             requests: BTreeMap::new(),
@@ -131,6 +134,12 @@ impl UnreadAccount {
         self.progress.has_settled = true;
     }
 
+    /// Records the deliveries that wait behind retained messages. Only further reservations free them, so
+    /// they entitle the connection to a bypass, and do not delay the repayment of its loan.
+    pub(crate) fn set_blocked(&mut self, bytes: u64) {
+        self.blocked_bytes = bytes;
+    }
+
     /// Records the bytes that wait for the client, and passes freed memory on.
     pub(crate) fn set_unread(&mut self, bytes: u64) {
         self.unread_bytes = bytes;
@@ -143,9 +152,10 @@ impl UnreadAccount {
             total -= charge.bytes();
         }
         self.set_charge(total);
-        if let Some((bypass, lent)) = self.loan.filter(|(_, lent)| total < *lent) {
-            self.loan = (total > 0).then_some((bypass, total));
-            self.change_line(|_, line| line.repay(bypass, lent - total));
+        let owed = total.saturating_sub(self.blocked_bytes);
+        if let Some((bypass, lent)) = self.loan.filter(|(_, lent)| owed < *lent) {
+            self.loan = (owed > 0).then_some((bypass, owed));
+            self.change_line(|_, line| line.repay(bypass, lent - owed));
         } else if total < before && self.handles.unread.has_waiters.load(SeqCst) {
             self.change_line(|_, _| ());
         }
@@ -242,7 +252,10 @@ impl UnreadAccount {
             bytes,
             is_link,
             is_prefetch,
-            is_reader: may_borrow && (is_prefetch || self.progress.check_reader(since, now)),
+            is_reader: may_borrow
+                && (is_prefetch
+                    || self.blocked_bytes > 0
+                    || self.progress.check_reader(since, now)),
             heard_at: heard_at.filter(|_| may_borrow && !is_prefetch),
             inbox: self.inbox.clone(),
         };
