@@ -133,15 +133,15 @@ pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
     let is_low = headroom.is_none() || shortages.held_at.is_some();
     alarms.set_low(|low| {
         let was_low = std::mem::replace(&mut low.disk, is_low);
-        match (was_low, status.filter(|_| low.disk)) {
-            (false, Some(status)) => log_alarm(alarms, &status),
-            (true, None) => tracing::info!(
+        match (was_low, is_low, status) {
+            (false, true, Some(status)) => log_alarm(alarms, &status),
+            (true, false, _) => tracing::info!(
                 node = alarms.cluster.local.config.name,
                 free_bytes = status.map(|status| status.volume.free.bytes),
                 limit_bytes = alarms.disk_free_limit(),
                 "disk alarm cleared"
             ),
-            (false, None) | (true, Some(_)) => {}
+            (false, false, _) | (true, true, _) | (false, true, None) => {}
         }
     });
     if headroom.is_none() && alarms.is_own_disk_unneeded() {
