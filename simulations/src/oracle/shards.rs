@@ -18,6 +18,9 @@ impl Oracle {
         let running = self.running();
         for (_, node) in &running {
             self.observe_roles(node);
+            if node.alarms().low().disk {
+                self.state().moves.observe_disk_alarm(now, node.id());
+            }
         }
         let healthy = running.iter().filter(|(node, _)| !self.is_faulted(*node));
         let mut views = healthy.map(|(_, node)| shard_leaders_seen_by(node));

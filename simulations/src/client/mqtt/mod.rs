@@ -12,11 +12,10 @@ use std::time::Duration;
 
 /// The lowest reason code of a failure.
 pub(crate) const FAILURE: u8 = 0x80;
-/// The reason codes that blame the client for a malformed or forbidden packet. The first three are
-/// return codes of MQTT 3.1.1.
-const PROTOCOL_ERRORS: [u8; 12] = [
-    1, 2, 4, 0x81, 0x82, 0x84, 0x85, 0x8F, 0x90, 0x93, 0x94, 0x95,
-];
+/// The reason codes that blame the client for a malformed or forbidden packet. The first two are
+/// return codes of MQTT 3.1.1. A refused login is not among them: unlike the server, a simulated node
+/// accepts clients before it has its users.
+const PROTOCOL_ERRORS: [u8; 11] = [1, 2, 0x81, 0x82, 0x84, 0x85, 0x8F, 0x90, 0x93, 0x94, 0x95];
 
 /// A connection that the server has accepted.
 pub(crate) struct MqttClient {

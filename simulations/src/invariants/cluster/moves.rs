@@ -8,7 +8,8 @@
 //!   winner's, which ends the winner's term.
 //!
 //! A leader may also hand over to a node that has kept its link to a faulted node, once it has lacked
-//! that link itself for some time.
+//! that link itself for some time. It hands over during its own disk alarm too, which it holds for some
+//! seconds after the fault.
 //!
 //! The check sees only the leaders on which all fault-free nodes agree, so a node with stale
 //! information causes no false change.
@@ -41,6 +42,8 @@ pub struct Moves {
     /// The latest period in which each detour was observed without interruption.
     detours: BTreeMap<Detour, RangeInclusive<Duration>>,
     links_observed_at: Duration,
+    /// The last time at which each node had a disk alarm.
+    disk_alarms: BTreeMap<NodeId, Duration>,
 }
 
 /// The node `from` lacks a link to the node `to`, while `via` has one.
@@ -143,6 +146,10 @@ impl Moves {
         }
     }
 
+    pub(crate) fn observe_disk_alarm(&mut self, now: Duration, node: NodeId) {
+        self.disk_alarms.insert(node, now);
+    }
+
     pub(crate) fn disks_are_slow(&mut self, until: Duration) {
         self.slow_until = self.slow_until.max(Some(until));
     }
@@ -207,6 +214,7 @@ impl Moves {
             // Faults can delay a change of replicas indefinitely.
             || !history.replicas.contains(&before)
             || had_fault(before, last)
+            || self.disk_alarms.get(&before) >= Some(&last)
             || had_rival
             || self.detours.iter().any(avoids_broken_link)
             || (preferred != Some(before) && self.slow_until >= Some(last))
@@ -248,6 +256,17 @@ mod tests {
         moves.check(at(2), 1, seen(B, B), fault_free).unwrap();
         moves.check(at(3), 0, seen(A, A), fault_free).unwrap();
         assert!(moves.check(at(4), 0, seen(B, A), fault_free).is_err());
+    }
+
+    #[test]
+    fn leader_may_hand_over_only_during_its_own_disk_alarm() {
+        for (node, alarm_s, is_tolerated) in [(A, 5, true), (A, 4, false), (B, 5, false)] {
+            let (mut moves, fault_free) = (Moves::default(), |_, _| false);
+            moves.observe_disk_alarm(at(alarm_s), node);
+            moves.check(at(5), 0, seen(A, C), fault_free).unwrap();
+            let moved = moves.check(at(6), 0, seen(B, C), fault_free);
+            assert_eq!(moved.is_ok(), is_tolerated, "{node}, {alarm_s}");
+        }
     }
 
     #[test]
