@@ -25,11 +25,11 @@ use std::time::Duration;
 pub struct Scenario {
     /// The name on the command line.
     pub name: &'static str,
-    /// What happens in it.
+    /// The workload and faults of the scenario, in one sentence.
     pub description: &'static str,
-    /// What its runs must reach.
+    /// The cases that the runs of the scenario must cover.
     pub reaches: &'static [Subject],
-    /// The duration of its load and fault phase.
+    /// The duration of the phase with load and faults.
     seconds: u64,
     script: fn(&mut Options),
 }

@@ -28,7 +28,7 @@ impl SessionHost {
     pub(super) fn fence(&mut self, channel: u16, id: u64) {
         if channel == CONNECTION_CHANNEL {
             self.send_last_batches();
-            // Nobody would read these pages.
+            // A closing connection sends no more retained messages, so its pages are not requested.
             self.waiting_gets
                 .retain(|_, request| !reads_deliveries(&request.kind));
         }
