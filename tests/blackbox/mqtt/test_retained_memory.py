@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from launcher import TIMEOUT_S, Node
+from launcher import TIMEOUT_S, Node, logged
 from memory_workloads import KIB, MIB, WATERMARK, peak_rss
 from mqtt_client import Client
 from targets import eventually
@@ -65,3 +65,33 @@ def test_deliveries_that_fill_the_pool_do_not_delay_the_pages_before_them(tmp_pa
         with ThreadPoolExecutor(clients) as pool:
             topics = pool.map(lambda client: [client.receive().topic for _ in expected], subscribers)
             assert list(topics) == [expected] * clients
+
+
+def test_frozen_subscribers_with_waiting_deliveries_do_not_delay_a_worker(tmp_path):
+    with Node(tmp_path, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB"}, protocols=True) as node, contextlib.ExitStack() as stack:
+        sender = Client(node.mqtt, "guest")
+        stack.callback(sender.drop)
+        for number in range(32):
+            sender.publish(f"state/{number:02}", bytes(16 * KIB), retain=True)
+        worker = stack.enter_context(node.connect()).channel()
+        publisher = stack.enter_context(node.connect()).channel()
+        worker.queue_declare("jobs", durable=True)
+        worker.basic_qos(prefetch_count=1)
+        jobs = worker.consume("jobs", inactivity_timeout=TIMEOUT_S)
+
+        def pass_job():
+            publisher.basic_publish("", "jobs", bytes(1200 * KIB))
+            worker.basic_ack(next(jobs)[0].delivery_tag)
+
+        pass_job()
+        for _ in range(540):
+            client = Client(node.mqtt, "guest", receive_max=1)
+            stack.callback(client.drop)
+            client.subscribe("state/#")
+        eventually(lambda: unread_bytes(node) > WATERMARK * 0.7, TIMEOUT_S, "the pages fill the pool")
+        sender.publish("state/live", b"x")
+        logged(node, "delivery alarm raised")
+        for _ in range(3):
+            pass_job()
+        # A worker that waited for the memory of the frozen clients would be served only after their close.
+        assert "has read nothing" not in node.log

@@ -252,10 +252,8 @@ impl UnreadAccount {
             bytes,
             is_link,
             is_prefetch,
-            is_reader: may_borrow
-                && (is_prefetch
-                    || self.blocked_bytes > 0
-                    || self.progress.check_reader(since, now)),
+            is_reader: may_borrow && (is_prefetch || self.progress.check_reader(since, now)),
+            is_blocked: may_borrow && self.blocked_bytes > 0,
             heard_at: heard_at.filter(|_| may_borrow && !is_prefetch),
             inbox: self.inbox.clone(),
         };

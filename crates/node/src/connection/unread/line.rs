@@ -2,7 +2,7 @@
 //!
 //! Connections are served in order of arrival. Frozen clients look like any other until they have been
 //! sent a message, and each then keeps its memory for 30 s, so a healthy client could wait for minutes
-//! behind them. The top of the pool therefore forms two kinds of [`Bypass`] around the line.
+//! behind them. The top of the pool therefore forms three kinds of [`Bypass`] around the line.
 //!
 //! A worker asks for its next message while it is busy with the last. On a congested node, such a
 //! *prefetch* only gets a bypass and raises no alarm, so workers do not fill the pool or close each other.
@@ -24,6 +24,9 @@ pub(super) enum Bypass {
     Readers,
     /// For the client that was last heard, such as a new consumer.
     Latest,
+    /// For MQTT clients whose deliveries wait behind a page of retained messages, oldest request first.
+    /// They may be frozen, so they must not hold the bypass of the readers.
+    Blocked,
 }
 
 /// The state of the pool.
@@ -36,7 +39,7 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Returns the part of the pool for one connection's reservations, for all links, or for the bypasses.
+    /// Returns the part of the pool for one connection's reservations, for all links, or for two bypasses.
     pub(super) fn share(self) -> u64 {
         self.limit / 8
     }
@@ -51,6 +54,8 @@ pub(super) struct Waiter {
     pub(super) is_prefetch: bool,
     /// Whether it may use [`Bypass::Readers`].
     pub(super) is_reader: bool,
+    /// Whether it may use [`Bypass::Blocked`].
+    pub(super) is_blocked: bool,
     /// When the client last sent anything, if it may use [`Bypass::Latest`].
     pub(super) heard_at: Option<Instant>,
     pub(super) inbox: mpsc::UnboundedSender<InboxMessage>,
@@ -62,9 +67,10 @@ pub(super) struct Line {
     /// The waiters without the prefetches.
     idle: BTreeSet<Ticket>,
     readers: BTreeSet<Ticket>,
+    blocked: BTreeSet<Ticket>,
     by_last_heard: BTreeSet<(Option<Instant>, Ticket)>,
     /// The bytes in use in each bypass.
-    lent: [u64; 2],
+    lent: [u64; 3],
     /// The last time that the pool had room for all requests.
     filled_at: Option<Instant>,
     pub(super) has_alarm: bool,
@@ -76,6 +82,7 @@ impl Line {
         self.leave(ticket);
         self.idle.extend((!waiter.is_prefetch).then_some(ticket));
         self.readers.extend(waiter.is_reader.then_some(ticket));
+        self.blocked.extend(waiter.is_blocked.then_some(ticket));
         self.by_last_heard.insert((waiter.heard_at, ticket));
         self.waiters.insert(ticket, waiter);
     }
@@ -85,6 +92,7 @@ impl Line {
             self.by_last_heard.remove(&(waiter.heard_at, ticket));
         }
         self.readers.remove(&ticket);
+        self.blocked.remove(&ticket);
         self.idle.remove(&ticket);
     }
 
@@ -108,6 +116,7 @@ impl Line {
             .filter(|(heard_at, _)| *heard_at > self.filled_at.map(|at| at + TICK));
         let candidates = [
             (self.readers.first(), Bypass::Readers),
+            (self.blocked.first(), Bypass::Blocked),
             (latest.map(|(_, ticket)| ticket), Bypass::Latest),
         ];
         candidates.into_iter().find_map(|(ticket, bypass)| {
