@@ -138,13 +138,13 @@ pub(crate) fn frames_body_max(message_max: u64) -> (usize, usize) {
 }
 
 /// Counts as one session of a virtual host until it is dropped.
-struct SessionSlot {
+pub(crate) struct SessionSlot {
     sessions: Arc<Mutex<BTreeMap<String, usize>>>,
     vhost: String,
 }
 
 impl SessionSlot {
-    fn take(bounds: &ResourceLimits, vhost: &str) -> Result<Self, Error> {
+    pub(crate) fn take(bounds: &ResourceLimits, vhost: &str) -> Result<Self, Error> {
         let mut sessions = bounds.sessions.lock();
         if sessions.get(vhost) >= Some(&VHOST_SESSIONS_MAX)
             || sessions.values().sum::<usize>() >= SESSIONS_MAX

@@ -18,6 +18,7 @@ use crate::json::arguments;
 use crate::json::growth::{self, GrowthTracker, RateScope};
 use crate::limits::{CHANGE_TIMEOUT, CHUNK_SIZE, PEER_TIMEOUT};
 use crate::names::check_name;
+use crate::server::bounds::{ResourceLimits, SessionSlot};
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams, Scope};
 use crate::server::listing::{
     FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response,
@@ -518,6 +519,7 @@ pub(crate) async fn delete(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     Extension(login): Extension<HttpLogin>,
+    Extension(bounds): Extension<ResourceLimits>,
     PathParams((vhost, name)): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<StatusCode, Error> {
@@ -535,6 +537,8 @@ pub(crate) async fn delete(
     };
     let [if_empty, if_unused] = ["if-empty", "if-unused"].map(|name| parameters.is_true(name));
     if if_empty || if_unused {
+        // The route has no budget of sessions, because other deletions open none.
+        let _session = SessionSlot::take(&bounds, &vhost)?;
         let mut client = LocalClient::open(&node, &login, &vhost).await?;
         client.delete(&name, if_unused, if_empty).await?;
         client.close().await;
