@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import shlex
+import socket
 from pathlib import Path
 
 import pika
@@ -11,7 +13,7 @@ import pytest
 
 from launcher import TIMEOUT_S, Node, logged
 from programs import warrenctl
-from targets import ApiError, eventually
+from targets import HOST, ApiError, eventually
 
 MANUAL = Path(__file__).parents[3] / "crates/docs/operate/security.md"
 PASSWORD = "a-long-secret"
@@ -61,6 +63,24 @@ def test_only_a_tenants_http_consumer_takes_a_connection(node):
     warrenctl(node, "queue", "purge", "jobs", *TEAM, "--yes")
 
 
+def test_only_a_conditional_deletion_needs_a_session_of_the_api(node):
+    api = node.api("alice", PASSWORD)
+    head = f"POST /api/queues/team/jobs/get HTTP/1.1\r\nHost: {HOST}\r\nAuthorization: {api.authorization}\r\nContent-Length: 2\r\n\r\n"
+    api.get("queues", "team")
+    with contextlib.ExitStack() as stack:
+
+        def is_refused():
+            # Each of these requests keeps a session until its body arrives.
+            for _ in range(32):
+                stack.enter_context(socket.create_connection((HOST, node.http))).sendall(head.encode())
+            with pytest.raises(ApiError) as refusal:
+                api.request("DELETE", "queues", "team", "jobs", query="if-empty=true")
+            return "64 sessions per virtual host" in str(refusal.value)
+
+        assert any(is_refused() for _ in range(12))
+        assert api.request("DELETE", "queues", "team", "jobs")[0] == 204
+
+
 def test_purge_still_needs_permissions_in_the_virtual_host(node):
     node.api().delete("permissions", "team", "guest")
     warrenctl(node, "queue", "purge", "jobs", *TEAM, "--yes", status=77)
@@ -84,3 +104,17 @@ def test_blocked_publish_suggests_the_doctor_and_no_other_node(node):
     warrenctl(node, "check", "alarms")
     for command in ("connection", "list"), ("limit", "list", "--users"):
         warrenctl(node, *command)
+
+
+def test_errors_of_a_new_tenant_name_their_remedies(node):
+    assert "select another with --vhost" in warrenctl(node, *ALICE, "queue", "declare", "other", status=65).stderr
+    assert "the tag `administrator`" in warrenctl(node, *ALICE, "limit", "list", "--users", status=77).stderr
+
+
+def test_login_in_the_url_causes_a_warning_if_it_names_another_user(node):
+    def stderr(login):
+        return warrenctl(node, "vhost", "list", "--url", f"http://{login}@{HOST}:{node.http}").stderr
+
+    assert stderr("guest:guest") == ""
+    warning = stderr(f"alice:{PASSWORD}")
+    assert "the login in the URL is not used" in warning and PASSWORD not in warning

@@ -32,7 +32,7 @@ pub use remedies::shell_quote;
 use remedies::{error_reason, grant_command, missing_vhost, permission_set_command};
 use tls::{scheme_mismatch, tls_config};
 pub use typed::Typed;
-pub use url::{exchange_segment, segment};
+pub use url::{exchange_segment, names_other_user, segment};
 
 /// Default timeout for connecting, and for the first response byte of a read.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -389,6 +389,11 @@ impl Client {
                         "{refused}; close a connection, or ask an administrator to raise the limit"
                     ));
                 }
+                if reason.ends_with("Not administrator user") {
+                    return Failure::NoPermission(format!(
+                        "{refused}; this command needs a user with the tag `administrator`; {LOGIN_HINT}"
+                    ));
+                }
                 Failure::NoPermission(format!("{refused}; {LOGIN_HINT}"))
             }
             403 => Failure::NoPermission(format!(
@@ -408,7 +413,7 @@ impl Client {
                     // A node does not reveal whether a vhost exists to a user without access to it,
                     // so offer both remedies.
                     Some(vhost) => format!(
-                        "{detail}; create it with `warrenctl vhost declare {}`; if it exists, an administrator can grant '{}' access with `{}`",
+                        "{detail}; select another with --vhost, or create it with `warrenctl vhost declare {}`; if it exists, an administrator can grant '{}' access with `{}`",
                         shell_quote(vhost),
                         self.user,
                         permission_set_command(&self.user, vhost)

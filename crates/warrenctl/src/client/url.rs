@@ -1,6 +1,6 @@
 //! Builds the base URL, path segments and query string of API requests.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::failure::Failure;
 
@@ -29,6 +29,15 @@ pub(super) fn base_url(address: &str) -> Result<String, Failure> {
             "'{address}' is not an HTTP address; use http://HOST:PORT or https://HOST:PORT in --url or WARREN_URL"
         ))),
     }
+}
+
+/// Returns whether `address` has a login for a user other than `user`.
+pub fn names_other_user(address: &str, user: &str) -> bool {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    rest.rsplit_once('@').is_some_and(|(login, _)| {
+        let name = login.split_once(':').map_or(login, |(name, _)| name);
+        percent_decode_str(name).ne(user.bytes())
+    })
 }
 
 /// Appends the percent-encoded `query` to `address`.
@@ -74,6 +83,19 @@ mod tests {
         }
         let error = base_url("amqp://u:hush@node1").err().unwrap().to_string();
         assert!(error.contains("'amqp://node1'"), "{error}");
+    }
+
+    #[test]
+    fn only_the_login_of_another_user_is_reported() {
+        for (address, expected) in [
+            ("http://node1:15672", false),
+            ("http://a%40b:hu@sh@node1:15672", false),
+            ("a%40b@node1", false),
+            ("http://alice:hush@node1:15672", true),
+            ("alice@node1:15672", true),
+        ] {
+            assert_eq!(names_other_user(address, "a@b"), expected, "{address}");
+        }
     }
 
     #[test]

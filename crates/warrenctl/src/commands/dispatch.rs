@@ -14,7 +14,7 @@ use super::{
     trace,
 };
 use crate::cli::{Arguments, Noun};
-use crate::client::Client;
+use crate::client::{Client, names_other_user};
 use crate::failure::Failure;
 use crate::{local_node, output, profile, tool_name};
 
@@ -117,9 +117,15 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 fn new_context(arguments: &Arguments) -> Result<Context, Failure> {
+    let target = profile::resolve(&arguments.connection)?;
+    if names_other_user(&target.url, &target.user) {
+        output::write_status(
+            "warning: the login in the URL is not used; set --user and --password, or WARREN_USER and WARREN_PASSWORD",
+        );
+    }
     Ok(Context {
         client: Client::new(
-            &profile::resolve(&arguments.connection)?,
+            &target,
             arguments.deadline.or_else(tool_name::default_timeout),
         )?
         .with_local_node(local_node::select(&arguments.connection)?),
