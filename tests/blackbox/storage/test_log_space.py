@@ -72,7 +72,8 @@ def test_follower_refuses_entries_that_exceed_its_disk(tmp_path: Path) -> None:
     with cluster_on_small_disks(tmp_path / "cluster", 3, UNEQUAL_DISKS, LIMITS) as cluster:
         with fanout(cluster) as channel:
             leave_free(cluster, 3, 16 * MIB)
-            channel.confirms([channel.publish("amq.fanout", "", body(0, 3 * MIB))], timeout=60)
+            # The copies for the eight shards that it follows exceed the free space, the reserve and the preallocated log together.
+            channel.confirms([channel.publish("amq.fanout", "", body(0, 6 * MIB))], timeout=60)
             eventually(lambda: failed_nodes(cluster) or "no disk space for a shard's log" in cluster.nodes[2].log, 60, "the disk fills up")
         assert_deleting_restores_service(cluster)
 

@@ -272,7 +272,10 @@ def test_unacked_message_in_damaged_entry_does_not_keep_the_log(tmp_path, is_cac
             damage_entry(cluster, 1, body(0, SIZE))
             beyond_limit, count = 24 * MIB // SIZE, 36 * MIB // SIZE
             fill(cluster, "q", numbers=range(110, beyond_limit))
-            eventually(lambda: is_cached or metric(cluster, 1, "messages_quarantined") == 1, 60, "the message is quarantined")
+            if is_cached:
+                eventually(lambda: "stored messages are damaged" in cluster.nodes[0].log and metric(cluster, 1, "message_sources_damaged") == 0, 60, "the message is repaired")
+            else:
+                eventually(lambda: metric(cluster, 1, "messages_quarantined") == 1, 60, "the message is quarantined")
             # Messages leave the log at a checkpoint, which needs further entries.
             fill(cluster, "q", numbers=range(beyond_limit, count))
             eventually(lambda: chunk_bytes(cluster) > 12 * MIB and metric(cluster, 1, "message_sources_damaged") == 0, 60, "the messages leave the log")
