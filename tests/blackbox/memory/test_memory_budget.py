@@ -17,9 +17,9 @@ from stream_client import CREDIT, OK, at_offset
 from targets import HOST, REPOSITORY, eventually
 from wire import method_frame
 
-#: What a node may add to the watermark: the fixed caches of its storage engine, the messages that each
-#: thread is working on, and pages that the allocator keeps.
-ALLOWANCE = 112 * MIB
+#: What a node may add to the watermark: the fixed caches of its storage engine, and the messages that each
+#: thread is working on.
+ALLOWANCE = 80 * MIB
 
 
 @contextlib.contextmanager
@@ -27,7 +27,12 @@ def driven_cluster(directory: Path, size: int = 1, shards: int = 12) -> Iterator
     (port,) = free_ports(1)
     # The nodes share their configuration, so only a single one can have this listener.
     listener = {"stream.listen": f"{HOST}:{port}"} if size == 1 else {}
-    with Cluster(directory, size, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB", "runtime.threads": 2, **listener}, shards=shards, protocols=True) as cluster:
+    cluster = Cluster(directory, size, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB", "runtime.threads": 2, **listener}, shards=shards, protocols=True)
+    for node in cluster.nodes:
+        # A node with so little memory sets this itself. Otherwise the allocator keeps the pages that were
+        # freed within a second, and their number depends on the speed of the machine.
+        node.environment["_RJEM_MALLOC_CONF"] = "dirty_decay_ms:0"
+    with cluster:
         cluster.settle(size)
         with contextlib.closing(Driver(cluster, port)) as driver:
             yield driver
