@@ -67,31 +67,39 @@ def test_deliveries_that_fill_the_pool_do_not_delay_the_pages_before_them(tmp_pa
             assert list(topics) == [expected] * clients
 
 
-def test_frozen_subscribers_with_waiting_deliveries_do_not_delay_a_worker(tmp_path):
+@pytest.mark.parametrize(
+    ("clients", "sizes", "job_size"), [(540, [16 * KIB] * 32, 1200 * KIB), (14, [1, 4200 * KIB], 4200 * KIB)], ids=["small pages", "large messages"]
+)
+def test_frozen_subscribers_with_waiting_deliveries_stop_no_other_client(tmp_path, clients, sizes, job_size):
     with Node(tmp_path, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB"}, protocols=True) as node, contextlib.ExitStack() as stack:
         sender = Client(node.mqtt, "guest")
         stack.callback(sender.drop)
-        for number in range(32):
-            sender.publish(f"state/{number:02}", bytes(16 * KIB), retain=True)
+        for number, size in enumerate(sizes):
+            sender.publish(f"state/{number:02}", bytes(size), retain=True)
         worker = stack.enter_context(node.connect()).channel()
-        publisher = stack.enter_context(node.connect()).channel()
         worker.queue_declare("jobs", durable=True)
+        worker.confirm_delivery()
+        for _ in range(4):
+            worker.basic_publish("", "jobs", bytes(job_size))
         worker.basic_qos(prefetch_count=1)
         jobs = worker.consume("jobs", inactivity_timeout=TIMEOUT_S)
+        job = next(jobs)[0]
 
-        def pass_job():
-            publisher.basic_publish("", "jobs", bytes(1200 * KIB))
-            worker.basic_ack(next(jobs)[0].delivery_tag)
+        def freeze(count):
+            for _ in range(count):
+                client = Client(node.mqtt, "guest", receive_max=1)
+                stack.callback(client.drop)
+                client.subscribe("state/#")
 
-        pass_job()
-        for _ in range(540):
-            client = Client(node.mqtt, "guest", receive_max=1)
-            stack.callback(client.drop)
-            client.subscribe("state/#")
-        eventually(lambda: unread_bytes(node) > WATERMARK * 0.7, TIMEOUT_S, "the pages fill the pool")
+        freeze(clients)
+        eventually(lambda: unread_bytes(node) > WATERMARK * 0.6, TIMEOUT_S, "the pages fill the pool")
         sender.publish("state/live", b"x")
         logged(node, "delivery alarm raised")
+        # These take the bypass of the most recently active clients.
+        freeze(3)
         for _ in range(3):
-            pass_job()
+            worker.basic_ack(job.delivery_tag)
+            job = next(jobs)[0]
         # A worker that waited for the memory of the frozen clients would be served only after their close.
         assert "has read nothing" not in node.log
+        assert "memory alarm raised" not in node.log

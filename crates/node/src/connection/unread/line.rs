@@ -7,7 +7,8 @@
 //! A worker asks for its next message while it is busy with the last. On a congested node, such a
 //! *prefetch* only gets a bypass and raises no alarm, so workers do not fill the pool or close each other.
 //!
-//! Invariant: an empty bypass admits a message of any size, and bypasses never delay the oldest waiter.
+//! Invariants: an empty bypass admits a message of any size, except that [`Bypass::Latest`] and
+//! [`Bypass::Blocked`] exceed their sizes only one at a time. Bypasses never delay the oldest waiter.
 //!
 //! Cost: O(log waiters) per operation.
 
@@ -39,9 +40,13 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Returns the part of the pool for one connection's reservations, for all links, or for two bypasses.
+    /// Returns the part of the pool for one connection's reservations, or for all links.
     pub(super) fn share(self) -> u64 {
         self.limit / 8
+    }
+
+    fn bypass_bytes(self) -> u64 {
+        self.share() / 2
     }
 }
 
@@ -120,10 +125,22 @@ impl Line {
             (latest.map(|(_, ticket)| ticket), Bypass::Latest),
         ];
         candidates.into_iter().find_map(|(ticket, bypass)| {
-            let (ticket, lent) = (*ticket?, self.lent[bypass as usize]);
-            (lent == 0 || lent + self.waiters[&ticket].bytes <= usage.share() / 2)
+            let ticket = *ticket?;
+            self.has_room(bypass, self.waiters[&ticket].bytes, usage)
                 .then_some((ticket, Some(bypass)))
         })
+    }
+
+    fn has_room(&self, bypass: Bypass, bytes: u64, usage: Usage) -> bool {
+        let lent = |bypass| self.lent[bypass as usize];
+        // Frozen clients can hold both of these, and two large messages would stay above the headroom.
+        let lent_by_partner = match bypass {
+            Bypass::Readers => 0,
+            Bypass::Latest => lent(Bypass::Blocked),
+            Bypass::Blocked => lent(Bypass::Latest),
+        };
+        lent(bypass) + bytes <= usage.bypass_bytes()
+            || (lent(bypass) == 0 && lent_by_partner <= usage.bypass_bytes())
     }
 
     /// Removes the waiter that [`Self::next`] has returned.
