@@ -107,14 +107,14 @@ def test_blocked_publish_suggests_the_doctor_and_no_other_node(node):
 
 
 def test_errors_of_a_new_tenant_name_their_remedies(node):
-    assert "select another with --vhost" in warrenctl(node, *ALICE, "queue", "declare", "other", status=65).stderr
+    assert "check the name and --vhost" in warrenctl(node, *ALICE, "queue", "declare", "other", status=65).stderr
     assert "the tag `administrator`" in warrenctl(node, *ALICE, "limit", "list", "--users", status=77).stderr
 
 
 def test_login_in_the_url_causes_a_warning_if_it_names_another_user(node):
-    def stderr(login):
-        return warrenctl(node, "vhost", "list", "--url", f"http://{login}@{HOST}:{node.http}").stderr
+    def stderr(*logins):
+        return warrenctl(node, "vhost", "list", "--url", ",".join(f"http://{login}{HOST}:{node.http}" for login in logins)).stderr
 
-    assert stderr("guest:guest") == ""
-    warning = stderr(f"alice:{PASSWORD}")
+    assert stderr("", "guest:guest@") == ""
+    warning = stderr("guest:guest@", f"alice:{PASSWORD}@")
     assert "the login in the URL is not used" in warning and PASSWORD not in warning

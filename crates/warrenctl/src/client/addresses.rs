@@ -5,9 +5,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::url::base_url;
+use super::url::{base_url, user_of};
 use super::{Client, Method, Request};
 use crate::failure::Failure;
+use crate::profile::ApiTarget;
 
 /// A route that needs no login, and fails on a node that is drained or cannot serve clients.
 const HEALTH_PATH: &str = "/api/health";
@@ -22,16 +23,7 @@ pub(super) struct Addresses {
 impl Addresses {
     /// Parses a comma-separated list.
     pub(super) fn parse(list: &str) -> Result<Self, Failure> {
-        let mut all: Vec<String> = Vec::new();
-        for part in list.split(',').map(str::trim) {
-            match all.last_mut() {
-                // The comma may be part of a password, which must not be taken for a host.
-                Some(last) if list.contains('@') && !part.contains("://") => {
-                    *last = format!("{last},{part}");
-                }
-                Some(_) | None => all.push(part.to_owned()),
-            }
-        }
+        let all = split(list);
         // An address without a scheme means HTTP, so a failover would send the password unencrypted.
         let has_tls = all.iter().any(|address| address.starts_with("https:"));
         if has_tls && all.iter().any(|address| !address.contains("://")) {
@@ -61,6 +53,27 @@ impl Addresses {
         let secure = self.all.iter().find(|url| url.starts_with("https:"));
         secure.map_or(self.current(), String::as_str)
     }
+}
+
+/// Returns whether an address in the target's list has a login that differs from the one in use.
+pub fn has_unused_login(target: &ApiTarget) -> bool {
+    let user = target.token.is_none().then_some(target.user.as_str());
+    let mut addresses = split(&target.url).into_iter();
+    addresses.any(|address| user_of(&address).is_some_and(|name| Some(name.as_str()) != user))
+}
+
+fn split(list: &str) -> Vec<String> {
+    let mut all: Vec<String> = Vec::new();
+    for part in list.split(',').map(str::trim) {
+        match all.last_mut() {
+            // The comma may be part of a password, which must not be taken for a host.
+            Some(last) if list.contains('@') && !part.contains("://") => {
+                *last = format!("{last},{part}");
+            }
+            Some(_) | None => all.push(part.to_owned()),
+        }
+    }
+    all
 }
 
 impl Client {

@@ -28,11 +28,12 @@ use crate::failure::Failure;
 use crate::local_node::LocalNode;
 use crate::profile::ApiTarget;
 use addresses::Addresses;
+pub use addresses::has_unused_login;
 pub use remedies::shell_quote;
 use remedies::{error_reason, grant_command, missing_vhost, permission_set_command};
 use tls::{scheme_mismatch, tls_config};
 pub use typed::Typed;
-pub use url::{exchange_segment, names_other_user, segment};
+pub use url::{exchange_segment, segment};
 
 /// Default timeout for connecting, and for the first response byte of a read.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -413,7 +414,7 @@ impl Client {
                     // A node does not reveal whether a vhost exists to a user without access to it,
                     // so offer both remedies.
                     Some(vhost) => format!(
-                        "{detail}; select another with --vhost, or create it with `warrenctl vhost declare {}`; if it exists, an administrator can grant '{}' access with `{}`",
+                        "{detail}; check the name and --vhost, or create it with `warrenctl vhost declare {}`; if it exists, an administrator can grant '{}' access with `{}`",
                         shell_quote(vhost),
                         self.user,
                         permission_set_command(&self.user, vhost)

@@ -31,13 +31,12 @@ pub(super) fn base_url(address: &str) -> Result<String, Failure> {
     }
 }
 
-/// Returns whether `address` has a login for a user other than `user`.
-pub fn names_other_user(address: &str, user: &str) -> bool {
+/// Returns the user of the login in `address`, if it has one.
+pub(super) fn user_of(address: &str) -> Option<String> {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
-    rest.rsplit_once('@').is_some_and(|(login, _)| {
-        let name = login.split_once(':').map_or(login, |(name, _)| name);
-        percent_decode_str(name).ne(user.bytes())
-    })
+    let (login, _) = rest.rsplit_once('@')?;
+    let name = login.split_once(':').map_or(login, |(name, _)| name);
+    Some(percent_decode_str(name).decode_utf8_lossy().into_owned())
 }
 
 /// Appends the percent-encoded `query` to `address`.
@@ -86,15 +85,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_login_of_another_user_is_reported() {
+    fn user_of_a_login_is_decoded() {
         for (address, expected) in [
-            ("http://node1:15672", false),
-            ("http://a%40b:hu@sh@node1:15672", false),
-            ("a%40b@node1", false),
-            ("http://alice:hush@node1:15672", true),
-            ("alice@node1:15672", true),
+            ("http://node1:15672", None),
+            ("http://a%40b:hu@sh@node1:15672", Some("a@b")),
+            ("alice@node1:15672", Some("alice")),
         ] {
-            assert_eq!(names_other_user(address, "a@b"), expected, "{address}");
+            assert_eq!(user_of(address).as_deref(), expected, "{address}");
         }
     }
 

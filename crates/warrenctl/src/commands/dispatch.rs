@@ -14,7 +14,7 @@ use super::{
     trace,
 };
 use crate::cli::{Arguments, Noun};
-use crate::client::{Client, names_other_user};
+use crate::client::{Client, has_unused_login};
 use crate::failure::Failure;
 use crate::{local_node, output, profile, tool_name};
 
@@ -118,7 +118,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
 
 fn new_context(arguments: &Arguments) -> Result<Context, Failure> {
     let target = profile::resolve(&arguments.connection)?;
-    if names_other_user(&target.url, &target.user) {
+    if has_unused_login(&target) {
         output::write_status(
             "warning: the login in the URL is not used; set --user and --password, or WARREN_USER and WARREN_PASSWORD",
         );
