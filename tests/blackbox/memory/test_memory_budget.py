@@ -29,8 +29,8 @@ def driven_cluster(directory: Path, size: int = 1, shards: int = 12) -> Iterator
     listener = {"stream.listen": f"{HOST}:{port}"} if size == 1 else {}
     cluster = Cluster(directory, size, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB", "runtime.threads": 2, **listener}, shards=shards, protocols=True)
     for node in cluster.nodes:
-        # A node with so little memory sets this itself. Otherwise the allocator keeps the pages that were
-        # freed within a second, and their number depends on the speed of the machine.
+        # A node with less than 1 GiB of available memory sets this itself. Otherwise the allocator keeps the
+        # pages that were freed within a second, and their number depends on the speed of the machine.
         node.environment["_RJEM_MALLOC_CONF"] = "dirty_decay_ms:0"
     with cluster:
         cluster.settle(size)
