@@ -295,8 +295,18 @@ async fn exchange(
         Err(error) => return tracing::error!(%error, "failed to encode a node heartbeat"),
     };
     let (frame, sent_at) = (Frame::new(HEAD, bulk), clock.now());
+    let silence = batch
+        .first()
+        .and_then(|(group, heartbeat)| group.silence_without_lease(to, heartbeat.term));
     let reply = wire.request(to, TrafficClass::ShardHeartbeat, frame, timeout);
     let acked = reply.await.map(|reply| reply.bulk).unwrap_or_default();
+    // The follower has waited through a stall of this leader. If no peer leads a shard, no heartbeat
+    // reveals that stall here, and the leader would give up its term in the next one.
+    if let Some((silence, (group, _))) = silence.zip(batch.first())
+        && acked.first() == Some(&1)
+    {
+        group.config.record_silence(silence);
+    }
     for (index, (group, heartbeat)) in batch.into_iter().enumerate() {
         if acked.get(index) == Some(&1) {
             let matched = heartbeat.matched.map(LogId::from);
@@ -308,6 +318,12 @@ async fn exchange(
 }
 
 impl ShardGroup {
+    /// Returns for how long a follower has acknowledged nothing, if this leader has also lost its lease.
+    fn silence_without_lease(&self, follower: NodeId, term: u64) -> Option<Duration> {
+        let (silence, lease) = (self.acks.age(follower, term)?, self.config.lease);
+        (silence > lease && !self.is_acked_within(lease)).then_some(silence)
+    }
+
     /// Adds a heartbeat for each replica to `batches`, if this node leads.
     fn heartbeat_tick(self: &Arc<Self>, wire: &dyn Wire, batches: &mut Batches) {
         if !self.is_responsive() {

@@ -41,6 +41,17 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         },
     },
     Scenario {
+        name: "stalls-of-the-only-leader",
+        description: "the only shard's leader receives no heartbeats, and must still keep its term in stalls",
+        reaches: &[Subject::Case(Case::ElectionDelay)],
+        seconds: 24,
+        script: |options| {
+            (options.nodes, options.shards) = (3, 1);
+            publish_and_consume(options, 1, 1);
+            options.add_overload(&[FaultKind::Stalls]);
+        },
+    },
+    Scenario {
         name: "greedy-tenants",
         description: "forgotten queues are paged or block their virtual host, while leaders change",
         reaches: &[
