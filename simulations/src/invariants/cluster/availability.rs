@@ -128,11 +128,16 @@ impl Availability {
         }
         // A shard whose quorum needs the slow node does run, but may take any time to confirm.
         let has_slow_replica = replicas.iter().any(|r| conditions.is_slow(r.host));
+        // Clients can send a slow leader more than its path carries, and a probe then waits behind them.
+        let is_slow_leader =
+            |r: &&Replica| r.status.leading.is_some() && conditions.is_slow(r.host);
+        let slow_leader = replicas.iter().find(is_slow_leader).map(|r| r.host);
         for host in hosts {
             let reported = self.reported_running.get(host);
             let is_reported = reported.is_some_and(|running| running.contains(&shard));
             let served_at = self.served_at.entry((*host, shard)).or_insert(now);
-            if conditions.may_stall || !(can_work || (is_reported && !has_slow_replica)) {
+            let may_wait = conditions.may_stall || slow_leader.is_some_and(|slow| slow != *host);
+            if may_wait || !(can_work || (is_reported && !has_slow_replica)) {
                 *served_at = now;
             }
             let since = (*served_at).max(self.unready_at.get(host).copied().unwrap_or_default());
@@ -259,6 +264,30 @@ mod tests {
         let may_stall = [(11, 3), (11, 2), (10, 3)]
             .map(|(level, voters)| conditions.in_cluster(FeatureLevel(level), voters).may_stall);
         assert_eq!(may_stall, [false, true, true]);
+    }
+
+    #[test]
+    fn slow_leader_must_confirm_only_its_own_publishes() {
+        let fault = Fault {
+            at: Duration::ZERO,
+            duration: TIMEOUT * 2,
+            kind: FaultKind::Lag,
+            node: 0,
+            other: 0,
+            parameter: 0,
+        };
+        let conditions = Conditions::of(&[fault], 3, fault.at);
+        let replicas = Vec::from_iter((0..3).map(replica));
+        let is_excused = [0, 1].map(|host| {
+            let mut availability = Availability::default();
+            availability.record_running(host, [SHARD].into());
+            let check = |now| availability.check_shard(SHARD, &replicas, &[host], &conditions, now);
+            [fault.at, fault.duration]
+                .into_iter()
+                .try_for_each(check)
+                .is_ok()
+        });
+        assert_eq!(is_excused, [false, true]);
     }
 
     #[test]

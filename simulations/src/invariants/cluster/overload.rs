@@ -23,6 +23,8 @@ pub(crate) struct Overload {
     applies: bool,
     /// The highest term of each shard, and under `None` that of the metadata group.
     terms: BTreeMap<Option<ShardId>, u64>,
+    /// When each shard last had a leader. A slow election counts from that time, not from its end.
+    led_at: BTreeMap<ShardId, Duration>,
 }
 
 impl Overload {
@@ -62,7 +64,12 @@ impl Overload {
             self.observe_term(None, node.metadata().status().term, lasted)?;
             let shards = node.metadata().table().read().shard_count();
             for status in (0..shards).filter_map(|shard| node.shard_status(ShardId(shard))) {
-                self.observe_term(Some(status.shard), status.term, lasted)?;
+                let led_at = self.led_at.get(&status.shard).copied().unwrap_or(now);
+                let began_after = led_at.saturating_sub(conditions.since);
+                self.observe_term(Some(status.shard), status.term, began_after)?;
+                if status.leading.is_some() {
+                    self.led_at.insert(status.shard, now);
+                }
             }
         }
         Ok(())
