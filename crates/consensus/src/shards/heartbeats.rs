@@ -300,20 +300,20 @@ async fn exchange(
         .and_then(|(group, heartbeat)| group.silence_without_lease(to, heartbeat.term));
     let reply = wire.request(to, TrafficClass::ShardHeartbeat, frame, timeout);
     let acked = reply.await.map(|reply| reply.bulk).unwrap_or_default();
-    // The follower has waited through a stall of this leader. If no peer leads a shard, no heartbeat
-    // reveals that stall here, and the leader would give up its term in the next one.
-    if let Some((silence, (group, _))) = silence.zip(batch.first())
-        && acked.first() == Some(&1)
-    {
-        group.config.record_silence(silence);
-    }
-    for (index, (group, heartbeat)) in batch.into_iter().enumerate() {
+    for (index, (group, heartbeat)) in batch.iter().enumerate() {
         if acked.get(index) == Some(&1) {
             let matched = heartbeat.matched.map(LogId::from);
             group.acks.settle(to, heartbeat.term, sent_at, matched);
         } else {
             group.acks.unsettle(to);
         }
+    }
+    // A lease that returns in the same term was interrupted by a stall. If no peer leads a shard, no
+    // heartbeat reveals that here, and this leader would give up its term in the next stall.
+    if let Some((silence, (group, _))) = silence.zip(batch.first())
+        && group.has_leader_lease(group.config.lease)
+    {
+        group.config.record_silence(silence);
     }
 }
 
