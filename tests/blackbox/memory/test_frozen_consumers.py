@@ -71,14 +71,19 @@ def start_healthy_consumer(driver):
 
 
 def test_large_messages_stay_in_their_queue_until_consumers_read(tmp_path):
+    count = 24
     with start(tmp_path) as driver:
         healthy = start_healthy_consumer(driver)
-        assert driver.flood("", "q", LARGE, 8 * LARGE)
-        for freeze in list(QUEUE_CONSUMERS.values()) * 2:
+        assert driver.flood("", "q", LARGE, count * LARGE)
+        for freeze in list(QUEUE_CONSUMERS.values()) * 3:
             freeze(driver)
-        eventually(lambda: driver.control.exists("q").message_count <= 4, 60)
+        eventually(lambda: driver.control.exists("q").message_count <= count - 4, 60)
+        driver.await_quiet()
+        # The kernel's buffers take a part of each message, and the node then has room for further ones.
+        taken = (count - driver.control.exists("q").message_count) * LARGE
+        assert taken - driver.sent_bytes() <= WATERMARK
         pass_message(healthy, 2 * MIB)
-        assert driver.control.exists("q").message_count >= 3
+        assert not log_lines(driver, "memory alarm raised")
 
 
 @pytest.mark.suite("scenarios")

@@ -131,12 +131,16 @@ class Driver:
             channel.qos(prefetch)
             channel.connection.send_raw(wire.method_frame(channel.number, "basic.consume", queue=queue, consumer_tag="c", arguments=arguments))
 
+    def sent_bytes(self) -> int:
+        """Returns the bytes that the sockets of the open connections have accepted."""
+        return sum(row.get("send_oct", 0) for row in self.cluster.api(1).get("connections"))
+
     def await_quiet(self) -> None:
         """Waits until the node has sent nothing to its clients for twenty polls."""
         seen: list[int] = []
 
         def is_quiet() -> bool:
-            seen.append(sum(row.get("send_oct", 0) for row in self.cluster.api(1).get("connections")))
+            seen.append(self.sent_bytes())
             return seen[-20:] == [seen[-1]] * 20
 
         eventually(is_quiet, TIMEOUT_S, "the node stops sending")
