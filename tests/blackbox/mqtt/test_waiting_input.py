@@ -113,6 +113,9 @@ def test_log_counts_the_blocked_publishes_of_closed_connections(cluster, vhost, 
     client.start_publish("status", b"", 0, retain=True)
     client.socket.sendall(publish_packet("status", b"") * 2 + LEAVE)
     client.drop()
+    lost = connect(1, "vanisher", version=4)
+    lost.start_publish("status", b"")
+    lost.drop()
     peer = stomp.name.split()[0]
     for _ in range(2):
         stomp.write("SEND", {"destination": "/topic/status"})
@@ -120,3 +123,5 @@ def test_log_counts_the_blocked_publishes_of_closed_connections(cluster, vhost, 
     stomp.close()
     assert "publishes=2" in logged(cluster.nodes[0], "WARN", DROPPED, vhost, peer)
     assert "publishes=3" in logged(cluster.nodes[0], "WARN", DROPPED, vhost, "leaver")
+    for name in "leaver", "vanisher":
+        assert 'closed_by="client"' in logged(cluster.nodes[0], "connection closed", vhost, name)

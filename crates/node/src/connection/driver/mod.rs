@@ -455,11 +455,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     fn check_timeouts(&mut self) -> Result<(), Timeout> {
         let wants_input = self.wants_input();
         let is_input_full = !wants_input && !self.socket.is_at_eof();
-        if self.lifecycle.registration.is_some()
+        let has_vanished =
+            self.socket.is_lost() && self.protocol.session().view().close_cause.is_none();
+        if !has_vanished
             && let Err(timeout @ Timeout::Cleanup) = self.lifecycle.check_timeout(is_input_full)
         {
-            // Many clients take a dropped socket for a successful close. Before the connection has opened,
-            // this close would only hide that its socket was lost during the login.
+            // Many clients take a dropped socket for a successful close. For a client that has vanished,
+            // this close would only replace the true cause in the log.
             self.protocol.close(&timeout.to_string());
             self.track_stage();
         }

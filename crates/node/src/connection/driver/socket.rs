@@ -185,6 +185,10 @@ impl<S> ClientSocket<S> {
         self.discards_output = true;
     }
 
+    pub(crate) fn is_lost(&self) -> bool {
+        self.discards_output
+    }
+
     /// Sets the deadline of the following polls.
     pub(crate) fn set_deadline(&mut self, deadline: Instant) {
         self.deadline = deadline;
