@@ -23,8 +23,9 @@ pub(crate) struct Overload {
     applies: bool,
     /// The highest term of each shard, and under `None` that of the metadata group.
     terms: BTreeMap<Option<ShardId>, u64>,
-    /// When each shard last had a leader. A slow election counts from that time, not from its end.
-    led_at: BTreeMap<ShardId, Duration>,
+    /// When each shard last had a leader or began a term. A slow election counts from that time, not from
+    /// its end.
+    election_since: BTreeMap<ShardId, Duration>,
 }
 
 impl Overload {
@@ -64,15 +65,27 @@ impl Overload {
             self.observe_term(None, node.metadata().status().term, lasted)?;
             let shards = node.metadata().table().read().shard_count();
             for status in (0..shards).filter_map(|shard| node.shard_status(ShardId(shard))) {
-                let led_at = self.led_at.get(&status.shard).copied().unwrap_or(now);
-                let began_after = led_at.saturating_sub(conditions.since);
-                self.observe_term(Some(status.shard), status.term, began_after)?;
-                if status.leading.is_some() {
-                    self.led_at.insert(status.shard, now);
-                }
+                let is_leader = status.leading.is_some();
+                self.observe_replica(status.shard, status.term, is_leader, conditions.since, now)?;
             }
         }
         Ok(())
+    }
+
+    /// Records the term of a shard's replica, under faults that have not changed since `faults_since`.
+    fn observe_replica(
+        &mut self,
+        shard: ShardId,
+        term: u64,
+        is_leader: bool,
+        faults_since: Duration,
+        now: Duration,
+    ) -> Result<(), String> {
+        let since = self.election_since.get(&shard).copied().unwrap_or(now);
+        if is_leader || self.terms.get(&Some(shard)) < Some(&term) {
+            self.election_since.insert(shard, now);
+        }
+        self.observe_term(Some(shard), term, since.saturating_sub(faults_since))
     }
 
     /// Records a group's term, after the current faults have `lasted` for some time.
@@ -116,5 +129,18 @@ mod tests {
             overload.observe_term(None, term, lasted).is_ok()
         });
         assert_eq!(verdicts, [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn slow_election_of_a_shard_is_tolerated_but_not_a_further_one() {
+        let mut overload = Overload::default();
+        let states = [(1, true, 9), (1, false, 11), (2, false, 12), (3, false, 13)];
+        let verdicts = states.map(|(term, is_leader, seconds)| {
+            let now = Duration::from_secs(seconds);
+            overload
+                .observe_replica(ShardId(0), term, is_leader, Duration::ZERO, now)
+                .is_ok()
+        });
+        assert_eq!(verdicts, [true, true, true, false]);
     }
 }
