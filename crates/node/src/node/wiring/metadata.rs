@@ -1,0 +1,350 @@
+//! Turns the routing table's events and snapshots into messages for workers and sessions.
+
+use super::NodeCallbacks;
+use crate::cluster::inbox::InboxMessage;
+use crate::connection::registry::Registry;
+use crate::events::Report;
+use crate::node::{Node, missed_losses};
+use crate::stats::churn::ChurnEvent;
+use crate::stats::connection_filter::ConnectionFilter;
+use crate::stats::losses::Loss;
+use crate::worker::{QueueChange, WorkerMessage};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::time::Instant;
+use warren_consensus::MetadataHooks;
+use warren_model::command::QueueLocation;
+use warren_model::{QueueId, SessionId};
+use warren_routing::{RecordChange, Table, TableEvent};
+
+impl MetadataHooks for NodeCallbacks {
+    fn applied(&self, _: u64, events: &[TableEvent]) {
+        let Some(node) = self.0.upgrade() else { return };
+        // During startup there are no workers or sessions to notify yet.
+        if node.cluster.metadata.get().is_none() {
+            return;
+        }
+        node.follow_event_bindings();
+        node.report_losses(events);
+        let created = node.metadata().table().read().bindings_created();
+        node.counters
+            .routing
+            .ages
+            .lock()
+            .follow_bindings(created, tokio::time::Instant::now());
+        let mut deleted: Vec<QueueId> = Vec::new();
+        let mut lost: Vec<QueueId> = Vec::new();
+        let (mut members_changed, mut settings_changed) = (false, false);
+        let (mut created, mut led) = (0, BTreeMap::<u8, Vec<QueueId>>::new());
+        for event in events {
+            match event {
+                TableEvent::QueueDeleted { id, .. } => deleted.push(*id),
+                TableEvent::QueueLost { id, .. } => lost.push(*id),
+                TableEvent::QueueTakenOver {
+                    id,
+                    name,
+                    node: from,
+                    owner,
+                } => {
+                    if *from == node.id() {
+                        node.close_users_of_taken_queue(*id, name, *owner);
+                    }
+                }
+                TableEvent::ExchangeDeleted { vhost, name } => {
+                    node.counters.traffic.remove(vhost, name)
+                }
+                TableEvent::UserDeleted { name } => {
+                    let mut filter = ConnectionFilter::of_user(name);
+                    filter.is_external_user = Some(false);
+                    node.revoke(&filter, || InboxMessage::UserDeleted(name.clone()));
+                }
+                TableEvent::VhostDeleted { name } => {
+                    node.counters.vhost_outcomes.remove(name);
+                    let filter = ConnectionFilter::of_vhost(name);
+                    node.revoke(&filter, || InboxMessage::VhostDeleted(name.clone()));
+                    node.follow_limits();
+                }
+                TableEvent::HistoryDeleted { id } => {
+                    node.publish.histories.forget_idle();
+                    node.announce_removal(QueueChange::Deleted, &[*id]);
+                }
+                TableEvent::ReplayNeeded => node.publish.histories.replay_needed.notify_one(),
+                TableEvent::MembersChanged { .. } => members_changed = true,
+                TableEvent::LimitsChanged => node.follow_limits(),
+                TableEvent::ShardMoved { .. } | TableEvent::ShardsPlaced => {
+                    node.follow_recoveries();
+                    node.placement.inbox.wake()
+                }
+                TableEvent::QueueCreated { id, place } => {
+                    created += 1;
+                    let queue_leader = match *place {
+                        QueueLocation::Shard(shard) => {
+                            node.cluster.leaders().get(shard).map(|leader| leader.node)
+                        }
+                        QueueLocation::Node(node_id, _) => Some(node_id),
+                    };
+                    if queue_leader == Some(node.id()) {
+                        let worker = node.workers.index_at(*id, *place);
+                        led.entry(worker).or_default().push(*id);
+                    }
+                }
+                TableEvent::LinksChanged => node.admin.links.wake(),
+                TableEvent::MqttClientChanged { session } => {
+                    node.messenger
+                        .notify_local_session(*session, InboxMessage::ClientIdChanged);
+                    node.publish.wills.record(*session);
+                }
+                TableEvent::ConsumerGroupChanged { active } => node
+                    .messenger
+                    .notify_local_session(*active, InboxMessage::ConsumerGroupChanged),
+                TableEvent::QueueSettingsChanged => settings_changed = true,
+                // Sessions revalidate cached permissions on each use. As in RabbitMQ, existing
+                // consumers continue after their permission is revoked.
+                TableEvent::UserChanged { .. } | TableEvent::ExchangeLost { .. } => {}
+            }
+        }
+        for (worker, ids) in led {
+            let message = WorkerMessage::QueuesChanged(QueueChange::Created, ids.into());
+            // Workers live as long as the node.
+            let _ = node.workers.send(worker, message);
+        }
+        if created + deleted.len() > 0 && node.cluster.metadata().leader() == Some(node.id()) {
+            node.counters
+                .churn
+                .count(ChurnEvent::QueueCreated, created as u64);
+            let gone = deleted.len() as u64;
+            node.counters.churn.count(ChurnEvent::QueueDeleted, gone);
+        }
+        if !deleted.is_empty() {
+            node.streams().queues_deleted(&deleted);
+            node.messenger.queues_deleted(&deleted);
+            lost.sort_unstable();
+            deleted.retain(|id| lost.binary_search(id).is_err());
+            node.announce_removal(QueueChange::Lost, &lost);
+            node.announce_removal(QueueChange::Deleted, &deleted);
+        }
+        if settings_changed {
+            node.workers.broadcast(|| WorkerMessage::Reconcile);
+        }
+        if members_changed {
+            node.publish.wills.record_all();
+            node.on_members_changed();
+        }
+    }
+
+    fn report_changes(&self, sequence: u64, changes: &[RecordChange]) {
+        let Some(node) = self.0.upgrade() else { return };
+        if let Some(metadata) = node.cluster.metadata.get()
+            && node.follow_event_bindings()
+        {
+            let report = Report::Changes(changes.to_vec(), metadata.author(sequence));
+            node.cluster.events.report(report);
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.0.upgrade().map_or(0, |node| node.now_ms())
+    }
+
+    fn table_confirmed(&self) {
+        if let Some(node) = self.0.upgrade() {
+            node.workers.broadcast(|| WorkerMessage::Reconcile);
+        }
+    }
+
+    fn replacing(&self, next: &Table) {
+        let Some(node) = self.0.upgrade() else { return };
+        if let Some(metadata) = node.cluster.metadata.get() {
+            let events = missed_losses::events(&metadata.table().read(), next, node.id());
+            self.applied(next.index(), &events);
+            node.counters
+                .routing
+                .restart(next, tokio::time::Instant::now());
+        }
+    }
+
+    fn replaced(&self, _: u64) {
+        let Some(node) = self.0.upgrade() else { return };
+        if node.cluster.metadata.get().is_some() {
+            {
+                let table = node.cluster.metadata().table().read();
+                let exists = |vhost: &str, name: &str| table.exchange(vhost, name).is_some();
+                node.counters.traffic.retain(exists);
+                Registry::abort_after_grace(&node.registry.scan(|info| {
+                    let is_deleted = !info.is_external_user && table.user(&info.user).is_none();
+                    is_deleted || !table.vhost_exists(&info.vhost)
+                }));
+            }
+            node.follow_event_bindings();
+            node.follow_recoveries();
+            node.follow_limits();
+            node.streams().table_replaced();
+            node.publish.wills.record_all();
+            node.publish.histories.replay_needed.notify_one();
+            node.admin.links.wake();
+            node.messenger
+                .broadcast_to_sessions(|| InboxMessage::TableReplaced);
+            node.workers.broadcast(|| WorkerMessage::Reconcile);
+            node.on_members_changed();
+        }
+    }
+}
+
+impl Node {
+    /// Notifies all workers that these queues have left the routing table.
+    fn announce_removal(&self, change: QueueChange, ids: &[QueueId]) {
+        if !ids.is_empty() {
+            let ids = Arc::<[QueueId]>::from(ids);
+            self.workers
+                .broadcast(|| WorkerMessage::QueuesChanged(change, ids.clone()));
+        }
+    }
+
+    /// Logs the queues and exchanges that the routing table has lost, and keeps them for `doctor`.
+    fn report_losses(&self, events: &[TableEvent]) {
+        let mut losses = events.iter().filter_map(Loss::of_event).peekable();
+        // A new node applies the cluster's whole past before it becomes a member.
+        if losses.peek().is_some() && self.metadata().table().read().node(self.id()).is_some() {
+            let now = Instant::now();
+            losses.for_each(|loss| self.counters.losses.record(loss, now));
+        }
+    }
+
+    /// Wakes the tasks that enforce the limits of virtual hosts and users.
+    pub(in crate::node) fn follow_limits(&self) {
+        self.access.usage.notify_changed();
+        self.admin.vhost_bytes.notify_limits_changed();
+    }
+
+    /// Returns whether anything is bound to the event exchange, and tells the sessions if that has
+    /// changed.
+    pub(in crate::node) fn follow_event_bindings(&self) -> bool {
+        let is_wanted = self.metadata().table().read().has_event_bindings();
+        if self.events().set_wanted(is_wanted) {
+            self.messenger
+                .broadcast_to_sessions(|| InboxMessage::EventBindingsChanged);
+        }
+        is_wanted
+    }
+
+    /// Sends the notice of a deletion to the matching connections, and to the sessions that are not
+    /// registered yet.
+    fn revoke(&self, filter: &ConnectionFilter, notice: impl Fn() -> InboxMessage) {
+        for (number, inbox) in &*self.messenger.sessions.read() {
+            if self
+                .registry
+                .get(*number)
+                .is_none_or(|entry| filter.matches(&entry.info))
+            {
+                // The session may have just ended.
+                let _ = inbox.send(notice());
+            }
+        }
+        Registry::abort_after_grace(&self.registry.select(filter, 0, usize::MAX));
+    }
+
+    /// Closes the connections of a queue's owner and consumers. A cancel would not make them declare
+    /// and bind the queue again, and the owner may have no consumer.
+    fn close_users_of_taken_queue(&self, queue: QueueId, name: &str, owner: Option<SessionId>) {
+        tracing::warn!(
+            queue = name,
+            "a client declared this node's queue on another node while this one was unresponsive; closing the connections that used it"
+        );
+        let reason = "a queue of this connection was declared on another node while this node was unresponsive";
+        let consumers = ConnectionFilter::using(&[queue]);
+        for connection in self.registry.select(&consumers, 0, usize::MAX) {
+            connection.close(reason);
+        }
+        if let Some(owner) = owner {
+            self.messenger
+                .notify_local_session(owner, InboxMessage::Close(reason.into()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::proposals::COMMAND_TIMEOUT;
+    use crate::testing::{TestClient, start};
+    use std::time::Duration;
+    use warren_client::request;
+    use warren_model::Command;
+    use warren_protocol::QueueDeclare;
+    use warren_queue::discard::DiscardReason;
+    use warren_routing::ApplyOutput;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn snapshot_without_temporary_queue_closes_its_users_and_counts_its_messages() {
+        let node = start().await;
+        let mut users = Vec::new();
+        for (name, exclusive, auto_delete) in
+            [("a", true, false), ("b", false, true), ("c", true, false)]
+        {
+            let mut client = TestClient::open(&node).await;
+            let declare = QueueDeclare {
+                exclusive,
+                auto_delete,
+                ..request::declare_queue(name, false)
+            };
+            client.send(1, declare).await;
+            client.wait_for("queue.declare-ok").await;
+            client.publish(name, 2).await;
+            assert!(client.get(name).await);
+            if auto_delete {
+                client.consume(name).await;
+                client.delivered(1).await;
+            }
+            users.push(client);
+        }
+        let mut next = node.metadata().table().read().clone();
+        let deletions = ["a", "b"].map(|name| Command::DeleteQueue {
+            vhost: "/".into(),
+            name: name.into(),
+            only: None,
+            session: next.queue("/", "a").unwrap().exclusive.unwrap(),
+        });
+        next.apply(next.index() + 1, &deletions, &mut ApplyOutput::default());
+        let watched = node.counters.clone();
+        NodeCallbacks(Arc::downgrade(&node)).replacing(&next);
+
+        assert!(users.pop().unwrap().get("c").await);
+        for mut user in users {
+            user.wait_for("connection.close").await;
+        }
+        let until = Instant::now() + COMMAND_TIMEOUT;
+        while watched.discarded()[DiscardReason::NodeLost] != 2 {
+            assert!(Instant::now() < until, "{:?}", watched.discarded());
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn snapshot_without_user_or_vhost_closes_connection() {
+        let deletions = [
+            Command::DeleteUser {
+                name: "guest".into(),
+            },
+            Command::DeleteVhost { name: "/".into() },
+        ];
+        for deletion in deletions {
+            let node = start().await;
+            let wiring = NodeCallbacks(Arc::downgrade(&node));
+            let mut client = TestClient::open(&node).await;
+            wiring.replaced(0);
+            client.declare("q").await;
+            // A snapshot produces no events, so hide the deletion event from the session.
+            let sessions = std::mem::take(&mut *node.messenger.sessions.write());
+            let deleted = node
+                .cluster
+                .metadata()
+                .propose(deletion, COMMAND_TIMEOUT)
+                .await;
+            deleted.unwrap();
+            *node.messenger.sessions.write() = sessions;
+            wiring.replaced(0);
+            let closed = client.next_event().await.unwrap().unwrap_err();
+            assert_eq!((closed.name(), closed.code), ("connection.close", 320));
+        }
+    }
+}
