@@ -120,9 +120,7 @@ impl Worker {
         // A busy worker cannot wait for the next request: within `REQUEST_INTERVAL`, the blocked
         // groups of one queue can grow past the watermark, and they cannot be evicted.
         if self.handles.alarms.memory.is_scarce() {
-            if self.memory.cache_limit != CacheLimit::MIN || self.memory.are_caches_overflowing() {
-                self.reclaim_memory();
-            }
+            self.reclaim_memory();
         } else if self.memory.cache_limit != CacheLimit::MAX && self.has_memory_settled() {
             self.memory.cache_limit = self.memory.cache_limit.raised();
             self.memory.adjusted_at = self.now.monotonic;

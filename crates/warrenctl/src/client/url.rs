@@ -14,13 +14,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 /// Normalizes `address` to scheme, host and port. A bare `host:port` means HTTP.
 pub(super) fn base_url(address: &str) -> Result<String, Failure> {
     // A login in the address is not used, and must not appear in messages.
-    let address = &match address.rsplit_once('@') {
-        Some((login, host)) => match login.split_once("://") {
-            Some((scheme, _)) => format!("{scheme}://{host}"),
-            None => host.to_owned(),
-        },
-        None => address.to_owned(),
-    };
+    let (_, address) = split_login(address);
     let trimmed = || address.trim_end_matches('/').to_owned();
     match address.split_once("://") {
         None if !address.is_empty() => Ok(format!("http://{}", trimmed())),
@@ -33,10 +27,20 @@ pub(super) fn base_url(address: &str) -> Result<String, Failure> {
 
 /// Returns the user of the login in `address`, if it has one.
 pub(super) fn user_of(address: &str) -> Option<String> {
-    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
-    let (login, _) = rest.rsplit_once('@')?;
+    let login = split_login(address).0?;
     let name = login.split_once(':').map_or(login, |(name, _)| name);
     Some(percent_decode_str(name).decode_utf8_lossy().into_owned())
+}
+
+/// Returns the `USER:PASSWORD` in `address`, if it has one, and the address without it.
+fn split_login(address: &str) -> (Option<&str>, String) {
+    let Some((front, host)) = address.rsplit_once('@') else {
+        return (None, address.to_owned());
+    };
+    match front.split_once("://") {
+        Some((scheme, login)) => (Some(login), format!("{scheme}://{host}")),
+        None => (Some(front), host.to_owned()),
+    }
 }
 
 /// Appends the percent-encoded `query` to `address`.
