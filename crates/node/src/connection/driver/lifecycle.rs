@@ -197,6 +197,18 @@ impl Lifecycle {
         }
     }
 
+    /// Logs a [`Timeout::Cleanup`], which the client's own close or lost socket can hide in the last line.
+    pub(crate) fn report_cleanup_timeout(&self, session: &SessionView<'_>) {
+        tracing::warn!(
+            peer = %self.origin.peer,
+            user = self.logged_user(session),
+            vhost = session.vhost,
+            client = session.client,
+            session = %self.id,
+            "timed out finishing the work of a closing connection; its unconfirmed publishes may be lost"
+        );
+    }
+
     /// Counts and logs the login result. A refused client is told only that the reason is in the
     /// log.
     fn report_login(&self, session: &SessionView<'_>, succeeded: bool) {

@@ -455,15 +455,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     fn check_timeouts(&mut self) -> Result<(), Timeout> {
         let wants_input = self.wants_input();
         let is_input_full = !wants_input && !self.socket.is_at_eof();
-        let has_vanished =
-            self.socket.is_lost() && self.protocol.session().view().close_cause.is_none();
-        if !has_vanished
-            && let Err(timeout @ Timeout::Cleanup) = self.lifecycle.check_timeout(is_input_full)
-        {
+        if let Err(timeout @ Timeout::Cleanup) = self.lifecycle.check_timeout(is_input_full) {
+            let session = self.protocol.session().view();
+            self.lifecycle.report_cleanup_timeout(&session);
             // Many clients take a dropped socket for a successful close. For a client that has vanished,
             // this close would only replace the true cause in the log.
-            self.protocol.close(&timeout.to_string());
-            self.track_stage();
+            if !self.socket.is_lost() || session.close_cause.is_some() {
+                self.protocol.close(&timeout.to_string());
+                self.track_stage();
+            }
         }
         self.lifecycle.check_timeout(is_input_full)?;
         if !matches!(self.stage(), Stage::Running | Stage::Ending) {

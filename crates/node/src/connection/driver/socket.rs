@@ -35,7 +35,7 @@ pub(crate) struct ClientSocket<S> {
     output: Output,
     /// Whether the client has closed its side of the socket.
     eof: bool,
-    discards_output: bool,
+    is_lost: bool,
     last_read: Instant,
     last_write: Instant,
     deadline: Instant,
@@ -112,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         wants_input: bool,
         cx: &mut Context<'_>,
     ) -> io::Result<Readiness> {
-        let wrote = match self.discards_output {
+        let wrote = match self.is_lost {
             true => self.output.poll_write(&mut tokio::io::sink(), out, cx)?,
             false => self.output.poll_write(&mut self.stream, out, cx)?,
         };
@@ -166,7 +166,7 @@ impl<S> ClientSocket<S> {
             is_full: false,
             output: Output::default(),
             eof: false,
-            discards_output: false,
+            is_lost: false,
             last_read: now,
             last_write: now,
             deadline: now,
@@ -182,11 +182,12 @@ impl<S> ClientSocket<S> {
 
     /// Discards all pending and future output, after the socket is lost.
     pub(crate) fn discard_output(&mut self) {
-        self.discards_output = true;
+        self.is_lost = true;
     }
 
+    /// Returns whether [`Self::discard_output`] has been called.
     pub(crate) fn is_lost(&self) -> bool {
-        self.discards_output
+        self.is_lost
     }
 
     /// Sets the deadline of the following polls.
