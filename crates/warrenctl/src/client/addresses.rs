@@ -62,17 +62,17 @@ pub fn has_unused_login(target: &ApiTarget) -> bool {
     addresses.any(|address| user_of(&address).is_some_and(|name| Some(name.as_str()) != user))
 }
 
+/// Splits at commas, except between a scheme and a later `@`: a password must not be taken for a host.
 fn split(list: &str) -> Vec<String> {
-    let mut all: Vec<String> = Vec::new();
-    for part in list.split(',').map(str::trim) {
+    let (mut all, mut is_in_login) = (Vec::<String>::new(), false);
+    for part in list.rsplit(',').map(str::trim) {
         match all.last_mut() {
-            // The comma may be part of a password, which must not be taken for a host.
-            Some(last) if list.contains('@') && !part.contains("://") => {
-                *last = format!("{last},{part}");
-            }
+            Some(next) if is_in_login => *next = format!("{part},{next}"),
             Some(_) | None => all.push(part.to_owned()),
         }
+        is_in_login = (is_in_login || part.contains('@')) && !part.contains("://");
     }
+    all.reverse();
     all
 }
 
@@ -136,9 +136,15 @@ mod tests {
                 .ok()
                 .map(|parsed| parsed.all.join(" "))
         };
-        for list in ["http://a:1, https://b:2/", "http://u:x,y@a:1,https://b:2"] {
+        for list in [
+            "http://a:1, https://b:2/",
+            "http://u:x,y@a:1,https://b:2",
+            "a:1,https://u:x@y,z@b:2",
+        ] {
             assert_eq!(parse(list).as_deref(), Some("http://a:1 https://b:2"));
         }
-        assert_eq!(parse("a:1,"), None);
+        let mixed = parse("https://u:x@a:1,b:2");
+        assert_eq!(mixed.as_deref(), Some("https://a:1 http://b:2"));
+        assert_eq!([parse("a:1,"), parse("http://u:x@a:1,")], [None, None]);
     }
 }
