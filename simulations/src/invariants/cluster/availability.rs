@@ -129,9 +129,9 @@ impl Availability {
         // A shard whose quorum needs the slow node does run, but may take any time to confirm.
         let has_slow_replica = replicas.iter().any(|r| conditions.is_slow(r.host));
         // Clients can send a slow leader more than its path carries, and a probe then waits behind them.
-        let is_slow_leader =
-            |r: &&Replica| r.status.leading.is_some() && conditions.is_slow(r.host);
-        let slow_leader = replicas.iter().find(is_slow_leader).map(|r| r.host);
+        let leaders = replicas.iter().filter(|r| r.status.leading.is_some());
+        let leader = leaders.max_by_key(|r| r.status.leading).map(|r| r.host);
+        let slow_leader = leader.filter(|host| conditions.is_slow(*host));
         for host in hosts {
             let reported = self.reported_running.get(host);
             let is_reported = reported.is_some_and(|running| running.contains(&shard));
