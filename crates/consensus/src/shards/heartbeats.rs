@@ -295,9 +295,9 @@ async fn exchange(
         Err(error) => return tracing::error!(%error, "failed to encode a node heartbeat"),
     };
     let (frame, sent_at) = (Frame::new(HEAD, bulk), clock.now());
-    let silence = batch
-        .first()
-        .and_then(|(group, heartbeat)| group.silence_without_lease(to, heartbeat.term));
+    let stalled = batch.first().and_then(|(group, heartbeat)| {
+        Some((group, group.silence_without_lease(to, heartbeat.term)?))
+    });
     let reply = wire.request(to, TrafficClass::ShardHeartbeat, frame, timeout);
     let acked = reply.await.map(|reply| reply.bulk).unwrap_or_default();
     for (index, (group, heartbeat)) in batch.iter().enumerate() {
@@ -308,9 +308,9 @@ async fn exchange(
             group.acks.unsettle(to);
         }
     }
-    // A lease that returns in the same term was interrupted by a stall. If no peer leads a shard, no
+    // A lease that returns with this reply was interrupted by a stall. If no peer leads a shard, no
     // heartbeat reveals that here, and this leader would give up its term in the next stall.
-    if let Some((silence, (group, _))) = silence.zip(batch.first())
+    if let Some((group, silence)) = stalled
         && group.has_leader_lease(group.config.lease)
     {
         group.config.record_silence(silence);
