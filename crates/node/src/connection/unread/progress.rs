@@ -3,7 +3,7 @@
 use super::{ALARM_DELAY, TICK};
 use tokio::time::Instant;
 
-/// More than the kernel's buffers take for a client that has never read.
+/// More than the kernel's buffers take, at their default sizes, for a client that has never read.
 const PROOF_BYTES: u64 = 8 << 20;
 /// A client that keeps its AMQP 1.0 window closed still takes heartbeats.
 const HEARTBEAT_BYTES: u64 = 8;
