@@ -125,4 +125,4 @@ def test_log_counts_the_blocked_publishes_of_closed_connections(cluster, vhost, 
     assert "publishes=3" in logged(cluster.nodes[0], "WARN", DROPPED, vhost, "leaver")
     for name in "leaver", "vanisher":
         assert 'closed_by="client"' in logged(cluster.nodes[0], "connection closed", vhost, name)
-        logged(cluster.nodes[0], "WARN", "its unconfirmed publishes may be lost", vhost, name)
+        logged(cluster.nodes[0], "WARN", "any unconfirmed publishes may be lost", vhost, name)

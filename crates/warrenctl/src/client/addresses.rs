@@ -62,7 +62,8 @@ pub fn has_unused_login(target: &ApiTarget) -> bool {
     addresses.any(|address| user_of(&address).is_some_and(|name| Some(name.as_str()) != user))
 }
 
-/// Splits at commas, except between a scheme and a later `@`: a password must not be taken for a host.
+/// Splits at commas, except those that may be part of a password. A login ends at its `@`, and begins
+/// after the previous scheme or at the start of the list.
 fn split(list: &str) -> Vec<String> {
     let (mut all, mut is_in_login) = (Vec::<String>::new(), false);
     for part in list.rsplit(',').map(str::trim) {

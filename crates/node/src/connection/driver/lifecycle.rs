@@ -205,7 +205,7 @@ impl Lifecycle {
             vhost = session.vhost,
             client = session.client,
             session = %self.id,
-            "timed out finishing the work of a closing connection; its unconfirmed publishes may be lost"
+            "timed out finishing the work of a closing connection; any unconfirmed publishes may be lost"
         );
     }
 
