@@ -237,6 +237,8 @@ impl FeatureLevel {
     pub const HELD_BATCHES: FeatureLevel = FeatureLevel(11);
     /// Enables [`crate::ring::RingCommand::TakeOverQueue`].
     pub const QUEUE_TAKEOVERS: FeatureLevel = FeatureLevel(11);
+    /// Makes [`Command::NodeUp`] refuse an incarnation that has been marked down.
+    pub const FINAL_NODE_DOWN: FeatureLevel = FeatureLevel(11);
     /// Nodes notify each other of routing changes that may commit late.
     pub const PENDING_CHANGES: FeatureLevel = FeatureLevel(11);
     /// Nodes apply large entries of the metadata log beside their routing, and notify each other of that.

@@ -12,8 +12,9 @@
 //! each as down or silent before the first may come up. The exchanges stay if any member is configured
 //! to keep them.
 //!
-//! A node that was marked down during a partition may come up again with the same incarnation. Its
-//! sessions then find that their queues have been deleted.
+//! A node that was marked down during a partition comes up again with a new incarnation. It may repeat
+//! the `NodeUp` of the old one before it learns of that. From [`FeatureLevel::FINAL_NODE_DOWN`], this is
+//! refused, because the node would accept clients while it discards that incarnation's state.
 
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
@@ -193,6 +194,16 @@ impl Table {
             return Err(Refusal::precondition_failed(format!(
                 "incarnation {} of node {} has ended: it was superseded by incarnation {}",
                 up.incarnation.0, up.node, ended.incarnation.0
+            )));
+        }
+        if self.level() >= FeatureLevel::FINAL_NODE_DOWN
+            && before
+                .as_ref()
+                .is_some_and(|node| node.has_ended(up.incarnation))
+        {
+            return Err(Refusal::precondition_failed(format!(
+                "incarnation {} of node {} has ended: it was marked down",
+                up.incarnation.0, up.node
             )));
         }
         let record = NodeRecord {

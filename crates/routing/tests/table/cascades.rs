@@ -8,7 +8,9 @@ use warren_model::command::{
     DeclareExchange, DeclareQueue, Destination, NodeUp, PasswordHashing, Permission, QueueLocation,
     User,
 };
-use warren_model::{Command, CommandOutcome, Incarnation, NodeId, SessionId, ShardId};
+use warren_model::{
+    Command, CommandOutcome, FeatureLevel, Incarnation, NodeId, SessionId, ShardId,
+};
 use warren_routing::{ApplyOutput, Table, TableEvent};
 
 fn auto_delete(name: &str, kind: &str) -> Command {
@@ -296,6 +298,23 @@ fn new_incarnation_ends_previous_one() {
         epoch,
         "a repeated command changes nothing"
     );
+    world.assert_consistent();
+}
+
+#[test]
+fn late_node_up_does_not_revive_an_incarnation_that_is_down() {
+    let mut world = TableFixture::new();
+    world.run_ok(node_up(2, 1));
+    world.run_ok(node_down(2, 1));
+    // The logs of earlier levels must apply as they did.
+    world.run_ok(node_up(2, 1));
+    world.run_ok(Command::RaiseLevel {
+        level: FeatureLevel::FINAL_NODE_DOWN.0,
+    });
+    world.run_ok(node_down(2, 1));
+    let refusal = world.run_refused(node_up(2, 1));
+    assert!(refusal.text.contains("marked down"), "{}", refusal.text);
+    world.run_ok(node_up(2, 2));
     world.assert_consistent();
 }
 
