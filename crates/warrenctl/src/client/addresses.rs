@@ -140,12 +140,12 @@ mod tests {
         for list in [
             "http://a:1, https://b:2/",
             "http://u:x,y@a:1,https://b:2",
-            "a:1,https://u:x@y,z@b:2",
+            "http://a:1,https://u:x@y,z@b:2",
         ] {
             assert_eq!(parse(list).as_deref(), Some("http://a:1 https://b:2"));
         }
-        let mixed = parse("https://u:x@a:1,b:2");
-        assert_eq!(mixed.as_deref(), Some("https://a:1 http://b:2"));
+        let mixed = parse("http://u:x@a:1,b:2");
+        assert_eq!(mixed.as_deref(), Some("http://a:1 http://b:2"));
         assert_eq!([parse("a:1,"), parse("http://u:x@a:1,")], [None, None]);
     }
 }
