@@ -449,7 +449,7 @@ impl<'a> Run<'a> {
                 checkpoint_bytes: self.options.tuning.logs.checkpoint_bytes,
                 log_bytes_max: self.options.tuning.logs.log_bytes_max,
                 shards: shards.into(),
-                kept_bytes,
+                kept_bytes: kept_bytes + self.oracle.state().large_entry_bytes,
                 commands: node.metadata().table().read().index(),
             };
             let used = self.cluster.disk(number).used_bytes();

@@ -284,7 +284,7 @@ impl FaultDriver {
             FaultKind::Lag => {
                 cluster.slow_down(Some(sim.lookup(node_name(node))));
                 oracle.state().messages.set_slow_path(true);
-                lag::propose_large_entry(&fault, cluster);
+                lag::propose_large_entry(&fault, cluster, oracle);
             }
             FaultKind::Suspend => {
                 self.set_links(sim, cluster, oracle);

@@ -99,6 +99,8 @@ pub(crate) struct OracleState {
     drained: bool,
     /// Bytes published to queues that are never drained.
     pub(crate) kept_bytes: u64,
+    /// The size of the entries that `lag` faults have proposed. A retry appends one to the log again.
+    pub(crate) large_entry_bytes: u64,
 }
 
 /// The phases of a run, in order.
@@ -174,6 +176,7 @@ impl Oracle {
             served: BTreeSet::new(),
             drained: false,
             kept_bytes: 0,
+            large_entry_bytes: 0,
         };
         Self {
             inner: Rc::new(Inner {
@@ -298,6 +301,11 @@ impl Oracle {
     #[must_use]
     pub fn is_steady_for(&self, duration: Duration) -> bool {
         self.last_disturbance() + duration <= self.now()
+    }
+
+    /// Returns whether the bandwidth of the disks is limited. A write may then take any time.
+    pub(crate) fn has_saturated_disks(&self) -> bool {
+        self.state().conditions.has_saturated_disks
     }
 
     /// Allocates a publisher number.

@@ -22,6 +22,10 @@ impl Oracle {
             self.report_if_failed(Suspensions::NAME, Suspensions::check(node));
         }
         let (routes, is_lossy) = (node.metadata().may_route(), node.health().is_lossy());
+        // Without a majority, nobody knows which table is right, and the leader routes with its own.
+        let difference = node.metadata().table_difference();
+        let leads_dispute = difference.is_some_and(|difference| !difference.is_outvoted)
+            && node.metadata().leader() == Some(node.id());
         let table = node.metadata().table().read();
         let (now, name) = (self.now(), node_name(number));
         let mut changes = None;
@@ -53,7 +57,7 @@ impl Oracle {
             }
             seen.has_routed |= routes;
             let compares = match seen.is_table_damaged {
-                true => routes && (moved || !seen.routes),
+                true => routes && !leads_dispute && (moved || !seen.routes),
                 false => moved,
             };
             (seen.routes, seen.epoch, seen.index) = (routes, table.epoch(), Some(table.index()));

@@ -50,7 +50,12 @@ async fn take_part(ctx: &mut WorkloadContext) -> io::Result<()> {
         timeout(REQUEST_TIMEOUT, connection.request(&request)).await??;
     }
     ctx.cover_workload();
-    let (now, steady_since) = (ctx.oracle.now(), steady_since(ctx));
+    let now = ctx.oracle.now();
+    // Each change of the turn is a commit, which saturated disks can delay for longer than a member stays.
+    let steady_since = match ctx.oracle.has_saturated_disks() {
+        true => now,
+        false => steady_since(ctx),
+    };
     let verdict = ctx.oracle.state().consumer_groups.joined(now, steady_since);
     ctx.oracle.report_if_failed(ConsumerGroups::NAME, verdict);
     // Some stay for longer than it takes to mark their node down.

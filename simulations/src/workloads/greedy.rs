@@ -57,7 +57,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         if ctx.oracle.is_stopping() {
             return;
         }
-        let (is_large, now) = (has_saturated_disks(ctx), ctx.oracle.now());
+        let (is_large, now) = (ctx.oracle.has_saturated_disks(), ctx.oracle.now());
         let has_limits = ctx.oracle.level() >= FeatureLevel::VHOST_BYTE_LIMITS;
         let mut round = Round {
             name: format!("tenant.{}.{number}", ctx.host),
@@ -110,7 +110,7 @@ impl Round {
         ctx: &WorkloadContext,
         publisher: &mut Client,
     ) -> Result<(), ClientError> {
-        let (mut bytes_left, body_bytes_min) = match has_saturated_disks(ctx) {
+        let (mut bytes_left, body_bytes_min) = match ctx.oracle.has_saturated_disks() {
             true => (LARGE_FLOOD_BYTES, LARGE_BODY_BYTES),
             false => (SMALL_FLOOD_BYTES, 0),
         };
@@ -228,10 +228,6 @@ impl Round {
         );
         ctx.oracle.report_violation(Messages::NAME, description);
     }
-}
-
-fn has_saturated_disks(ctx: &WorkloadContext) -> bool {
-    ctx.oracle.state().conditions.has_saturated_disks
 }
 
 /// Creates a virtual host that `guest` may use.

@@ -10,7 +10,7 @@ pub struct Space {
     pub(crate) log_bytes_max: u64,
     /// Number of shards.
     pub(crate) shards: u64,
-    /// Bytes published to queues that are never drained.
+    /// Bytes published to queues that are never drained, and those of large metadata entries.
     pub(crate) kept_bytes: u64,
     /// Number of commands in the metadata log.
     pub(crate) commands: u64,

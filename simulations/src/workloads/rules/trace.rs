@@ -74,6 +74,7 @@ impl<'a> MessageTrace<'a> {
             && !(self.case.guarantees().may_lose && oracle.now() > all_late)
         {
             if oracle.is_steady_for(STEADY_AFTER)
+                && !oracle.has_saturated_disks()
                 && oracle.now() > self.publishes_until + STEADY_AFTER
             {
                 let description = format!("{id} was confirmed but never arrived");
