@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use warren_model::ring::RingCommand;
-use warren_model::{Command, NodeId};
+use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::LogStore;
 
 use crate::metadata::machine::MetadataMachine;
@@ -33,6 +33,8 @@ pub(crate) fn awaited_members(
         LoggedMembers {
             membership: None,
             up: table.nodes().filter(|n| n.up).map(|n| n.id).collect(),
+            ended: table.nodes().map(|n| (n.id, n.last_ended())).collect(),
+            is_down_final: table.level() >= FeatureLevel::FINAL_NODE_DOWN,
             names: table.nodes().map(|n| (n.id, n.name.clone())).collect(),
         }
     };
@@ -63,10 +65,15 @@ pub(crate) fn awaited_members(
 }
 
 /// The members as of the end of the log.
+#[derive(Default)]
 struct LoggedMembers {
     /// The last membership after the applied entry, if any.
     membership: Option<Membership>,
     up: BTreeSet<NodeId>,
+    /// The last incarnation of each node that has ended.
+    ended: BTreeMap<NodeId, Incarnation>,
+    /// Whether the table refuses the `NodeUp` of such an incarnation.
+    is_down_final: bool,
     /// The name under which each node was last up. A membership keeps the one that it joined with.
     names: BTreeMap<NodeId, String>,
 }
@@ -101,22 +108,62 @@ impl LoggedMembers {
             EntryPayload::Normal(payload) => {
                 for proposal in ProposalBatch::decode(&payload, config.max_level)?.proposals {
                     let (command, _) = proposal.command.split_attribution();
-                    if let Command::NodeUp(up) = &command {
-                        self.up.insert(up.node);
-                        self.names.insert(up.node, up.name.clone());
-                    } else if let Command::NodeDown { node, .. } = &command {
-                        self.up.remove(node);
-                    } else if let Command::Ring(ring) = &command {
-                        if let RingCommand::MarkSilent { node, .. } = &**ring {
-                            self.up.remove(node);
-                        } else if let RingCommand::SetLagging { node, .. } = &**ring {
-                            // This mark also brings a silent node up again.
-                            self.up.insert(*node);
-                        }
-                    }
+                    self.apply_command(&command);
                 }
             }
         }
         Ok(())
+    }
+
+    fn apply_command(&mut self, command: &Command) {
+        if let Command::NodeUp(up) = command {
+            if !self.is_down_final || self.ended.get(&up.node) < Some(&up.incarnation) {
+                self.up.insert(up.node);
+                self.names.insert(up.node, up.name.clone());
+            }
+        } else if let Command::NodeDown { node, incarnation } = command {
+            self.up.remove(node);
+            let ended = self.ended.entry(*node).or_insert(*incarnation);
+            *ended = (*ended).max(*incarnation);
+        } else if let Command::Ring(ring) = command {
+            if let RingCommand::MarkSilent { node, .. } = &**ring {
+                self.up.remove(node);
+            } else if let RingCommand::SetLagging { node, .. } = &**ring {
+                // This mark also brings a silent node up again.
+                self.up.insert(*node);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use warren_model::command::NodeUp;
+
+    #[test]
+    fn node_up_that_the_table_refuses_is_not_counted() {
+        let node = NodeId(2);
+        for (is_down_final, incarnation, is_up) in
+            [(true, 1, false), (true, 2, true), (false, 1, true)]
+        {
+            let mut logged = LoggedMembers {
+                is_down_final,
+                ..LoggedMembers::default()
+            };
+            logged.apply_command(&Command::NodeDown {
+                node,
+                incarnation: Incarnation(1),
+            });
+            logged.apply_command(&Command::NodeUp(NodeUp {
+                node,
+                name: "n2".into(),
+                address: String::new(),
+                amqp: String::new(),
+                http: String::new(),
+                incarnation: Incarnation(incarnation),
+            }));
+            assert_eq!(logged.up.contains(&node), is_up);
+        }
     }
 }

@@ -210,6 +210,8 @@ impl MetadataCore {
     async fn propose_node_up(&self, up: NodeUp) -> bool {
         let incarnation = up.incarnation;
         match self.propose(Command::NodeUp(up), PROPOSE_TIMEOUT).await {
+            // The node is about to log that, and to renew its incarnation.
+            Some(CommandOutcome::Refused(_)) if self.is_marked_down() => false,
             Some(CommandOutcome::Refused(refusal)) => {
                 tracing::warn!(node = %self.config.name, reason = %refusal.text, "failed to mark this node up; retrying");
                 false
