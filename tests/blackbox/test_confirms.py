@@ -5,8 +5,7 @@ import random
 import wire
 from amqp import ChannelClosed, ConnectionClosed
 from helpers import missing
-from replicated import queue_on_each
-from targets import eventually
+from replicated import queue_on_each, ready
 
 
 def check_covered_once(events, numbers):
@@ -128,9 +127,8 @@ def check_what_was_done(nodes, second):
     second.confirms(range(1, 101))
     assert [event.body for event in second.deliveries(100)] == [b"%d" % number for number in range(0, 1000, 10)]
     # The close of their channel has cancelled the confirms, so nothing else shows that they are committed.
-    reader = nodes.channel(3)
-    eventually(lambda: reader.exists("q1").message_count >= 10, 30, "the ten messages are committed")
-    assert reader.bodies("q1") == [b"good"] * 10
+    ready(nodes, "q1", 10, [3], 30)
+    assert nodes.channel(3).bodies("q1") == [b"good"] * 10
     assert missing(nodes.channel(2), "never")
 
 
