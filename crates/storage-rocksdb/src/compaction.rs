@@ -70,8 +70,10 @@ impl CompactionGate {
         self.is_open
     }
 
-    /// Adjusts the reservation, and pauses compactions if it is no longer covered. Resumes them only
-    /// if `may_resume` is set, because RocksDB writes a file for each change of its options.
+    /// Adjusts the reservation, and pauses compactions if it is no longer covered. RocksDB writes a
+    /// file for each change of its options, so they resume only if one is due or `may_resume` is set.
+    ///
+    /// A due compaction must not wait: flushes continue, and level 0 could outgrow the free space.
     pub(crate) fn update(
         &mut self,
         database: &Database,
@@ -83,12 +85,12 @@ impl CompactionGate {
             let running = database.property(Family::Layout, "rocksdb.num-running-compactions")?;
             Ok::<_, StorageError>(running > 0 || manual == ManualCompaction::Running)
         };
+        let is_due = (manual == ManualCompaction::Due || is_pending(database)?) && !is_running()?;
         // A compaction that reads a damaged file would stop all writes.
-        let mut is_open = (self.is_open || may_resume) && database.corruption().is_none();
+        let mut is_open = (self.is_open || may_resume || is_due) && database.corruption().is_none();
         if is_open {
             self.reservation.resize(needed);
-            let is_due = manual == ManualCompaction::Due || is_pending(database)?;
-            is_open = if is_due && !is_running()? {
+            is_open = if is_due {
                 // A refusal makes the engine release the reserve.
                 self.reservation.try_grow(DiskSpace::ZERO)
             } else {
@@ -285,6 +287,22 @@ mod tests {
         assert!(is_open && reserved >= 2 << 20, "{reserved}");
         wait_for_compactions(&database);
         assert!(gate.is_idle(&database).unwrap());
+    }
+
+    #[test]
+    fn due_compaction_resumes_between_passes() {
+        let (dir, settings) = (tempfile::tempdir().unwrap(), RocksSettings::default());
+        let database = Database::open(dir.path(), &settings).unwrap();
+        database.set_automatic_compaction(false);
+        let mut gate = CompactionGate::new(DiskBudget::new(|| None), &settings, false);
+        let mut opens = || {
+            gate.update(&database, ManualCompaction::Idle, false)
+                .unwrap();
+            gate.is_open()
+        };
+        assert!(!opens(), "no compaction is due");
+        (0..8).for_each(|number| add_table_file(&database, number));
+        assert!(opens());
     }
 
     #[test]
