@@ -54,7 +54,7 @@ pub use health::successor::{Fitness, TransferReason};
 pub use health::{DiskState, NodeHealth};
 pub use metadata::{
     Config, MemberStatus, Metadata, MetadataHooks, OpenError, PeerRefusal, ProposeError, Proposed,
-    SharedTable, Status, WrongName,
+    SharedTable, Status, WrongName, has_stored_cluster,
 };
 pub use raft::blocking::BlockingPool;
 pub use raft::leadership::heartbeat_schedule::HeartbeatSchedule;

@@ -140,6 +140,14 @@ struct RestoredState {
     position: AppliedState,
 }
 
+/// Returns whether the stored routing table has a cluster id. If so, the node will never propose
+/// [`Config::first_commands`]. Other records prove nothing, because the group stores some before it
+/// has an id.
+pub fn has_stored_cluster(state: &dyn StateStore) -> Result<bool, StorageError> {
+    let key = [vec![TABLE], Table::cluster_record_key()].concat();
+    Ok(state.get(Space::Table, &key)?.is_some())
+}
+
 impl MetadataMachine {
     /// Loads the state machine and its table from the state store.
     pub(crate) fn open(

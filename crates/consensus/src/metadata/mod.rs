@@ -31,6 +31,7 @@ pub(crate) use handle::MetadataCore;
 use handle::{BOOTSTRAP, DUTIES, PRESENCE, SWEEPER};
 pub use hooks::MetadataHooks;
 pub use identity::WrongName;
+pub use machine::has_stored_cluster;
 pub use proposer::Proposed;
 pub use shared_table::SharedTable;
 pub use status::{MemberStatus, Status};

@@ -117,3 +117,58 @@ pub(super) fn first_user_commands(
         }),
     ]
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::Node;
+    use crate::testing::{self, TEST_TIMEOUT};
+    use std::sync::Arc;
+    use std::time::Duration;
+    use tokio::time::{sleep, timeout};
+    use warren_consensus::has_stored_cluster;
+    use warren_model::FeatureLevel;
+    use warren_model::command::PasswordHashing;
+    use warren_storage::Storage;
+    use warren_storage::memory::Disk;
+    use warren_transport::TokioNetwork;
+
+    async fn start(disk: &Disk, seed: u64) -> Arc<Node> {
+        let mut config = testing::config(FeatureLevel::NEWEST);
+        // With a seed, storage work takes simulated time, so the test controls where a start ends.
+        config.seed = Some(seed);
+        config.settings.password_hashing = PasswordHashing::Argon2id;
+        let (storage, network) = (Arc::new(disk.open()), Arc::new(TokioNetwork::default()));
+        let node = Node::start(config, storage, network, crate::Runtimes::current(1));
+        node.await.unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_user_is_created_after_an_interrupted_first_start() {
+        let has_cluster = |node: &Node| node.metadata().table().read().cluster().is_some();
+        for millis in 0.. {
+            let disk = Disk::new();
+            let first = start(&disk, 1).await;
+            sleep(Duration::from_millis(millis)).await;
+            let was_complete = has_cluster(&first);
+            first.shutdown().await;
+
+            let second = start(&disk, 2).await;
+            let bootstrap = async {
+                while !has_cluster(&second) {
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            timeout(TEST_TIMEOUT, bootstrap).await.unwrap();
+            second.shutdown().await;
+            assert!(has_stored_cluster(&*disk.open().state()).unwrap());
+            let table = second.metadata().table().read();
+            assert!(
+                table.permission("guest", "/").is_some(),
+                "no user after a stop at {millis} ms"
+            );
+            if was_complete {
+                break;
+            }
+        }
+    }
+}

@@ -55,9 +55,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{
     BlockingPool, BodyCache, DataGenerations, HeartbeatSchedule, Metadata, Shards, ShardsConfig,
+    has_stored_cluster,
 };
 use warren_model::command::PasswordHashing;
-use warren_storage::{Space, Storage};
+use warren_storage::Storage;
 use warren_transport::{Hello, Network, Transport};
 
 impl Node {
@@ -103,11 +104,10 @@ impl Node {
         );
         let hashing = config.settings.password_hashing;
         let user_commands = match &config.first_user {
-            // A node that already has a routing table will not bootstrap, so skip the expensive
-            // hash.
+            // The cluster already has its first user, so skip the expensive hash.
             Some(_)
                 if hashing == PasswordHashing::Argon2id
-                    && storage.state().scan(Space::Table)?.next().is_some() =>
+                    && has_stored_cluster(&*storage.state())? =>
             {
                 Vec::new()
             }

@@ -61,6 +61,12 @@ impl TableLoader {
 }
 
 impl Table {
+    /// Returns the key of the record that holds the cluster's id.
+    #[must_use]
+    pub fn cluster_record_key() -> Vec<u8> {
+        record::cluster_key()
+    }
+
     /// Returns all records, sorted by key. They include the hidden ones and their marks.
     pub fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         let cluster = self
