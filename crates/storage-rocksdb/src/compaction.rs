@@ -35,6 +35,8 @@ pub(crate) struct CompactionGate {
     settings: RocksSettings,
     reservation: Reservation,
     is_open: bool,
+    /// Whether a compaction was due or running at the last update.
+    has_work: bool,
     /// A number that changes whenever RocksDB's files do.
     version: u64,
     /// The table files of each column family at that version.
@@ -60,6 +62,7 @@ impl CompactionGate {
             budget,
             settings: *settings,
             is_open,
+            has_work: false,
             version: 0,
             tables: Default::default(),
         }
@@ -70,15 +73,22 @@ impl CompactionGate {
         self.is_open
     }
 
+    /// Returns whether the routing table's next compaction is about to outgrow the reserve, and
+    /// waiting lets RocksDB catch up.
+    pub(crate) fn is_behind(&self) -> bool {
+        let state = self.tables[Family::State as usize];
+        self.has_work && state.upper_levels > 2 * self.settings.compaction_bytes()
+    }
+
     /// Adjusts the reservation, and pauses compactions if it is no longer covered. RocksDB writes a
-    /// file for each change of its options, so they resume only if one is due or `may_resume` is set.
+    /// file for each change of its options, so they resume only at a periodic pass or if one is due.
     ///
     /// A due compaction must not wait: flushes continue, and level 0 could outgrow the free space.
     pub(crate) fn update(
         &mut self,
         database: &Database,
         manual: ManualCompaction,
-        may_resume: bool,
+        is_pass: bool,
     ) -> Result<(), StorageError> {
         let needed = self.largest_compaction(database)?;
         let is_running = || {
@@ -86,8 +96,9 @@ impl CompactionGate {
             Ok::<_, StorageError>(running > 0 || manual == ManualCompaction::Running)
         };
         let is_due = (manual == ManualCompaction::Due || is_pending(database)?) && !is_running()?;
+        self.has_work = (is_due || is_running()?) && database.corruption().is_none();
         // A compaction that reads a damaged file would stop all writes.
-        let mut is_open = (self.is_open || may_resume || is_due) && database.corruption().is_none();
+        let mut is_open = (self.is_open || is_pass || is_due) && database.corruption().is_none();
         if is_open {
             self.reservation.resize(needed);
             is_open = if is_due {

@@ -21,6 +21,7 @@ use crate::error::io_error;
 use crate::garbage::Garbage;
 use crate::reclaim::Reclaimer;
 use crate::reserve::Reserve;
+use crate::throttle::WriteThrottle;
 
 /// The subdirectory of the storage directory that holds the Raft logs.
 const LOG_DIR: &str = "raft-log";
@@ -47,6 +48,7 @@ pub(crate) struct SharedEngine {
     /// The space for flushing the write buffers.
     pub(crate) unflushed: Mutex<Reservation>,
     pub(crate) garbage: Mutex<Garbage>,
+    pub(crate) throttle: WriteThrottle,
 }
 
 impl RocksStorage {
@@ -87,6 +89,7 @@ impl RocksStorage {
             unflushed: Mutex::new(budget.empty_reservation(Purpose::Essential)),
             budget,
             garbage: Mutex::new(garbage),
+            throttle: WriteThrottle::default(),
         });
         let reclaimer = Reclaimer::start(shared.clone(), gate, settings.reclaim_interval)
             .map_err(|error| io_error(path, "start a thread", &error))?;

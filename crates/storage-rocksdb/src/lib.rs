@@ -44,6 +44,7 @@ mod reserve;
 mod scan;
 mod settings;
 mod state;
+mod throttle;
 mod verify;
 mod volume;
 mod watermark;

@@ -107,8 +107,8 @@ fn run(
                 (None, Some(work)) if work.compacts() => ManualCompaction::Due,
                 (None, _) => ManualCompaction::Idle,
             };
-            let may_resume = std::mem::take(&mut is_first) || is_pass;
-            if let Err(error) = update_reservations(engine, &mut gate, manual, may_resume) {
+            let is_first_or_pass = std::mem::take(&mut is_first) || is_pass;
+            if let Err(error) = update_reservations(engine, &mut gate, manual, is_first_or_pass) {
                 tracing::debug!(%error, "failed to reserve disk space for the state store");
             }
             if let Some(work) = work {
@@ -137,6 +137,7 @@ fn run(
             }
             let (when_low, otherwise) = CHECK_INTERVALS;
             let is_low = status.is_some_and(|status| !status.volume.free.covers(AMPLE_SPACE));
+            engine.throttle.set(is_low && gate.is_behind());
             let wait = if is_low { when_low } else { otherwise };
             if stopped.recv_timeout(wait.min(interval)) != Err(RecvTimeoutError::Timeout) {
                 return;
@@ -169,14 +170,14 @@ fn update_reservations(
     engine: &SharedEngine,
     gate: &mut CompactionGate,
     manual: ManualCompaction,
-    may_resume: bool,
+    is_pass: bool,
 ) -> Result<(), StorageError> {
     let Ok(database) = engine.writable() else {
         return Ok(());
     };
     let buffered = DiskSpace::bytes(database.buffered_bytes()?);
     engine.unflushed.lock().resize(buffered);
-    gate.update(&database, manual, may_resume)
+    gate.update(&database, manual, is_pass)
 }
 
 /// The compactions that follow a flush.

@@ -22,6 +22,9 @@ impl StateStore for SharedEngine {
             }
         }
         let bytes = batch.size_in_bytes();
+        if batches.iter().any(|(space, _)| *space == Space::Table) {
+            self.throttle.wait(bytes);
+        }
         // The batch goes to the write-ahead log now, and to a table file with the next flush.
         let space = DiskSpace::bytes(bytes as u64);
         let _reservation = self.budget.reserve_essential(space);

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -168,6 +169,23 @@ def test_trimmed_routing_history_returns_its_space(tmp_path: Path) -> None:
             channel.exchange_delete("churn")
         eventually(lambda: sum(file.stat().st_size for file in data_dir(cluster, 1).glob("*.sst")) <= kept * 3 // 2, 90, "the space returns")
         assert not logged(cluster, "disk alarm raised")
+
+
+def test_burst_of_large_declares_does_not_outrun_compactions(tmp_path: Path) -> None:
+    size, clients = 64 << 10, 4
+    paddings = [body(number, size // 2).hex() for number in range(64)]
+
+    def churn(name: str) -> None:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            for padding in itertools.islice(itertools.cycle(paddings), DISK_BYTES // size // clients):
+                channel.exchange_declare(name, "direct", arguments={"padding": padding})
+                channel.exchange_delete(name)
+
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES) as cluster, ThreadPoolExecutor(clients) as pool:
+        list(pool.map(churn, [f"churn{number}" for number in range(clients)]))
+        eventually(lambda: not has_disk_alarm(cluster, 1), 90, "the space returns")
+        assert not logged(cluster, "storage write failed")
 
 
 def test_large_declares_and_their_snapshot_fit_small_disks(tmp_path: Path) -> None:

@@ -8,8 +8,8 @@
 //! lets the group replay the rest. Changes of users and addresses are synced at once; see [`access_sync`].
 //!
 //! The store is written on the blocking pool. Entries are applied meanwhile, so a stalled store
-//! delays neither heartbeats nor changes, until `BACKLOG_MAX` changes are waiting for it. Large
-//! entries are applied there too; see [`entries`].
+//! delays neither heartbeats nor changes, until `BACKLOG_MAX` changes are waiting for it, or fewer
+//! large ones. Large entries are applied there too; see [`entries`].
 //!
 //! Keys in [`Space::Table`]:
 //! ```text

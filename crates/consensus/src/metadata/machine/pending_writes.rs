@@ -12,12 +12,20 @@ use warren_storage::{RecordSum, Space, StateStore, StorageError, Write};
 
 use super::{BACKLOG_MAX, TABLE, checksum};
 
+/// A change of up to this many bytes counts once in the backlog.
+const ORDINARY_CHANGE_BYTES: usize = 1 << 10;
+/// Beyond that, it counts once more per this many bytes. A write thus stays near 8 MiB or below, which
+/// keeps the store's compactions small.
+const BYTES_PER_COUNT: usize = 64;
+
 /// The writes of one entry to the table's records.
 #[derive(Default)]
 pub(super) struct TableWrites {
     writes: Vec<Write>,
     /// The amount by which they change the checksum.
     difference: RecordSum,
+    /// What they add to the backlog.
+    weight: usize,
 }
 
 impl TableWrites {
@@ -35,8 +43,19 @@ impl TableWrites {
             Write::Put(key, Bytes::copy_from_slice(value))
         };
         let writes = changes.iter().map(write).collect();
-        Self { writes, difference }
+        Self {
+            writes,
+            difference,
+            weight: changes.iter().map(weight).sum(),
+        }
     }
+}
+
+/// The previous value counts too, because the history stores it.
+fn weight(change: &RecordChange) -> usize {
+    let values = change.value.iter().chain(&change.previous);
+    let bytes: usize = values.map(|value| value.len()).sum();
+    1 + bytes.saturating_sub(ORDINARY_CHANGE_BYTES) / BYTES_PER_COUNT
 }
 
 /// The writes since the last [`Self::take`]. No method takes time in proportion to an entry's size.
@@ -64,7 +83,7 @@ impl PendingWrites {
     pub(super) fn add_table_writes(&mut self, entry: TableWrites) {
         self.sum += entry.difference;
         // Later entries need not wait for the store because of a single large one.
-        self.backlog += entry.writes.len().min(BACKLOG_MAX / 2);
+        self.backlog += entry.weight.min(BACKLOG_MAX / 2);
         if !entry.writes.is_empty() {
             self.table.push(entry.writes);
         }
@@ -81,7 +100,7 @@ impl PendingWrites {
         });
     }
 
-    /// Returns about how many changes are pending.
+    /// Returns about how many changes are pending. A large change counts as several.
     pub(super) fn backlog(&self) -> usize {
         self.backlog
     }
