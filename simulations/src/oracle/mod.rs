@@ -308,6 +308,11 @@ impl Oracle {
         self.state().conditions.has_saturated_disks
     }
 
+    /// Returns whether reads from a disk fail. A queue may then be unable to deliver its next message.
+    pub(crate) fn has_read_errors(&self) -> bool {
+        self.state().conditions.has_read_errors
+    }
+
     /// Allocates a publisher number.
     pub(crate) fn new_publisher(&self) -> u32 {
         let mut state = self.state();

@@ -103,9 +103,10 @@ async fn check_arrival(
     since: Duration,
 ) -> Result<(), ClientError> {
     let got = owner.get(queue, false).await?;
+    let is_unreadable = got.is_none() && ctx.oracle.has_read_errors();
     let got = got.and_then(|got| MessageId::from_body(&got.message.body));
     // The queue is lost if its node is marked down.
-    if got != Some(id) && ctx.oracle.last_disturbance() < since {
+    if got != Some(id) && !is_unreadable && ctx.oracle.last_disturbance() < since {
         let description = format_args!("'{queue}' delivered {got:?} instead of {id}");
         ctx.oracle.report_violation(DYNAMIC_QUEUES, description);
     }
