@@ -73,8 +73,8 @@ impl CompactionGate {
         self.is_open
     }
 
-    /// Returns whether the routing table's next compaction is about to outgrow the reserve, and
-    /// waiting lets RocksDB catch up.
+    /// Returns whether the routing table's next compaction is about to outgrow the reserve while
+    /// a compaction is due or running.
     pub(crate) fn is_behind(&self) -> bool {
         let state = self.tables[Family::State as usize];
         self.has_work && state.upper_levels > 2 * self.settings.compaction_bytes()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// Smaller writes do not wait, so ordinary declares and changes of users are not delayed.
+/// Smaller writes add little to level 0, and do not wait.
 const WRITE_BYTES_MIN: usize = 32 << 10;
 /// The longest delay of one write. The node must not take it for a hung disk.
 const DELAY_MAX: Duration = Duration::from_secs(1);
