@@ -81,24 +81,28 @@ impl CompactionGate {
     }
 
     /// Adjusts the reservation, and pauses compactions if it is no longer covered. RocksDB writes a
-    /// file for each change of its options, so they resume only at a periodic pass or if one is due.
+    /// file for each change of its options, so they resume only if one is due or
+    /// `may_resume_idle` is set.
     ///
     /// A due compaction must not wait: flushes continue, and level 0 could outgrow the free space.
     pub(crate) fn update(
         &mut self,
         database: &Database,
         manual: ManualCompaction,
-        is_pass: bool,
+        may_resume_idle: bool,
     ) -> Result<(), StorageError> {
         let needed = self.largest_compaction(database)?;
         let is_running = || {
             let running = database.property(Family::Layout, "rocksdb.num-running-compactions")?;
             Ok::<_, StorageError>(running > 0 || manual == ManualCompaction::Running)
         };
-        let is_due = (manual == ManualCompaction::Due || is_pending(database)?) && !is_running()?;
-        self.has_work = (is_due || is_running()?) && database.corruption().is_none();
+        let is_wanted = manual == ManualCompaction::Due || is_pending(database)?;
+        let was_running = is_running()?;
+        let is_due = is_wanted && !was_running;
         // A compaction that reads a damaged file would stop all writes.
-        let mut is_open = (self.is_open || is_pass || is_due) && database.corruption().is_none();
+        let is_intact = database.corruption().is_none();
+        self.has_work = (is_wanted || was_running) && is_intact;
+        let mut is_open = (self.is_open || may_resume_idle || is_due) && is_intact;
         if is_open {
             self.reservation.resize(needed);
             is_open = if is_due {

@@ -107,8 +107,8 @@ fn run(
                 (None, Some(work)) if work.compacts() => ManualCompaction::Due,
                 (None, _) => ManualCompaction::Idle,
             };
-            let is_first_or_pass = std::mem::take(&mut is_first) || is_pass;
-            if let Err(error) = update_reservations(engine, &mut gate, manual, is_first_or_pass) {
+            let may_resume_idle = std::mem::take(&mut is_first) || is_pass;
+            if let Err(error) = update_reservations(engine, &mut gate, manual, may_resume_idle) {
                 tracing::debug!(%error, "failed to reserve disk space for the state store");
             }
             if let Some(work) = work {
@@ -170,14 +170,14 @@ fn update_reservations(
     engine: &SharedEngine,
     gate: &mut CompactionGate,
     manual: ManualCompaction,
-    is_pass: bool,
+    may_resume_idle: bool,
 ) -> Result<(), StorageError> {
     let Ok(database) = engine.writable() else {
         return Ok(());
     };
     let buffered = DiskSpace::bytes(database.buffered_bytes()?);
     engine.unflushed.lock().resize(buffered);
-    gate.update(&database, manual, is_pass)
+    gate.update(&database, manual, may_resume_idle)
 }
 
 /// The compactions that follow a flush.

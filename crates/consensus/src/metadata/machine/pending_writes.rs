@@ -24,7 +24,7 @@ pub(super) struct TableWrites {
     writes: Vec<Write>,
     /// The amount by which they change the checksum.
     difference: RecordSum,
-    /// What they add to the backlog.
+    /// The amount by which they increase the backlog.
     weight: usize,
 }
 
@@ -51,7 +51,8 @@ impl TableWrites {
     }
 }
 
-/// The previous value counts too, because the history stores it.
+/// Returns the amount by which a change increases the backlog. The previous value counts too,
+/// because the history stores it.
 fn weight(change: &RecordChange) -> usize {
     let values = change.value.iter().chain(&change.previous);
     let bytes: usize = values.map(|value| value.len()).sum();
