@@ -36,6 +36,8 @@ const IN_FLIGHT_MAX: usize = 16;
 const BACKOFF: Backoff = Backoff::from_millis(2, 100);
 /// Interval at which deadlines are checked.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the timeout of a proposal starts again because the group is slow, but commits.
+const EXTENSIONS_MAX: u32 = 2;
 
 /// The result of a committed proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,6 +99,8 @@ struct ProposalQueue {
     paused_at_index: u64,
     /// The value of `paused_at_index` when the current backoff ran out.
     postponed_at_index: Option<u64>,
+    /// The highest index that was passed to [`Proposer::record_progress`], and when it was new.
+    progress: Option<(u64, Instant)>,
     stopped: bool,
 }
 
@@ -108,6 +112,8 @@ struct PendingProposal {
     author: Option<String>,
     proposed: Instant,
     deadline: Instant,
+    timeout: Duration,
+    extensions: u32,
     /// Number of batches containing this proposal that a leader may have received.
     possible_deliveries: u32,
     /// `None` once the result has been delivered.
@@ -129,6 +135,7 @@ impl Proposer {
             paused_until: None,
             paused_at_index: 0,
             postponed_at_index: None,
+            progress: None,
             stopped: false,
         };
         Arc::new(Self {
@@ -180,6 +187,8 @@ impl Proposer {
                 author: author.map(str::to_owned),
                 proposed: now,
                 deadline: start + timeout,
+                timeout,
+                extensions: 0,
                 possible_deliveries: 0,
                 result_tx: Some(result_tx),
             });
@@ -202,6 +211,15 @@ impl Proposer {
         queue.paused_until = queue.paused_until.max(Some(now + period));
         for pending in &mut queue.pending {
             pending.deadline += extension;
+        }
+    }
+
+    /// Records the index that this node has applied while it holds its lease. A group that commits is
+    /// only overloaded, and a timeout would disconnect a client whose change is about to apply.
+    pub(crate) fn record_progress(&self, applied_index: u64) {
+        let progress = &mut self.queue.lock().progress;
+        if progress.is_none_or(|(index, _)| index < applied_index) {
+            *progress = Some((applied_index, Instant::now()));
         }
     }
 
@@ -293,8 +311,9 @@ impl Proposer {
     /// Fails the proposals whose deadline has passed.
     fn expire(&self, now: Instant) {
         let mut queue = self.queue.lock();
+        let progressed_at = queue.progress.map(|(_, at)| at);
         queue.pending.retain_mut(|pending| {
-            if pending.deadline > now {
+            if pending.deadline > now || progressed_at.is_some_and(|at| pending.try_extend(at)) {
                 return true;
             }
             let waited = pending.deadline - pending.proposed;
@@ -309,6 +328,21 @@ impl Proposer {
             false
         });
         queue.trim();
+    }
+}
+
+impl PendingProposal {
+    /// Starts the timeout again if a leader may have the proposal, and the group has committed an entry
+    /// during the timeout. Its first tenth does not count, because progress is recorded with a delay.
+    fn try_extend(&mut self, progressed_at: Instant) -> bool {
+        let may_extend = self.possible_deliveries > 0
+            && self.extensions < EXTENSIONS_MAX
+            && progressed_at + self.timeout * 9 / 10 > self.deadline;
+        if may_extend {
+            self.extensions += 1;
+            self.deadline += self.timeout;
+        }
+        may_extend
     }
 }
 
@@ -516,6 +550,40 @@ mod tests {
         let unknown = BatchError::Unknown;
         assert_eq!(sends_during_notices(unknown, [7, 7, 7, 7]).await, 1);
         assert_eq!(sends_during_notices(unknown, [7, 8, 9, 10]).await, 2);
+    }
+
+    /// Returns the failure of an unanswered proposal while this node applies an entry every second
+    /// for `busy_seconds`, or only the one that precedes the proposal.
+    async fn failure_after_progress(leader: Option<NodeId>, busy_seconds: u64) -> ProposeError {
+        let proposer = Proposer::new(NodeId(1), Incarnation(1));
+        let unanswered = Mutex::new(Vec::new());
+        proposer.start_sending(Box::new(move |_, _, respond| {
+            unanswered.lock().push(respond);
+        }));
+        let (_leader, leaders) = watch::channel(leader);
+        let mut results = proposer.propose([Command::Barrier], Duration::from_secs(10));
+        let progress = async {
+            for second in 0..60 {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+                proposer.record_progress(second.min(busy_seconds));
+                tokio::time::sleep(Duration::from_millis(800)).await;
+            }
+            proposer.stop();
+        };
+        tokio::join!(progress, Arc::clone(&proposer).run(leaders));
+        results.remove(0).await.unwrap().unwrap_err()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn proposal_waits_longer_while_the_group_commits() {
+        for (busy_seconds, waited_seconds) in [(0, 10), (5, 20), (60, 30)] {
+            let waited = Duration::from_secs(waited_seconds);
+            let failure = failure_after_progress(Some(NodeId(2)), busy_seconds).await;
+            assert_eq!(failure, ProposeError::TimedOut { waited });
+        }
+        let waited = Duration::from_secs(10);
+        let failure = failure_after_progress(None, 60).await;
+        assert_eq!(failure, ProposeError::NoQuorum { waited });
     }
 
     #[tokio::test(start_paused = true)]

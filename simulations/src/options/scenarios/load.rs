@@ -30,6 +30,18 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: saturated_disks,
     },
     Scenario {
+        name: "declares-on-saturated-disks",
+        description: "declares take longer than their timeout, and their clients must stay connected",
+        reaches: &[Subject::Case(Case::SlowFlood)],
+        seconds: 28,
+        script: |options| {
+            saturated_disks(options);
+            options.shards = 4;
+            options.workloads.extend([Workload::Topology; 3]);
+            options.add_overload(&[FaultKind::Stalls]);
+        },
+    },
+    Scenario {
         name: "stalls",
         description: "the nodes keep stalling for longer than a leader lease, and elections must end",
         reaches: &[Subject::Case(Case::ElectionDelay)],

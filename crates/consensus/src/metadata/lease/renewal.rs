@@ -162,6 +162,10 @@ impl MetadataCore {
         let (period, heartbeat) = (self.config.lease / 5, self.config.heartbeat);
         let schedule = &self.config.schedule;
         self.report_large_entry();
+        if self.lease.is_valid() {
+            let applied_index = self.machine.table().version();
+            self.proposer.record_progress(applied_index);
+        }
         match leader {
             None => sleep(period).await,
             Some(leader) if leader == self.me() => {
