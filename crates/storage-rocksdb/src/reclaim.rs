@@ -100,7 +100,9 @@ fn run(
             if is_short || now >= started + interval * STARTUP_PASSES {
                 engine.garbage.lock().count_inherited();
             }
-            let is_due = is_pass && compaction.is_none() && now >= next_compaction;
+            // A burst can fill the write-ahead log between two passes, and that takes the whole reserve.
+            let is_burst = is_short && engine.garbage.lock().written_bytes >= 2 * FLUSH_BYTES;
+            let is_due = (is_pass || is_burst) && compaction.is_none() && now >= next_compaction;
             let work = is_due.then(|| Work::find(engine, is_short)).flatten();
             let manual = match (&compaction, work) {
                 (Some(_), _) => ManualCompaction::Running,

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from amqp import Channel, Connection
+from amqp import Channel, Connection, ConnectionClosed
 from launcher import Cluster
-from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, idle_bytes_max, publish_confirmed, used_bytes
-from targets import eventually
+from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, idle_bytes_max, leave_free, publish_confirmed, used_bytes
+from targets import ApiError, eventually
 
 DISK_BYTES = 256 * MIB
 SIZE = 128 << 10
@@ -186,6 +186,43 @@ def test_burst_of_large_declares_does_not_outrun_compactions(tmp_path: Path) -> 
         list(pool.map(churn, [f"churn{number}" for number in range(clients)]))
         eventually(lambda: not has_disk_alarm(cluster, 1), 90, "the space returns")
         assert not logged(cluster, "storage write failed")
+
+
+def test_flood_of_small_declares_fits_into_the_reserve(tmp_path: Path) -> None:
+    def churn(name: str) -> None:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            for number in range(3000):
+                channel.exchange_declare(name, "direct", arguments={"padding": body(number, 2000).hex()})
+                channel.exchange_delete(name)
+
+    with cluster_on_small_disks(tmp_path / "cluster", 1, 2 * DISK_BYTES) as cluster, ThreadPoolExecutor(6) as pool:
+        leave_free(cluster, 1, 52 * MIB)
+        list(pool.map(churn, [f"churn{number}" for number in range(6)]))
+        assert logged(cluster, "releasing the reserve") and not logged(cluster, "storage write failed")
+
+
+def test_large_declares_wait_and_fail_while_a_peer_has_a_disk_alarm(tmp_path: Path) -> None:
+    large = {"padding": "x" * 5000}
+
+    def declare(name: str, arguments: dict[str, str]) -> None:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            connection.channel().exchange_declare(name, "direct", arguments=arguments)
+
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES) as cluster, ThreadPoolExecutor() as pool:
+        leave_free(cluster, 2, 20 * MIB)
+        eventually(lambda: "disk alarm raised" in cluster.nodes[0].log, 30, "the first node knows of the alarm")
+        over_http = pool.submit(cluster.api(1).request, "PUT", "exchanges", "/", "refused", body={"type": "direct", "arguments": large})
+        with pytest.raises(ConnectionClosed, match=r"506 .*low on disk space"):
+            declare("refused", large)
+        with pytest.raises(ApiError, match=r"503: .*low on disk space"):
+            over_http.result()
+        waiting = pool.submit(declare, "late", large)
+        declare("small", {"padding": "x" * 4000})
+        assert not waiting.done()
+        (data_dir(cluster, 2) / "filler").unlink()
+        waiting.result()
+        assert {"refused", "late", "small"} & {each["name"] for each in cluster.api(1).get("exchanges")} == {"late", "small"}
 
 
 def test_large_declares_and_their_snapshot_fit_small_disks(tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
 //! Resource alarms. While any node is low on memory, publishers are blocked on every node. A disk alarm
-//! blocks them only if it leaves shards without a [majority](majorities) that has room.
+//! blocks them only if it leaves shards without a [majority](majorities) that has room. Every disk alarm
+//! holds back [large changes](large_changes) of the routing table.
 //!
 //! A node detects its own alarms ([`watermarks`], [`disk`]) and reports them to its sessions, to
 //! all linked peers, and to each peer that links later. A peer's report is valid only while its
@@ -18,6 +19,7 @@ pub(crate) mod buffers;
 pub(crate) mod disk;
 pub(crate) mod evictable;
 mod exhaustion;
+mod large_changes;
 pub(crate) mod majorities;
 pub(crate) mod spare;
 mod stream_space;
@@ -102,6 +104,11 @@ impl ClusterAlarms {
             disk,
             is_buffer_alarm: memory && !disk && !any(|low| low.memory && !low.is_buffer_alarm),
         }
+    }
+
+    /// Returns whether this node or a linked peer has a disk alarm.
+    fn has_full_disk(&self) -> bool {
+        self.own.disk || self.peers.values().any(|low| low.disk)
     }
 
     /// Returns the shards that still need this node's disk, if it is full and some shards do not.
@@ -325,7 +332,7 @@ impl Alarms {
     fn change_alarms(&self, change: impl FnOnce(&mut ClusterAlarms)) {
         let mut has_full_disk = false;
         let observe = |state: &ClusterAlarms| {
-            has_full_disk = state.own.disk || state.peers.values().any(|low| low.disk);
+            has_full_disk = state.has_full_disk();
             self.health.set_passive(state.shards_needing_own_disk());
         };
         match self.raised.change(self.cluster.id(), change, observe) {

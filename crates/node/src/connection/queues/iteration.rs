@@ -84,7 +84,7 @@ impl SessionHost {
             }
             InboxMessage::ShardRecovered(shard) => self.shard_recovered(session, shard),
             InboxMessage::QueueDeleted(queue) => self.queue_deleted(session, queue),
-            InboxMessage::SweepAwaited => self.release_proposals(),
+            InboxMessage::ProposalsReleased => self.release_proposals(),
             InboxMessage::TableReplaced => self.review_watches(),
             // Every iteration checks the alarms, the bindings and the client id.
             InboxMessage::AlarmsChanged

@@ -1,8 +1,8 @@
 //! A session's changes of the routing table. Those of one iteration are submitted together, so that
 //! pipelined declares share a message to the metadata leader, a log entry and a task.
 //!
-//! A declare waits here while a large deleted object of its name is swept. Later changes keep their order
-//! behind it.
+//! A declare waits here while a large deleted object of its name is swept, and one with large arguments
+//! while a disk is full. Later changes keep their order behind it.
 
 use super::SessionHost;
 use crate::auth::proposals::{COMMAND_TIMEOUT, refusal_for};
@@ -22,7 +22,7 @@ struct UnsentProposal((u16, u64), Command);
 #[derive(Default)]
 pub(super) struct UnsentProposals {
     all: Vec<UnsentProposal>,
-    awaits_sweep: bool,
+    is_waiting: bool,
 }
 
 impl SessionHost {
@@ -43,44 +43,54 @@ impl SessionHost {
             .push(UnsentProposal((channel, id), command));
     }
 
-    /// Submits the collected changes, unless one of them must wait for a sweep.
+    /// Submits the collected changes, unless one of them must wait for a sweep or for disk space.
     pub(super) fn submit_proposals(&mut self) {
         let unsent = &mut self.unsent_proposals;
-        if unsent.all.is_empty() || unsent.awaits_sweep {
+        if unsent.all.is_empty() || unsent.is_waiting {
             return;
         }
-        let cluster = &self.handles.cluster;
-        let awaited: Vec<Command> = {
-            let table = cluster.metadata().table().read();
-            let commands = unsent.all.iter().map(|UnsentProposal(_, command)| command);
-            commands
-                .filter(|command| table.awaits_sweep(command))
-                .cloned()
-                .collect()
-        };
+        let (cluster, alarms) = (&self.handles.cluster, &self.handles.alarms);
+        let commands = unsent.all.iter().map(|UnsentProposal(_, command)| command);
+        let awaited: Vec<Command> = commands
+            .filter(|command| {
+                alarms.check_room_for(command).is_err()
+                    || cluster.metadata().table().read().awaits_sweep(command)
+            })
+            .cloned()
+            .collect();
         if awaited.is_empty() {
             return self.release_proposals();
         }
-        unsent.awaits_sweep = true;
-        let cluster = cluster.clone();
+        unsent.is_waiting = true;
+        let (cluster, alarms) = (cluster.clone(), alarms.clone());
         self.identity.spawn_for_inbox(async move {
-            let waits = awaited
-                .iter()
-                .map(|command| cluster.metadata().wait_swept(command, COMMAND_TIMEOUT));
+            let waits = awaited.iter().map(|command| {
+                futures::future::join(
+                    cluster.metadata().wait_swept(command, COMMAND_TIMEOUT),
+                    alarms.wait_for_room(command, COMMAND_TIMEOUT),
+                )
+            });
             futures::future::join_all(waits).await;
-            InboxMessage::SweepAwaited
+            InboxMessage::ProposalsReleased
         });
     }
 
     /// Submits the collected changes at once. The session gets each result as soon as it is known.
     pub(super) fn release_proposals(&mut self) {
-        let unsent = std::mem::take(&mut self.unsent_proposals).all.into_iter();
-        if unsent.len() == 0 {
+        let (mut requests, mut commands) = (Vec::new(), Vec::new());
+        for UnsentProposal((channel, id), command) in std::mem::take(&mut self.unsent_proposals).all
+        {
+            if let Err(refusal) = self.handles.alarms.check_room_for(&command) {
+                let reply = HostReply::Refused(refusal);
+                let _ = self.inbox.send(InboxMessage::Reply { channel, id, reply });
+            } else {
+                requests.push((channel, id));
+                commands.push(command);
+            }
+        }
+        if commands.is_empty() {
             return;
         }
-        let (requests, commands): (Vec<_>, Vec<_>) = unsent
-            .map(|UnsentProposal(request, command)| (request, command))
-            .unzip();
         let proposer = &self.handles.proposer;
         let each = proposer.propose_each_for(self.identity.actor(), commands, COMMAND_TIMEOUT);
         let each = requests.into_iter().zip(each).map(|(request, proposed)| {
