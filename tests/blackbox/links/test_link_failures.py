@@ -409,3 +409,19 @@ def test_file_imported_at_startup_starts_only_local_shovels(tmp_path: Path, sett
     (tmp_path / "definitions.json").write_text(json.dumps({"parameters": parameters}))
     with server:
         until(lambda: [each["state"] for each in server.api().get("shovels")] == [local, "paused"])
+
+
+def test_restart_starts_only_the_shovels_that_an_interrupted_import_left(tmp_path: Path):
+    server = Node(tmp_path, {"definitions.file": "definitions.json", "links.start_imported": False})
+    parameters = [{"component": "shovel", "vhost": "/", "name": name, "value": shovel("amqp://", "amqp://", dest_queue="b")} for name in ("left", "other")]
+    (tmp_path / "definitions.json").write_text(json.dumps({"parameters": parameters}))
+
+    def marker():
+        return next(each for each in server.api().get("global-parameters") if each["name"].startswith("imported_definitions_"))
+
+    with server:
+        # A crash between the import and the start of its first shovel leaves this marker.
+        server.api().put("global-parameters", marker()["name"], body={"value": {"starting": [["/", "shovel", "left"]]}})
+    with server:
+        until(lambda: [each["state"] for each in server.api().get("shovels")] == ["running", "paused"])
+        until(lambda: "starting" not in marker()["value"])

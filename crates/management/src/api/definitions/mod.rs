@@ -4,6 +4,7 @@
 mod authors;
 pub(crate) mod export;
 pub(crate) mod import;
+mod import_marker;
 mod pairs;
 pub(crate) mod parse;
 mod plan;

@@ -3,27 +3,31 @@
 //! Each import also sets a global parameter that is named after the file's digest, in the same
 //! command. A file whose parameter exists is skipped, so a restart does not undo later changes, and
 //! a node that still has the previous file during a rolling update does not bring it back.
-//! Only its non-durable and auto-delete objects are restored at each start.
+//! Only its non-durable and auto-delete objects are restored at each start, and the links
+//! that [an interrupted import](import_marker) did not start.
 //!
 //! Nodes that start together take turns, beginning with the metadata leader. If an import outlasts
 //! its turn, the next node repeats it, which changes nothing.
 
 use super::import::{check_queue_count, commit_import};
+use super::import_marker;
 use super::parse::{self, Definitions, is_known_list};
 use super::skip::skip_definitions;
 use super::transient;
 use super::validate::{check_grouping, validate_import};
 use crate::api::links::imports::ImportedLinks;
+use crate::api::propose_change_as;
 use crate::error::Error;
 use crate::server::bounds::BODY_BYTES_MAX;
 use crate::server::extract::JsonBody;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use warren_model::Definition;
+use warren_model::command::ParameterKey;
+use warren_model::{Command, Definition};
 use warren_node::Node;
 use warren_node::audit::Actor;
 
@@ -80,9 +84,11 @@ impl DefinitionsFile {
         users.is_some_and(|users| !users.is_empty())
     }
 
-    fn is_imported(&self, node: &Node) -> bool {
+    /// Returns the links that the file's import has yet to start, or `None` before that import.
+    fn pending_links(&self, node: &Node) -> Option<BTreeSet<ParameterKey>> {
         let table = node.metadata().table().read();
-        table.global_parameter(&self.marker).is_some()
+        let marker = table.global_parameter(&self.marker);
+        marker.map(import_marker::pending_links)
     }
 
     async fn import(&self, node: &Arc<Node>) -> Result<(), Error> {
@@ -102,13 +108,12 @@ impl DefinitionsFile {
         refusals.into_result()?;
         let (file, count) = (self.name.as_str(), definitions.all.len());
         let dropped = std::mem::take(&mut definitions.dropped);
+        let mut links = ImportedLinks::of_startup(node, &definitions.all);
         definitions.all.push(Definition::GlobalParameter {
             name: self.marker.clone(),
-            value: json!({"file": file, "node": node.name()}).to_string(),
+            value: import_marker::encode(file, node.name(), links.starting()),
         });
-        let actor = startup_actor(node);
-        let mut links = ImportedLinks::of_startup(node, &definitions.all);
-        commit_import(node, actor.clone(), definitions).await?;
+        commit_import(node, startup_actor(node), definitions).await?;
         for (object, reason) in links.notes.drain(..) {
             tracing::warn!(
                 file,
@@ -117,7 +122,9 @@ impl DefinitionsFile {
                 "imported a shovel or upstream without starting it"
             );
         }
-        links.start(node, &actor).await?;
+        if links.starting().next().is_some() {
+            self.start_links(node, links).await?;
+        }
         for list in unknown {
             tracing::warn!(file, list, "skipped an unsupported list of definitions");
         }
@@ -126,6 +133,36 @@ impl DefinitionsFile {
         }
         tracing::info!(file, definitions = count, "imported definitions");
         Ok(())
+    }
+
+    /// Starts the imported links, and then removes their list from the marker.
+    async fn start_links(&self, node: &Node, links: ImportedLinks) -> Result<(), Error> {
+        links.start(node, &startup_actor(node)).await?;
+        let complete = Command::PutGlobalParameter {
+            name: self.marker.clone(),
+            value: import_marker::encode(&self.name, node.name(), []),
+        };
+        propose_change_as(node, startup_actor(node), complete)
+            .await
+            .map(drop)
+    }
+
+    /// Starts the links that an interrupted import has left paused.
+    async fn complete_import(
+        &self,
+        node: &Arc<Node>,
+        pending: &BTreeSet<ParameterKey>,
+    ) -> Result<(), Error> {
+        // The first import has accepted these entries.
+        let (listed, _) = parse::parse_definitions(node, JsonBody(self.lists.clone()), None, &[]);
+        let links = ImportedLinks::of_interrupted(node, listed.all, pending);
+        tracing::info!(
+            file = self.name,
+            links = links.starting().count(),
+            "starting the shovels and upstreams of an interrupted import"
+        );
+        self.start_links(node, links).await?;
+        self.restore_transient(node).await
     }
 
     /// Declares the file's non-durable and auto-delete objects again. Fails only if the cluster is
@@ -222,7 +259,8 @@ pub async fn import_files(
     for file in files {
         loop {
             while !node.metadata().wait_routable(Duration::from_secs(10)).await {}
-            let result = if file.is_imported(node) {
+            let pending = file.pending_links(node);
+            let result = if pending.as_ref().is_some_and(BTreeSet::is_empty) {
                 tracing::info!(file = file.name, "definitions are already imported");
                 waiting_since = None;
                 file.restore_transient(node).await
@@ -231,6 +269,8 @@ pub async fn import_files(
             {
                 sleep(POLL_INTERVAL).await;
                 continue;
+            } else if let Some(pending) = &pending {
+                file.complete_import(node, pending).await
             } else {
                 file.import(node).await
             };

@@ -4,12 +4,12 @@
 use super::control;
 use crate::error::Error;
 use crate::limits::CHANGE_TIMEOUT;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_links::Parameter;
 use warren_model::author::Author;
 use warren_model::command::ParameterKey;
 use warren_model::link::{LinkAction, is_startable};
-use warren_model::{Command, Definition};
+use warren_model::{Command, Definition, FeatureLevel};
 use warren_node::Node;
 use warren_node::audit::Actor;
 
@@ -17,7 +17,7 @@ use warren_node::audit::Actor;
 #[derive(Default)]
 pub(crate) struct ImportedLinks {
     /// The commands to commit after the import.
-    starts: Vec<Command>,
+    starts: BTreeMap<ParameterKey, Command>,
     /// The objects that will not run, each with a note for the report.
     pub(crate) notes: Vec<(String, String)>,
 }
@@ -42,6 +42,26 @@ impl ImportedLinks {
         Self::new(node, definitions, policy)
     }
 
+    /// Selects those of the `pending` links of an interrupted import that are unchanged and have not run.
+    pub(crate) fn of_interrupted(
+        node: &Node,
+        mut definitions: Vec<Definition>,
+        pending: &BTreeSet<ParameterKey>,
+    ) -> Self {
+        let table = node.metadata().table().read();
+        definitions.retain(|definition| {
+            matches!(definition, Definition::Parameter { parameter, value }
+                if pending.contains(parameter) && table.parameter(parameter) == Some(value))
+        });
+        drop(table);
+        Self::of_request(node, &definitions, true)
+    }
+
+    /// Returns the parameters whose links will start.
+    pub(crate) fn starting(&self) -> impl Iterator<Item = &ParameterKey> {
+        self.starts.keys()
+    }
+
     /// Examines definitions that have not been applied yet.
     fn new(node: &Node, definitions: &[Definition], policy: StartPolicy) -> Self {
         let (mut links, authors) = (Self::default(), imported_authors(definitions));
@@ -62,9 +82,8 @@ impl ImportedLinks {
                     let action = LinkAction::Start {
                         value: value.clone(),
                     };
-                    links
-                        .starts
-                        .push(control::start(node, author, key.clone(), action));
+                    let start = control::start(node, author, key.clone(), action);
+                    links.starts.insert(key.clone(), start);
                 }
             }
         }
@@ -75,7 +94,7 @@ impl ImportedLinks {
     pub(crate) async fn start(self, node: &Node, actor: &Actor) -> Result<(), Error> {
         let propose = |command| node.propose_for(&|| actor.clone(), command, CHANGE_TIMEOUT);
         // A refusal means that another request has already changed the parameter.
-        let started = futures::future::try_join_all(self.starts.into_iter().map(propose)).await;
+        let started = futures::future::try_join_all(self.starts.into_values().map(propose)).await;
         started.map(drop).map_err(|error| {
             Error::unavailable(format!(
                 "the definitions were imported, but some shovels or upstreams are still paused: {error}; repeat the import, or resume them"
@@ -137,9 +156,14 @@ impl StartPolicy {
             .parameter_author(key)
             .filter(|_| is_unchanged)
             .cloned();
+        let has_links = table.level() >= FeatureLevel::LINKS;
         drop(table);
         if keeps_state || !is_startable(&key.component) {
             Decision::Leave
+        } else if !has_links {
+            Decision::Note(
+                "paused: shovels and federation require a newer release on all nodes; resume it after the upgrade".to_owned(),
+            )
         } else if let Some(option) = control::unsupported_option(node, &json) {
             Decision::Note(format!(
                 "paused: {option} requires a newer release on all nodes; resume it after the upgrade"
