@@ -65,6 +65,7 @@ pub(crate) async fn run(
     let sockets_max = open_files::reserve_for_storage(files_max, &mut storage_settings);
     // The login backends must not use up the storage's descriptors either.
     let sockets_max = sockets_max - file.auth.connections_max().min(sockets_max / 2);
+    name_file::record_before_storage(&file.node.data_dir, &file.node.name);
     let Some(storage) = space::open_storage(&file, &storage_settings, &mut stop).await else {
         return Ok(());
     };

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 import shutil
+import signal
 import socket
+import time
 from pathlib import Path
 
 import pika
 import pytest
-from launcher import Node
+from launcher import TIMEOUT_S, Node
 from ports import free_ports
 from programs import WARREN, run
 from targets import HOST, REPOSITORY, Api
@@ -123,3 +125,15 @@ def test_name_defaults_to_host_name_and_stays_with_data(tmp_path: Path) -> None:
     # Earlier releases did not record the name, and their default was node1.
     (tmp_path / "warren-data/node-name").unlink()
     assert name() == "node1"
+
+
+def test_name_survives_a_kill_while_the_first_start_creates_the_storage(tmp_path: Path) -> None:
+    server, deadline = Node(tmp_path, arguments=[]), time.monotonic() + TIMEOUT_S
+    server.start()
+    try:
+        while not (tmp_path / "warren-data/CURRENT").exists():
+            assert server.is_running() and time.monotonic() < deadline, server.log
+    finally:
+        server.stop(signal.SIGKILL)
+    with server:
+        assert [node["name"] for node in server.api().get("nodes")] == [socket.gethostname().split(".")[0]]

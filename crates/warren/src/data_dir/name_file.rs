@@ -37,6 +37,15 @@ pub(crate) fn record(data_dir: &Path, name: &str) {
     }
 }
 
+/// Records the name of a node that has no data yet. After a crash, storage without a name would pass for
+/// that of an old release, whose default name was different.
+pub(crate) fn record_before_storage(data_dir: &Path, name: &str) {
+    if !has_storage(data_dir) {
+        // Opening the storage reports an unusable directory, and `record` follows it.
+        let _ = fs::create_dir_all(data_dir).and_then(|()| replace_file(data_dir, NAME_FILE, name));
+    }
+}
+
 /// Replaces a text file in the data directory, atomically and durably.
 pub(super) fn replace_file(data_dir: &Path, file_name: &str, text: &str) -> Result<()> {
     let partial = data_dir.join(format!("{file_name}.part"));
