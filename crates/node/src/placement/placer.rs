@@ -235,6 +235,9 @@ impl Placer {
             )
             .await
             {
+                if self.placement.cluster.local.is_stopping() {
+                    return;
+                }
                 tracing::error!(shard = shard.0, %error, "failed to open the local shard replica; will retry");
                 self.placement.inbox.open_failures.record(shard, error);
                 self.back_off(shard);
