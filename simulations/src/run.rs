@@ -48,6 +48,8 @@ const STOPPING_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time after the last client has finished within which tables must converge and leftovers must be
 /// removed.
 const CHECKING_TIMEOUT: Duration = Duration::from_secs(60);
+/// This much jitter reorders a burst so far that QUIC counts a tenth of its packets as lost.
+const WIDE_JITTER: Duration = Duration::from_millis(10);
 
 /// The host of all clients. They share one because every host costs time at every step, even when
 /// idle.
@@ -407,8 +409,7 @@ impl<'a> Run<'a> {
     /// QUIC counts a few percent of the packets as lost under wide jitter. That keeps a lossy link from
     /// recovering, so the jitter pauses until the leaders have returned.
     fn pause_jitter_if_lossy(&self) {
-        let running = self.oracle.running();
-        if running.iter().any(|(_, node)| node.health().is_lossy()) {
+        if is_any_lossy(&self.oracle.running()) {
             self.sim.set_max_message_latency(self.options.latency.0);
         }
     }
@@ -542,6 +543,10 @@ impl<'a> Run<'a> {
         let verdict = {
             let state = &mut *self.oracle.state();
             let (overload, now) = (&mut state.overload, self.sim.elapsed());
+            let (fastest, slowest) = self.options.latency;
+            if slowest - fastest >= WIDE_JITTER && is_any_lossy(&running) {
+                overload.tolerate_elections();
+            }
             overload.check_elections(&running, &state.conditions, now)
         };
         self.oracle.report_if_failed(Overload::NAME, verdict);
@@ -582,4 +587,9 @@ impl<'a> Run<'a> {
         tables.len() == self.cluster.members().len()
             && tables.windows(2).all(|pair| pair[0] == pair[1])
     }
+}
+
+/// Returns whether a node hands its shards over because of packet loss.
+fn is_any_lossy(running: &[(usize, Arc<warren_node::Node>)]) -> bool {
+    running.iter().any(|(_, node)| node.health().is_lossy())
 }

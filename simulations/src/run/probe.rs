@@ -12,6 +12,8 @@ use std::time::Duration;
 /// Time after the last fault within which every node must serve clients.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A new consumer's larger message may wait behind frozen consumers, which the freeze workload checks.
+const BODY_BYTES_MAX: usize = 256;
 
 /// Returns the timeline name of a node's probe.
 pub(crate) fn host(node: usize) -> String {
@@ -74,6 +76,7 @@ async fn round_trip(
         .register_exchange("amq.topic", "topic");
     client.confirm().await?;
     let key = format!("{queue}.x");
+    client.skip_bodies_above(BODY_BYTES_MAX);
     match client.publish_and_wait("amq.topic", &key).await? {
         (false, true) => {}
         (returned, ok) => {

@@ -4,6 +4,9 @@
 //! nacked, and elections end while the overload lasts. All of this holds until the run's first
 //! fault of another kind, and not in runs that change the placement or begin below feature level
 //! 11.
+//!
+//! A shard may still return to its preferred leader once, because a node with a slow disk takes its shards
+//! back one at a time, and repeats a failed attempt after a pause.
 
 use crate::faults::Conditions;
 use std::collections::BTreeMap;
@@ -11,11 +14,22 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::ShardId;
-use warren_node::Node;
+use warren_node::{Node, preferred_leader_among};
 
 /// The time after a change of faults within which elections must end. Each of five nodes has
 /// stalled by then, and its shards have returned.
 const ADAPTATION_TIME: Duration = Duration::from_secs(10);
+
+/// The terms that a return takes if the preferred leader loses its election.
+const RETURN_TERMS_MAX: u64 = 2;
+
+/// The role of a shard's replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    PreferredLeader,
+    StandIn,
+    Follower,
+}
 
 /// Tracks whether overload is the only explanation for a failure, and the terms of all Raft groups.
 #[derive(Debug, Default)]
@@ -26,6 +40,11 @@ pub(crate) struct Overload {
     /// When each shard last had a leader or began a term. A slow election counts from that time, not from
     /// its end.
     election_since: BTreeMap<ShardId, Duration>,
+    /// The term of each shard's last leader, unless that was its preferred leader.
+    stand_in_terms: BTreeMap<ShardId, u64>,
+    /// For each shard, the term of the stand-in whose late succession was tolerated.
+    late_returns: BTreeMap<ShardId, u64>,
+    tolerates_elections: bool,
 }
 
 impl Overload {
@@ -39,6 +58,11 @@ impl Overload {
     /// Ends the invariant for the rest of the run, because a fault may explain any later failure.
     pub(crate) fn end(&mut self) {
         self.applies = false;
+    }
+
+    /// Ends only the check of elections, because the network gives a leader a reason to hand over.
+    pub(crate) fn tolerate_elections(&mut self) {
+        self.tolerates_elections = true;
     }
 
     /// Checks a lost connection or a nack.
@@ -57,7 +81,7 @@ impl Overload {
         now: Duration,
     ) -> Result<(), String> {
         // Once the faults have ended, `preferred-leaders` limits the elections.
-        if !self.applies || !conditions.has_faults {
+        if !self.applies || self.tolerates_elections || !conditions.has_faults {
             return Ok(());
         }
         let lasted = now.saturating_sub(conditions.since);
@@ -65,8 +89,15 @@ impl Overload {
             self.observe_term(None, node.metadata().status().term, lasted)?;
             let shards = node.metadata().table().read().shard_count();
             for status in (0..shards).filter_map(|shard| node.shard_status(ShardId(shard))) {
-                let is_leader = status.leading.is_some();
-                self.observe_replica(status.shard, status.term, is_leader, conditions.since, now)?;
+                let preferred = || {
+                    preferred_leader_among(&node.metadata().table().read(), status.shard, |_| true)
+                };
+                let role = match status.leading {
+                    Some(_) if preferred() == Some(node.id()) => Role::PreferredLeader,
+                    Some(_) => Role::StandIn,
+                    None => Role::Follower,
+                };
+                self.observe_replica(status.shard, status.term, role, conditions.since, now)?;
             }
         }
         Ok(())
@@ -77,15 +108,31 @@ impl Overload {
         &mut self,
         shard: ShardId,
         term: u64,
-        is_leader: bool,
+        role: Role,
         faults_since: Duration,
         now: Duration,
     ) -> Result<(), String> {
         let since = self.election_since.get(&shard).copied().unwrap_or(now);
-        if is_leader || self.terms.get(&Some(shard)) < Some(&term) {
+        if role != Role::Follower || self.terms.get(&Some(shard)) < Some(&term) {
             self.election_since.insert(shard, now);
         }
-        self.observe_term(Some(shard), term, since.saturating_sub(faults_since))
+        let verdict = self.observe_term(Some(shard), term, since.saturating_sub(faults_since));
+        let verdict =
+            verdict.or_else(|late| self.is_first_return(shard, term).then_some(()).ok_or(late));
+        if role == Role::StandIn {
+            self.stand_in_terms.insert(shard, term);
+        } else if role == Role::PreferredLeader {
+            self.stand_in_terms.remove(&shard);
+        }
+        verdict
+    }
+
+    /// Returns whether a late `term` belongs to the first such attempt to replace the shard's stand-in.
+    fn is_first_return(&mut self, shard: ShardId, term: u64) -> bool {
+        self.stand_in_terms.get(&shard).is_some_and(|&stand_in| {
+            *self.late_returns.entry(shard).or_insert(stand_in) == stand_in
+                && term <= stand_in + RETURN_TERMS_MAX
+        })
     }
 
     /// Records a group's term, after the current faults have `lasted` for some time.
@@ -110,6 +157,7 @@ impl Overload {
 
 #[cfg(test)]
 mod tests {
+    use super::Role::{Follower, PreferredLeader, StandIn};
     use super::*;
 
     #[test]
@@ -131,16 +179,42 @@ mod tests {
         assert_eq!(verdicts, [true, true, true, true, false]);
     }
 
-    #[test]
-    fn slow_election_of_a_shard_is_tolerated_but_not_a_further_one() {
+    /// Returns the verdicts on a replica's term and role at the given seconds.
+    fn verdicts<const N: usize>(states: [(u64, Role, u64); N]) -> [bool; N] {
         let mut overload = Overload::default();
-        let states = [(1, true, 9), (1, false, 11), (2, false, 12), (3, false, 13)];
-        let verdicts = states.map(|(term, is_leader, seconds)| {
+        states.map(|(term, role, seconds)| {
             let now = Duration::from_secs(seconds);
             overload
-                .observe_replica(ShardId(0), term, is_leader, Duration::ZERO, now)
+                .observe_replica(ShardId(0), term, role, Duration::ZERO, now)
                 .is_ok()
-        });
-        assert_eq!(verdicts, [true, true, true, false]);
+        })
+    }
+
+    #[test]
+    fn slow_election_of_a_shard_is_tolerated_but_not_a_further_one() {
+        let states = [
+            (1, PreferredLeader, 9),
+            (1, Follower, 11),
+            (2, Follower, 12),
+            (3, Follower, 13),
+        ];
+        assert_eq!(verdicts(states), [true, true, true, false]);
+    }
+
+    #[test]
+    fn only_a_stand_in_may_be_replaced_late_and_only_once() {
+        let twice = [
+            (1, StandIn, 11),
+            (2, Follower, 12),
+            (3, StandIn, 13),
+            (4, Follower, 14),
+        ];
+        assert_eq!(verdicts(twice), [true, true, true, false]);
+        assert_eq!(
+            verdicts([(1, StandIn, 11), (4, Follower, 12)]),
+            [true, false]
+        );
+        let preferred = [(1, StandIn, 8), (2, PreferredLeader, 11), (3, Follower, 12)];
+        assert_eq!(verdicts(preferred), [true, true, false]);
     }
 }
