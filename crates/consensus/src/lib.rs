@@ -53,8 +53,8 @@ pub use health::election_log::ElectionLog;
 pub use health::successor::{Fitness, TransferReason};
 pub use health::{DiskState, NodeHealth};
 pub use metadata::{
-    Config, MemberStatus, Metadata, MetadataHooks, OpenError, PeerRefusal, ProposeError, Proposed,
-    SharedTable, Status, WrongName, has_stored_cluster,
+    Config, MemberStatus, Metadata, MetadataHooks, OpenError, PeerRefusal, ProposalTimeout,
+    ProposeError, Proposed, SharedTable, Status, WrongName, has_stored_cluster,
 };
 pub use raft::blocking::BlockingPool;
 pub use raft::leadership::heartbeat_schedule::HeartbeatSchedule;

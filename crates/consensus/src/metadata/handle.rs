@@ -29,7 +29,7 @@ use crate::metadata::batcher::{ProposalBatcher, SharedLeaseTable};
 use crate::metadata::config::{Config, ProposeError};
 use crate::metadata::lease::holder::Lease;
 use crate::metadata::machine::MetadataMachine;
-use crate::metadata::proposer::{Proposed, Proposer};
+use crate::metadata::proposer::{ProposalTimeout, Proposed, Proposer};
 use crate::metadata::shared_table::SharedTable;
 use crate::metadata::snapshots::IncomingSnapshot;
 use crate::metadata::status::Status;
@@ -261,7 +261,7 @@ impl Metadata {
             .iter()
             .find_map(|command| self.core.check_feature_level(command));
         let each = match refused {
-            None => Ok(self.propose_each_as(origin, commands, timeout)),
+            None => Ok(self.propose_each_as(origin, commands, ProposalTimeout::fixed(timeout))),
             Some(refused) => Err(refused),
         };
         async move {
@@ -278,7 +278,7 @@ impl Metadata {
         &self,
         origin: &Origin,
         commands: Vec<Command>,
-        timeout: Duration,
+        timeout: ProposalTimeout,
     ) -> Vec<impl Future<Output = Result<Proposed, ProposeError>> + Send + use<>> {
         let refusals = Vec::from_iter(commands.iter().map(|c| self.core.check_feature_level(c)));
         let commands = commands.into_iter().zip(&refusals);

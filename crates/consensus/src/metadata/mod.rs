@@ -32,7 +32,7 @@ use handle::{BOOTSTRAP, DUTIES, PRESENCE, SWEEPER};
 pub use hooks::MetadataHooks;
 pub use identity::WrongName;
 pub use machine::has_stored_cluster;
-pub use proposer::Proposed;
+pub use proposer::{ProposalTimeout, Proposed};
 pub use shared_table::SharedTable;
 pub use status::{MemberStatus, Status};
 

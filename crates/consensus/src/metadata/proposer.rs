@@ -36,8 +36,35 @@ const IN_FLIGHT_MAX: usize = 16;
 const BACKOFF: Backoff = Backoff::from_millis(2, 100);
 /// Interval at which deadlines are checked.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// How often the timeout of a proposal starts again because the group is slow, but commits.
-const EXTENSIONS_MAX: u32 = 2;
+
+/// How long a proposal waits for its result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProposalTimeout {
+    period: Duration,
+    /// How often the period may start again.
+    extensions: u32,
+}
+
+impl ProposalTimeout {
+    /// Ends after `period`.
+    #[must_use]
+    pub fn fixed(period: Duration) -> Self {
+        Self {
+            period,
+            extensions: 0,
+        }
+    }
+
+    /// Repeats `period` up to twice while the group commits other entries. Such a group is only
+    /// overloaded, and a timeout would disconnect a client whose change is about to apply.
+    #[must_use]
+    pub fn extensible(period: Duration) -> Self {
+        Self {
+            period,
+            extensions: 2,
+        }
+    }
+}
 
 /// The result of a committed proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,8 +139,8 @@ struct PendingProposal {
     author: Option<String>,
     proposed: Instant,
     deadline: Instant,
-    timeout: Duration,
-    extensions: u32,
+    /// The period, and the extensions that are left.
+    timeout: ProposalTimeout,
     /// Number of batches containing this proposal that a leader may have received.
     possible_deliveries: u32,
     /// `None` once the result has been delivered.
@@ -153,7 +180,7 @@ impl Proposer {
         commands: impl IntoIterator<Item = Command>,
         timeout: Duration,
     ) -> Vec<ProposalReceiver> {
-        self.propose_as(None, commands, timeout)
+        self.propose_as(None, commands, ProposalTimeout::fixed(timeout))
     }
 
     /// Returns the author of a proposal that still awaits its result.
@@ -166,7 +193,7 @@ impl Proposer {
         self: &Arc<Self>,
         author: Option<&str>,
         commands: impl IntoIterator<Item = Command>,
-        timeout: Duration,
+        timeout: ProposalTimeout,
     ) -> Vec<ProposalReceiver> {
         let now = Instant::now();
         let mut queue = self.queue.lock();
@@ -186,9 +213,8 @@ impl Proposer {
                 command,
                 author: author.map(str::to_owned),
                 proposed: now,
-                deadline: start + timeout,
+                deadline: start + timeout.period,
                 timeout,
-                extensions: 0,
                 possible_deliveries: 0,
                 result_tx: Some(result_tx),
             });
@@ -214,8 +240,7 @@ impl Proposer {
         }
     }
 
-    /// Records the index that this node has applied while it holds its lease. A group that commits is
-    /// only overloaded, and a timeout would disconnect a client whose change is about to apply.
+    /// Records the index that this node has applied while it holds its lease.
     pub(crate) fn record_progress(&self, applied_index: u64) {
         let progress = &mut self.queue.lock().progress;
         if progress.is_none_or(|(index, _)| index < applied_index) {
@@ -336,11 +361,11 @@ impl PendingProposal {
     /// during the timeout. Its first tenth does not count, because progress is recorded with a delay.
     fn try_extend(&mut self, progressed_at: Instant) -> bool {
         let may_extend = self.possible_deliveries > 0
-            && self.extensions < EXTENSIONS_MAX
-            && progressed_at + self.timeout * 9 / 10 > self.deadline;
+            && self.timeout.extensions > 0
+            && progressed_at + self.timeout.period * 9 / 10 > self.deadline;
         if may_extend {
-            self.extensions += 1;
-            self.deadline += self.timeout;
+            self.timeout.extensions -= 1;
+            self.deadline += self.timeout.period;
         }
         may_extend
     }
@@ -554,14 +579,18 @@ mod tests {
 
     /// Returns the failure of an unanswered proposal while this node applies an entry every second
     /// for `busy_seconds`, or only the one that precedes the proposal.
-    async fn failure_after_progress(leader: Option<NodeId>, busy_seconds: u64) -> ProposeError {
+    async fn failure_after_progress(
+        timeout: ProposalTimeout,
+        leader: Option<NodeId>,
+        busy_seconds: u64,
+    ) -> ProposeError {
         let proposer = Proposer::new(NodeId(1), Incarnation(1));
         let unanswered = Mutex::new(Vec::new());
         proposer.start_sending(Box::new(move |_, _, respond| {
             unanswered.lock().push(respond);
         }));
         let (_leader, leaders) = watch::channel(leader);
-        let mut results = proposer.propose([Command::Barrier], Duration::from_secs(10));
+        let mut results = proposer.propose_as(None, [Command::Barrier], timeout);
         let progress = async {
             for second in 0..60 {
                 tokio::time::sleep(Duration::from_millis(200)).await;
@@ -576,14 +605,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn proposal_waits_longer_while_the_group_commits() {
-        for (busy_seconds, waited_seconds) in [(0, 10), (5, 20), (60, 30)] {
-            let waited = Duration::from_secs(waited_seconds);
-            let failure = failure_after_progress(Some(NodeId(2)), busy_seconds).await;
+        let period = Duration::from_secs(10);
+        let (fixed, extensible) = (
+            ProposalTimeout::fixed(period),
+            ProposalTimeout::extensible(period),
+        );
+        for (timeout, busy_seconds, periods) in [
+            (fixed, 60, 1),
+            (extensible, 0, 1),
+            (extensible, 5, 2),
+            (extensible, 60, 3),
+        ] {
+            let failure = failure_after_progress(timeout, Some(NodeId(2)), busy_seconds).await;
+            let waited = period * periods;
             assert_eq!(failure, ProposeError::TimedOut { waited });
         }
-        let waited = Duration::from_secs(10);
-        let failure = failure_after_progress(None, 60).await;
-        assert_eq!(failure, ProposeError::NoQuorum { waited });
+        let failure = failure_after_progress(extensible, None, 60).await;
+        assert_eq!(failure, ProposeError::NoQuorum { waited: period });
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use crate::stats::churn::ChurnEvent;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_consensus::{ProposeError, Proposed};
+use warren_consensus::{ProposalTimeout, ProposeError, Proposed};
 use warren_model::command::Binding;
 use warren_model::{Command, CommandOutcome, Definition, Refusal};
 use warren_routing::created_definitions;
@@ -41,7 +41,8 @@ impl Proposer {
         tracking.complete(proposed, timeout)
     }
 
-    /// Like [`Self::propose_for`], for independent commands that are submitted together.
+    /// Like [`Self::propose_for`], for the independent commands of a session, which are submitted
+    /// together. Their timeout is [extensible](ProposalTimeout::extensible).
     pub(crate) fn propose_each_for(
         &self,
         actor: Actor,
@@ -50,7 +51,8 @@ impl Proposer {
     ) -> Vec<impl Future<Output = Result<Proposed, ProposeError>> + Send + use<>> {
         let trackings = Vec::from_iter(commands.iter().map(|command| self.track(&actor, command)));
         let metadata = self.cluster.metadata();
-        let each = metadata.propose_each_as(&actor.into_origin(None), commands, timeout);
+        let extensible = ProposalTimeout::extensible(timeout);
+        let each = metadata.propose_each_as(&actor.into_origin(None), commands, extensible);
         let pairs = trackings.into_iter().zip(each);
         pairs
             .map(|(tracking, proposed)| tracking.complete(proposed, timeout))
