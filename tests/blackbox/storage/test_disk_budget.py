@@ -209,20 +209,39 @@ def test_large_declares_wait_and_fail_while_a_peer_has_a_disk_alarm(tmp_path: Pa
         with Connection(cluster.amqp(1), timeout=60) as connection:
             connection.channel().exchange_declare(name, "direct", arguments=arguments)
 
+    def declare_without_waiting(channel: Channel, name: str, arguments: dict[str, str]) -> None:
+        channel.send("exchange.declare", exchange=name, type="direct", durable=True, nowait=True, arguments=arguments)
+
+    def put(name: str) -> None:
+        cluster.api(1).put("exchanges", "/", name, body={"type": "direct", "durable": True, "arguments": large})
+
+    def names() -> set[str]:
+        return {each["name"] for each in cluster.api(1).get("exchanges") if each["name"] and not each["name"].startswith("amq.")}
+
     with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES) as cluster, ThreadPoolExecutor() as pool:
+        put("existing")
         leave_free(cluster, 2, 20 * MIB)
         eventually(lambda: "disk alarm raised" in cluster.nodes[0].log, 30, "the first node knows of the alarm")
-        over_http = pool.submit(cluster.api(1).request, "PUT", "exchanges", "/", "refused", body={"type": "direct", "arguments": large})
-        with pytest.raises(ConnectionClosed, match=r"506 .*low on disk space"):
-            declare("refused", large)
+        put("existing")
+        over_http = pool.submit(put, "refused")
+        with pytest.raises(ConnectionClosed, match=r"506 .*low on disk space"), Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            declare_without_waiting(channel, "refused", large)
+            channel.exchange_declare("behind-refused", "direct")
         with pytest.raises(ApiError, match=r"503: .*low on disk space"):
             over_http.result()
+        # The close is answered at once, so its client could not be told of a refusal.
+        with Connection(cluster.amqp(1)) as connection:
+            declare_without_waiting(connection.channel(), "before-close", large)
+        eventually(lambda: "before-close" in names(), 30, "the declare before the close is applied")
         waiting = pool.submit(declare, "late", large)
         declare("small", {"padding": "x" * 4000})
         assert not waiting.done()
         (data_dir(cluster, 2) / "filler").unlink()
+        # A new limit ends the hold of the alarm, which could otherwise outlast the wait.
+        cluster.api(2).put("nodes", "node2", "watermarks", body={"disk_free": {"bytes": MIB}})
         waiting.result()
-        assert {"refused", "late", "small"} & {each["name"] for each in cluster.api(1).get("exchanges")} == {"late", "small"}
+        assert names() == {"existing", "before-close", "late", "small"}
 
 
 def test_large_declares_and_their_snapshot_fit_small_disks(tmp_path: Path) -> None:

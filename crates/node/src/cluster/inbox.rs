@@ -64,8 +64,10 @@ pub(crate) enum InboxMessage {
     TableReplaced,
     /// The event exchange has gained its first binding or lost its last.
     EventBindingsChanged,
-    /// The session's proposals need no longer wait for the sweep of a deleted object, or for disk space.
-    ProposalsReleased,
+    /// The session's proposals have ended their wait for the sweep of a deleted object, or for disk space.
+    ProposalsAwaited {
+        has_room: bool,
+    },
 }
 
 /// Shared by all sessions that have yet to attach their consumers to a peer's non-replicated queues

@@ -63,7 +63,7 @@ impl Host for SessionHost {
             HostRequest::AwaitCleanup(object) => self.identity.await_cleanup(channel, id, object),
             HostRequest::DeleteTemporary(name) => {
                 self.flush();
-                // The queue's declare may be waiting behind one that awaits a sweep.
+                // The queue's declare may be waiting behind one that awaits a sweep or disk space.
                 self.release_proposals();
                 self.identity.delete_temporary(channel, id, name);
             }

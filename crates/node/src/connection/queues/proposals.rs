@@ -11,7 +11,7 @@ use crate::connection::topology::exclusives::InFlightCounter;
 use crate::tasks;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use warren_host::HostReply;
+use warren_host::{HostReply, QueueSession};
 use warren_model::Command;
 use warren_model::command::DeclareQueue;
 
@@ -64,33 +64,51 @@ impl SessionHost {
         unsent.is_waiting = true;
         let (cluster, alarms) = (cluster.clone(), alarms.clone());
         self.identity.spawn_for_inbox(async move {
-            let waits = awaited.iter().map(|command| {
-                futures::future::join(
-                    cluster.metadata().wait_swept(command, COMMAND_TIMEOUT),
-                    alarms.wait_for_room(command, COMMAND_TIMEOUT),
-                )
+            let waits = awaited.iter().map(|command| async {
+                cluster
+                    .metadata()
+                    .wait_swept(command, COMMAND_TIMEOUT)
+                    .await;
+                alarms.wait_for_room(command, COMMAND_TIMEOUT).await
             });
-            futures::future::join_all(waits).await;
-            InboxMessage::ProposalsReleased
+            let has_room = futures::future::try_join_all(waits).await.is_ok();
+            InboxMessage::ProposalsAwaited { has_room }
         });
+    }
+
+    /// Submits the changes that have waited. Without room, refuses the first large one and all that
+    /// follow it, because they may depend on it.
+    pub(super) fn end_wait_of_proposals(
+        &mut self,
+        session: &mut impl QueueSession,
+        has_room: bool,
+    ) {
+        let (unsent, alarms) = (&mut self.unsent_proposals.all, &self.handles.alarms);
+        let first_refusal = || {
+            let mut proposals = unsent.iter().enumerate();
+            proposals.find_map(|(index, UnsentProposal(_, command))| {
+                Some((index, alarms.check_room_for(command).err()?))
+            })
+        };
+        let Some((index, refusal)) = (!has_room).then(first_refusal).flatten() else {
+            return self.release_proposals();
+        };
+        let refused = unsent.split_off(index);
+        self.release_proposals();
+        for UnsentProposal((channel, id), _) in refused {
+            session.reply(channel, id, HostReply::Refused(refusal.clone()), self);
+        }
     }
 
     /// Submits the collected changes at once. The session gets each result as soon as it is known.
     pub(super) fn release_proposals(&mut self) {
-        let (mut requests, mut commands) = (Vec::new(), Vec::new());
-        for UnsentProposal((channel, id), command) in std::mem::take(&mut self.unsent_proposals).all
-        {
-            if let Err(refusal) = self.handles.alarms.check_room_for(&command) {
-                let reply = HostReply::Refused(refusal);
-                let _ = self.inbox.send(InboxMessage::Reply { channel, id, reply });
-            } else {
-                requests.push((channel, id));
-                commands.push(command);
-            }
-        }
-        if commands.is_empty() {
+        let unsent = std::mem::take(&mut self.unsent_proposals).all.into_iter();
+        if unsent.len() == 0 {
             return;
         }
+        let (requests, commands): (Vec<_>, Vec<_>) = unsent
+            .map(|UnsentProposal(request, command)| (request, command))
+            .unzip();
         let proposer = &self.handles.proposer;
         let each = proposer.propose_each_for(self.identity.actor(), commands, COMMAND_TIMEOUT);
         let each = requests.into_iter().zip(each).map(|(request, proposed)| {

@@ -1,6 +1,7 @@
 //! Creates and deletes streams and super streams on behalf of a client, after checking its
 //! permissions.
 
+use crate::alarms::Alarms;
 use crate::auth::audit::{self, Actor};
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
@@ -9,6 +10,7 @@ use crate::streams::super_streams::{
     self, PARTITIONS_MAX, SuperStream, SuperStreamError, stream_arguments, stream_declaration,
     stream_deletion,
 };
+use std::sync::Arc;
 use warren_model::{Command, CommandOutcome, Refusal};
 use warren_protocol::{CONNECTION_FORCED, RESOURCE_ERROR};
 use warren_routing::{CheckResult, STREAM, Table, queue_record_key};
@@ -17,6 +19,7 @@ use warren_stream_protocol::{Pairs, ResponseCode};
 /// What one request needs of its connection.
 pub(super) struct Definitions {
     pub(super) proposer: Proposer,
+    pub(super) alarms: Arc<Alarms>,
     pub(super) principal: Principal,
     pub(super) actor: Actor,
     pub(super) vhost: String,
@@ -142,6 +145,8 @@ impl Definitions {
     }
 
     async fn propose(&self, name: &str, command: Command) -> Result<CommandOutcome, ResponseCode> {
+        let room = self.alarms.wait_for_room(&command, COMMAND_TIMEOUT).await;
+        room.map_err(|refusal| self.code_for(name, &refusal))?;
         let proposed = self
             .proposer
             .propose_for(&|| self.actor.clone(), command, COMMAND_TIMEOUT);

@@ -235,6 +235,7 @@ impl StreamHost {
     {
         let changed = change(Definitions {
             proposer: self.handles.proposer.clone(),
+            alarms: self.handles.alarms.clone(),
             principal: self.identity.principal().clone(),
             actor: self.identity.actor(),
             vhost: self.identity.vhost().to_owned(),
