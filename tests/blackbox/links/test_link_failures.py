@@ -10,7 +10,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from launcher import Node
+from launcher import Node, logged
 from links import (
     EVERYTHING,
     FROM_FANOUT,
@@ -425,3 +425,16 @@ def test_restart_starts_only_the_shovels_that_an_interrupted_import_left(tmp_pat
     with server:
         until(lambda: [each["state"] for each in server.api().get("shovels")] == ["running", "paused"])
         until(lambda: "starting" not in marker()["value"])
+
+
+def test_changed_file_warns_of_a_shovel_that_an_earlier_import_did_not_start(tmp_path: Path):
+    server = Node(tmp_path, {"definitions.file": "definitions.json", "links.start_imported": False})
+    definitions = {"parameters": [{"component": "shovel", "vhost": "/", "name": "left", "value": shovel("amqp://", "amqp://", dest_queue="b")}]}
+    (tmp_path / "definitions.json").write_text(json.dumps(definitions))
+    with server:
+        (tmp_path / "definitions.json").write_text(json.dumps({**definitions, "vhosts": [{"name": "added"}]}))
+    (tmp_path / "log").unlink()
+    server.config["links.start_imported"] = True
+    with server:
+        assert logged(server, "without starting it", "left")
+        assert [each["state"] for each in server.api().get("shovels")] == ["paused"]

@@ -108,20 +108,13 @@ impl DefinitionsFile {
         refusals.into_result()?;
         let (file, count) = (self.name.as_str(), definitions.all.len());
         let dropped = std::mem::take(&mut definitions.dropped);
-        let mut links = ImportedLinks::of_startup(node, &definitions.all);
+        let links = ImportedLinks::of_startup(node, &definitions.all);
         definitions.all.push(Definition::GlobalParameter {
             name: self.marker.clone(),
             value: import_marker::encode(file, node.name(), links.starting()),
         });
         commit_import(node, startup_actor(node), definitions).await?;
-        for (object, reason) in links.notes.drain(..) {
-            tracing::warn!(
-                file,
-                object,
-                reason,
-                "imported a shovel or upstream without starting it"
-            );
-        }
+        self.warn_of_paused(&links);
         if links.starting().next().is_some() {
             self.start_links(node, links).await?;
         }
@@ -133,6 +126,17 @@ impl DefinitionsFile {
         }
         tracing::info!(file, definitions = count, "imported definitions");
         Ok(())
+    }
+
+    fn warn_of_paused(&self, links: &ImportedLinks) {
+        for (object, reason) in &links.notes {
+            tracing::warn!(
+                file = self.name,
+                object,
+                reason,
+                "imported a shovel or upstream without starting it"
+            );
+        }
     }
 
     /// Starts the imported links, and then removes their list from the marker.
@@ -161,6 +165,7 @@ impl DefinitionsFile {
             links = links.starting().count(),
             "starting the shovels and upstreams of an interrupted import"
         );
+        self.warn_of_paused(&links);
         self.start_links(node, links).await?;
         self.restore_transient(node).await
     }

@@ -150,8 +150,8 @@ impl StartPolicy {
         };
         let table = node.metadata().table().read();
         let is_unchanged = table.parameter(key) == Some(value);
-        let keeps_state =
-            is_unchanged && (!self.includes_unstarted || table.link_state(key).is_some());
+        let should_start = self.should_start.unwrap_or(parameter.is_local());
+        let keeps_state = is_unchanged && (!should_start || table.link_state(key).is_some());
         let recorded_author = table
             .parameter_author(key)
             .filter(|_| is_unchanged)
@@ -168,7 +168,7 @@ impl StartPolicy {
             Decision::Note(format!(
                 "paused: {option} requires a newer release on all nodes; resume it after the upgrade"
             ))
-        } else if self.should_start.unwrap_or(parameter.is_local()) {
+        } else if should_start && (self.includes_unstarted || !is_unchanged) {
             Decision::Start { recorded_author }
         } else {
             Decision::Note("paused until it is resumed".to_owned())
