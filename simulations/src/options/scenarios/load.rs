@@ -36,9 +36,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         seconds: 28,
         script: |options| {
             saturated_disks(options);
-            options.shards = 4;
+            options.shards = 8;
+            options.workloads.extend([Workload::Greedy; 2]);
             options.workloads.extend([Workload::Topology; 3]);
-            options.add_overload(&[FaultKind::Stalls]);
         },
     },
     Scenario {
