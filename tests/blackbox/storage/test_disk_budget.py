@@ -230,10 +230,11 @@ def test_large_declares_wait_and_fail_while_a_peer_has_a_disk_alarm(tmp_path: Pa
             channel.exchange_declare("behind-refused", "direct")
         with pytest.raises(ApiError, match=r"503: .*low on disk space"):
             over_http.result()
-        # The close is answered at once, so its client could not be told of a refusal.
         with Connection(cluster.amqp(1)) as connection:
             declare_without_waiting(connection.channel(), "before-close", large)
-        eventually(lambda: "before-close" in names(), 30, "the declare before the close is applied")
+            connection.send(0, "connection.close", reply_code=200)
+            with pytest.raises(ConnectionClosed, match=r"320 .*low on disk space"):
+                connection.wait(0, "connection.close-ok")
         waiting = pool.submit(declare, "late", large)
         declare("small", {"padding": "x" * 4000})
         assert not waiting.done()
@@ -241,7 +242,7 @@ def test_large_declares_wait_and_fail_while_a_peer_has_a_disk_alarm(tmp_path: Pa
         # A new limit ends the hold of the alarm, which could otherwise outlast the wait.
         cluster.api(2).put("nodes", "node2", "watermarks", body={"disk_free": {"bytes": MIB}})
         waiting.result()
-        assert names() == {"existing", "before-close", "late", "small"}
+        assert names() == {"existing", "late", "small"}
 
 
 def test_large_declares_and_their_snapshot_fit_small_disks(tmp_path: Path) -> None:

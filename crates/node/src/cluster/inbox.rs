@@ -65,9 +65,7 @@ pub(crate) enum InboxMessage {
     /// The event exchange has gained its first binding or lost its last.
     EventBindingsChanged,
     /// The session's proposals have ended their wait for the sweep of a deleted object, or for disk space.
-    ProposalsAwaited {
-        has_room: bool,
-    },
+    ProposalsAwaited,
 }
 
 /// Shared by all sessions that have yet to attach their consumers to a peer's non-replicated queues

@@ -66,7 +66,7 @@ impl InboxMessage {
             Self::Queue(ToSession::Response { .. })
             | Self::Reply { .. }
             | Self::RetryRequest(_)
-            | Self::ProposalsAwaited { .. }
+            | Self::ProposalsAwaited
             | Self::LoginChecked(_)
             | Self::NodeLost(_)
             | Self::NodeLinked(_)

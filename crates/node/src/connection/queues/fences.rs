@@ -39,6 +39,10 @@ impl SessionHost {
             return;
         }
         if channel == CONNECTION_CHANNEL {
+            // Only the close can still tell the client that a change without a reply was refused.
+            if let Some(refusal) = self.release_proposals() {
+                return self.reply_through_inbox(channel, id, HostReply::Refused(refusal));
+            }
             self.leave_queues();
         }
         let mut pending = BTreeMap::new();

@@ -84,9 +84,7 @@ impl SessionHost {
             }
             InboxMessage::ShardRecovered(shard) => self.shard_recovered(session, shard),
             InboxMessage::QueueDeleted(queue) => self.queue_deleted(session, queue),
-            InboxMessage::ProposalsAwaited { has_room } => {
-                self.end_wait_of_proposals(session, has_room)
-            }
+            InboxMessage::ProposalsAwaited => self.resume_proposals(),
             InboxMessage::TableReplaced => self.review_watches(),
             // Every iteration checks the alarms, the bindings and the client id.
             InboxMessage::AlarmsChanged

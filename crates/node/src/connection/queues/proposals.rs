@@ -11,9 +11,11 @@ use crate::connection::topology::exclusives::InFlightCounter;
 use crate::tasks;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use warren_host::{HostReply, QueueSession};
-use warren_model::Command;
+use std::iter::{once, repeat};
+use tokio::time::Instant;
+use warren_host::HostReply;
 use warren_model::command::DeclareQueue;
+use warren_model::{Command, Refusal};
 
 /// A change that has yet to be submitted, with the channel and the id of its request.
 struct UnsentProposal((u16, u64), Command);
@@ -22,7 +24,8 @@ struct UnsentProposal((u16, u64), Command);
 #[derive(Default)]
 pub(super) struct UnsentProposals {
     all: Vec<UnsentProposal>,
-    is_waiting: bool,
+    /// The deadline of the current wait.
+    waiting_until: Option<Instant>,
 }
 
 impl SessionHost {
@@ -45,68 +48,68 @@ impl SessionHost {
 
     /// Submits the collected changes, unless one of them must wait for a sweep or for disk space.
     pub(super) fn submit_proposals(&mut self) {
+        let unsent = &self.unsent_proposals;
+        if !unsent.all.is_empty() && unsent.waiting_until.is_none() {
+            self.submit_or_wait(Instant::now() + COMMAND_TIMEOUT);
+        }
+    }
+
+    /// Examines the changes again after a wait, because more may have arrived meanwhile.
+    pub(super) fn resume_proposals(&mut self) {
+        if let Some(until) = self.unsent_proposals.waiting_until {
+            self.submit_or_wait(until);
+        }
+    }
+
+    fn submit_or_wait(&mut self, until: Instant) {
         let unsent = &mut self.unsent_proposals;
-        if unsent.all.is_empty() || unsent.is_waiting {
-            return;
-        }
         let (cluster, alarms) = (&self.handles.cluster, &self.handles.alarms);
-        let commands = unsent.all.iter().map(|UnsentProposal(_, command)| command);
-        let awaited: Vec<Command> = commands
-            .filter(|command| {
-                alarms.check_room_for(command).is_err()
-                    || cluster.metadata().table().read().awaits_sweep(command)
-            })
-            .cloned()
-            .collect();
-        if awaited.is_empty() {
-            return self.release_proposals();
-        }
-        unsent.is_waiting = true;
+        let mut commands = unsent.all.iter().map(|UnsentProposal(_, command)| command);
+        let awaited = commands.find(|command| {
+            alarms.check_room_for(command).is_err()
+                || cluster.metadata().table().read().awaits_sweep(command)
+        });
+        let Some(command) = awaited.filter(|_| Instant::now() < until).cloned() else {
+            self.release_proposals();
+            return;
+        };
+        unsent.waiting_until = Some(until);
         let (cluster, alarms) = (cluster.clone(), alarms.clone());
         self.identity.spawn_for_inbox(async move {
-            let waits = awaited.iter().map(|command| async {
-                cluster
-                    .metadata()
-                    .wait_swept(command, COMMAND_TIMEOUT)
-                    .await;
-                alarms.wait_for_room(command, COMMAND_TIMEOUT).await
-            });
-            let has_room = futures::future::try_join_all(waits).await.is_ok();
-            InboxMessage::ProposalsAwaited { has_room }
+            let left = || until.saturating_duration_since(Instant::now());
+            cluster.metadata().wait_swept(&command, left()).await;
+            // The session repeats this check.
+            let _ = alarms.wait_for_room(&command, left()).await;
+            InboxMessage::ProposalsAwaited
         });
     }
 
-    /// Submits the changes that have waited. Without room, refuses the first large one and all that
-    /// follow it, because they may depend on it.
-    pub(super) fn end_wait_of_proposals(
-        &mut self,
-        session: &mut impl QueueSession,
-        has_room: bool,
-    ) {
-        let (unsent, alarms) = (&mut self.unsent_proposals.all, &self.handles.alarms);
-        let first_refusal = || {
-            let mut proposals = unsent.iter().enumerate();
-            proposals.find_map(|(index, UnsentProposal(_, command))| {
-                Some((index, alarms.check_room_for(command).err()?))
-            })
+    /// Ends any wait, and submits the collected changes. If there is no room for one of them, refuses
+    /// it and all that follow, because they may depend on it. Returns that refusal.
+    pub(super) fn release_proposals(&mut self) -> Option<Refusal> {
+        let mut unsent = std::mem::take(&mut self.unsent_proposals).all;
+        let refusal_at = |(index, UnsentProposal(_, command)): (usize, &UnsentProposal)| {
+            Some((index, self.handles.alarms.check_room_for(command).err()?))
         };
-        let Some((index, refusal)) = (!has_room).then(first_refusal).flatten() else {
-            return self.release_proposals();
-        };
-        let refused = unsent.split_off(index);
-        self.release_proposals();
-        for UnsentProposal((channel, id), _) in refused {
-            session.reply(channel, id, HostReply::Refused(refusal.clone()), self);
+        let first_refusal = unsent.iter().enumerate().find_map(refusal_at);
+        if let Some((index, first)) = &first_refusal {
+            let later = format!("an earlier change was refused: {}", first.text);
+            let refusals = once(first.clone()).chain(repeat(Refusal::new(first.code, later)));
+            for (UnsentProposal((channel, id), _), refusal) in unsent.drain(index..).zip(refusals) {
+                self.reply_through_inbox(channel, id, HostReply::Refused(refusal));
+            }
         }
+        self.send_proposals(unsent);
+        first_refusal.map(|(_, refusal)| refusal)
     }
 
-    /// Submits the collected changes at once. The session gets each result as soon as it is known.
-    pub(super) fn release_proposals(&mut self) {
-        let unsent = std::mem::take(&mut self.unsent_proposals).all.into_iter();
-        if unsent.len() == 0 {
+    /// Submits changes together. The session gets each result as soon as it is known.
+    fn send_proposals(&self, unsent: Vec<UnsentProposal>) {
+        if unsent.is_empty() {
             return;
         }
         let (requests, commands): (Vec<_>, Vec<_>) = unsent
+            .into_iter()
             .map(|UnsentProposal(request, command)| (request, command))
             .unzip();
         let proposer = &self.handles.proposer;

@@ -262,11 +262,9 @@ impl SessionHost {
             only: Some(queue),
             session: self.id,
         };
-        let actor = || self.identity.actor();
-        let proposed = self
-            .handles
-            .proposer
-            .propose_for(&actor, command, COMMAND_TIMEOUT);
+        let (proposer, actor) = (&self.handles.proposer, self.identity.actor());
+        let mut each = proposer.propose_each_for(actor, vec![command], COMMAND_TIMEOUT);
+        let Some(proposed) = each.pop() else { return };
         let inbox = self.inbox.clone();
         tasks::spawn(async move {
             let reply = match into_refusal_result(proposed.await) {
