@@ -191,6 +191,25 @@ async fn without_majority_only_leaders_table_routes_and_nothing_is_corrupt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn disputed_table_routes_only_if_it_has_matched_the_leaders() {
+    let mut world = with_bindings(&THREE, |_| {}).await;
+    let leader = world.leader().await;
+    let followers = Vec::from_iter(THREE.into_iter().filter(|name| *name != leader));
+    let (wrong, intact) = (followers[0], followers[1]);
+    world.shutdown(wrong).await;
+    declare_ok(world.at(&leader), "compared").await;
+    tokio::time::sleep(WHILE).await;
+    lose_binding(&world, wrong, "one");
+    world.net.drop_digest_requests(world.id(&leader));
+    world.start(wrong).await;
+    assert_never_routes(world.at(wrong)).await;
+    for name in followers {
+        assert_eq!(is_outvoted(world.at(name)), Some(false), "{name}");
+    }
+    assert!(world.at(intact).may_route());
+}
+
+#[tokio::test(start_paused = true)]
 async fn returning_node_decides_dispute() {
     let mut world = with_bindings(&THREE, |_| {}).await;
     world.shutdown("c").await;

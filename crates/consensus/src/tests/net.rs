@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use warren_model::{FeatureLevel, Incarnation, NodeId, ShardId};
 use warren_transport::{Frame, Hello, PeerAddress, RequestError, TrafficClass};
 
+use crate::raft::messages::Request;
 use crate::raft::wire::{ReplySender, Wire};
 use crate::{Metadata, Shards};
 
@@ -45,6 +46,8 @@ struct State<G> {
     cut: BTreeSet<Pair>,
     /// Pairs between which entries are dropped. Votes and heartbeats still pass.
     dropping_entries: BTreeSet<Pair>,
+    /// The node that receives no requests for its table's digest.
+    dropping_digests: Option<NodeId>,
     /// Extra latency of the traffic to each node, and from each node.
     inbound_latency: BTreeMap<NodeId, Duration>,
     outbound_latency: BTreeMap<NodeId, Duration>,
@@ -100,6 +103,7 @@ impl<G: Groups> Net<G> {
             links: BTreeMap::new(),
             cut: BTreeSet::new(),
             dropping_entries: BTreeSet::new(),
+            dropping_digests: None,
             inbound_latency: BTreeMap::new(),
             outbound_latency: BTreeMap::new(),
             stalled: BTreeSet::new(),
@@ -176,6 +180,10 @@ impl<G: Groups> Net<G> {
 
     pub(crate) fn stop_dropping_entries(&self) {
         self.state.lock().dropping_entries.clear();
+    }
+
+    pub(crate) fn drop_digest_requests(&self, to: NodeId) {
+        self.state.lock().dropping_digests = Some(to);
     }
 
     /// Adds latency to the traffic to `node`.
@@ -301,6 +309,13 @@ impl<G: Groups> Net<G> {
     ) {
         let is_dropped = class == TrafficClass::Shard
             && self.state.lock().dropping_entries.contains(&pair(from, to));
+        let is_dropped = is_dropped
+            || class == TrafficClass::Control
+                && self.state.lock().dropping_digests == Some(to)
+                && matches!(
+                    Request::decode(&frame.head, FeatureLevel::NEWEST),
+                    Ok(Request::TableDigest { .. })
+                );
         let Some(groups) = self.groups(to).filter(|_| self.passes(link) && !is_dropped) else {
             return;
         };

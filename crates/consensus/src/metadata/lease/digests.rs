@@ -9,10 +9,11 @@
 //! |---|---|
 //! | A majority has this table | None |
 //! | A majority has another table | The node never routes or leads again, and reports its data as corrupt |
-//! | No table has a majority | Nothing is discarded. The node routes only if its table is not known to differ from the leader's, so all routing nodes still agree. |
+//! | No table has a majority | Nothing is discarded. The node routes only if it leads, or if its table has matched the leader's, so all routing nodes still agree. |
 //!
 //! Cost: while the table changes, one request to each peer per renewal; otherwise nothing.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -33,12 +34,13 @@ impl MetadataCore {
         let period = self.config.lease / 5;
         let (mut settled, mut has_compared) = (None, false);
         let (mut disputed_since, mut has_majority) = (None, false);
+        let mut matching = BTreeSet::from([self.me()]);
         loop {
             // A node is in service once it has applied its own start, and is then up to date.
             let is_current = self.machine.in_service();
             let own = self.machine.newest_digest();
             if let Some(own) = own.filter(|own| settled != Some(*own) && self.may_compare()) {
-                match self.compare_table(own, disputed_since).await {
+                match self.compare_table(own, disputed_since, &mut matching).await {
                     Verdict::Unknown => {}
                     Verdict::Agreed => {
                         settled = Some(own);
@@ -65,7 +67,7 @@ impl MetadataCore {
             let is_undisputed = self.table_difference.lock().is_none();
             self.set_confirmed(has_majority && is_undisputed);
             self.lease
-                .set_table_trusted(has_compared && !self.differs_from_leader());
+                .set_table_trusted(has_compared && !self.may_differ_from_leader(&matching));
             if has_compared {
                 self.config.schedule.sleep_to_tick(period).await;
             } else {
@@ -105,7 +107,14 @@ impl MetadataCore {
     /// During a dispute, a majority consists only of witnesses: members that still have a digest
     /// for the index `disputed_since`. Any other may have installed a snapshot since, which would
     /// give the sender's table a second vote.
-    async fn compare_table(&self, own: StateSample, disputed_since: Option<u64>) -> Verdict {
+    ///
+    /// Updates `matching`, the nodes whose last digest was equal to this node's.
+    async fn compare_table(
+        &self,
+        own: StateSample,
+        disputed_since: Option<u64>,
+        matching: &mut BTreeSet<NodeId>,
+    ) -> Verdict {
         let members: Vec<NodeId> = {
             let metrics = self.raft.metrics();
             let latest = metrics.borrow_watched();
@@ -139,6 +148,11 @@ impl MetadataCore {
                 break;
             };
             is_unanimous &= sample == Some(own);
+            if sample == Some(own) {
+                matching.insert(node);
+            } else if sample.is_some_and(|sample| sample.term == own.term) {
+                matching.remove(&node);
+            }
             all.add(node, sample.into_iter().collect());
             if is_witness {
                 witnesses.add(node, sample.into_iter().collect());
@@ -192,13 +206,12 @@ impl MetadataCore {
         }
     }
 
-    fn differs_from_leader(&self) -> bool {
+    /// Whether this node's table is disputed, and not known to be the leader's. A leader that has
+    /// sent no digest may have either table.
+    fn may_differ_from_leader(&self, matching: &BTreeSet<NodeId>) -> bool {
         let leader = *self.leader.borrow();
-        let difference = self.table_difference.lock();
-        difference
-            .as_ref()
-            .zip(leader)
-            .is_some_and(|(difference, leader)| difference.peers.contains_key(&leader))
+        self.table_difference.lock().is_some()
+            && leader.is_some_and(|leader| !matching.contains(&leader))
     }
 
     fn note_agreement(&self) {
