@@ -319,7 +319,7 @@ async fn exchange(
 
 impl ShardGroup {
     /// Returns for how long a follower has acknowledged nothing, if this leader has also lost its lease.
-    fn silence_without_lease(&self, follower: NodeId, term: u64) -> Option<Duration> {
+    pub(super) fn silence_without_lease(&self, follower: NodeId, term: u64) -> Option<Duration> {
         let (silence, lease) = (self.acks.age(follower, term)?, self.config.lease);
         (silence > lease && !self.is_acked_within(lease)).then_some(silence)
     }

@@ -138,6 +138,7 @@ impl ShardGroup {
                 // There is no other voter to take over.
                 break;
             };
+            let (silence, began) = (self.stall_towards(next, term), Instant::now());
             let has_all = self.wait_for_metrics(FINAL_CATCH_UP_TIMEOUT, |metrics| {
                 let lost_leadership = elected(metrics, self.me()) != Some(term);
                 (lost_leadership || replication_lag(metrics, next) == Some(0)).then_some(())
@@ -154,11 +155,22 @@ impl ShardGroup {
             });
             if lost_leadership.await.is_none() {
                 self.resign_if_removed().await;
+            } else if let Some(silence) = silence {
+                // A write during a stall has ended the term. No heartbeat may reveal that stall to this
+                // node, which would then lose its term in every further one.
+                self.config.record_silence(silence + began.elapsed());
             }
         }
         if leads() {
             self.step_down(term).await;
         }
+    }
+
+    /// Returns for how long a follower has been silent, unless a slow link explains that.
+    fn stall_towards(&self, follower: NodeId, term: u64) -> Option<Duration> {
+        let round_trip = self.wire.get()?.round_trip(follower)?;
+        let silence = self.silence_without_lease(follower, term);
+        silence.filter(|_| round_trip <= self.config.lease / 2)
     }
 
     /// Ends the fenced `term` by moving to the next one, so that this node can stand for election.

@@ -144,6 +144,26 @@ async fn elections_end_after_unreported_stalls_and_are_fast_again_after_calm() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leader_notices_the_stall_that_has_ended_its_term() {
+    let world = reporting_cluster(&[1, 2, 3]).await;
+    let (leader, term) = world.leader().await;
+    // The followers have seen another shard's leader stall, and elect nobody.
+    for follower in (1..=3).filter(|node| *node != leader) {
+        let config = &world.at(follower).group(SHARD).unwrap().config;
+        config.record_silence(Duration::from_millis(450));
+    }
+    world.isolate(leader);
+    for pause_ms in [120, 330] {
+        assert!(world.at(leader).propose(SHARD, term, &[bytes("during")]));
+        sleep(Duration::from_millis(pause_ms)).await;
+    }
+    assert_eq!(world.leading(leader), None);
+    world.net.heal();
+    sleep(Duration::from_secs(1)).await;
+    assert!(health(&world, leader).election_delay.current() > Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn first_follower_in_the_election_order_succeeds_a_dead_leader() {
     for is_reversed in [false, true] {
         let mut world = reporting_cluster(&[1, 2, 3]).await;
