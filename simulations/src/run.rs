@@ -273,7 +273,8 @@ impl<'a> Run<'a> {
         let mut leaders_restored_at = None;
         let mut end = healed + HEALING_DURATION;
         let stored = (0..self.cluster.hosts()).map(|node| self.cluster.disk(node).used_bytes());
-        let leader_deadline = healed + Leaders::timeout(stored.max().unwrap_or(0));
+        let leader_timeout = Leaders::timeout(stored.max().unwrap_or(0));
+        let mut leader_deadline = healed + leader_timeout;
         while self.sim.elapsed() < end || leaders_restored_at.is_none() {
             // All faults have ended, but a node may have just quarantined its data and need a
             // restart.
@@ -282,6 +283,10 @@ impl<'a> Run<'a> {
             if leaders_restored_at.is_none() && self.is_periodic_check_due() {
                 let mismatch = self.leader_mismatch();
                 let now = self.sim.elapsed();
+                // A node holds its disk alarm for some seconds, and asks for no shard meanwhile.
+                if now < healed + leader_timeout && has_disk_alarm(&self.oracle.running()) {
+                    leader_deadline = now + leader_timeout;
+                }
                 match mismatch {
                     None => leaders_restored_at = Some(now),
                     Some(mismatch) if now > leader_deadline => {
@@ -592,4 +597,8 @@ impl<'a> Run<'a> {
 /// Returns whether a node hands its shards over because of packet loss.
 fn is_any_lossy(running: &[(usize, Arc<warren_node::Node>)]) -> bool {
     running.iter().any(|(_, node)| node.health().is_lossy())
+}
+
+fn has_disk_alarm(running: &[(usize, Arc<warren_node::Node>)]) -> bool {
+    running.iter().any(|(_, node)| node.alarms().low().disk)
 }
