@@ -34,7 +34,7 @@ impl MetadataCore {
         let period = self.config.lease / 5;
         let (mut settled, mut has_compared) = (None, false);
         let (mut disputed_since, mut has_majority) = (None, false);
-        let mut matching = BTreeSet::from([self.me()]);
+        let (mut matching, mut last_leader) = (BTreeSet::from([self.me()]), None);
         loop {
             // A node is in service once it has applied its own start, and is then up to date.
             let is_current = self.machine.in_service();
@@ -66,8 +66,11 @@ impl MetadataCore {
             has_majority |= is_current && (is_agreed || !self.is_comparison_enabled());
             let is_undisputed = self.table_difference.lock().is_none();
             self.set_confirmed(has_majority && is_undisputed);
+            // A leader that has sent no digest may have either table, and an election decides nothing.
+            last_leader = self.leader.borrow().or(last_leader);
+            let matches_leader = last_leader.is_some_and(|leader| matching.contains(&leader));
             self.lease
-                .set_table_trusted(has_compared && !self.may_differ_from_leader(&matching));
+                .set_table_trusted(has_compared && (is_undisputed || matches_leader));
             if has_compared {
                 self.config.schedule.sleep_to_tick(period).await;
             } else {
@@ -204,14 +207,6 @@ impl MetadataCore {
         if is_confirmed && !was_confirmed {
             self.machine.hooks().table_confirmed();
         }
-    }
-
-    /// Whether this node's table is disputed, and not known to be the leader's. A leader that has
-    /// sent no digest may have either table.
-    fn may_differ_from_leader(&self, matching: &BTreeSet<NodeId>) -> bool {
-        let leader = *self.leader.borrow();
-        self.table_difference.lock().is_some()
-            && leader.is_some_and(|leader| !matching.contains(&leader))
     }
 
     fn note_agreement(&self) {
