@@ -26,6 +26,8 @@ pub(super) struct UnsentProposals {
     all: Vec<UnsentProposal>,
     /// The deadline of the current wait.
     waiting_until: Option<Instant>,
+    /// A refusal that came while the client's close waited for other work. Only the close can report it.
+    unreported: Option<Refusal>,
 }
 
 impl SessionHost {
@@ -70,7 +72,8 @@ impl SessionHost {
                 || cluster.metadata().table().read().awaits_sweep(command)
         });
         let Some(command) = awaited.filter(|_| Instant::now() < until).cloned() else {
-            self.release_proposals();
+            let refusal = self.release_proposals();
+            self.unsent_proposals.unreported = refusal.filter(|_| self.closing_fence.is_some());
             return;
         };
         unsent.waiting_until = Some(until);
@@ -85,9 +88,10 @@ impl SessionHost {
     }
 
     /// Ends any wait, and submits the collected changes. If there is no room for one of them, refuses
-    /// it and all that follow, because they may depend on it. Returns that refusal.
+    /// it and all that follow, because they may depend on it. Returns the refusal that a close must report.
     pub(super) fn release_proposals(&mut self) -> Option<Refusal> {
-        let mut unsent = std::mem::take(&mut self.unsent_proposals).all;
+        let taken = std::mem::take(&mut self.unsent_proposals);
+        let mut unsent = taken.all;
         let refusal_at = |(index, UnsentProposal(_, command)): (usize, &UnsentProposal)| {
             Some((index, self.handles.alarms.check_room_for(command).err()?))
         };
@@ -100,7 +104,9 @@ impl SessionHost {
             }
         }
         self.send_proposals(unsent);
-        first_refusal.map(|(_, refusal)| refusal)
+        taken
+            .unreported
+            .or(first_refusal.map(|(_, refusal)| refusal))
     }
 
     /// Submits changes together. The session gets each result as soon as it is known.
