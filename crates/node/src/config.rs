@@ -234,6 +234,9 @@ pub struct Settings {
     /// A change of the routing table that visits more records than this is large. See
     /// [`warren_consensus::Config::entry_records_max`]. Simulations lower it.
     pub entry_records_max: usize,
+    /// The bytes that a virtual host may add to the routing table through this node while a disk is
+    /// nearly full. Simulations lower it.
+    pub table_allowance_bytes: u64,
     /// [`warren_consensus::Config::snapshot_every`]. Simulations lower it.
     pub metadata_snapshot_every: u64,
     /// The round-trip time between nodes that heartbeats, elections and leases allow for.
@@ -367,6 +370,7 @@ impl Default for Settings {
             append_entries_max: warren_consensus::ShardsConfig::APPEND_ENTRIES_MAX,
             shared_body_bytes_min: 1024,
             entry_records_max: warren_consensus::Config::ENTRY_RECORDS_MAX,
+            table_allowance_bytes: 256 << 10,
             metadata_snapshot_every: warren_consensus::Config::SNAPSHOT_EVERY,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,

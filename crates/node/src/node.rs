@@ -242,7 +242,7 @@ impl Node {
         actor: &Actor,
         super_stream: SuperStream,
     ) -> Result<(), SuperStreamError> {
-        super_streams::create(&self.proposer, actor, &super_stream).await
+        super_streams::create(&self.proposer, self.alarms(), actor, &super_stream).await
     }
 
     /// Deletes a super stream's exchange and partitions. The caller checks permissions.

@@ -202,6 +202,7 @@ pub(crate) fn node_config(
             append_entries_max: Settings::default().append_entries_max,
             shared_body_bytes_min: Settings::default().shared_body_bytes_min,
             entry_records_max: Settings::default().entry_records_max,
+            table_allowance_bytes: Settings::default().table_allowance_bytes,
             metadata_snapshot_every: Settings::default().metadata_snapshot_every,
             logs: disk.map_or_else(ShardLogLimits::default, |bytes| {
                 ShardLogLimits::for_disk(bytes, file.cluster.shards)

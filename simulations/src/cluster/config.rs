@@ -33,6 +33,7 @@ impl Cluster {
             append_entries_max: tuning.append_entries_max,
             shared_body_bytes_min: tuning.shared_body_bytes_min,
             entry_records_max: tuning.entry_records_max,
+            table_allowance_bytes: tuning.table_allowance_bytes,
             metadata_snapshot_every: tuning.metadata_snapshot_every,
             scrub_interval: options
                 .scrub_interval()

@@ -177,6 +177,8 @@ impl Options {
         tuning.stripe_bytes = draws.pick("stripe", &[1, 1, 1_500, tuning.stripe_bytes]);
         tuning.entry_records_max =
             draws.pick("large entries", &[1, 4, 16, tuning.entry_records_max]);
+        tuning.table_allowance_bytes =
+            draws.pick("table allowance", &[1 << 10, tuning.table_allowance_bytes]);
     }
 
     /// Draws limits with which a few messages of an in-memory queue are paged.

@@ -93,6 +93,7 @@ pub(crate) struct Tuning {
     pub(crate) shared_body_bytes_min: usize,
     pub(crate) stripe_bytes: usize,
     pub(crate) entry_records_max: usize,
+    pub(crate) table_allowance_bytes: u64,
     /// The number of entries after which the metadata log is purged.
     pub(crate) metadata_snapshot_every: u64,
     pub(crate) paging: PagingLimits,
@@ -196,6 +197,7 @@ impl Options {
                 shared_body_bytes_min: defaults.shared_body_bytes_min,
                 stripe_bytes: defaults.stripe_bytes,
                 entry_records_max: defaults.entry_records_max,
+                table_allowance_bytes: defaults.table_allowance_bytes,
                 metadata_snapshot_every: defaults.metadata_snapshot_every,
                 paging: defaults.paging,
                 grace_period: defaults.grace_period,

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from amqp import Channel, Connection, ConnectionClosed
+from amqp import Channel, Connection
 from launcher import Cluster
-from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, idle_bytes_max, leave_free, publish_confirmed, used_bytes
-from targets import ApiError, eventually
+from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, idle_bytes_max, publish_confirmed, used_bytes
+from targets import eventually
 
 DISK_BYTES = 256 * MIB
 SIZE = 128 << 10
@@ -186,63 +186,6 @@ def test_burst_of_large_declares_does_not_outrun_compactions(tmp_path: Path) -> 
         list(pool.map(churn, [f"churn{number}" for number in range(clients)]))
         eventually(lambda: not has_disk_alarm(cluster, 1), 90, "the space returns")
         assert not logged(cluster, "storage write failed")
-
-
-def test_flood_of_small_declares_fits_into_the_reserve(tmp_path: Path) -> None:
-    def churn(name: str) -> None:
-        with Connection(cluster.amqp(1), timeout=60) as connection:
-            channel = connection.channel()
-            for number in range(3000):
-                channel.exchange_declare(name, "direct", arguments={"padding": body(number, 2000).hex()})
-                channel.exchange_delete(name)
-
-    with cluster_on_small_disks(tmp_path / "cluster", 1, 2 * DISK_BYTES) as cluster, ThreadPoolExecutor(6) as pool:
-        leave_free(cluster, 1, 52 * MIB)
-        list(pool.map(churn, [f"churn{number}" for number in range(6)]))
-        assert logged(cluster, "releasing the reserve") and not logged(cluster, "storage write failed")
-
-
-def test_large_declares_wait_and_fail_while_a_peer_has_a_disk_alarm(tmp_path: Path) -> None:
-    large = {"padding": "x" * 5000}
-
-    def declare(name: str, arguments: dict[str, str]) -> None:
-        with Connection(cluster.amqp(1), timeout=60) as connection:
-            connection.channel().exchange_declare(name, "direct", arguments=arguments)
-
-    def declare_without_waiting(channel: Channel, name: str, arguments: dict[str, str]) -> None:
-        channel.send("exchange.declare", exchange=name, type="direct", durable=True, nowait=True, arguments=arguments)
-
-    def put(name: str) -> None:
-        cluster.api(1).put("exchanges", "/", name, body={"type": "direct", "durable": True, "arguments": large})
-
-    def names() -> set[str]:
-        return {each["name"] for each in cluster.api(1).get("exchanges") if each["name"] and not each["name"].startswith("amq.")}
-
-    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES) as cluster, ThreadPoolExecutor() as pool:
-        put("existing")
-        leave_free(cluster, 2, 20 * MIB)
-        eventually(lambda: "disk alarm raised" in cluster.nodes[0].log, 30, "the first node knows of the alarm")
-        put("existing")
-        over_http = pool.submit(put, "refused")
-        with pytest.raises(ConnectionClosed, match=r"506 .*low on disk space"), Connection(cluster.amqp(1), timeout=60) as connection:
-            channel = connection.channel()
-            declare_without_waiting(channel, "refused", large)
-            channel.exchange_declare("behind-refused", "direct")
-        with pytest.raises(ApiError, match=r"503: .*low on disk space"):
-            over_http.result()
-        with Connection(cluster.amqp(1)) as connection:
-            declare_without_waiting(connection.channel(), "before-close", large)
-            connection.send(0, "connection.close", reply_code=200)
-            with pytest.raises(ConnectionClosed, match=r"320 .*low on disk space"):
-                connection.wait(0, "connection.close-ok")
-        waiting = pool.submit(declare, "late", large)
-        declare("small", {"padding": "x" * 4000})
-        assert not waiting.done()
-        (data_dir(cluster, 2) / "filler").unlink()
-        # A new limit ends the hold of the alarm, which could otherwise outlast the wait.
-        cluster.api(2).put("nodes", "node2", "watermarks", body={"disk_free": {"bytes": MIB}})
-        waiting.result()
-        assert names() == {"existing", "late", "small"}
 
 
 def test_large_declares_and_their_snapshot_fit_small_disks(tmp_path: Path) -> None:

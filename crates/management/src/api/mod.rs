@@ -61,7 +61,7 @@ async fn propose_change_as(
     command: Command,
 ) -> Result<CommandOutcome, Error> {
     node.metadata().wait_swept(&command, CHANGE_TIMEOUT).await;
-    let room = node.alarms().wait_for_room(&command, CHANGE_TIMEOUT).await;
+    let room = node.alarms().admit(&command, CHANGE_TIMEOUT).await;
     room.map_err(|refusal| Error::unavailable(refusal.text))?;
     let proposed = node.propose_for(&|| actor.clone(), command, CHANGE_TIMEOUT);
     match proposed.await {

@@ -3,7 +3,8 @@
 //! Dead letters, moved messages and small histories continue during the alarm, because consumers may
 //! need them in order to clear it. They can multiply data, so they stop once a node's disk is
 //! *exhausted*: the space below its watermark is down to the minimum that it needs to keep running. The node
-//! tells its linked peers, because any of them may lead a shard that it replicates.
+//! tells its linked peers, because any of them may lead a shard that it replicates. Clients' [additions](super::additions)
+//! to the routing table are then limited too.
 
 use super::Alarms;
 use crate::cluster::broadcast::StateBroadcaster;
@@ -32,12 +33,17 @@ impl Alarms {
         if !self.is_disk_exhausted() {
             return false;
         }
-        let exhausted = self.exhaustion.nodes.read().clone();
+        let exhausted = self.exhausted_nodes();
         self.raised
             .state
             .lock()
             .majorities
             .may_store_on(shard, &exhausted)
+    }
+
+    /// Returns this node and its linked peers, as far as their disks are exhausted.
+    pub(super) fn exhausted_nodes(&self) -> BTreeSet<NodeId> {
+        self.exhaustion.nodes.read().clone()
     }
 
     /// Updates this node's state. Returns the bytes that are left, unless the disk is exhausted.
@@ -78,8 +84,8 @@ impl Alarms {
         let mut nodes = self.exhaustion.nodes.write();
         if is_exhausted {
             nodes.insert(node);
-        } else {
-            nodes.remove(&node);
+        } else if nodes.remove(&node) && nodes.is_empty() {
+            self.allowances.lock().reset();
         }
     }
 

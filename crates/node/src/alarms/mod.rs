@@ -1,6 +1,6 @@
 //! Resource alarms. While any node is low on memory, publishers are blocked on every node. A disk alarm
 //! blocks them only if it leaves shards without a [majority](majorities) that has room. Every disk alarm
-//! holds back [large changes](large_changes) of the routing table.
+//! holds back some [additions] to the routing table.
 //!
 //! A node detects its own alarms ([`watermarks`], [`disk`]) and reports them to its sessions, to
 //! all linked peers, and to each peer that links later. A peer's report is valid only while its
@@ -14,12 +14,13 @@
 //!
 //! Cost: checking for an alarm is one atomic load.
 
+pub(crate) mod additions;
+mod allowances;
 pub(crate) mod body_cache;
 pub(crate) mod buffers;
 pub(crate) mod disk;
 pub(crate) mod evictable;
 mod exhaustion;
-mod large_changes;
 pub(crate) mod majorities;
 pub(crate) mod spare;
 mod stream_space;
@@ -158,6 +159,7 @@ pub struct Alarms {
     is_withdrawn: AtomicBool,
     stream_space: stream_space::StreamSpace,
     exhaustion: exhaustion::Exhaustion,
+    allowances: Mutex<allowances::Allowances>,
     vhosts: vhosts::VhostAlarms,
     idle_values: Mutex<evictable::IdleValues>,
     turn: Mutex<Option<buffers::Turn>>,
@@ -190,6 +192,8 @@ impl Alarms {
             is_withdrawn: AtomicBool::new(false),
             stream_space: Default::default(),
             exhaustion: exhaustion::Exhaustion::default(),
+            allowances: allowances::Allowances::new(cluster.settings().table_allowance_bytes)
+                .into(),
             vhosts: vhosts::VhostAlarms::default(),
             idle_values: Mutex::default(),
             turn: Mutex::default(),

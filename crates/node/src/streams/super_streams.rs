@@ -2,6 +2,7 @@
 //! bindings' argument `x-stream-partition-order` orders the partitions, and clients choose the
 //! partition of each message.
 
+use crate::alarms::Alarms;
 use crate::auth::audit::Actor;
 use crate::auth::proposals::{COMMAND_TIMEOUT, Proposer, into_refusal_result};
 use crate::cluster::Cluster;
@@ -86,11 +87,13 @@ pub(crate) fn partition<'a>(table: &'a Table, vhost: &str, queue: &str) -> Optio
 
 pub(crate) async fn create(
     proposer: &Proposer,
+    alarms: &Alarms,
     actor: &Actor,
     super_stream: &SuperStream,
 ) -> Result<(), SuperStreamError> {
     let definitions = super_stream.definitions(&proposer.cluster)?;
     let import = Command::Import { definitions };
+    alarms.admit(&import, COMMAND_TIMEOUT).await?;
     let proposed = proposer.propose_for(&|| actor.clone(), import, COMMAND_TIMEOUT);
     Ok(into_refusal_result(proposed.await)?)
 }

@@ -33,14 +33,15 @@ impl SessionHost {
                 .retain(|_, request| !reads_deliveries(&request.kind));
         }
         self.flush();
-        if channel == CONNECTION_CHANNEL && self.has_unfinished_work() {
-            // Finish the client's publishes and requests before acknowledging its close.
-            self.closing_fence = Some(id);
-            return;
-        }
         if channel == CONNECTION_CHANNEL {
+            self.release_proposals();
+            if self.has_unfinished_work() {
+                // Finish the client's publishes and requests before acknowledging its close.
+                self.closing_fence = Some(id);
+                return;
+            }
             // Only the close can still tell the client that a change without a reply was refused.
-            if let Some(refusal) = self.release_proposals() {
+            if let Some(refusal) = self.unsent_proposals.take_unreported() {
                 return self.reply_through_inbox(channel, id, HostReply::Refused(refusal));
             }
             self.leave_queues();

@@ -61,12 +61,7 @@ impl Host for SessionHost {
             HostRequest::Authorize => self.identity.authorize(channel, id),
             HostRequest::Commit => self.transactions.commit(channel, id),
             HostRequest::AwaitCleanup(object) => self.identity.await_cleanup(channel, id, object),
-            HostRequest::DeleteTemporary(name) => {
-                self.flush();
-                // The queue's declare may be waiting behind one that awaits a sweep or disk space.
-                self.release_proposals();
-                self.identity.delete_temporary(channel, id, name);
-            }
+            HostRequest::DeleteTemporary(name) => self.delete_temporary(channel, id, name),
             HostRequest::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
             HostRequest::Consume {
                 consumer,

@@ -84,7 +84,7 @@ impl SessionHost {
             }
             InboxMessage::ShardRecovered(shard) => self.shard_recovered(session, shard),
             InboxMessage::QueueDeleted(queue) => self.queue_deleted(session, queue),
-            InboxMessage::ProposalsAwaited => self.resume_proposals(),
+            InboxMessage::ProposalsAwaited => self.resume_proposals(session),
             InboxMessage::TableReplaced => self.review_watches(),
             // Every iteration checks the alarms, the bindings and the client id.
             InboxMessage::AlarmsChanged

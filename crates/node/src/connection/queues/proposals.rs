@@ -1,10 +1,11 @@
 //! A session's changes of the routing table. Those of one iteration are submitted together, so that
 //! pipelined declares share a message to the metadata leader, a log entry and a task.
 //!
-//! A declare waits here while a large deleted object of its name is swept, and one with large arguments
-//! while a disk is full. Later changes keep their order behind it.
+//! A declare waits here while a large deleted object of its name is swept, or while a full disk has no
+//! room for it. Later changes keep their order behind it.
 
 use super::SessionHost;
+use crate::alarms::additions::ADMISSION_INTERVAL;
 use crate::auth::proposals::{COMMAND_TIMEOUT, refusal_for};
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::topology::exclusives::InFlightCounter;
@@ -13,21 +14,36 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use std::iter::{once, repeat};
 use tokio::time::Instant;
-use warren_host::HostReply;
+use warren_host::{HostReply, QueueSession};
 use warren_model::command::DeclareQueue;
 use warren_model::{Command, Refusal};
 
-/// A change that has yet to be submitted, with the channel and the id of its request.
-struct UnsentProposal((u16, u64), Command);
+/// The channel and the id of a request.
+type RequestId = (u16, u64);
+
+/// A change that has yet to be submitted.
+struct UnsentProposal(RequestId, Command);
 
 /// The changes that have yet to be submitted, in order.
 #[derive(Default)]
 pub(super) struct UnsentProposals {
     all: Vec<UnsentProposal>,
+    /// The temporary queues to delete after those changes, with the channel and the id of each request.
+    deletions: Vec<(u16, u64, String)>,
     /// The deadline of the current wait.
     waiting_until: Option<Instant>,
-    /// A refusal that came while the client's close waited for other work. Only the close can report it.
+    /// The first refusal after the client's close. Only the close can report it.
     unreported: Option<Refusal>,
+}
+
+impl UnsentProposals {
+    pub(super) fn take_unreported(&mut self) -> Option<Refusal> {
+        self.unreported.take()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.all.is_empty() && self.deletions.is_empty()
+    }
 }
 
 impl SessionHost {
@@ -48,65 +64,107 @@ impl SessionHost {
             .push(UnsentProposal((channel, id), command));
     }
 
-    /// Submits the collected changes, unless one of them must wait for a sweep or for disk space.
+    /// Deletes a temporary queue after the changes that are waiting, which may include its declare.
+    pub(super) fn delete_temporary(&mut self, channel: u16, id: u64, name: String) {
+        self.unsent_proposals.deletions.push((channel, id, name));
+        self.flush();
+    }
+
+    /// Submits the collected changes, up to the first that must wait for a sweep or for disk space.
     pub(super) fn submit_proposals(&mut self) {
         let unsent = &self.unsent_proposals;
-        if !unsent.all.is_empty() && unsent.waiting_until.is_none() {
+        if !(unsent.is_empty() || unsent.waiting_until.is_some()) {
             self.submit_or_wait(Instant::now() + COMMAND_TIMEOUT);
         }
     }
 
-    /// Examines the changes again after a wait, because more may have arrived meanwhile.
-    pub(super) fn resume_proposals(&mut self) {
-        if let Some(until) = self.unsent_proposals.waiting_until {
-            self.submit_or_wait(until);
+    /// Examines the changes again after a wait. At its deadline, a change without disk space is refused.
+    /// So are all that follow, because they may depend on it.
+    pub(super) fn resume_proposals(&mut self, session: &mut impl QueueSession) {
+        let Some(until) = self.unsent_proposals.waiting_until else {
+            return;
+        };
+        if Instant::now() < until {
+            return self.submit_or_wait(until);
+        }
+        // These replies bypass the inbox, where the client's close could overtake them.
+        for ((channel, id), refusal) in self.end_wait() {
+            session.reply(channel, id, HostReply::Refused(refusal), self);
+        }
+    }
+
+    /// Ends any wait, because the connection is closing.
+    pub(super) fn release_proposals(&mut self) {
+        for ((channel, id), refusal) in self.end_wait() {
+            let unreported = &mut self.unsent_proposals.unreported;
+            unreported.get_or_insert_with(|| refusal.clone());
+            self.reply_through_inbox(channel, id, HostReply::Refused(refusal));
         }
     }
 
     fn submit_or_wait(&mut self, until: Instant) {
-        let unsent = &mut self.unsent_proposals;
-        let (cluster, alarms) = (&self.handles.cluster, &self.handles.alarms);
-        let mut commands = unsent.all.iter().map(|UnsentProposal(_, command)| command);
-        let awaited = commands.find(|command| {
-            alarms.check_room_for(command).is_err()
-                || cluster.metadata().table().read().awaits_sweep(command)
-        });
-        let Some(command) = awaited.filter(|_| Instant::now() < until).cloned() else {
-            let refusal = self.release_proposals();
-            self.unsent_proposals.unreported = refusal.filter(|_| self.closing_fence.is_some());
-            return;
+        let cluster = &self.handles.cluster;
+        let mut all = self.unsent_proposals.all.iter();
+        let awaits_sweep = |UnsentProposal(_, command): &UnsentProposal| {
+            cluster.metadata().table().read().awaits_sweep(command)
         };
-        unsent.waiting_until = Some(until);
-        let (cluster, alarms) = (cluster.clone(), alarms.clone());
+        let before_sweep = all.position(awaits_sweep).unwrap_or(usize::MAX);
+        let lacks_space = self.submit_admitted(before_sweep).is_some();
+        let Some(UnsentProposal(_, command)) = self.unsent_proposals.all.first() else {
+            return self.finish_submitting();
+        };
+        let (cluster, awaited) = (
+            self.handles.cluster.clone(),
+            (!lacks_space).then(|| command.clone()),
+        );
+        self.unsent_proposals.waiting_until = Some(until);
         self.identity.spawn_for_inbox(async move {
-            let left = || until.saturating_duration_since(Instant::now());
-            cluster.metadata().wait_swept(&command, left()).await;
-            // The session repeats this check.
-            let _ = alarms.wait_for_room(&command, left()).await;
+            let left = until.saturating_duration_since(Instant::now());
+            match awaited {
+                Some(command) => cluster.metadata().wait_swept(&command, left).await,
+                None => tokio::time::sleep(ADMISSION_INTERVAL).await,
+            }
             InboxMessage::ProposalsAwaited
         });
     }
 
-    /// Ends any wait, and submits the collected changes. If there is no room for one of them, refuses
-    /// it and all that follow, because they may depend on it. Returns the refusal that a close must report.
-    pub(super) fn release_proposals(&mut self) -> Option<Refusal> {
-        let taken = std::mem::take(&mut self.unsent_proposals);
-        let mut unsent = taken.all;
-        let refusal_at = |(index, UnsentProposal(_, command)): (usize, &UnsentProposal)| {
-            Some((index, self.handles.alarms.check_room_for(command).err()?))
-        };
-        let first_refusal = unsent.iter().enumerate().find_map(refusal_at);
-        if let Some((index, first)) = &first_refusal {
+    /// Submits the changes that have disk space, and returns the refusals of the rest.
+    fn end_wait(&mut self) -> Vec<(RequestId, Refusal)> {
+        let mut refused = Vec::new();
+        if let Some(first) = self.submit_admitted(usize::MAX) {
             let later = format!("an earlier change was refused: {}", first.text);
             let refusals = once(first.clone()).chain(repeat(Refusal::new(first.code, later)));
-            for (UnsentProposal((channel, id), _), refusal) in unsent.drain(index..).zip(refusals) {
-                self.reply_through_inbox(channel, id, HostReply::Refused(refusal));
-            }
+            let unsent = std::mem::take(&mut self.unsent_proposals.all).into_iter();
+            refused.extend(unsent.map(|unsent| unsent.0).zip(refusals));
         }
-        self.send_proposals(unsent);
-        taken
-            .unreported
-            .or(first_refusal.map(|(_, refusal)| refusal))
+        self.finish_submitting();
+        refused
+    }
+
+    /// Submits at most `count_max` changes. Stops at one without disk space, and returns its refusal.
+    fn submit_admitted(&mut self, count_max: usize) -> Option<Refusal> {
+        let unsent = &mut self.unsent_proposals.all;
+        let mut admission = self.handles.alarms.admission(self.proposals.any());
+        let (mut count, mut refusal) = (0, None);
+        for UnsentProposal(_, command) in unsent.iter().take(count_max) {
+            refusal = admission.admit(command).err();
+            if refusal.is_some() {
+                break;
+            }
+            count += 1;
+        }
+        let waiting = unsent.split_off(count);
+        let admitted = std::mem::replace(unsent, waiting);
+        self.send_proposals(admitted);
+        refusal
+    }
+
+    /// Ends the wait once no change is left, and submits the deletions that followed them.
+    fn finish_submitting(&mut self) {
+        self.unsent_proposals.waiting_until = None;
+        for (channel, id, name) in std::mem::take(&mut self.unsent_proposals.deletions) {
+            self.identity.delete_temporary(channel, id, name);
+        }
     }
 
     /// Submits changes together. The session gets each result as soon as it is known.

@@ -90,7 +90,8 @@ impl Definitions {
             partitions,
             arguments,
         };
-        let created = super_streams::create(&self.proposer, &self.actor, &super_stream).await;
+        let created =
+            super_streams::create(&self.proposer, &self.alarms, &self.actor, &super_stream).await;
         created.map_err(|error| self.super_stream_code(&super_stream.name, &error))
     }
 
@@ -145,7 +146,7 @@ impl Definitions {
     }
 
     async fn propose(&self, name: &str, command: Command) -> Result<CommandOutcome, ResponseCode> {
-        let room = self.alarms.wait_for_room(&command, COMMAND_TIMEOUT).await;
+        let room = self.alarms.admit(&command, COMMAND_TIMEOUT).await;
         room.map_err(|refusal| self.code_for(name, &refusal))?;
         let proposed = self
             .proposer
