@@ -549,7 +549,9 @@ impl<'a> Run<'a> {
             let state = &mut *self.oracle.state();
             let (overload, now) = (&mut state.overload, self.sim.elapsed());
             let (fastest, slowest) = self.options.latency;
-            if slowest - fastest >= WIDE_JITTER && is_any_lossy(&running) {
+            if self.options.has_slow_elections
+                || (slowest - fastest >= WIDE_JITTER && is_any_lossy(&running))
+            {
                 overload.tolerate_elections();
             }
             overload.check_elections(&running, &state.conditions, now)

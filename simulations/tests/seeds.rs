@@ -45,6 +45,14 @@ fn run_reports_each_seed_and_its_coverage() {
     assert!(text.contains("publish 2"), "{text}");
 }
 
+/// Only some seeds of this scenario have a long election, so the two that every scenario runs are too few.
+#[test]
+fn elections_on_saturated_disks_disconnect_no_client() {
+    let run = ["run", "--scenario", "stalls-on-saturated-disks"];
+    let text = succeeds(&[&run[..], &["--seeds", "12"]].concat());
+    assert!(text.contains("all invariants held"), "{text}");
+}
+
 #[test]
 fn scenario_that_misses_its_case_fails() {
     // The run ends before its first fault.

@@ -61,6 +61,8 @@ pub struct Options {
     pub(crate) placement: Option<PlacementChecks>,
     /// Whether the run is a forced recovery, which has its own phases and clients.
     pub(crate) is_disaster: bool,
+    /// Whether the disks are so busy that one election may outlast the time in which all must end.
+    pub(crate) has_slow_elections: bool,
     /// Duration of the load and fault phase, measured from when the cluster has formed.
     pub(crate) work: Duration,
     /// How long clients continue once the cluster has recovered.
@@ -229,6 +231,7 @@ impl Options {
             operator: None,
             placement: None,
             is_disaster: false,
+            has_slow_elections: false,
             work,
             time_after_recovery: Duration::MAX,
             clock_step_hours: None,

@@ -23,6 +23,7 @@ pub(crate) mod successor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -50,6 +51,8 @@ pub struct NodeHealth {
     is_disk_hung: AtomicBool,
     is_log_hung: AtomicBool,
     is_hang_lasting: AtomicBool,
+    /// See [`Self::log_write_time`].
+    log_write_micros: AtomicU64,
     /// One bit for each shard thread.
     stalled_threads: AtomicU64,
     /// The last report of each linked peer.
@@ -63,11 +66,32 @@ pub struct NodeHealth {
 }
 
 impl NodeHealth {
+    /// The time of a write from which a log counts as saturated. An election needs five writes in sequence.
+    pub const SATURATED_WRITE_TIME: Duration = Duration::from_millis(500);
+
     /// Records whether an operation of the local log store hangs, and one of the state store.
     pub fn set_hung(&self, is_log_hung: bool, is_state_hung: bool) {
         self.is_log_hung.store(is_log_hung, Ordering::Relaxed);
         self.is_disk_hung
             .store(is_log_hung || is_state_hung, Ordering::Relaxed);
+    }
+
+    /// Records how long writes to the local log currently take.
+    pub fn set_log_write_time(&self, time: Duration) {
+        let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        self.log_write_micros.store(micros, Ordering::Relaxed);
+    }
+
+    /// Returns how long writes to the local log currently take. A single slow write does not count,
+    /// because it may only mean that the process was paused.
+    pub(crate) fn log_write_time(&self) -> Duration {
+        Duration::from_micros(self.log_write_micros.load(Ordering::Relaxed))
+    }
+
+    /// Whether writes to the local log take so long that an election takes seconds.
+    #[must_use]
+    pub fn is_log_saturated(&self) -> bool {
+        self.log_write_time() >= Self::SATURATED_WRITE_TIME
     }
 
     /// Records whether the local disk has hung for so long that even a suspect one is better.

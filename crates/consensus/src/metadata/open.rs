@@ -76,7 +76,10 @@ impl Metadata {
         lease.applied(machine.table().version(), machine.in_service());
         prepare_rollback_check(&mut config, &generations, &machine)?;
         // This equals the length of openraft's leader lease.
-        let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.election_timeout.1));
+        let heartbeat_acker = Arc::new(HeartbeatAcker::new(
+            config.election_timeout.1,
+            config.health.clone(),
+        ));
         let log = RaftLog::new(storage.log(), Arc::clone(&heartbeat_acker), config.blocking);
         machine.log = Some(log.clone());
         let fresh = log.is_pristine()? && machine.applied().is_none();

@@ -155,7 +155,7 @@ impl ShardGroup {
         let applied = position.applied;
         let feed = Arc::new(ReplicaFeed::new(config.node, replica, position));
         let gate: Arc<ReplicaFeed> = Arc::clone(&feed);
-        let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.lease));
+        let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.lease, config.health.clone()));
         let log = RaftLog::open_shard(
             storage.log(),
             shard,

@@ -151,6 +151,11 @@ impl Alarms {
         self.health.is_passive_in(shard)
     }
 
+    /// Returns whether this node's disk is so busy that an election takes seconds.
+    pub(crate) fn is_log_saturated(&self) -> bool {
+        self.health.is_log_saturated()
+    }
+
     /// Returns whether every shard does without this node's full disk.
     pub(crate) fn is_own_disk_unneeded(&self) -> bool {
         let state = self.raised.state.lock();

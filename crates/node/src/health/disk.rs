@@ -144,6 +144,7 @@ impl DiskMonitor {
         if warren_model::mutant!(HungDiskIgnored) {
             return;
         }
+        groups.set_log_write_time(self.steady_sync_time());
         let log_since = {
             let log = self.log.lock();
             log.progressed_at.filter(|_| log.pending > 0)
@@ -200,6 +201,13 @@ impl DiskMonitor {
         let log = self.log.lock();
         let longest = log.samples.iter().take(2).max();
         longest.copied().unwrap_or_default()
+    }
+
+    /// Returns the shorter of the last two sampled log writes.
+    fn steady_sync_time(&self) -> Duration {
+        let log = self.log.lock();
+        let sample = |index| log.samples.get(index).copied().unwrap_or_default();
+        sample(0).min(sample(1))
     }
 
     pub(super) fn report(&self) -> DiskReport {
@@ -266,6 +274,18 @@ mod tests {
                 .put_record(1, "vote", Bytes::new(), Box::new(drop));
             assert_eq!(run(&monitor, &storage, 1).await, Working);
             disk.pump();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn log_is_saturated_only_after_two_slow_writes() {
+        let (monitor, groups) = (DiskMonitor::default(), NodeHealth::default());
+        for (seconds, expected) in [(60, false), (1, true), (0, false)] {
+            let sampled_at = monitor.begin_log_write(true);
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            monitor.end_log_write(sampled_at);
+            monitor.examine(Instant::now(), &groups);
+            assert_eq!(groups.is_log_saturated(), expected, "after {seconds} s");
         }
     }
 

@@ -539,7 +539,8 @@ impl Placer {
     ///
     /// Waits until this node is linked to every node that is up, because otherwise it could not
     /// learn about all unacked messages. No request is made while local data is corrupt or may have
-    /// been rolled back, nor while the routing table is known to lag, nor soon after a disk stall or a broken link.
+    /// been rolled back, nor while the routing table is known to lag or the disk is saturated, nor soon
+    /// after a disk stall or a broken link.
     fn request_preferred_shards(&self) {
         if self.placement.reason_not_to_lead().is_some()
             || !self.placement.health.may_request_leadership()

@@ -38,7 +38,7 @@ pub(crate) use firehose::TracedDelivery;
 pub(crate) use routing::PublishingUser;
 pub(crate) use staged::StagedMessage;
 
-pub(crate) use batches::outcome_timeout;
+pub(crate) use batches::deadlines::outcome_timeout;
 
 use crate::alarms::Alarms;
 use crate::auth::AccessControl;

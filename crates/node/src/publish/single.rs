@@ -3,7 +3,7 @@
 //! Validation, permissions and statistics are those of a mandatory publish on a channel in confirm
 //! mode.
 
-use super::batches::OutcomeUnknown;
+use super::batches::deadlines::OutcomeUnknown;
 use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
 use super::{OutgoingMessage, PublishTag, PublishingUser};
 use crate::auth::audit::{self, Actor};

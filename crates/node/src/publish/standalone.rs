@@ -5,7 +5,7 @@
 //! announcement.
 
 use super::Publisher;
-use super::batches::OutcomeUnknown;
+use super::batches::deadlines::OutcomeUnknown;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::ToSession;

@@ -60,7 +60,7 @@ impl Overload {
         self.applies = false;
     }
 
-    /// Ends only the check of elections, because the network gives a leader a reason to hand over.
+    /// Ends only the check of elections, because the network or the disks explain late ones.
     pub(crate) fn tolerate_elections(&mut self) {
         self.tolerates_elections = true;
     }

@@ -42,6 +42,18 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         },
     },
     Scenario {
+        name: "stalls-on-saturated-disks",
+        description: "an election begins while the disks are seconds behind, and must not disconnect clients",
+        reaches: &[Subject::Case(Case::SlowFlood)],
+        seconds: 28,
+        script: |options| {
+            saturated_disks(options);
+            (options.shards, options.has_slow_elections) = (4, true);
+            options.workloads.extend([Workload::Topology; 3]);
+            options.add_overload(&[FaultKind::Stalls]);
+        },
+    },
+    Scenario {
         name: "stalls",
         description: "the nodes keep stalling for longer than a leader lease, and elections must end",
         reaches: &[Subject::Case(Case::ElectionDelay)],

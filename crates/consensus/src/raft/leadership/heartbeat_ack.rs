@@ -16,24 +16,27 @@
 //! - A leader also sends empty appends to probe a follower's log. Such a probe is acknowledged here
 //!   only if openraft has already acknowledged that log position to this leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 use warren_model::mutant;
 
+use crate::health::NodeHealth;
 use crate::raft::{LeaderId, LogId, Vote};
 
 /// After voting, refuse pre-votes for this multiple of the time taken to persist the vote. Other
 /// nodes need about as many writes before the new leader's first heartbeat arrives.
 const COOLDOWN_FACTOR: u32 = 4;
-/// Upper limit of the cooldown, because a slow write may only mean that this process was paused.
-const COOLDOWN_MAX: Duration = Duration::from_secs(1);
+/// The most that this write counts unless others are as slow. It may only mean that the process was paused.
+const WRITE_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Tracks the leader that a replica follows, in order to acknowledge heartbeats ahead of openraft.
 #[derive(Debug)]
 pub(crate) struct HeartbeatAcker {
     lease: Duration,
+    health: Arc<NodeHealth>,
     state: watch::Sender<FollowerState>,
 }
 
@@ -50,14 +53,19 @@ struct FollowerState {
     /// The candidate that this process last voted for, or is about to vote for.
     vote: Option<LeaderId>,
     is_voting: bool,
-    cooldown_until: Option<Instant>,
+    /// When the last vote was persisted, and how long that took.
+    last_write: Option<(Instant, Duration)>,
 }
 
 impl HeartbeatAcker {
     /// Creates a tracker with no leader. A leader relies on each acknowledgement for `lease`.
-    pub(crate) fn new(lease: Duration) -> Self {
+    pub(crate) fn new(lease: Duration, health: Arc<NodeHealth>) -> Self {
         let state = watch::Sender::new(FollowerState::default());
-        Self { lease, state }
+        Self {
+            lease,
+            health,
+            state,
+        }
     }
 
     /// Waits until a heartbeat from `leader` at log position `previous` may be acknowledged, and
@@ -136,12 +144,11 @@ impl HeartbeatAcker {
             !self.has_live_leader() || self.state.borrow().leader == Some(vote.leader_id),
             "a follower must not vote against a leader that relies on its acknowledgement"
         );
-        let cooldown = (took * COOLDOWN_FACTOR).min(COOLDOWN_MAX);
         self.state.send_modify(|state| {
             if vote.committed {
                 state.leader = Some(vote.leader_id);
             }
-            (state.is_voting, state.cooldown_until) = (false, Some(Instant::now() + cooldown));
+            (state.is_voting, state.last_write) = (false, Some((Instant::now(), took)));
         });
     }
 
@@ -159,8 +166,10 @@ impl HeartbeatAcker {
     /// Whether this replica voted so recently that the election may still produce a leader.
     pub(crate) fn is_in_vote_cooldown(&self) -> bool {
         let state = self.state.borrow();
-        let is_active = |until| until > Instant::now();
-        state.is_voting || state.cooldown_until.is_some_and(is_active)
+        let time_max = WRITE_TIME_MAX.max(self.health.log_write_time());
+        let is_recent =
+            |(at, took): (Instant, Duration)| at.elapsed() < took.min(time_max) * COOLDOWN_FACTOR;
+        state.is_voting || state.last_write.is_some_and(is_recent)
     }
 }
 
@@ -210,7 +219,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn heartbeat_is_acked_only_up_to_acknowledged_position() {
-        let acker = HeartbeatAcker::new(LEASE);
+        let acker = HeartbeatAcker::new(LEASE, Arc::default());
         assert!(!acks_immediately(&acker, 1, None), "no leader is known yet");
         follow(&acker, 1).await;
         assert!(acks_immediately(&acker, 1, None));
@@ -237,14 +246,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn restarted_replica_acks_previous_leader_without_new_vote() {
-        let acker = HeartbeatAcker::new(LEASE);
+        let acker = HeartbeatAcker::new(LEASE, Arc::default());
         acker.record_append_ack(leader(1), at(3));
         assert!(acks_immediately(&acker, 1, at(3)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn vote_change_waits_for_leader_lease() {
-        let acker = HeartbeatAcker::new(LEASE);
+        let acker = HeartbeatAcker::new(LEASE, Arc::default());
         assert_eq!(follow(&acker, 1).await, Duration::ZERO);
         assert!(acks_immediately(&acker, 1, None));
         tokio::time::sleep(LEASE / 4).await;
@@ -267,7 +276,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pending_heartbeat_is_acked_once_vote_is_persisted() {
-        let acker = HeartbeatAcker::new(LEASE);
+        let acker = HeartbeatAcker::new(LEASE, Arc::default());
         let voting = async {
             tokio::time::sleep(LEASE).await;
             follow(&acker, 1).await;
@@ -283,7 +292,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_vote_write_extends_cooldown() {
-        let acker = HeartbeatAcker::new(LEASE);
+        let acker = HeartbeatAcker::new(LEASE, Arc::default());
         acker.before_vote(leader(1)).await;
         assert!(acker.is_in_vote_cooldown());
         let vote = Vote {
@@ -300,7 +309,11 @@ mod tests {
         tokio::time::sleep(LEASE).await;
         assert!(!acker.is_in_vote_cooldown());
         acker.after_vote(&vote, LEASE * 100);
-        tokio::time::sleep(COOLDOWN_MAX).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(!acker.is_in_vote_cooldown());
+        acker.health.set_log_write_time(Duration::from_secs(2));
+        assert!(acker.is_in_vote_cooldown(), "other writes are slow too");
+        tokio::time::sleep(Duration::from_secs(7)).await;
         assert!(!acker.is_in_vote_cooldown());
     }
 }

@@ -20,13 +20,13 @@ use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership, Vote};
 impl RaftLog {
     /// Opens the log of a group that is not running.
     pub(crate) fn open_offline(store: Arc<dyn LogStore>, group: u64) -> io::Result<Self> {
-        let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO));
+        let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO, Arc::default()));
         Self::open_read_only(store, group, acker, BlockingPool::Threads)
     }
 
     /// Opens a log whose records may be unreadable. It can only be discarded.
     pub(crate) fn open_for_discarding(store: Arc<dyn LogStore>, group: u64) -> Self {
-        let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO));
+        let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO, Arc::default()));
         let log = Self::new(store, acker, BlockingPool::Threads);
         Self { group, ..log }
     }

@@ -37,7 +37,7 @@ fn entry(term: u64, index: u64, payload: &'static str) -> Entry {
 
 async fn open(disk: &Disk, gate: u64) -> RaftLog {
     let gate = Arc::new(TermsAbove(AtomicU64::new(gate)));
-    let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO));
+    let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO, Arc::default()));
     RaftLog::open_shard(
         disk.open().log(),
         ShardId(4),

@@ -13,9 +13,9 @@ use warren_model::SessionId;
 
 /// The time from the admission of a batch to its commit that the window aims for.
 const COMMIT_TIME_TARGET: Duration = Duration::from_millis(500);
+/// Also the window of a new leader, which gets the batches of all sessions at once. More would delay the
+/// elections of other shards on a saturated disk, and each fast commit doubles the window.
 const BYTES_MIN: u64 = 128 << 10;
-/// The window of a new leader, which may get the batches of all sessions at once.
-const BYTES_INITIAL: u64 = 1 << 20;
 /// More would only wait for a slot in the entry pipeline.
 const BYTES_MAX: u64 = 32 << 20;
 /// The largest batch that may pass a full window.
@@ -59,7 +59,7 @@ pub(super) fn cost(batch: &ShardBatch) -> u64 {
 impl Default for CommitWindow {
     fn default() -> Self {
         Self {
-            limit: BYTES_INITIAL,
+            limit: BYTES_MIN,
             used: 0,
             allowance_used: 0,
             admitted: VecDeque::new(),

@@ -73,6 +73,10 @@ fn drain(rig: &mut Rig) -> Vec<u64> {
 #[test]
 fn uncommitted_bytes_follow_the_commit_rate() {
     let mut rig = saturated();
+    for batches in [1, 2] {
+        assert_eq!(rig.leader.unapplied_bytes() / LARGE as u64, batches);
+        rig.commit();
+    }
     assert_eq!(rig.leader.unapplied_bytes() / LARGE as u64, 4);
     commit_slowly(&mut rig, 6);
     assert_eq!(rig.leader.unapplied_bytes() / LARGE as u64, 1);
@@ -87,8 +91,8 @@ fn uncommitted_bytes_follow_the_commit_rate() {
 fn sessions_take_turns_and_a_small_batch_passes_them() {
     let mut rig = saturated();
     rig.publish([plain(1)]);
-    let expected = [100, 101, 102, 103, 1, 104, 200, 300, 105, 201, 301];
-    assert_eq!(drain(&mut rig)[..11], expected);
+    let expected = [100, 1, 101, 200, 300, 102, 201, 301];
+    assert_eq!(drain(&mut rig)[..8], expected);
 }
 
 #[test]
