@@ -234,8 +234,8 @@ pub struct Settings {
     /// A change of the routing table that visits more records than this is large. See
     /// [`warren_consensus::Config::entry_records_max`]. Simulations lower it.
     pub entry_records_max: usize,
-    /// The bytes that a virtual host may add to the routing table through this node while a disk is
-    /// nearly full. Simulations lower it.
+    /// The bytes that a virtual host may add to the routing table through this node in one burst,
+    /// during a disk alarm. Simulations lower it.
     pub table_allowance_bytes: u64,
     /// [`warren_consensus::Config::snapshot_every`]. Simulations lower it.
     pub metadata_snapshot_every: u64,

@@ -80,6 +80,25 @@ def test_flood_of_small_changes_is_held_back_before_the_disk_fills(tmp_path: Pat
         assert "storage write failed" not in full.log
 
 
+def test_deep_pipelines_of_binds_do_not_fill_the_disks(tmp_path: Path) -> None:
+    def flood(client: int) -> None:
+        with Connection(cluster.amqp(client % 3 + 1), timeout=120) as connection:
+            channel = connection.channel()
+            channel.queue_declare("q")
+            # The broker may close the connection while this client is still sending.
+            with pytest.raises((ConnectionClosed, OSError)):
+                for number in range(client * 5000, (client + 1) * 5000):
+                    channel.send("queue.bind", queue="q", exchange="amq.direct", routing_key=str(number), arguments=padding(number), nowait=True)
+                channel.barrier()
+
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES) as cluster, ThreadPoolExecutor(6) as pool:
+        for node in cluster.all():
+            leave_free(cluster, node, 4 * MIB)
+        list(pool.map(flood, range(6)))
+        for node in cluster.nodes:
+            assert HELD_BACK in node.log and "storage write failed" not in node.log
+
+
 def test_large_declares_wait_and_fail_while_a_peer_has_a_disk_alarm(tmp_path: Path) -> None:
     large = {"padding": "x" * 5000}
 
@@ -89,6 +108,12 @@ def test_large_declares_wait_and_fail_while_a_peer_has_a_disk_alarm(tmp_path: Pa
 
     def declare_without_waiting(channel: Channel, name: str, arguments: dict[str, str]) -> None:
         channel.send("exchange.declare", exchange=name, type="direct", durable=True, nowait=True, arguments=arguments)
+
+    def declare_and_close(name: str) -> None:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            declare_without_waiting(connection.channel(), name, large)
+            connection.send(0, "connection.close", reply_code=200)
+            connection.wait(0, "connection.close-ok")
 
     def put(name: str) -> None:
         cluster.api(1).put("exchanges", "/", name, body={"type": "direct", "durable": True, "arguments": large})
@@ -101,29 +126,21 @@ def test_large_declares_wait_and_fail_while_a_peer_has_a_disk_alarm(tmp_path: Pa
         leave_free(cluster, 2, 20 * MIB)
         eventually(lambda: "disk alarm raised" in cluster.nodes[0].log, 30, "the first node knows of the alarm")
         put("existing")
-        over_http = pool.submit(put, "refused")
+        over_http, closing = pool.submit(put, "refused"), pool.submit(declare_and_close, "before-close")
         with pytest.raises(ConnectionClosed, match=r"506 .*low on disk space"), Connection(cluster.amqp(1), timeout=60) as connection:
             channel = connection.channel()
             declare_without_waiting(channel, "refused", large)
             channel.exchange_declare("behind-refused", "direct")
         with pytest.raises(ApiError, match=r"503: .*low on disk space"):
             over_http.result()
-        for messages in (0, 200):
-            with Connection(cluster.amqp(1), timeout=60) as connection:
-                publishing, channel = connection.channel(), connection.channel()
-                publishing.queue_declare("q")
-                # The close must first wait for these messages.
-                for _ in range(messages):
-                    publishing.publish("", "q", b"message", properties={"delivery_mode": 2})
-                declare_without_waiting(channel, "before-close", large)
-                connection.send(0, "connection.close", reply_code=200)
-                with pytest.raises(ConnectionClosed, match=r"320 .*low on disk space"):
-                    connection.wait(0, "connection.close-ok")
-        waiting = pool.submit(declare, "late", large)
+        with pytest.raises(ConnectionClosed, match=r"320 .*low on disk space"):
+            closing.result()
+        waiting = [pool.submit(declare, "late", large), pool.submit(declare_and_close, "late-close")]
         declare("small", {"padding": "x" * 4000})
-        assert not waiting.done()
+        assert not any(each.done() for each in waiting)
         (data_dir(cluster, 2) / "filler").unlink()
         # A new limit ends the hold of the alarm, which could otherwise outlast the wait.
         cluster.api(2).put("nodes", "node2", "watermarks", body={"disk_free": {"bytes": MIB}})
-        waiting.result()
-        assert names() == {"existing", "late", "small"}
+        for each in waiting:
+            each.result()
+        assert names() == {"existing", "late", "late-close", "small"}

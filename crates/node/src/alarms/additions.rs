@@ -1,13 +1,11 @@
 //! Holds back the declares and binds that would fill a disk which is short of space.
 //!
 //! Every node must store every change of the routing table. Consumers need such changes, and one full
-//! disk must not stop the clients of all nodes, so only two kinds wait:
-//!
-//! - Those with large arguments, while any node has a disk alarm.
-//! - Those beyond their virtual host's [allowance](super::allowances), while a disk is
-//!   [exhausted](super::exhaustion).
+//! disk must not stop the clients of all nodes, so only two kinds wait during a disk alarm:
+//! those with large arguments, and those beyond their virtual host's [allowance](super::allowances).
 
 use super::Alarms;
+use super::allowances::Shortage;
 use super::majorities::BlockedShards;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -64,17 +62,22 @@ impl Alarms {
         }
     }
 
-    /// Takes the space of `additions` from their virtual host's allowance, if a disk is exhausted.
+    /// Takes the space of `additions` from their virtual host's allowance, during a disk alarm.
     fn charge(&self, additions: &[Addition<'_>]) -> bool {
-        let exhausted = self.exhausted_nodes();
-        let Some(first) = additions.first().filter(|_| !exhausted.is_empty()) else {
+        let Some(first) = additions.first() else {
             return true;
         };
-        let bytes: usize = additions.iter().map(|addition| addition.bytes()).sum();
-        // Disks that the cluster needs must last. Others must not stop it for as long as they are full.
-        let refills = self.shards_blocked_by(&exhausted) == BlockedShards::None;
+        let exhausted = self.exhausted_nodes();
+        let shortage = if exhausted.is_empty() {
+            Shortage::Alarm
+        } else if self.shards_blocked_by(&exhausted) == BlockedShards::None {
+            Shortage::Exhausted
+        } else {
+            Shortage::Critical
+        };
+        let bytes = additions.iter().map(|addition| addition.bytes()).sum();
         let mut allowances = self.allowances.lock();
-        allowances.take(first.vhost(), bytes as u64, refills, Instant::now())
+        allowances.take(first.vhost(), bytes, shortage, Instant::now())
     }
 }
 

@@ -1,30 +1,51 @@
 //! The bytes that each virtual host may still add to the routing table through this node, while a disk
-//! is [exhausted](super::exhaustion). A client that floods the table then stops only its own virtual host.
+//! is short of space. A client that floods the table then stops only its own virtual host.
 
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
-/// The rate at which an allowance refills. It suffices for about ten temporary queues per second.
-const REFILL_BYTES_PER_SECOND: u64 = 4 << 10;
+/// How badly the cluster lacks disk space, which decides how fast an allowance refills.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shortage {
+    /// A disk has an alarm. A flood must be slow enough to stop in time once that disk is exhausted.
+    Alarm,
+    /// A disk is [exhausted](super::exhaustion), but every shard has a majority without it. It must not
+    /// stop the clients of the other nodes for as long as it is full.
+    Exhausted,
+    /// A disk that a shard needs is exhausted, and must last.
+    Critical,
+}
 
 #[derive(Debug)]
 pub(super) struct Allowances {
-    full_bytes: u64,
-    /// The virtual hosts that have added something since a disk became exhausted.
+    full_bytes: f64,
     used: BTreeMap<String, Allowance>,
 }
 
 #[derive(Debug)]
 struct Allowance {
-    bytes: u64,
-    refilled_at: Instant,
-    was_exceeded: bool,
+    /// Negative after a change that was larger than a full allowance.
+    bytes: f64,
+    /// The time of the last refill, and the shortage that decides the next one.
+    refilled: (Instant, Shortage),
+    has_warned: bool,
+}
+
+impl Shortage {
+    fn refill_bytes_per_second(self) -> u32 {
+        match self {
+            Self::Alarm => 1 << 20,
+            // This suffices for about ten temporary queues per second.
+            Self::Exhausted => 4 << 10,
+            Self::Critical => 0,
+        }
+    }
 }
 
 impl Allowances {
     pub(super) fn new(full_bytes: u64) -> Self {
         Self {
-            full_bytes,
+            full_bytes: full_bytes as f64,
             used: BTreeMap::new(),
         }
     }
@@ -34,60 +55,68 @@ impl Allowances {
         self.used.clear();
     }
 
-    /// Takes `bytes` from a virtual host's allowance. Returns false if it has fewer.
-    pub(super) fn take(&mut self, vhost: &str, bytes: u64, refills: bool, now: Instant) -> bool {
+    /// Takes `bytes` from a virtual host's allowance. Returns false if it has fewer, unless it is full.
+    pub(super) fn take(
+        &mut self,
+        vhost: &str,
+        bytes: usize,
+        shortage: Shortage,
+        now: Instant,
+    ) -> bool {
         let allowance = self.used.entry(vhost.to_owned()).or_insert(Allowance {
             bytes: self.full_bytes,
-            refilled_at: now,
-            was_exceeded: false,
+            refilled: (now, shortage),
+            has_warned: false,
         });
-        let elapsed = now - allowance.refilled_at;
-        let earned = (elapsed.as_secs_f64() * REFILL_BYTES_PER_SECOND as f64) as u64;
-        if earned > 0 {
-            allowance.refilled_at = now;
-            allowance.bytes = (allowance.bytes + earned * u64::from(refills)).min(self.full_bytes);
+        let (refilled_at, before) = std::mem::replace(&mut allowance.refilled, (now, shortage));
+        let earned =
+            (now - refilled_at).as_secs_f64() * f64::from(before.refill_bytes_per_second());
+        allowance.bytes = (allowance.bytes + earned).min(self.full_bytes);
+        let fits = allowance.bytes >= self.full_bytes.min(bytes as f64);
+        if fits {
+            allowance.bytes -= bytes as f64;
+        } else if shortage != Shortage::Alarm && !std::mem::replace(&mut allowance.has_warned, true)
+        {
+            tracing::warn!(
+                vhost,
+                "a node's disk is nearly full; holding back this virtual host's new queues, exchanges and bindings; free up disk space"
+            );
         }
-        let Some(left) = allowance.bytes.checked_sub(bytes) else {
-            if !std::mem::replace(&mut allowance.was_exceeded, true) {
-                tracing::warn!(
-                    vhost,
-                    "a node's disk is nearly full; holding back this virtual host's new queues, exchanges and bindings; free up disk space"
-                );
-            }
-            return false;
-        };
-        allowance.bytes = left;
-        true
+        fits
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Shortage::{Alarm, Critical, Exhausted};
     use super::*;
     use std::time::Duration;
 
-    const FULL: u64 = 4 * REFILL_BYTES_PER_SECOND;
+    const FULL: usize = 16 << 10;
 
     #[test]
     fn used_allowance_stops_only_its_virtual_host_until_the_reset() {
-        let (mut allowances, now) = (Allowances::new(FULL), Instant::now());
+        let (mut allowances, now) = (Allowances::new(FULL as u64), Instant::now());
         let later = now + Duration::from_secs(3600);
-        assert!(allowances.take("greedy", FULL - 1, false, now));
-        assert!(!allowances.take("greedy", 2, false, later));
-        assert!(allowances.take("greedy", 1, false, later));
-        assert!(allowances.take("other", FULL, false, later));
+        assert!(allowances.take("greedy", FULL - 1, Critical, now));
+        assert!(!allowances.take("greedy", 2, Critical, later));
+        assert!(allowances.take("greedy", 1, Critical, later));
+        assert!(allowances.take("other", FULL, Critical, later));
         allowances.reset();
-        assert!(allowances.take("greedy", FULL, false, later));
+        assert!(allowances.take("greedy", FULL, Critical, later));
     }
 
     #[test]
     fn allowance_refills_up_to_its_full_size() {
-        let (mut allowances, start) = (Allowances::new(FULL), Instant::now());
-        let mut take = |bytes, seconds| {
-            allowances.take("/", bytes, true, start + Duration::from_secs(seconds))
+        let (mut allowances, start) = (Allowances::new(FULL as u64), Instant::now());
+        let mut take = |bytes, shortage, seconds| {
+            allowances.take("/", bytes, shortage, start + Duration::from_secs(seconds))
         };
-        assert!(take(FULL, 0) && !take(1, 0));
-        assert!(take(REFILL_BYTES_PER_SECOND, 1) && !take(1, 1));
-        assert!(take(FULL, 3600) && !take(1, 3600));
+        assert!(take(FULL, Alarm, 0) && !take(1, Alarm, 0));
+        assert!(take(FULL, Exhausted, 1) && !take(1, Exhausted, 1));
+        assert!(take(FULL / 4, Exhausted, 2) && !take(1, Exhausted, 2));
+        // A larger change needs a full allowance, and leaves a debt.
+        assert!(!take(2 * FULL, Exhausted, 5) && take(2 * FULL, Exhausted, 6));
+        assert!(!take(1, Exhausted, 10) && take(1, Exhausted, 11));
     }
 }

@@ -4,7 +4,7 @@
 //! need them in order to clear it. They can multiply data, so they stop once a node's disk is
 //! *exhausted*: the space below its watermark is down to the minimum that it needs to keep running. The node
 //! tells its linked peers, because any of them may lead a shard that it replicates. Clients' [additions](super::additions)
-//! to the routing table are then limited too.
+//! to the routing table then nearly stop too.
 
 use super::Alarms;
 use crate::cluster::broadcast::StateBroadcaster;

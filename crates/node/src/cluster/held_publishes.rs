@@ -1,4 +1,4 @@
-//! [`HeldPublishes`]: the ages of the publishes whose deadlines a busy shard leader has extended.
+//! [`HeldPublishes`]: the ages of the publishes whose deadlines a busy leader or a saturated disk has extended.
 //!
 //! Any other publish has an outcome within a fixed time after it was routed. An operation that must
 //! not overtake the publishes from an older routing table waits for that time, and then for these.

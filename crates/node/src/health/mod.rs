@@ -225,7 +225,8 @@ impl Health {
 
     /// Whether the disk, the threads and the links work well enough for this node to ask for shards.
     pub(crate) fn may_request_leadership(&self) -> bool {
-        // On a saturated disk, a transfer would interrupt its shard for seconds, and probably fail.
+        // On a saturated disk, a transfer would interrupt its shard for seconds, and probably fail. One
+        // slow write is enough here, because a later request costs nothing.
         self.disk.recent_sync_time() < NodeHealth::SATURATED_WRITE_TIME
             && !self.disk.is_held_down()
             && !self.shared.has_stalled_thread()

@@ -19,9 +19,11 @@ use warren_protocol::{BasicCancelOk, BasicConsumeOk, Method};
 
 /// Number of pending requests per connection at which pipelining stops.
 const PIPELINE_MAX: usize = 2048;
-/// Maximum size in bytes of a pipelined request's arguments. Together with `PIPELINE_MAX`, it
-/// bounds the memory of pending requests.
+/// Maximum size in bytes of a pipelined request's arguments.
 const PIPELINED_ARGUMENTS_MAX: usize = 4096;
+/// The bytes of arguments at which a pipeline of equal requests stops. This bounds their memory, and
+/// what a connection can add to a disk before its alarm takes effect.
+const PIPELINE_BYTES_MAX: usize = 256 << 10;
 
 /// The action to take when a request completes.
 #[derive(Debug)]
@@ -115,8 +117,10 @@ impl Channel {
             }
             _ => return false,
         };
-        let fits = core.pending_requests < PIPELINE_MAX
-            && arguments.as_bytes().len() <= PIPELINED_ARGUMENTS_MAX;
+        let (count, bytes) = (core.pending_requests, arguments.as_bytes().len());
+        let fits = count < PIPELINE_MAX
+            && bytes <= PIPELINED_ARGUMENTS_MAX
+            && count * bytes < PIPELINE_BYTES_MAX;
         // All pending requests belong to one class, so checking the first is enough.
         fits && self.pending.front().is_some_and(|p| p.class == class)
     }

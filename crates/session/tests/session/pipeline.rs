@@ -228,6 +228,23 @@ fn backlog_is_bounded_and_loses_no_frames() {
 }
 
 #[test]
+fn pipeline_is_shorter_for_requests_with_arguments() {
+    let (mut peer, mut arguments) = (Peer::open(), wire::OwnedTable::new());
+    arguments.put("x", vec![b'v'; 4000].as_slice());
+    let arguments = arguments.to_bytes();
+    for number in 0..100 {
+        peer.method(
+            1,
+            QueueDeclare {
+                arguments: wire::Table::parse(&arguments).unwrap(),
+                ..declare(&format!("q-{number}"))
+            },
+        );
+    }
+    assert_eq!(peer.host.pending.len(), 66);
+}
+
+#[test]
 fn pipeline_is_bounded() {
     let mut peer = Peer::open();
     let names: Vec<String> = (0..3000).map(|n| format!("q-{n}")).collect();

@@ -66,7 +66,8 @@ impl MetadataCore {
             has_majority |= is_current && (is_agreed || !self.is_comparison_enabled());
             let is_undisputed = self.table_difference.lock().is_none();
             self.set_confirmed(has_majority && is_undisputed);
-            // A leader that has sent no digest may have either table, and an election decides nothing.
+            // A leader that has sent no digest may have either table. During an election, the last
+            // known leader counts.
             last_leader = self.leader.borrow().or(last_leader);
             let matches_leader = last_leader.is_some_and(|leader| matching.contains(&leader));
             self.lease

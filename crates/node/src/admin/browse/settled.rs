@@ -94,8 +94,8 @@ pub async fn unfinished_before(
     Ok((QueueMark { queue, end }, unfinished))
 }
 
-/// Returns how long a routed publish can take to reach its queue and still be confirmed, unless a busy
-/// leader holds it.
+/// Returns how long a routed publish can take to reach its queue and still be confirmed, unless it is
+/// held by a busy leader or a saturated disk.
 pub fn publish_time_max(admin: &Admin) -> Duration {
     outcome_timeout(admin.cluster.settings()).max(admin.cluster.settings().unroutable_wait)
 }

@@ -33,13 +33,12 @@ impl SessionHost {
                 .retain(|_, request| !reads_deliveries(&request.kind));
         }
         self.flush();
+        if channel == CONNECTION_CHANNEL && self.has_unfinished_work() {
+            // Finish the client's publishes and requests before acknowledging its close.
+            self.closing_fence = Some(id);
+            return;
+        }
         if channel == CONNECTION_CHANNEL {
-            self.release_proposals();
-            if self.has_unfinished_work() {
-                // Finish the client's publishes and requests before acknowledging its close.
-                self.closing_fence = Some(id);
-                return;
-            }
             // Only the close can still tell the client that a change without a reply was refused.
             if let Some(refusal) = self.unsent_proposals.take_unreported() {
                 return self.reply_through_inbox(channel, id, HostReply::Refused(refusal));
@@ -151,6 +150,7 @@ impl SessionHost {
         self.publisher.has_uncommitted_publishes()
             || self.publisher.has_uncommitted_gets()
             || !self.held_back.is_empty()
+            || !self.unsent_proposals.is_empty()
             || self.pending.values().any(may_be_retried)
     }
 

@@ -184,7 +184,7 @@ impl SessionHost {
 
     /// Releases the session's resources after the connection has ended.
     pub(crate) fn disconnect(&mut self) {
-        self.release_proposals();
+        self.end_wait();
         self.send_last_batches();
         self.send_held_back_purges();
         self.handles.alarms.end_turn(self.id);

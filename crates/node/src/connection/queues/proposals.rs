@@ -19,7 +19,7 @@ use warren_model::command::DeclareQueue;
 use warren_model::{Command, Refusal};
 
 /// The channel and the id of a request.
-type RequestId = (u16, u64);
+pub(super) type RequestId = (u16, u64);
 
 /// A change that has yet to be submitted.
 struct UnsentProposal(RequestId, Command);
@@ -30,7 +30,7 @@ pub(super) struct UnsentProposals {
     all: Vec<UnsentProposal>,
     /// The temporary queues to delete after those changes, with the channel and the id of each request.
     deletions: Vec<(u16, u64, String)>,
-    /// The deadline of the current wait.
+    /// The deadline of the first change.
     waiting_until: Option<Instant>,
     /// The first refusal after the client's close. Only the close can report it.
     unreported: Option<Refusal>,
@@ -41,7 +41,7 @@ impl UnsentProposals {
         self.unreported.take()
     }
 
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.all.is_empty() && self.deletions.is_empty()
     }
 }
@@ -89,27 +89,26 @@ impl SessionHost {
         }
         // These replies bypass the inbox, where the client's close could overtake them.
         for ((channel, id), refusal) in self.end_wait() {
+            if self.closing_fence.is_some() {
+                let unreported = &mut self.unsent_proposals.unreported;
+                unreported.get_or_insert_with(|| refusal.clone());
+            }
             session.reply(channel, id, HostReply::Refused(refusal), self);
         }
     }
 
-    /// Ends any wait, because the connection is closing.
-    pub(super) fn release_proposals(&mut self) {
-        for ((channel, id), refusal) in self.end_wait() {
-            let unreported = &mut self.unsent_proposals.unreported;
-            unreported.get_or_insert_with(|| refusal.clone());
-            self.reply_through_inbox(channel, id, HostReply::Refused(refusal));
-        }
-    }
-
-    fn submit_or_wait(&mut self, until: Instant) {
+    fn submit_or_wait(&mut self, mut until: Instant) {
         let cluster = &self.handles.cluster;
         let mut all = self.unsent_proposals.all.iter();
         let awaits_sweep = |UnsentProposal(_, command): &UnsentProposal| {
             cluster.metadata().table().read().awaits_sweep(command)
         };
         let before_sweep = all.position(awaits_sweep).unwrap_or(usize::MAX);
+        let count_before = self.unsent_proposals.all.len();
         let lacks_space = self.submit_admitted(before_sweep).is_some();
+        if self.unsent_proposals.all.len() < count_before {
+            until = Instant::now() + COMMAND_TIMEOUT;
+        }
         let Some(UnsentProposal(_, command)) = self.unsent_proposals.all.first() else {
             return self.finish_submitting();
         };
@@ -129,7 +128,7 @@ impl SessionHost {
     }
 
     /// Submits the changes that have disk space, and returns the refusals of the rest.
-    fn end_wait(&mut self) -> Vec<(RequestId, Refusal)> {
+    pub(super) fn end_wait(&mut self) -> Vec<(RequestId, Refusal)> {
         let mut refused = Vec::new();
         if let Some(first) = self.submit_admitted(usize::MAX) {
             let later = format!("an earlier change was refused: {}", first.text);

@@ -2,6 +2,7 @@
 
 use super::{ShardBatches, ShardInFlight};
 use crate::cluster::Cluster;
+use crate::cluster::wire::ToSession;
 use crate::config::Settings;
 use crate::publish::Publisher;
 use crate::publish::standalone::LEASE_POLL_INTERVAL;
@@ -128,9 +129,10 @@ impl Publisher {
             return;
         }
         let cluster = &self.handles.cluster;
+        let settings = cluster.settings();
+        let first_deadline = settings.unroutable_wait.min(outcome_timeout(settings));
         let is_late = |batch: &ShardInFlight| {
-            batch.held_at.elapsed() >= cluster.settings().unroutable_wait
-                && batch.since.elapsed() < SATURATED_WAIT_MAX
+            batch.held_at.elapsed() >= first_deadline && batch.since.elapsed() < SATURATED_WAIT_MAX
         };
         let late = self.to_shards.iter().filter(|(shard, to)| {
             to.in_flight.values().next().is_some_and(is_late)
@@ -138,6 +140,9 @@ impl Publisher {
         });
         for shard in Vec::from_iter(late.map(|(shard, _)| *shard)) {
             self.extend_deadlines(shard, 0);
+            // The session then extends the requests behind these batches, and its close.
+            let held = ToSession::Held { shard, number: 0 };
+            self.handles.messenger.send_to_session(self.id, vec![held]);
         }
     }
 
