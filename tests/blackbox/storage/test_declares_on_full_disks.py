@@ -99,6 +99,27 @@ def test_deep_pipelines_of_binds_do_not_fill_the_disks(tmp_path: Path) -> None:
             assert HELD_BACK in node.log and "storage write failed" not in node.log
 
 
+@pytest.mark.timed
+def test_close_waits_while_its_binds_are_admitted_slowly(tmp_path: Path) -> None:
+    def bind(number: int) -> None:
+        channel.send("queue.bind", queue="q", exchange="amq.direct", routing_key=str(number), arguments=padding(number), nowait=True)
+
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES) as cluster, Connection(cluster.amqp(1), timeout=60) as connection:
+        channel = connection.channel()
+        channel.queue_declare("q")
+        leave_free(cluster, 3, 4 * MIB)
+        eventually(lambda: cluster.nodes[2].log.count("releasing the reserve"), 30, "the reserve is released")
+        (data_dir(cluster, 3) / "filler").rename(data_dir(cluster, 3) / "first-filler")
+        leave_free(cluster, 3, 14 * MIB)
+        # The allowance covers about 60 of these, and admits one more per second.
+        for number in range(85):
+            bind(number)
+        connection.send(0, "connection.close", reply_code=200)
+        connection.wait(0, "connection.close-ok")
+        assert HELD_BACK in cluster.nodes[0].log
+        assert sum(binding["source"] == "amq.direct" for binding in cluster.api(1).get("bindings")) == 85
+
+
 def test_large_declares_wait_and_fail_while_a_peer_has_a_disk_alarm(tmp_path: Path) -> None:
     large = {"padding": "x" * 5000}
 

@@ -1,8 +1,16 @@
 //! The bytes that each virtual host may still add to the routing table through this node, while a disk
 //! is short of space. A client that floods the table then stops only its own virtual host.
+//!
+//! The active virtual hosts divide the allowance, so that many floods add little more than one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// An allowance is at least this fraction of its full size, however many virtual hosts are active.
+const SHARES_MAX: usize = 16;
+/// Unless a disk is exhausted, a virtual host that has added nothing for this long is no longer active.
+const IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// How badly the cluster lacks disk space, which decides how fast an allowance refills.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,13 +40,20 @@ struct Allowance {
 }
 
 impl Shortage {
-    fn refill_bytes_per_second(self) -> u32 {
+    fn refill_bytes_per_second(self, sharing: usize) -> f64 {
         match self {
-            Self::Alarm => 1 << 20,
+            Self::Alarm => f64::from(1 << 20) / sharing as f64,
             // This suffices for about ten temporary queues per second.
-            Self::Exhausted => 4 << 10,
-            Self::Critical => 0,
+            Self::Exhausted => f64::from(4 << 10),
+            Self::Critical => 0.0,
         }
+    }
+}
+
+impl Allowance {
+    fn is_idle(&self, now: Instant) -> bool {
+        let (used_at, shortage) = self.refilled;
+        shortage == Shortage::Alarm && now - used_at >= IDLE_TIME
     }
 }
 
@@ -63,16 +78,20 @@ impl Allowances {
         shortage: Shortage,
         now: Instant,
     ) -> bool {
+        if !self.used.contains_key(vhost) {
+            self.used.retain(|_, allowance| !allowance.is_idle(now));
+        }
+        let sharing = self.used.len() + usize::from(!self.used.contains_key(vhost));
+        let full_bytes = self.full_bytes / sharing.min(SHARES_MAX) as f64;
         let allowance = self.used.entry(vhost.to_owned()).or_insert(Allowance {
-            bytes: self.full_bytes,
+            bytes: full_bytes,
             refilled: (now, shortage),
             has_warned: false,
         });
         let (refilled_at, before) = std::mem::replace(&mut allowance.refilled, (now, shortage));
-        let earned =
-            (now - refilled_at).as_secs_f64() * f64::from(before.refill_bytes_per_second());
-        allowance.bytes = (allowance.bytes + earned).min(self.full_bytes);
-        let fits = allowance.bytes >= self.full_bytes.min(bytes as f64);
+        let earned = (now - refilled_at).as_secs_f64() * before.refill_bytes_per_second(sharing);
+        allowance.bytes = (allowance.bytes + earned).min(full_bytes);
+        let fits = allowance.bytes >= full_bytes.min(bytes as f64);
         if fits {
             allowance.bytes -= bytes as f64;
         } else if shortage != Shortage::Alarm && !std::mem::replace(&mut allowance.has_warned, true)
@@ -90,7 +109,6 @@ impl Allowances {
 mod tests {
     use super::Shortage::{Alarm, Critical, Exhausted};
     use super::*;
-    use std::time::Duration;
 
     const FULL: usize = 16 << 10;
 
@@ -101,9 +119,30 @@ mod tests {
         assert!(allowances.take("greedy", FULL - 1, Critical, now));
         assert!(!allowances.take("greedy", 2, Critical, later));
         assert!(allowances.take("greedy", 1, Critical, later));
-        assert!(allowances.take("other", FULL, Critical, later));
+        assert!(allowances.take("other", FULL / 2, Critical, later));
+        assert!(!allowances.take("other", 1, Critical, later));
         allowances.reset();
         assert!(allowances.take("greedy", FULL, Critical, later));
+    }
+
+    #[test]
+    fn active_virtual_hosts_share_the_refill_of_an_alarm() {
+        let (mut allowances, start) = (Allowances::new(256 << 10), Instant::now());
+        let mut total = 0;
+        for tick in 0..100 {
+            let now = start + Duration::from_millis(100) * tick;
+            for vhost in (0..50).map(|number| format!("vhost{number}")) {
+                while allowances.take(&vhost, 1000, Alarm, now) {
+                    total += 1000;
+                }
+            }
+        }
+        assert!(
+            (10 << 20..12 << 20).contains(&total),
+            "{total} bytes in 10 s"
+        );
+        let later = start + Duration::from_secs(20);
+        assert!((0..256).all(|_| allowances.take("alone", 1000, Alarm, later)));
     }
 
     #[test]

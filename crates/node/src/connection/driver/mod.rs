@@ -317,7 +317,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             InboxMessage::Close(reason) => self.protocol.close(&reason),
             InboxMessage::LoginChecked(result) => self.protocol.complete_login(result),
             message => {
-                if let InboxMessage::Queue(ToSession::Held { .. }) = message {
+                // These waits have deadlines of their own, which progress restarts.
+                if let InboxMessage::Queue(ToSession::Held { .. })
+                | InboxMessage::ProposalsAwaited = message
+                {
                     self.lifecycle.extend_cleanup();
                 }
                 let (session, identity) = self.protocol.parts();

@@ -1,6 +1,7 @@
 //! Decides how long a publisher's batches for shards wait for a leader, and for their outcomes.
 
 use super::{ShardBatches, ShardInFlight};
+use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::Cluster;
 use crate::cluster::wire::ToSession;
 use crate::config::Settings;
@@ -30,6 +31,12 @@ fn leader_wait(cluster: &Cluster, shard: ShardId, to: &ShardBatches, waited: Dur
         true => wait.max((2 * wait).min(OUTCOME_TIMEOUT_MIN - RECONNECT_TIME)),
         false => wait,
     }
+}
+
+/// Returns the age at which a batch is extended on a saturated disk. That precedes its own deadlines, and
+/// those of the requests behind it.
+fn late_after(settings: &Settings) -> Duration {
+    settings.unroutable_wait.min(COMMAND_TIMEOUT / 2)
 }
 
 fn expects_leader(cluster: &Cluster, shard: ShardId, to: &ShardBatches) -> bool {
@@ -129,10 +136,9 @@ impl Publisher {
             return;
         }
         let cluster = &self.handles.cluster;
-        let settings = cluster.settings();
-        let first_deadline = settings.unroutable_wait.min(outcome_timeout(settings));
         let is_late = |batch: &ShardInFlight| {
-            batch.held_at.elapsed() >= first_deadline && batch.since.elapsed() < SATURATED_WAIT_MAX
+            batch.held_at.elapsed() >= late_after(cluster.settings())
+                && batch.since.elapsed() < SATURATED_WAIT_MAX
         };
         let late = self.to_shards.iter().filter(|(shard, to)| {
             to.in_flight.values().next().is_some_and(is_late)
@@ -161,8 +167,13 @@ impl Publisher {
             .values()
             .filter_map(|to| to.in_flight.values().next().filter(|b| b.sent))
             .map(|b| b.held_at + outcome_timeout(self.handles.cluster.settings()));
+        let now = Instant::now();
+        let late = self.to_shards.values().filter_map(|to| {
+            let (_, first) = to.in_flight.first_key_value()?;
+            Some(first.held_at + late_after(cluster.settings())).filter(|at| *at > now)
+        });
         let is_withheld = self.to_shards.values().any(|to| to.is_withheld);
-        let retry = is_withheld.then(|| Instant::now() + LEASE_POLL_INTERVAL);
-        first.chain(oldest).chain(retry).min()
+        let retry = is_withheld.then(|| now + LEASE_POLL_INTERVAL);
+        first.chain(oldest).chain(late).chain(retry).min()
     }
 }
