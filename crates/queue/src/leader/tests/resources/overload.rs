@@ -164,7 +164,7 @@ fn deletion_sees_the_waiting_publish_of_its_session() {
         user: String::new(),
         peer: String::new(),
     });
-    assert_eq!(drain(&mut rig)[..5], [100, 101, 102, 103, 2]);
+    assert_eq!(drain(&mut rig)[..5], [100, 2, 101, 200, 300]);
     assert!(!matches!(
         rig.responses[..],
         [QueueResponse::MessageCount(_)]
