@@ -176,6 +176,8 @@ def test_alarm_holds_sends_while_subscriptions_continue(broker):
         client.ack(first)
         client.ack(client.take(1)[0])
         eventually(lambda: listed(broker.api, client, "state") == ("blocked",), TIMEOUT_S, "the connection is blocked")
+        # The later frames can block the connection before the first one's declare has committed.
+        eventually(lambda: "late" in broker.queues(), TIMEOUT_S, "the queue is declared")
         assert broker.channel().bodies("late") == []
     assert [client.expect("RECEIPT").headers["receipt-id"] for _ in late] == [f"late-{number}" for number in range(10)]
     assert broker.channel().bodies("late") == late
