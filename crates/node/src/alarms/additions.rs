@@ -18,7 +18,7 @@ use warren_routing::{CheckResult, Table};
 pub(crate) const ADMISSION_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of the encoded arguments above which a change is large.
 const SMALL_ARGUMENTS_BYTES_MAX: usize = 4 << 10;
-/// What an object takes besides its names and arguments.
+/// The estimated size of an object without its names and arguments.
 const OBJECT_BYTES: usize = 128;
 
 /// An object that a command adds to the routing table.

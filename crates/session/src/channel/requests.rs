@@ -22,7 +22,7 @@ const PIPELINE_MAX: usize = 2048;
 /// Maximum size in bytes of a pipelined request's arguments.
 const PIPELINED_ARGUMENTS_MAX: usize = 4096;
 /// The bytes of arguments at which a pipeline of equal requests stops. This limits their memory, and
-/// what a channel adds to a disk before its alarm takes effect.
+/// the data that a channel adds to a disk before its alarm takes effect.
 const PIPELINE_BYTES_MAX: usize = 256 << 10;
 
 /// The action to take when a request completes.
