@@ -88,4 +88,9 @@ impl FixedHeader {
     pub(crate) fn kind(self) -> u8 {
         self.first_byte >> 4
     }
+
+    /// Returns whether this is a PUBLISH at QoS 2 with the DUP flag.
+    pub(crate) fn is_qos2_resend(self) -> bool {
+        self.first_byte & !1 == kind::PUBLISH << 4 | 0b1100
+    }
 }

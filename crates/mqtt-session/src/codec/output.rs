@@ -49,6 +49,20 @@ impl Output {
         self.version == Version::V500
     }
 
+    /// Fails if a CONNACK, SUBACK or UNSUBACK with these many bytes of properties and codes is too large
+    /// for the client, which would otherwise wait for it forever.
+    pub(crate) fn check_response(&self, properties: usize, codes: usize) -> Result<(), Failure> {
+        let (len, max) = (
+            packet_len(self.body_len(2 + codes, properties)),
+            self.packet_bytes_max,
+        );
+        if len <= max {
+            return Ok(());
+        }
+        let text = format!("a response has {len} bytes; the client's Maximum Packet Size is {max}");
+        Err(Failure::new(reason::PACKET_TOO_LARGE, text))
+    }
+
     /// Writes a CONNACK that accepts the connection.
     pub(crate) fn accept(&mut self, session_present: bool, properties: &[u8]) {
         // The flag is reserved in MQTT 3.1.
@@ -177,11 +191,9 @@ impl Output {
         properties: &[u8],
         payload: &[u8],
     ) -> bool {
-        let properties_len =
-            usize::from(self.is_v5()) * (variable_len(properties.len()) + properties.len());
-        let len =
-            head.iter().map(|part| part.len()).sum::<usize>() + properties_len + payload.len();
-        let packet_len = 1 + variable_len(len) + len;
+        let head_len = head.iter().map(|part| part.len()).sum::<usize>();
+        let len = self.body_len(head_len + payload.len(), properties.len());
+        let packet_len = packet_len(len);
         if self.is_shut || len > VARIABLE_MAX || packet_len > self.packet_bytes_max {
             return false;
         }
@@ -197,6 +209,11 @@ impl Output {
         }
         self.bytes.extend_from_slice(payload);
         true
+    }
+
+    #[inline]
+    fn body_len(&self, fields_len: usize, properties_len: usize) -> usize {
+        fields_len + usize::from(self.is_v5()) * (variable_len(properties_len) + properties_len)
     }
 }
 
@@ -214,6 +231,11 @@ pub(crate) fn put_variable(out: &mut Vec<u8>, mut value: u32) {
 pub(crate) fn put_binary(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(&(bytes.len() as u16).to_be_bytes());
     out.extend_from_slice(bytes);
+}
+
+#[inline]
+fn packet_len(body_len: usize) -> usize {
+    1 + variable_len(body_len) + body_len
 }
 
 #[inline]

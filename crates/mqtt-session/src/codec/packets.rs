@@ -54,6 +54,7 @@ pub(crate) enum Packet<'a> {
     Filters {
         id: u16,
         filters: Filters<'a>,
+        count: usize,
     },
     Ping,
     Disconnect {
@@ -178,7 +179,8 @@ impl<'a> Packet<'a> {
             kind::SUBSCRIBE | kind::UNSUBSCRIBE => {
                 let id = body.packet_id()?;
                 let filters = Filters::read(body, version, kind == kind::SUBSCRIBE)?;
-                Ok(Self::Filters { id, filters })
+                let count = filters.validate(version)?;
+                Ok(Self::Filters { id, filters, count })
             }
             kind::PINGREQ => body.expect_end().map(|()| Self::Ping),
             kind::DISCONNECT => {
@@ -204,17 +206,22 @@ impl<'a> Filters<'a> {
         if body.0.is_empty() {
             return Err(Failure::protocol_error("the packet has no topic filter"));
         }
-        let filters = Self {
+        Ok(Self {
             encoded: body.0,
             is_subscribe,
             subscription_id: properties.number(property::SUBSCRIPTION_ID),
-        };
-        let mut rest = filters;
-        while !rest.encoded.is_empty() {
-            let (filter, options) = rest.take_first(version)?;
+        })
+    }
+
+    /// Returns the number of filters.
+    fn validate(mut self, version: Version) -> Result<usize, Failure> {
+        let mut count = 0;
+        while !self.encoded.is_empty() {
+            let (filter, options) = self.take_first(version)?;
             check_filter(filter, options)?;
+            count += 1;
         }
-        Ok(filters)
+        Ok(count)
     }
 
     /// Removes the first filter. The options of an UNSUBSCRIBE are the defaults.

@@ -142,7 +142,7 @@ impl Connection {
         }
         let fate = match code {
             reason::SUCCESS if !warren_model::mutant!(DisconnectKeepsWill) => WillFate::Discard,
-            _ => WillFate::PublishWithin(self.client.session_expiry_s),
+            _ => WillFate::PublishWithin(self.effective_expiry_s(host)),
         };
         self.request(channel::UNAWAITED, HostRequest::SetWillFate(fate), host);
         let text = format!("client sent DISCONNECT with reason code {code:#04x}");

@@ -124,6 +124,10 @@ impl Connection {
             Err(refusal) => {
                 host.channel_failed(channel::FILTERS, refusal.code, &refusal.text);
                 let failure = Failure::from(refusal);
+                // An UNSUBACK of MQTT 3 cannot report that the subscription remains.
+                if !changes.is_subscribe && !self.output.is_v5() {
+                    return Err(failure);
+                }
                 let (code, ends) = (
                     failure.code,
                     self.config.settings.disconnect_on_unauthorized,

@@ -3,6 +3,9 @@
 //! PUBLISH, SUBSCRIBE and UNSUBSCRIBE take effect in order. While one of them must wait, the later
 //! ones are copied to the *backlog*, so that acknowledgements and pings are still read. During an
 //! alarm, all other packets pass the publishes, because a new subscriber may be what ends the alarm.
+//!
+//! Invariant: no PUBREL passes a resent QoS 2 publish, which would then count as a new message
+//! (MQTT-4.3.3-10).
 
 use super::{Connection, Phase};
 use crate::codec::{FixedHeader, Packet, kind};
@@ -21,8 +24,10 @@ pub(super) struct Input {
     /// Whole packets, of which those before `start` are done.
     backlog: Vec<u8>,
     start: usize,
-    /// The offset before which only publishes still wait.
+    /// The offset before which only the packets that [keep their place](keeps_its_place) still wait.
     passed: usize,
+    /// The end of the last resent QoS 2 publish.
+    resends_end: usize,
     /// Whether a whole packet waits in the caller's buffer.
     is_stalled: bool,
     /// The length of the large packet that is being read, and how much of it has arrived.
@@ -131,10 +136,11 @@ impl Connection {
             self.handle_connect(header, packet, host)?;
             return Ok(Some(len));
         }
-        let is_ordered = matches!(
-            header.kind(),
-            kind::PUBLISH | kind::SUBSCRIBE | kind::UNSUBSCRIBE
-        );
+        let is_ordered = match header.kind() {
+            kind::PUBLISH | kind::SUBSCRIBE | kind::UNSUBSCRIBE => true,
+            kind::PUBREL => self.input.start < self.input.resends_end,
+            _ => false,
+        };
         let must_wait = self.phase < Phase::Open || (is_ordered && self.input.has_backlog());
         if must_wait || !self.handle_packet(header, packet, host)? {
             if self.input.backlog.len() - self.input.start >= self.backlog_bytes_max() {
@@ -142,6 +148,9 @@ impl Connection {
                 return Ok(None);
             }
             self.input.backlog.extend_from_slice(packet);
+            if header.is_qos2_resend() {
+                self.input.resends_end = self.input.backlog.len();
+            }
         }
         Ok(Some(len))
     }
@@ -176,7 +185,9 @@ impl Connection {
         let input = &mut self.input;
         if input.start > backlog.len() / 2 {
             backlog = backlog.split_off(input.start);
-            (input.start, input.passed) = (0, input.passed.saturating_sub(input.start));
+            let done = std::mem::take(&mut input.start);
+            input.passed = input.passed.saturating_sub(done);
+            input.resends_end = input.resends_end.saturating_sub(done);
         }
         input.backlog = backlog;
         result
@@ -189,7 +200,7 @@ impl Connection {
     ) -> Result<(), Failure> {
         while let Some(header) = FixedHeader::read(&backlog[self.input.start..])? {
             let start = self.input.start;
-            let is_done = start < self.input.passed && header.kind() != kind::PUBLISH;
+            let is_done = start < self.input.passed && !keeps_its_place(header);
             if !is_done && !self.handle_deferred_packet(header, backlog, start, host)? {
                 break;
             }
@@ -200,7 +211,7 @@ impl Connection {
         self.input.passed = self.input.passed.max(self.input.start);
         while self.pressure.is_alarm
             && let Some(header) = FixedHeader::read(&backlog[self.input.passed..])?
-            && (header.kind() == kind::PUBLISH
+            && (keeps_its_place(header)
                 || self.handle_deferred_packet(header, backlog, self.input.passed, host)?)
         {
             self.input.passed += header.packet_len;
@@ -253,7 +264,10 @@ impl Connection {
             Packet::Acknowledgement { kind, id, code } => {
                 self.handle_acknowledgement(kind, id, code, host)
             }
-            Packet::Filters { id, filters } => self.begin_filter_changes(id, filters),
+            Packet::Filters { id, filters, count } => {
+                self.output.check_response(0, count)?;
+                self.begin_filter_changes(id, filters);
+            }
             Packet::Ping => self.output.ping_response(),
             Packet::Disconnect { code, properties } => {
                 self.handle_disconnect(code, properties, host)?
@@ -261,6 +275,11 @@ impl Connection {
         }
         Ok(true)
     }
+}
+
+/// Returns whether a deferred packet waits for those before it even during an alarm.
+fn keeps_its_place(header: FixedHeader) -> bool {
+    matches!(header.kind(), kind::PUBLISH | kind::PUBREL)
 }
 
 fn too_large(len: usize, max: usize) -> Failure {
