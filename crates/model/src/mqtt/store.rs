@@ -1,6 +1,8 @@
 //! The keyed stores of a virtual host. Each is a hidden, replicated queue of last values.
 
+use crate::QueueId;
 use rkyv::{Archive, Deserialize, Serialize};
+use std::fmt::Display;
 
 /// One of a virtual host's stores. Its rkyv layout and its name are stored formats.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -18,6 +20,8 @@ pub struct StoreLimits {
     pub values_max: u32,
     /// Maximum total size of the values' records.
     pub bytes_max: u64,
+    /// Whether a value ends with the queue that [owns its key](Store::owned_key).
+    pub has_owners: bool,
 }
 
 /// The payload of [`crate::Command::CreateStore`]. Its rkyv layout is a stored format.
@@ -51,7 +55,19 @@ impl Store {
         StoreLimits {
             values_max,
             bytes_max,
+            has_owners: matches!(self, Self::PacketIds),
         }
+    }
+
+    /// Returns a key that belongs to a queue. Its form is a stored format.
+    pub fn owned_key(owner: QueueId, name: impl Display) -> String {
+        format!("{:x}/{name}", owner.0)
+    }
+
+    /// Returns the queue of such a key.
+    pub fn owner_of(key: &[u8]) -> Option<QueueId> {
+        let (owner, _) = str::from_utf8(key).ok()?.split_once('/')?;
+        u64::from_str_radix(owner, 16).ok().map(QueueId)
     }
 }
 

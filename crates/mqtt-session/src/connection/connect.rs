@@ -1,7 +1,7 @@
 //! From CONNECT to CONNACK: the login, the claim of the client id, and the choice between resuming the
 //! session and starting a new one.
 
-use super::packet_ids::{self, RECEIVE_MAX};
+use super::packet_ids::RECEIVE_MAX;
 use super::queues::QueueName;
 use super::steps::{Next, Step, opening_failure};
 use super::{Connection, Phase, channel};
@@ -24,6 +24,8 @@ const VHOST_BYTES_MAX: usize = 255;
 const WINDOW_MAX: u16 = 1000;
 /// The same before MQTT 5.0, whose clients cannot ask for less.
 const V3_WINDOW: u16 = 100;
+/// The size of the Session Expiry Interval, which CONNACK gets last.
+const EXPIRY_PROPERTY_BYTES: usize = 5;
 
 /// The client's values from CONNECT, and the results of its login.
 #[derive(Debug, Default)]
@@ -139,6 +141,8 @@ impl Connection {
         ));
         let mut connack_properties = self.negotiate(&connect);
         self.identify(&connect, &mut connack_properties, host)?;
+        self.output
+            .check_response(connack_properties.len() + EXPIRY_PROPERTY_BYTES, 0)?;
         let (vhost, user) = self.select_vhost(connect.user);
         self.client.opening = Some(Box::new(Opening {
             vhost,
@@ -419,23 +423,18 @@ impl Connection {
         self.steps.prepend(steps);
     }
 
-    /// Returns the steps that delete the session's durable queues and its packet identifiers.
+    /// Returns the steps that delete the session's durable queues.
     pub(super) fn deletion_steps(&self, next: Next, host: &mut impl Host) -> Vec<Step> {
         let queues = self.stored_queues(host);
         if queues.is_empty() {
             return Vec::new();
         }
-        let qos1 = host
-            .topology()
-            .describe_queue(&self.own_queue(QueueKind::Qos1).name);
         let delete = |queue: QueueName| Action::DeleteQueue {
             name: queue.name,
             if_unused: false,
             if_empty: false,
         };
-        let mut steps = vec![Step::run(queues.into_iter().map(delete), next)];
-        steps.extend(qos1.map(|found| packet_ids::purge_step(found.queue.id, None)));
-        steps
+        vec![Step::run(queues.into_iter().map(delete), next)]
     }
 
     /// Returns the queues of this client id that outlive their connections.

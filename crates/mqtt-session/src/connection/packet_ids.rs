@@ -1,7 +1,8 @@
 //! The packet identifiers of unfinished QoS 2 exchanges. A persistent session keeps them in
 //! [`Store::PacketIds`], so that it can continue them on any node.
 //!
-//! The keys begin with the id of the session's QoS 1 queue, so a new session inherits none.
+//! The keys begin with the id of the session's QoS 1 queue, so a new session inherits none. The store's
+//! leader removes them once that queue is deleted.
 //!
 //! | Key | Value | Written before | Deleted |
 //! |---|---|---|---|
@@ -20,7 +21,6 @@ use super::steps::{Next, Step};
 use super::{Connection, channel};
 use crate::codec::kind;
 use crate::failure::{Failure, reason};
-use crate::message::TTL_MAX_S;
 use std::collections::{BTreeMap, VecDeque};
 use warren_host::{
     Host, HostRequest, Publish, PublishAttempt, PublishOutcome, PublishStatus, StoredPage,
@@ -28,12 +28,11 @@ use warren_host::{
 use warren_model::QueueId;
 use warren_model::message::{Message, Native};
 use warren_model::mqtt::Store;
-use warren_protocol::{Properties, ShortStr};
 
 /// The server's Receive Maximum.
 pub(super) const RECEIVE_MAX: u16 = 4096;
-/// How much longer than the session's expiry a value lasts. The connection may stay open meanwhile.
-const LIFETIME_MARGIN_S: u32 = 3600;
+/// The encoding of a value's empty list of properties.
+const NO_PROPERTIES: &[u8] = &[0, 0];
 
 const INBOUND: char = 'i';
 const OUTBOUND: char = 'o';
@@ -85,16 +84,19 @@ pub(super) enum Arrival {
     Unstored,
 }
 
-/// Returns the step that finds the next values of a deleted session, in order to delete them.
-pub(super) fn purge_step(queue: QueueId, after: Option<Vec<u8>>) -> Step {
-    Step::request(read_request(queue, after), Next::PacketIdsFound(queue))
-}
-
-fn read_request(queue: QueueId, after: Option<Vec<u8>>) -> HostRequest {
-    HostRequest::ReadStore {
-        store: Store::PacketIds,
-        filter: format!("{:x}/#", queue.0).into_bytes(),
-        after,
+impl Write {
+    fn submit(&self, host: &mut impl Host) -> PublishStatus {
+        let publish = Publish {
+            channel: self.channel,
+            sequence: Some(self.sequence),
+            exchange: &[],
+            routing_key: self.key.as_bytes(),
+            properties: NO_PROPERTIES,
+            body: &self.value,
+            native: Native::NONE,
+            was_buffered: false,
+        };
+        host.store(Store::PacketIds, self.key.as_bytes(), &publish)
     }
 }
 
@@ -190,14 +192,17 @@ impl PacketIds {
 
     /// Returns the step that reads the next page of the session's values.
     pub(super) fn read_step(&self, after: Option<Vec<u8>>) -> Step {
-        Step::request(
-            read_request(self.queue.unwrap_or_default(), after),
-            Next::PacketIdsRead,
-        )
+        let request = HostRequest::ReadStore {
+            store: Store::PacketIds,
+            filter: Store::owned_key(self.queue.unwrap_or_default(), "#").into_bytes(),
+            after,
+        };
+        Step::request(request, Next::PacketIdsRead)
     }
 
     fn key(&self, direction: char, id: u16) -> String {
-        format!("{:x}/{direction}/{id}", self.queue.unwrap_or_default().0)
+        let queue = self.queue.unwrap_or_default();
+        Store::owned_key(queue, format_args!("{direction}/{id}"))
     }
 
     /// Returns false if the session stores nothing.
@@ -254,27 +259,6 @@ impl Connection {
         self.steps.prepend(next);
     }
 
-    pub(super) fn purge_packet_ids(
-        &mut self,
-        queue: QueueId,
-        page: StoredPage,
-        host: &mut impl Host,
-    ) -> Result<(), Failure> {
-        let messages = page
-            .records
-            .iter()
-            .filter_map(|record| Message::read(record, 0).ok());
-        self.packet_ids.unsent.extend(messages.map(|message| Write {
-            key: String::from_utf8_lossy(message.routing_key).into_owned(),
-            value: Vec::new(),
-            channel: channel::UNAWAITED,
-            sequence: 0,
-        }));
-        self.steps
-            .prepend(page.next.map(|after| purge_step(queue, Some(after))));
-        self.write_packet_ids(host)
-    }
-
     /// Handles PUBREL. The identifier must be free in the store before the client may use it again.
     pub(super) fn handle_release(&mut self, id: u16) {
         let ids = &mut self.packet_ids;
@@ -307,7 +291,7 @@ impl Connection {
             channel: channel::PREPARE,
             sequence,
         };
-        self.submit(&write, host)
+        write.submit(host)
     }
 
     /// Passes the waiting writes to the host.
@@ -318,7 +302,7 @@ impl Connection {
         }
         self.packet_ids.has_news = false;
         while let Some(write) = self.packet_ids.unsent.front() {
-            match PublishAttempt::new(self.submit(write, host), host) {
+            match PublishAttempt::new(write.submit(host), host) {
                 PublishAttempt::Taken { .. } => drop(self.packet_ids.unsent.pop_front()),
                 PublishAttempt::RetryLater | PublishAttempt::RetryAuthorized => break,
                 PublishAttempt::Refused(refusal) => return Err(refusal.into()),
@@ -345,29 +329,5 @@ impl Connection {
             }
             _ => self.in_flight.release(sequence as u16, &mut self.output),
         }
-    }
-
-    fn submit(&self, write: &Write, host: &mut impl Host) -> PublishStatus {
-        let key = &write.key;
-        let expiry_s = self.client.session_expiry_s;
-        let lifetime_s = expiry_s.saturating_add(LIFETIME_MARGIN_S).min(TTL_MAX_S);
-        let expiration = (expiry_s < u32::MAX).then(|| format!("{lifetime_s}000"));
-        let mut properties = Vec::new();
-        Properties {
-            expiration: expiration.as_deref().map(ShortStr::truncated),
-            ..Properties::default()
-        }
-        .encode(&mut properties);
-        let publish = Publish {
-            channel: write.channel,
-            sequence: Some(write.sequence),
-            exchange: &[],
-            routing_key: key.as_bytes(),
-            properties: &properties,
-            body: &write.value,
-            native: Native::NONE,
-            was_buffered: false,
-        };
-        host.store(Store::PacketIds, key.as_bytes(), &publish)
     }
 }

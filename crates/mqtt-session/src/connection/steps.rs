@@ -8,7 +8,7 @@ use super::{Connection, channel};
 use crate::failure::{Failure, reason};
 use std::collections::VecDeque;
 use warren_host::{Action, Completion, Host, HostReply, HostRequest, Operation};
-use warren_model::{CommandOutcome, QueueId, Refusal};
+use warren_model::{CommandOutcome, Refusal};
 
 #[derive(Debug)]
 pub(super) enum Step {
@@ -36,8 +36,6 @@ pub(super) enum Next {
     Found(QueueName),
     Consuming(QueueName, u32),
     PacketIdsRead,
-    /// The reply has values of the deleted session with this queue. Otherwise they expire.
-    PacketIdsFound(QueueId),
     Accept,
     /// The queue of a resumed shared subscription is bound.
     Rejoined(QueueName),
@@ -179,9 +177,6 @@ impl Connection {
             (Next::PacketIdsRead, Ok(StepResult::Reply(HostReply::Stored(page)))) => {
                 self.restore_packet_ids(page);
             }
-            (Next::PacketIdsFound(queue), Ok(StepResult::Reply(HostReply::Stored(page)))) => {
-                self.purge_packet_ids(queue, page, host)?;
-            }
             (Next::Accept, _) => self.accept(host),
             (Next::Leave, _) => self.leave(host),
             // A member that may receive the group's messages need not be able to bind its queue.
@@ -192,8 +187,7 @@ impl Connection {
                 );
                 host.channel_failed(channel::FILTERS, refusal.code, &text);
             }
-            (Next::Required | Next::Rejoined(_), Ok(_))
-            | (Next::Optional | Next::PacketIdsFound(_), _) => {}
+            (Next::Required | Next::Rejoined(_), Ok(_)) | (Next::Optional, _) => {}
             (
                 Next::Claimed
                 | Next::Replace

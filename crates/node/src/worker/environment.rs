@@ -49,6 +49,11 @@ impl LeaderEnv for WorkerEnvironment<'_> {
         })
     }
 
+    fn is_missing(&self, queue: QueueId) -> bool {
+        let metadata = self.handles.cluster.metadata();
+        metadata.is_table_confirmed() && metadata.table().read().queue_by_id(queue).is_none()
+    }
+
     fn may_return(&self, node: NodeId) -> bool {
         let cluster = &self.handles.cluster;
         cluster.level() >= FeatureLevel::GRACE_PERIODS

@@ -193,6 +193,12 @@ impl QueueEnv for QueueContext<'_> {
         self.now.table_is_current || !self.now.settings_enabled()
     }
 
+    fn is_deleted(&self, queue: QueueId) -> bool {
+        self.now.table_is_current
+            && self.now.has_applied_declaration(queue)
+            && self.env.is_missing(queue)
+    }
+
     fn read(&mut self, want: &WantedRecords) -> RecordBuffer {
         let (mut records, mut unfinished) = (RecordBuffer::default(), None);
         let index = self.state.queue(self.queue);

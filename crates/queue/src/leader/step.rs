@@ -71,6 +71,9 @@ pub trait LeaderEnv: RecentEntries {
     /// Returns the size of the largest body that is delivered without a reservation of memory.
     fn unreserved_bytes_max(&self) -> u32;
 
+    /// Whether a routing table that a majority has confirmed lacks this queue, of any leader.
+    fn is_missing(&self, queue: QueueId) -> bool;
+
     /// Whether all nodes have enough free disk space for streams to grow.
     fn streams_may_grow(&self) -> bool {
         true

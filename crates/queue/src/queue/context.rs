@@ -54,6 +54,10 @@ pub(crate) trait QueueEnv: EventSink {
     /// Whether the queue's settings are known to be up to date. No message is dropped under
     /// settings that may be stale.
     fn settings_are_current(&self) -> bool;
+    /// Whether another queue is known to be deleted. A stale routing table proves nothing.
+    fn is_deleted(&self, _queue: warren_model::QueueId) -> bool {
+        false
+    }
     /// Returns those of the wanted records that are available without disk access.
     fn read(&mut self, want: &WantedRecords) -> RecordBuffer;
     /// Estimates a message's metadata and arrival time from the replicated index: its exact

@@ -267,6 +267,7 @@ impl Queue {
             self.unreadable_retry_ms(now_ms),
             self.evict_idle_records(now_ms),
             self.sweep_keys(now_ms),
+            self.remove_orphans(context),
             self.is_grouped()
                 .then(|| self.review_groups(now_ms))
                 .flatten(),

@@ -118,6 +118,10 @@ impl LeaderEnv for TestEnv {
         })
     }
 
+    fn is_missing(&self, queue: QueueId) -> bool {
+        queue != QUEUE
+    }
+
     fn silent_for(&self, _: NodeId) -> Option<Duration> {
         (!self.is_unlinked).then_some(Duration::from_millis(self.silence_ms))
     }

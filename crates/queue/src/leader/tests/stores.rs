@@ -20,6 +20,7 @@ fn store(values_max: u32, bytes_max: u64) -> Rig {
         store: Some(StoreLimits {
             values_max,
             bytes_max,
+            has_owners: false,
         }),
         ..QueueSettings::default()
     })
@@ -285,4 +286,31 @@ fn store_equals_a_map_through_expiry_and_failovers() {
         write(&mut rig, &KEYS.map(|key| (key, 0, None)));
         assert_eq!(rig.leader.key_bytes(), 0, "seed {seed}");
     }
+}
+
+#[test]
+fn values_end_with_their_owners_unless_the_table_is_behind() {
+    use warren_model::{QueueId, mqtt::Store};
+    let mut rig = store(5000, 1 << 20);
+    let mut settings = rig.env.settings.clone();
+    settings.store = Some(Store::PacketIds.limits());
+    rig.set_settings(settings);
+    let (deleted, undeclared) = (QueueId(QUEUE.0 + 1), QueueId::new(1 << 30, 0));
+    let counts = |rig: &mut Rig| {
+        for _ in 0..3 {
+            rig.advance(2000);
+            rig.flush();
+        }
+        [QUEUE, deleted, undeclared].map(|id| read(rig, &Store::owned_key(id, "#")).len())
+    };
+    (rig.now.table_index, rig.now.table_is_current) = (deleted.created_at(), false);
+    for (owner, count) in [(QUEUE, 2500), (deleted, 2100), (undeclared, 1)] {
+        fill(&mut rig, &Store::owned_key(owner, ""), count, 1);
+    }
+    assert_eq!(counts(&mut rig), [2500, 2100, 1]);
+    rig.fail_over();
+    rig.now.table_is_current = true;
+    assert_eq!(counts(&mut rig), [2500, 0, 1]);
+    fill(&mut rig, &Store::owned_key(deleted, "late"), 1, 1);
+    assert_eq!(counts(&mut rig), [2500, 0, 1]);
 }

@@ -10,6 +10,7 @@
 //! - Until the rebuild ends, the byte limit uses an estimate, and refuses no replacement of an unread
 //!   value.
 
+mod orphans;
 mod read;
 mod values;
 
@@ -40,6 +41,7 @@ pub(super) struct StoreState {
     /// The record bytes that readers have requested from the next disk read.
     awaited_bytes: u64,
     paused_until_ms: u64,
+    orphans: orphans::OrphanSearch,
 }
 
 impl StoreState {
