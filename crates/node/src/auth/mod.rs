@@ -7,12 +7,10 @@
 pub mod audit;
 mod decisions;
 pub(crate) mod denials;
-mod indirect_routes;
 pub(crate) mod limits;
 pub(crate) mod link_authors;
 pub(crate) mod link_check;
 pub(crate) mod login;
-mod mqtt_levels;
 pub(crate) mod permissions;
 pub(crate) mod principal;
 pub(crate) mod proposals;

@@ -9,9 +9,9 @@
 //! Cost: a policy with a dead-letter routing key that its author may not use somewhere takes one
 //! pass over the queues of its virtual host.
 
-use super::AccessControl;
-use super::permissions::Access;
-use super::principal::{Principal, Rights};
+use super::Access;
+use crate::auth::AccessControl;
+use crate::auth::principal::{Principal, Rights};
 use warren_model::Refusal;
 use warren_model::command::{ApplyTo, Binding, Destination, Policy};
 use warren_protocol::{Table as FieldTable, Value};

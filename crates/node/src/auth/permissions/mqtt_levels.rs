@@ -4,7 +4,8 @@
 //! This check follows that of the routing key, which other protocols see, and only narrows it. An
 //! authorization backend and a link's authors decide by the key alone.
 
-use crate::auth::permissions::{Access, TopicForm};
+use super::Access;
+use super::patterns::TopicForm;
 use crate::auth::principal::{Principal, Rights};
 use warren_auth::level_key;
 use warren_model::Refusal;
