@@ -5,7 +5,7 @@ import secrets
 
 import pytest
 
-from amqp import Connection
+from amqp import ChannelClosed, Connection
 from amqp10_client import Client as Amqp10Client
 from identity import WebService, http_backend, with_token
 from launcher import Node, listen, logged
@@ -13,7 +13,7 @@ from mqtt_client import Client as MqttClient
 from stomp_client import Client as StompClient
 from stomp_client import Refused
 from stream_client import METADATA_UPDATE, OK, StreamClient, data_section
-from targets import HOST, eventually
+from targets import HOST, ApiError, eventually
 
 EVERYTHING = dict.fromkeys(("configure", "write", "read"), ".*")
 TIMEOUT_S = 30
@@ -178,6 +178,39 @@ def test_consumer_of_a_named_queue_ends_when_its_own_binding_is_forbidden(tenant
     assert channel.wait("basic.cancel").consumer_tag == "barred"
     assert tenant.admin.routed("amq.topic", "news.a")
     tenant.await_ready(1)
+
+
+@pytest.mark.parametrize("way", ["amqp", "http", "exchange"])
+def test_forbidden_binding_of_an_earlier_connection_bars_only_its_user(node, tenant, way):
+    api, setup = node.api(tenant.name, tenant.name), tenant.amqp()
+    if way == "amqp":
+        setup.channel().queue_bind("q", "amq.topic", "news.#")
+    elif way == "http":
+        api.post("bindings", tenant.name, "e", "amq.topic", "q", "q", body={"routing_key": "news.#"})
+    else:
+        tenant.admin.queue_bind("q", "amq.fanout", "")
+        setup.channel().exchange_bind("amq.fanout", "amq.topic", "news.#")
+    setup.drop()
+    running = tenant.amqp().channel()
+    running.consume("q", "barred")
+    tenant.permit_topics("^other")
+    assert running.wait("basic.cancel").consumer_tag == "barred"
+    assert tenant.admin.routed("amq.topic", "news.a", b"secret")
+
+    for read in (lambda: running.consume("q"), lambda: tenant.amqp().channel().get("q")):
+        with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'q'"):
+            read()
+    with pytest.raises(ApiError, match="HTTP 401.*news.#"):
+        api.post("queues", tenant.name, "q", "get", body={"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"})
+    assert tenant.admin.bodies("q") == [b"secret"]
+
+    if way == "exchange":
+        tenant.admin.exchange_unbind("amq.fanout", "amq.topic", "news.#")
+    else:
+        tenant.admin.queue_unbind("q", "amq.topic", "news.#")
+    tenant.admin.queue_bind("q", "amq.topic", "news.#")
+    assert tenant.admin.routed("amq.topic", "news.a", b"granted")
+    assert tenant.amqp().channel().bodies("q") == [b"granted"]
 
 
 def test_binding_of_another_user_does_not_end_a_consumer(tenant):

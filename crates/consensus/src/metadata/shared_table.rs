@@ -11,6 +11,7 @@ use parking_lot::{
     Mutex, RecursiveRwLock, RecursiveRwLockReadGuard, RecursiveRwLockWriteGuard, RwLock,
     RwLockWriteGuard,
 };
+use warren_model::change::Attribution;
 use warren_model::{Command, CommandOutcome, FeatureLevel};
 use warren_routing::{ApplyOutput, Table};
 
@@ -204,10 +205,11 @@ impl SharedTable {
         &self,
         index: u64,
         commands: &[Command],
+        attributions: &[Option<Attribution>],
         applied: &mut ApplyOutput,
     ) -> Vec<CommandOutcome> {
         self.write(|table| {
-            let outcomes = table.apply(index, commands, applied);
+            let outcomes = table.apply_attributed(index, commands, attributions, applied);
             // Record under the write lock, so that a reader who sees the change also sees it listed
             // as recent.
             self.recent.lock().record_changes(index, applied);
@@ -284,7 +286,7 @@ mod tests {
             Command::PutVhost { name: "/".into() },
             Command::DeclareExchange(declare),
         ];
-        shared.apply(index, &commands, &mut ApplyOutput::default());
+        shared.apply(index, &commands, &[], &mut ApplyOutput::default());
     }
 
     #[test]

@@ -10,6 +10,7 @@ use crate::sweep::HiddenRecords;
 use crate::table::Table;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use warren_model::change::Attribution;
 use warren_model::command::QueueLocation;
 use warren_model::{
     Command, CommandOutcome, Definition, FeatureLevel, NodeId, QueueId, Refusal, ShardId,
@@ -212,6 +213,20 @@ impl Table {
         commands: &[Command],
         applied: &mut ApplyOutput,
     ) -> Vec<CommandOutcome> {
+        self.apply_attributed(index, commands, &[], applied)
+    }
+
+    /// Like [`Self::apply`], with the attribution of each command.
+    ///
+    /// # Panics
+    /// Like [`Self::apply`].
+    pub fn apply_attributed(
+        &mut self,
+        index: u64,
+        commands: &[Command],
+        attributions: &[Option<Attribution>],
+        applied: &mut ApplyOutput,
+    ) -> Vec<CommandOutcome> {
         assert!(
             index > self.index,
             "cannot apply log index {index} after {}: entries must be applied once and in order",
@@ -226,7 +241,7 @@ impl Table {
         // Each command reserves one queue id. Imports share the remaining ids.
         let (mut next, mut spare) = (0u16, QUEUE_IDS_PER_ENTRY - commands.len());
         let mut outcomes = Vec::with_capacity(commands.len());
-        for command in commands {
+        for (position, command) in commands.iter().enumerate() {
             let first_change = applied.changes.len();
             let freed = self.remove_predecessors(command, applied);
             if let swept @ 1.. = applied.changes.len() - first_change {
@@ -255,6 +270,12 @@ impl Table {
             } else {
                 self.apply_one(QueueId::new(index, next), command, applied)
             });
+            if let Command::Bind(binding) = command
+                && let Some(Some(by)) = attributions.get(position)
+                && outcomes.last() == Some(&CommandOutcome::Done)
+            {
+                self.record_declarer(binding, &by.origin.user, applied);
+            }
             applied
                 .changes_by_command
                 .push(first_change..applied.changes.len());

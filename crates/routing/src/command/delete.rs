@@ -303,6 +303,7 @@ impl Table {
     ) {
         let key = self.binding_record_key(number);
         self.erase(applied, key, &record::empty_value());
+        self.erase_declarers(number, applied);
         self.remove_membership(number, applied);
         let (source, destination) = {
             let binding = self.bindings.get(number);

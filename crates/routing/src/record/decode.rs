@@ -148,6 +148,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             shard: ShardId(v.u16()?),
         },
         kind::REPLAY => Record::Replay(read_binding(k)?, v.u64()?),
+        kind::DECLARER => Record::Declarer(read_binding(k)?, k.text()?),
         kind::LINK_PROGRESS => Record::LinkProgress(read_parameter_key(k)?, read_link_progress(v)?),
         kind::MQTT_CLIENT => read_mqtt_client(k, v)?,
         kind::CONSUMER_GROUP => Record::ConsumerGroup(read_consumer_group(k, v)?),

@@ -198,6 +198,12 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ("shard", shard.0.to_string()),
             ],
         ),
+        Record::Declarer(binding, user) => {
+            let mut binding = describe(Record::Binding(binding));
+            binding.fields.push(("user", user.into_owned()));
+            arguments = binding.arguments;
+            ("declarer", binding.fields)
+        }
         Record::Replay(binding, round) => {
             let mut binding = describe(Record::Binding(binding));
             binding.fields.push(("round", round.to_string()));

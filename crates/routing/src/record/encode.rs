@@ -226,6 +226,13 @@ pub(crate) fn replay_key(mut binding_key: Vec<u8>) -> Vec<u8> {
     binding_key
 }
 
+/// Converts the key of a binding into the key of one of its declarers.
+pub(crate) fn declarer_key(mut binding_key: Vec<u8>, user: &[u8]) -> Vec<u8> {
+    binding_key[0] = kind::DECLARER;
+    put_name(&mut binding_key, user);
+    binding_key
+}
+
 pub(crate) fn policy_key(vhost: &str, operator: bool, name: &str) -> Vec<u8> {
     let mut out = key(kind::POLICY, &[vhost]);
     out.push(u8::from(operator));

@@ -74,6 +74,7 @@ pub(crate) mod kind {
     pub const HIDDEN: u8 = 47;
     pub const SWEEP_STEP: u8 = 48;
     pub const MQTT_CLIENT: u8 = 49;
+    pub const DECLARER: u8 = 50;
 }
 
 /// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer
@@ -165,6 +166,8 @@ pub(crate) enum Record<'a> {
     },
     /// A binding that is not live yet, and its round of replay.
     Replay(BindingKey<'a>, u64),
+    /// A binding, and a user who has declared it.
+    Declarer(BindingKey<'a>, Cow<'a, str>),
     ConsumerGroup(crate::ConsumerGroup),
     /// The mark of a deleted virtual host, or of a deleted queue or exchange in it.
     Hidden(String, Option<Destination>),

@@ -140,6 +140,7 @@ impl Table {
             .chain(self.ring.exchange_keeper_records())
             .chain(self.sweep_records())
             .chain(self.mqtt_clients.records())
+            .chain(self.declarer_records())
     }
 
     fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -164,18 +165,24 @@ impl Table {
                     )
                 })
         });
-        let sources = numbers().flat_map(|number| self.stored_ends(EndKind::Exchange, number));
-        let bindings = sources.flat_map(|(_, slot)| {
+        let bindings = self.stored_bindings();
+        exchanges
+            .chain(queues)
+            .chain(bindings.map(|number| (self.binding_record_key(number), record::empty_value())))
+    }
+
+    /// Returns the slots of all bindings, including the hidden ones, in the order of their records.
+    pub(crate) fn stored_bindings(&self) -> impl Iterator<Item = u32> + '_ {
+        let vhosts = self.vhost_numbers.values();
+        let sources = vhosts.flat_map(|number| self.stored_ends(EndKind::Exchange, *number));
+        sources.flat_map(|(_, slot)| {
             let head = self.exchanges[*slot].outgoing.head;
             self.sort_bindings(
                 self.bindings
                     .iter_stored(BindingList::Source, head)
                     .collect(),
             )
-        });
-        exchanges
-            .chain(queues)
-            .chain(bindings.map(|number| (self.binding_record_key(number), record::empty_value())))
+        })
     }
 
     /// Rebuilds the table as of log index `index` from `records`, which must be sorted by key.
@@ -256,6 +263,7 @@ impl Table {
                 Ok(())
             }
             Record::Binding(binding) => self.load_binding(&binding, is_new_key),
+            Record::Declarer(binding, user) => self.load_declarer(&binding, &user),
             Record::History {
                 vhost,
                 exchange,

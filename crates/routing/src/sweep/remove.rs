@@ -184,7 +184,7 @@ impl Table {
         1 + queues + exchanges.sum::<usize>()
     }
 
-    fn stored_binding(&self, vhost: u32, binding: &BindingKey<'_>) -> Option<u32> {
+    pub(crate) fn stored_binding(&self, vhost: u32, binding: &BindingKey<'_>) -> Option<u32> {
         let kind = match binding.to_exchange {
             true => EndKind::Exchange,
             false => EndKind::Queue,

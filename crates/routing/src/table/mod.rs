@@ -8,6 +8,7 @@ pub(crate) mod accounts;
 pub(crate) mod binding_id;
 pub(crate) mod binding_scan;
 pub(crate) mod bindings;
+pub(crate) mod declarers;
 pub(crate) mod dependencies;
 pub(crate) mod digest;
 pub(crate) mod hash;
@@ -95,6 +96,7 @@ pub struct Table {
     pub(crate) group_members: crate::command::mqtt_groups::GroupMembers,
     pub(crate) names: Interner,
     pub(crate) bindings: Bindings,
+    pub(crate) declarers: declarers::Declarers,
     pub(crate) hidden: HiddenObjects,
 }
 

@@ -8,6 +8,7 @@ mod cascades;
 mod changes;
 mod consistent_hash;
 mod consumer_groups;
+mod declarers;
 mod declares;
 mod exchanges;
 mod headers;

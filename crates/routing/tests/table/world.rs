@@ -2,6 +2,7 @@
 //! mirrors every record change so that tests can verify that the records and the digest agree.
 
 use std::collections::BTreeMap;
+use warren_model::change::Attribution;
 use warren_model::command::{
     Binding, DeclareExchange, DeclareQueue, Destination, NodeUp, QueueLocation,
 };
@@ -144,9 +145,17 @@ impl TableFixture {
     }
 
     pub fn run(&mut self, command: Command) -> CommandOutcome {
-        let mut applied = ApplyOutput::default();
+        self.run_as("", command)
+    }
+
+    pub fn run_as(&mut self, user: &str, command: Command) -> CommandOutcome {
+        let (mut applied, mut by) = (ApplyOutput::default(), Attribution::default());
+        by.origin.user = user.into();
         let index = self.table.index() + 1;
-        let outcome = self.table.apply(index, &[command], &mut applied).remove(0);
+        let outcome = self
+            .table
+            .apply_attributed(index, &[command], &[Some(by)], &mut applied)
+            .remove(0);
         for change in applied.changes {
             match change.value {
                 Some(value) => self.mirror.insert(change.key, value),

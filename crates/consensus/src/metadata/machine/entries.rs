@@ -161,9 +161,14 @@ impl MetadataMachine {
     fn apply_checked(&self, id: LogId, mut entry: CheckedEntry) -> Result<EntryResults, Malformed> {
         self.table.applying(|| {
             let (mut position, mut applied) = (self.position.lock(), ApplyOutput::default());
+            let Proposals {
+                commands,
+                attributions,
+                ..
+            } = &entry.fresh;
             let outcomes = self
                 .table
-                .apply(id.index, &entry.fresh.commands, &mut applied);
+                .apply(id.index, commands, attributions, &mut applied);
             let limits = position.history.limits();
             let mut effects =
                 Effects::new(&self.table.read(), limits, &entry.fresh, outcomes, applied);
@@ -182,7 +187,12 @@ impl MetadataMachine {
         );
         let work = self.blocking.run_long(id.index ^ self.me.0, move || {
             let (mut table, mut applied) = (shared.cloned(), ApplyOutput::default());
-            let outcomes = table.apply(id.index, &entry.fresh.commands, &mut applied);
+            let Proposals {
+                commands,
+                attributions,
+                ..
+            } = &entry.fresh;
+            let outcomes = table.apply_attributed(id.index, commands, attributions, &mut applied);
             let effects = Effects::new(&table, limits, &entry.fresh, outcomes, applied);
             (table, entry, effects)
         });

@@ -11,6 +11,7 @@
 //! Cost: for an internal user, a check is a map lookup, a string comparison and a regex match. The
 //! publish path checks once per cached route.
 
+mod declared_bindings;
 mod indirect_routes;
 mod mqtt_levels;
 mod patterns;
@@ -77,6 +78,8 @@ impl Principal {
         name: &str,
     ) -> bool {
         self.resource_verdict(table, vhost, access, kind, name) == Verdict::Allowed
+            && (!reads_queue(access, kind)
+                || self.check_declared_bindings(table, vhost, name).is_ok())
     }
 
     /// Returns whether the user's messages may enter `queue`. Without a clear decision, the result
@@ -110,7 +113,11 @@ impl Principal {
             (_, name) => name,
         };
         let verdict = self.resource_verdict(table, vhost, access, kind, name);
-        self.require(verdict, || format!("{kind} '{name}' in vhost '{vhost}'"))
+        self.require(verdict, || format!("{kind} '{name}' in vhost '{vhost}'"))?;
+        match reads_queue(access, kind) {
+            true => self.check_declared_bindings(table, vhost, name),
+            false => Ok(()),
+        }
     }
 
     /// Returns a 403 refusal if the user has no permission at all on a name, because a passive
@@ -212,6 +219,10 @@ impl Principal {
             false => names.join("' or '"),
         }
     }
+}
+
+fn reads_queue(access: Access, kind: &str) -> bool {
+    access == Access::Read && kind == "queue"
 }
 
 /// Returns the first verdict that does not allow, if there is one.

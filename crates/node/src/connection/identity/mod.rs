@@ -9,7 +9,6 @@ mod login;
 mod tests;
 
 use super::ConnectionHandles;
-use super::topology::own_bindings::OwnBindings;
 use crate::auth::audit::{self, Actor};
 use crate::auth::limits::{ApiSession, ConnectionLimits, CountedConnection};
 use crate::auth::principal::Principal;
@@ -44,7 +43,6 @@ pub(crate) struct ClientIdentity {
     answer_generation: u64,
     /// Whether the permissions may have changed since the consumers were last reviewed.
     is_review_due: bool,
-    pub(super) own_bindings: OwnBindings,
     /// Empty until the connection is open.
     vhost: String,
     /// The existing virtual host that the client was not allowed to open, for the log.
@@ -84,7 +82,6 @@ impl ClientIdentity {
             next_principal: None,
             answer_generation: 0,
             is_review_due: false,
-            own_bindings: OwnBindings::default(),
             vhost: String::new(),
             refused_vhost: None,
             usage: None,

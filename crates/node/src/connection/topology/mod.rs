@@ -2,12 +2,10 @@
 //! change them: permission checks, and predictions from the local routing table.
 //!
 //! [`cleanup`] delays a declare whose result depends on a node that may have failed.
-//! [`exclusives`] deletes a session's exclusive queues. [`own_bindings`] remembers what the
-//! connection has bound.
+//! [`exclusives`] deletes a session's exclusive queues.
 
 pub(super) mod cleanup;
 pub(super) mod exclusives;
-pub(super) mod own_bindings;
 
 use super::identity::ClientIdentity;
 use crate::auth::permissions::Access;
@@ -231,9 +229,7 @@ impl Topology for ClientIdentity {
     fn check_bind(&self, command: &Binding) -> DeclareCheck {
         let may = self.may_bind(command).and_then(|()| {
             let table = self.handles.cluster.metadata().table().read();
-            table.check_supported_binding(command)?;
-            self.own_bindings.record(&table, command);
-            Ok(())
+            table.check_supported_binding(command)
         });
         if let Err(refusal) = may {
             return DeclareCheck::Refused(self.audit_refusal(
@@ -244,8 +240,10 @@ impl Topology for ClientIdentity {
         }
         self.check(
             || binding_record_key(command),
-            // A repeated bind also waits until the binding has its exchange's history.
-            |table| match table.awaits_replay(command) {
+            // A repeated bind also waits until the binding has its exchange's history, and
+            // goes through the log the first time that this user declares it.
+            |table| match table.awaits_replay(command) || table.lacks_declarer(command, self.user())
+            {
                 true => CheckResult::New,
                 false => table.check_bind(command),
             },
