@@ -1,19 +1,25 @@
 //! Writes an MQTT topic or filter as a key in which a pattern can tell the levels apart.
 //!
 //! The routing keys of `users/site.north` and `users/site/north` are equal. In a *level key*, a dot
-//! inside a level is [`INNER_DOT`] instead, which a wildcard matches, but a pattern's separator does
+//! inside a level is NUL instead, which a wildcard matches, but a pattern's separator does
 //! not. The exception is a level that the pattern spells out, such as `spBv1.0`.
 
 /// The character for a dot inside a level. No topic can contain it.
-pub const INNER_DOT: &str = "\0";
+const INNER_DOT: &str = "\0";
 
-/// Returns the level key of a topic or filter, for a regular expression or a scope's pattern.
+/// Returns the value of a pattern's variable as it appears in a level key, within one level.
+pub fn within_level(value: &str) -> String {
+    value.replace('.', INNER_DOT)
+}
+
+/// Returns the level key of a topic or filter, for a regular expression or a scope's pattern. The
+/// pattern must still have its variables, whose values spell out no level.
 pub fn level_key(name: &str, pattern: &str) -> String {
     let literal = pattern.replace('\\', "");
     let levels = name.split('/').map(|level| match level {
         "+" => "*".to_owned(),
         _ if !level.contains('.') || spells_out(&literal, level) => level.to_owned(),
-        _ => level.replace('.', INNER_DOT),
+        _ => within_level(level),
     });
     Vec::from_iter(levels).join(".")
 }

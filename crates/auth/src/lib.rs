@@ -19,5 +19,5 @@ mod wildcard;
 pub use backend::{AuthSettings, Backend, BackendEntry, BackendError, ExternalBackend};
 pub use credentials::{AnonymousLogin, Credentials, as_token};
 pub use identity::{Access, Authorizer, Grants, Identity, Question};
-pub use levels::{INNER_DOT, level_key};
+pub use levels::{level_key, within_level};
 pub use scopes::{ScopeError, Scopes};

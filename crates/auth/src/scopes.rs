@@ -3,7 +3,7 @@
 //! Cost: a check is linear in the number of scopes. The publish path checks once per cached route.
 
 use crate::wildcard::{self, Wildcard};
-use crate::{Access, level_key};
+use crate::{Access, level_key, within_level};
 use std::collections::BTreeSet;
 
 /// The tags and permissions of one user.
@@ -20,8 +20,34 @@ struct Permission {
     vhost: Wildcard,
     name: Wildcard,
     key: Option<Wildcard>,
+    levels: Option<LevelPattern>,
     /// The value of `{vhost}`, in any letter case. Without one, it is the accessed virtual host.
     vhost_value: Option<String>,
+}
+
+/// A key pattern as it applies to the levels of MQTT topics and filters.
+#[derive(Clone, Debug)]
+struct LevelPattern {
+    /// The decoded pattern, with the names of its variables.
+    text: String,
+    wildcard: Wildcard,
+}
+
+impl LevelPattern {
+    fn parse(
+        pattern: &str,
+        variables: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, ScopeError> {
+        Ok(Self {
+            text: wildcard::decode(pattern)?.into_owned(),
+            wildcard: Wildcard::parse(pattern, &|name| Some(within_level(&variables(name)?)))?,
+        })
+    }
+
+    fn matches(&self, name: &str, vhost: &str) -> bool {
+        self.wildcard
+            .matches(&level_key(name, &self.text), &within_level(vhost))
+    }
 }
 
 impl Permission {
@@ -121,6 +147,9 @@ impl Scopes {
             vhost: parse(vhost)?,
             name: parse(name)?,
             key: key.map(parse).transpose()?,
+            levels: key
+                .map(|key| LevelPattern::parse(key, variables))
+                .transpose()?,
             vhost_value,
         });
         Ok(())
@@ -170,11 +199,8 @@ impl Scopes {
     /// Like [`Self::allows_topic`], for the [`level_key`] of an MQTT topic or filter.
     pub fn allows_levels(&self, vhost: &str, access: Access, exchange: &str, name: &str) -> bool {
         self.on_resource(vhost, access, exchange)
-            .filter_map(|(scope, value)| Some((scope.key.as_ref()?, value)))
-            .any(|(pattern, value)| {
-                let text = pattern.to_string().replace("{vhost}", value);
-                pattern.matches(&level_key(name, &text), value)
-            })
+            .filter_map(|(scope, value)| Some((scope.levels.as_ref()?, value)))
+            .any(|(pattern, value)| pattern.matches(name, value))
     }
 
     /// Returns the permissions as scopes, with the values of their variables.
@@ -284,6 +310,23 @@ mod tests {
         let allows = |name| scopes.allows_levels("/", Access::Read, "topic", name);
         assert!(allows("users/site/a.b") && allows("spBv1.0/plant"));
         assert!(!allows("users/site.north/a"));
+    }
+
+    #[test]
+    fn value_of_a_variable_is_within_one_level() {
+        for scope in ["read:*/topic/u.{sub}.x.*", "read:*/topic/u.{vhost}.x.*"] {
+            let allows = |value: &str, topic| {
+                let mut scopes = Scopes::default();
+                let variables = |name: &str| (name == "sub").then(|| value.to_owned());
+                scopes.add(scope, &variables).unwrap();
+                scopes.allows_levels(value, Access::Read, "topic", topic)
+            };
+            assert!(
+                allows("a.b", "u/a.b/x/t") && !allows("a.b", "u/a/b/x/t"),
+                "{scope}"
+            );
+            assert!(allows("a", "u/a/x/t") && !allows("a", "u/a.x/t"), "{scope}");
+        }
     }
 
     #[test]

@@ -80,7 +80,7 @@ fn parse_segment(
     Ok(pieces)
 }
 
-fn decode(text: &str) -> Result<Cow<'_, str>, ScopeError> {
+pub(crate) fn decode(text: &str) -> Result<Cow<'_, str>, ScopeError> {
     let decoded = percent_decode_str(text).decode_utf8();
     decoded.map_err(|_| ScopeError::Encoding)
 }

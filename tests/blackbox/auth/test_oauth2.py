@@ -8,6 +8,8 @@ import pika
 import pytest
 import requests
 from identity import FULL_ACCESS, STATIC_KEY, SigningKey, WebService, closed_with, explain, is_permitted, last_details, logs_in, node_from_file, node_with, self_signed_certificate, server_certificate, with_token, written_by
+from launcher import Node
+from mqtt_client import Client as MqttClient
 from programs import WARREN, run, warrenctl
 from targets import HOST, ApiError, eventually
 
@@ -69,6 +71,16 @@ def test_unsuitable_new_secret_closes_connection(node, secret, text):
     connection = node.connect("", KEY.token())
     with closed_with(530, text):
         connection.update_secret(secret(), "renewal")
+
+
+def test_claim_with_a_dot_is_one_mqtt_level(tmp_path):
+    (tmp_path / "k1.pub").write_bytes(KEY.pem())
+    with Node(tmp_path, OAUTH2 | STATIC_KEY | {"mqtt.disconnect_on_unauthorized": False}, protocols=True) as node:
+        for claim, own, foreign in ("site.north", "site.north", "site/north"), ("site", "site", "site.state"):
+            scopes = "warren.configure:*/* warren.write:*/mqtt-* warren.read:*/mqtt-* warren.read:*/amq.topic/users.{sub}.state*"
+            client = MqttClient(node.mqtt, "ignored", claim, password=KEY.token(scopes, sub=claim))
+            assert client.subscribe(f"users/{own}/state", f"users/{foreign}/state") == [1, 0x87]
+            client.disconnect()
 
 
 def test_token_in_the_user_name_is_accepted_and_never_logged(node):

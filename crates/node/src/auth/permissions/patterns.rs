@@ -4,7 +4,7 @@ use super::Access;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use warren_auth::INNER_DOT;
+use warren_auth::within_level;
 use warren_routing::Pattern;
 
 /// Maximum number of compiled topic permission patterns per session.
@@ -72,7 +72,7 @@ impl PatternCache {
             // Escape the substituted names so that they match literally.
             let escape = |value: &str| match form {
                 TopicForm::Key => regex::escape(value),
-                TopicForm::Levels => regex::escape(&value.replace('.', INNER_DOT)),
+                TopicForm::Levels => regex::escape(&within_level(value)),
             };
             let expand = |part: &str| {
                 part.replace("{username}", &escape(user))
@@ -139,6 +139,34 @@ mod tests {
             !p.matches(Access::Read, "(", "("),
             "an invalid pattern denies access"
         );
+    }
+
+    #[test]
+    fn value_of_a_variable_is_within_one_level() {
+        for text in [
+            r"^u\.{username}\.x\.",
+            r"^u\.{client_id}\.x\.",
+            r"^u\.{vhost}\.x\.",
+        ] {
+            let matches = |value: &str, topic| {
+                let (key, form) = (warren_auth::level_key(topic, text), TopicForm::Levels);
+                PatternCache::of_client(value.into()).topic_matches(
+                    "x",
+                    (true, form),
+                    text,
+                    [value; 2],
+                    &key,
+                )
+            };
+            assert!(
+                matches("a.b", "u/a.b/x/t") && !matches("a.b", "u/a/b/x/t"),
+                "{text}"
+            );
+            assert!(
+                matches("a", "u/a/x/t") && !matches("a", "u/a.x/t"),
+                "{text}"
+            );
+        }
     }
 
     #[test]
