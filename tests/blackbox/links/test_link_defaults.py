@@ -179,6 +179,25 @@ def test_only_administrators_and_the_author_read_credentials(site, maker):
     assert maker.get("shovels", "vhost", site.vhost, "s")["value"] == value
 
 
+def test_new_user_cannot_read_the_credentials_of_its_namesake(site, maker):
+    def read():
+        return maker.get("parameters", "federation-upstream", site.vhost, "u")["value"]["uri"]
+
+    def write(password):
+        maker.put("parameters", "federation-upstream", site.vhost, "u", body={"value": {"uri": f"amqp://u:{password}@{HOST}"}})
+
+    write("first")
+    assert "first" in read()
+    site.api.delete("users", "maker")
+    site.api.put("users", "maker", body={"password": "maker-secret", "tags": "policymaker"})
+    site.api.put("permissions", site.vhost, "maker", body=EVERYTHING)
+    for action in "pause", "resume":
+        maker.put("federation-upstreams", site.vhost, "u", action)
+        assert read() == f"amqp://{MASK}@{HOST}"
+    write("second")
+    assert "second" in read()
+
+
 @pytest.mark.parametrize("host", [HOST, "localhost"])
 def test_policymaker_cannot_dial_a_loopback_port(site, maker, host):
     with socket.create_server((HOST, 0)) as service:

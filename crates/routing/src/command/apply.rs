@@ -276,6 +276,10 @@ impl Table {
             {
                 self.record_declarer(binding, &by.origin.user, applied);
             }
+            // Not part of `delete_user`, with which a refused import also removes its new users.
+            if let Command::DeleteUser { name } = command {
+                self.mark_deleted_author(name, applied);
+            }
             applied
                 .changes_by_command
                 .push(first_change..applied.changes.len());

@@ -189,6 +189,8 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             Authorship {
                 value_hash: v.array()?,
                 author: read_author(v)?,
+                // The mark is an optional last byte.
+                is_deleted: !v.0.is_empty() && v.u8().filter(|mark| *mark == 1).map(|_| true)?,
             },
         ),
         kind::GLOBAL => Record::Global {

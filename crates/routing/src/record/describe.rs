@@ -293,6 +293,7 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ("component", key.component),
                 ("name", key.name),
                 ("author", format!("{:?}", authorship.author)),
+                ("is_deleted", authorship.is_deleted.to_string()),
             ],
         ),
         // The value may contain passwords.

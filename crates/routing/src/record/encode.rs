@@ -341,6 +341,7 @@ pub(crate) fn author_value(authorship: &Authorship) -> Vec<u8> {
         Author::Internal(name) => {
             out.push(2);
             put_sized(&mut out, name.as_bytes());
+            out.extend(authorship.is_deleted.then_some(1));
             return out;
         }
         Author::External(external) => external,

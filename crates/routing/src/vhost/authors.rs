@@ -9,15 +9,17 @@
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
-use warren_model::Refusal;
 use warren_model::author::{Author, Authored, AuthoredChange, POLICY_COMPONENT, policy_key};
 use warren_model::command::ParameterKey;
+use warren_model::{FeatureLevel, Refusal};
 
 /// The author of one value of a parameter or policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Authorship {
     pub(crate) value_hash: [u8; 32],
     pub(crate) author: Author,
+    /// Whether the internal user who set the parameter has been deleted since.
+    pub(crate) is_deleted: bool,
 }
 
 impl Table {
@@ -25,6 +27,14 @@ impl Table {
     pub fn parameter_author(&self, key: &ParameterKey) -> Option<&Author> {
         let recorded = self.links.author(key)?;
         (Some(recorded.value_hash) == self.authored_value_hash(key)).then_some(&recorded.author)
+    }
+
+    /// Returns whether the internal user who set a parameter has been deleted since. A new user
+    /// with that name gives the link its rights, but has never known the credentials in it.
+    pub fn is_author_deleted(&self, key: &ParameterKey) -> bool {
+        self.links
+            .author(key)
+            .is_some_and(|recorded| recorded.is_deleted)
     }
 
     /// Returns the author of a policy's current value, if one was recorded.
@@ -69,8 +79,25 @@ impl Table {
         let authorship = self.authored_value_hash(key).map(|value_hash| Authorship {
             value_hash,
             author: author.clone(),
+            // Resuming a link records its author again.
+            is_deleted: self.is_author_deleted(key) && self.parameter_author(key) == Some(author),
         });
         self.set_author(key, authorship, applied);
+    }
+
+    /// Marks the parameters that the deleted user `name` has set.
+    pub(crate) fn mark_deleted_author(&mut self, name: &str, applied: &mut ApplyOutput) {
+        if self.level() < FeatureLevel::SAFE_DEFAULTS {
+            return;
+        }
+        let author = Author::Internal(name.to_owned());
+        let own = self.links.authors().filter(|(key, recorded)| {
+            key.component != POLICY_COMPONENT && recorded.author == author
+        });
+        for (key, mut recorded) in Vec::from_iter(own.map(|(key, by)| (key.clone(), by.clone()))) {
+            recorded.is_deleted = true;
+            self.set_author(&key, Some(recorded), applied);
+        }
     }
 
     /// Returns the hash of the parameter or policy with this key, if it exists.

@@ -115,6 +115,26 @@ fn every_kind_of_author_is_stored_with_the_value_that_it_started() {
 }
 
 #[test]
+fn deletion_of_an_author_is_remembered_until_the_value_changes() {
+    let set = |value: &str| {
+        let change = AuthoredChange::Parameter(key("s"), value.into());
+        authored(&Author::Internal("u".into()), change)
+    };
+    let mut world = TableFixture::new();
+    world.run_ok(set("1"));
+    for level in [FeatureLevel::MQTT_AND_STOMP, FeatureLevel::SAFE_DEFAULTS] {
+        assert!(!world.table.is_author_deleted(&key("s")));
+        world.run_ok(Command::RaiseLevel { level: level.0 });
+        world.run_ok(Command::DeleteUser { name: "u".into() });
+    }
+    for (value, is_deleted) in [("1", true), ("2", false)] {
+        world.run_ok(set(value));
+        assert_eq!(world.table.is_author_deleted(&key("s")), is_deleted);
+        world.assert_consistent();
+    }
+}
+
+#[test]
 fn policy_author_survives_a_refused_import_and_goes_with_its_vhost() {
     let mut world = TableFixture::new();
     let (empty, author) = (world.table.digest(), Author::Internal("u".into()));

@@ -54,7 +54,7 @@ pub(crate) fn as_seen_by(node: &Node, table: &Table, access: &Access, mut row: V
     let is_author = |author| node.access().is_author(&access.principal, author);
     if is_of_link
         && !access.is_administrator()
-        && !table.parameter_author(&key).is_some_and(is_author)
+        && (table.is_author_deleted(&key) || !table.parameter_author(&key).is_some_and(is_author))
     {
         warren_links::hide_credentials(&mut row["value"]);
     }
