@@ -237,6 +237,31 @@ def test_will_of_a_revoked_client_is_dropped(node, tenant):
     assert tenant.admin.exists("q").message_count == 0
 
 
+def test_http_backend_is_asked_again_about_a_will(node, tenant, service):
+    def connect(name):
+        client = MqttClient(node.mqtt, f"{tenant.name}:remote", name, password="remote", will={"topic": "gone", "payload": name.encode()})
+        tenant.callback(client.drop)
+        return client
+
+    def is_refused(client):
+        try:
+            client.publish("gone", b"")
+        except (AssertionError, EOFError, OSError):
+            return True
+        return False
+
+    service.denied = set()
+    tenant.admin.queue_bind("q", "amq.topic", "gone")
+    permitted, revoked = connect("permitted"), connect("revoked")
+    permitted.drop()
+    tenant.await_ready(1)
+    service.denied = {"amq.topic"}
+    eventually(lambda: is_refused(revoked), TIMEOUT_S, "the connection is closed")
+    logged(node, "dropped the will", tenant.name)
+    service.denied = set()
+    assert [body for body in tenant.admin.bodies("q") if body] == [b"permitted"]
+
+
 def test_http_backend_revokes_running_consumers(tenant, service):
     connection, stream = tenant.amqp("remote"), tenant.stream(user="remote", password="remote")
     channel = connection.channel()

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use warren_host::HostReply;
 use warren_model::command::{Binding, Destination};
 use warren_model::mqtt_client::{ClientAction, ClientClaim, WillFate};
-use warren_model::{Backoff, Refusal, SessionId};
+use warren_model::{Backoff, Command, Refusal, SessionId};
 use warren_routing::ClientState;
 
 /// The intervals between the checks whether the previous connection has finished.
@@ -82,6 +82,58 @@ impl SessionHost {
     pub(super) fn set_will_fate(&mut self, fate: WillFate) {
         self.end_command = Some(ClientAction::Release(fate).of(self.id));
     }
+
+    /// Takes the command that ends the session. An authorization backend is first asked again about
+    /// the will, because the node that publishes it knows only internal users.
+    pub(super) fn take_end_command(
+        &mut self,
+    ) -> Option<impl Future<Output = Command> + Send + use<>> {
+        let end = self.end_command.take()?;
+        let discard = ClientAction::Release(WillFate::Discard).of(self.id);
+        let (handles, session) = (self.handles.clone(), self.id);
+        let user = Some(self.identity.principal())
+            .filter(|user| user.asks_backend() && end != discard)
+            .map(|user| (user.clone(), self.identity.actor()));
+        Some(async move {
+            match user {
+                Some((user, actor)) if is_will_revoked(&handles, session, &user, &actor).await => {
+                    discard
+                }
+                Some(_) | None => end,
+            }
+        })
+    }
+}
+
+/// Returns whether the session has a will that its user may no longer publish. A backend that does
+/// not respond revokes nothing.
+async fn is_will_revoked(
+    handles: &ConnectionHandles,
+    session: SessionId,
+    principal: &Principal,
+    actor: &Actor,
+) -> bool {
+    let table = handles.cluster.metadata().table();
+    let client = table.read().mqtt_client(session).cloned();
+    let Some((will, client)) = client.as_ref().and_then(|c| Some((c.will.as_deref()?, c))) else {
+        return false;
+    };
+    let check = || {
+        let admitted = principal.check_vhost(&table.read(), &client.vhost);
+        admitted.and(wills::check(
+            &handles.cluster,
+            principal,
+            &client.vhost,
+            will,
+        ))
+    };
+    let refusal = principal.decide(check).await.err();
+    refusal
+        .filter(|_| !principal.is_backend_unavailable())
+        .inspect(|refusal| {
+            report_dropped_will(handles, actor, &client.vhost, &client.client_id, refusal)
+        })
+        .is_some()
 }
 
 /// Drops a will that its user may not publish. As in RabbitMQ, the connection is still accepted.
@@ -95,24 +147,28 @@ async fn authorize_will(
     will.internal_user = principal.is_internal().then(|| principal.name().to_owned());
     let check = || wills::check(&handles.cluster, principal, &claim.vhost, will);
     if let Err(refusal) = principal.decide(check).await {
-        let (vhost, client) = (&claim.vhost, &claim.client_id);
-        audit::change_refused(
-            actor,
-            "exchange.publish",
-            vhost,
-            &handles.cluster.settings().mqtt.exchange,
-            &refusal.text,
-        );
-        tracing::warn!(
-            peer = actor.peer,
-            user = actor.user,
-            vhost,
-            client,
-            reason = refusal.text,
-            "dropped the will of an MQTT client"
-        );
+        report_dropped_will(handles, actor, &claim.vhost, &claim.client_id, &refusal);
         claim.will = None;
     }
+}
+
+fn report_dropped_will(
+    handles: &ConnectionHandles,
+    actor: &Actor,
+    vhost: &str,
+    client: &str,
+    refusal: &Refusal,
+) {
+    let exchange = &handles.cluster.settings().mqtt.exchange;
+    audit::change_refused(actor, "exchange.publish", vhost, exchange, &refusal.text);
+    tracing::warn!(
+        peer = actor.peer,
+        user = actor.user,
+        vhost,
+        client,
+        reason = refusal.text,
+        "dropped the will of an MQTT client"
+    );
 }
 
 /// Waits until the earlier connections with the id have finished. One whose node does not respond is

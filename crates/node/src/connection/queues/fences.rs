@@ -64,7 +64,7 @@ impl SessionHost {
             }
         }
         if channel == CONNECTION_CHANNEL
-            && let Some(end) = self.end_command.take()
+            && let Some(end) = self.take_end_command()
         {
             self.last_internal_request += 1;
             let own = self.last_internal_request;

@@ -192,7 +192,7 @@ impl SessionHost {
         self.identity.release_usage();
         self.events.end();
         self.leave_queues();
-        if let Some(end) = self.end_command.take() {
+        if let Some(end) = self.take_end_command() {
             self.handles
                 .clone()
                 .delete_exclusive(self.id, end, self.proposals.clone());

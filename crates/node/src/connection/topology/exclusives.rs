@@ -56,7 +56,7 @@ impl ConnectionHandles {
     pub(crate) fn delete_exclusive(
         self: Arc<Self>,
         session: SessionId,
-        end: Command,
+        end: impl Future<Output = Command> + Send + 'static,
         proposals: Arc<InFlightCounter>,
     ) -> JoinHandle<()> {
         let runtime = self.cluster.local.runtime.clone();
@@ -67,6 +67,7 @@ impl ConnectionHandles {
             if mutant!(ExclusivesKept) {
                 return;
             }
+            let end = end.await;
             loop {
                 let deleted = self.end_session(session, end.clone()).await;
                 let in_flight = proposals.any();
