@@ -16,7 +16,7 @@ mod topology;
 mod usage;
 
 pub use pool::ConnectionPool;
-pub(crate) use topology::{passive_queue, short, table};
+pub(crate) use topology::{passive_exchange, passive_queue, short, table};
 pub(crate) use usage::Usage;
 
 use crate::definition::uri::FRAME_MAX;

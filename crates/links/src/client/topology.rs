@@ -25,6 +25,15 @@ pub(crate) fn passive_queue(queue: ShortStr<'_>) -> QueueDeclare<'_> {
     }
 }
 
+/// Returns the request that checks whether an exchange exists.
+pub(crate) fn passive_exchange(name: &str) -> ExchangeDeclare<'_> {
+    ExchangeDeclare {
+        exchange: short(name),
+        passive: true,
+        ..ExchangeDeclare::default()
+    }
+}
+
 impl Connection {
     /// Like `call` on [`CHANNEL`], but if the broker closes the channel with `code`, reopens it and
     /// returns `None`.
@@ -85,11 +94,9 @@ impl Connection {
     }
 
     pub(crate) async fn has_exchange(&mut self, name: &str) -> Result<bool, Failure> {
-        let passive = ExchangeDeclare {
-            exchange: short(name),
-            passive: true,
-            ..ExchangeDeclare::default()
-        };
-        Ok(self.try_call(passive, NOT_FOUND).await?.is_some())
+        Ok(self
+            .try_call(passive_exchange(name), NOT_FOUND)
+            .await?
+            .is_some())
     }
 }

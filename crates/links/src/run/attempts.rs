@@ -366,6 +366,10 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             }
             pump.acknowledge();
         }
+        if pump.needs_probe() {
+            // Boxed, because few links ever probe.
+            Box::pin(pump.probe_exchange()).await?;
+        }
         transfer.release(pump).await;
         pump.refresh_backlog();
         self.store.refresh(pump.failures_after_crash()).await;

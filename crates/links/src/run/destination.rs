@@ -1,11 +1,11 @@
 //! Checks a destination before anything is consumed for it.
 
-use crate::client::{Connection, short, table};
+use crate::client::{Connection, passive_exchange, short, table};
 use crate::definition::AckMode;
 use crate::definition::shovel::Destination;
 use crate::status::Failure;
 use warren_client::CHANNEL;
-use warren_protocol::{ACCESS_REFUSED, ConfirmSelect, ExchangeDeclare, QueueDeclare};
+use warren_protocol::{ACCESS_REFUSED, ConfirmSelect, QueueDeclare};
 
 /// Where a link publishes.
 pub(super) enum Target {
@@ -30,13 +30,10 @@ impl Target {
             Self::Shovel(Destination::Exchange {
                 name: Some(name), ..
             }) if !name.is_empty() && !destination.is_amqp10() => {
-                let passive = ExchangeDeclare {
-                    exchange: short(name),
-                    passive: true,
-                    ..ExchangeDeclare::default()
-                };
                 // A user may be allowed to publish to an exchange but not to inspect it.
-                destination.try_call(passive, ACCESS_REFUSED).await?;
+                destination
+                    .try_call(passive_exchange(name), ACCESS_REFUSED)
+                    .await?;
             }
             Self::Shovel(Destination::Exchange { .. })
             | Self::FederatedExchange

@@ -7,6 +7,7 @@ mod destination;
 mod downstream_name;
 mod exchange;
 mod exchange_source;
+mod exchange_type;
 mod failover;
 mod failure_store;
 mod halt;

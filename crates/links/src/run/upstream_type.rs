@@ -1,18 +1,12 @@
 //! Finds out whether an upstream exchange gives each message to only one of its bindings. A link's
 //! binding would then take messages from the upstream's own queues, instead of copying them.
 //!
-//! AMQP 0-9-1 has no request for an exchange's type, but RabbitMQ and Warren name it when they refuse
-//! a declaration. If the upstream does not tell, it is assumed to have the local exchange's type.
+//! If the upstream does not reveal the type, it is assumed to be that of the local exchange.
 
-use super::Task;
-use crate::client::{Connection, short};
+use super::{Task, exchange_type};
+use crate::client::Connection;
 use crate::status::Failure;
-use warren_client::CHANNEL;
-use warren_protocol::{ACCESS_REFUSED, ExchangeDeclare, Method, PRECONDITION_FAILED};
 use warren_routing::{DELAYED, picks_one_binding};
-
-/// The types that every broker knows. It may close the connection at any other.
-const STANDARD_TYPES: [&str; 4] = ["direct", "fanout", "topic", "headers"];
 
 const PICKS_ONE: &str = "gives each message to only one binding, so the link would take messages from the upstream's queues; federate a fanout exchange in front of it, or its queues";
 const MAY_PICK_ONE: &str = "may give each message to only one binding, as the local exchange does, and the upstream does not tell its type; let the link's login configure it, or federate a local fanout exchange instead";
@@ -43,58 +37,10 @@ pub(super) async fn objection(
         return Ok(assumed.then_some(PICKS_ONE));
     }
     // The two exchanges are usually alike, and the upstream then logs no refusal.
-    let likely = STANDARD_TYPES.into_iter().find(|kind| *kind == local_kind);
-    let probe = ExchangeDeclare {
-        exchange: short(&id.upstream_name),
-        kind: short(likely.unwrap_or("direct")),
-        durable,
-        ..ExchangeDeclare::default()
-    };
-    let Err(refusal) = upstream.call(CHANNEL, probe).await else {
-        return Ok(None);
-    };
-    let code = refusal.reply_code;
-    if !upstream.is_open() || !matches!(code, Some(PRECONDITION_FAILED | ACCESS_REFUSED)) {
-        return Err(refusal);
-    }
-    upstream.call(CHANNEL, Method::ChannelOpen).await?;
-    Ok(match picks_one_by_refusal(&refusal.reason) {
-        Some(picks_one) => picks_one.then_some(PICKS_ONE),
+    let probed = exchange_type::probe(upstream, &id.upstream_name, (local_kind, durable)).await?;
+    // A delayed-message exchange routes like the type in its arguments.
+    Ok(match probed.kind.filter(|kind| kind != DELAYED) {
+        Some(kind) => picks_one_binding(&kind, &[]).then_some(PICKS_ONE),
         None => assumed.then_some(MAY_PICK_ONE),
     })
-}
-
-/// Reads the refusal of a declaration with a standard type.
-fn picks_one_by_refusal(reason: &str) -> Option<bool> {
-    let (_, difference) = reason.split_once("inequivalent arg ")?;
-    // The type is compared first.
-    if !difference.starts_with("'type'") {
-        return Some(false);
-    }
-    let (_, current) = difference.rsplit_once(" but current is '")?;
-    let (kind, _) = current.split_once('\'')?;
-    (kind != DELAYED).then(|| picks_one_binding(kind, &[]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refusal_tells_the_type_unless_it_is_cut_or_delayed() {
-        for (argument, current, expected) in [
-            ("type", "'x-consistent-hash'", Some(true)),
-            ("type", "'x-random'", Some(true)),
-            ("type", "'topic'", Some(false)),
-            ("durable", "'false'", Some(false)),
-            ("type", "'x-delayed-message'", None),
-            ("type", "'x-consis...", None),
-        ] {
-            let reason = format!(
-                "406 PRECONDITION_FAILED - inequivalent arg '{argument}' for exchange 'e' in vhost '/': received 'direct' but current is {current}"
-            );
-            assert_eq!(picks_one_by_refusal(&reason), expected, "{reason}");
-        }
-        assert_eq!(picks_one_by_refusal("403 ACCESS_REFUSED"), None);
-    }
 }

@@ -1,5 +1,6 @@
 //! The pump's destination: publishes, confirms and retries.
 
+use super::delays::{DelayingExchanges, Return};
 use super::returns::Returns;
 use super::{OUTPUT_MAX, Pump, RETRY_DELAY, Unroutable};
 use crate::client::Connection;
@@ -7,7 +8,7 @@ use crate::definition::AckMode;
 use crate::run::publish_turns::TURN_BYTES_MIN;
 use crate::run::queue_room::Batch;
 use crate::run::subscription::Retention;
-use crate::status::{End, Failure};
+use crate::status::Failure;
 use tokio::time::sleep;
 use warren_client::Event;
 use warren_protocol::{CONNECTION_FORCED, CONTENT_TOO_LARGE, FRAME_ERROR, PRECONDITION_FAILED};
@@ -28,6 +29,7 @@ impl Pump {
         self.waiting.make_contiguous().sort_by_key(|held| held.tag);
         (self.last_sequence, self.retry, self.is_retrying) = (0, None, false);
         (self.next_turn, self.returns) = (None, None);
+        self.delaying = DelayingExchanges::default();
         self.destination.take()
     }
 
@@ -75,7 +77,7 @@ impl Pump {
             && self.returns.is_some()
             && self.published.is_empty()
         {
-            return Err(End::Destination.failure(reason));
+            return Err(self.failure_for_return(reason));
         }
         let mut needs_confirms = self.ack_mode == AckMode::OnConfirm;
         if warren_model::mutant!(LinkAcksEarly) {
@@ -100,7 +102,7 @@ impl Pump {
             .get_or_insert_with(|| Returns::new(unconfirmed));
         let is_amqp10 = self.destination.as_ref().is_some_and(Connection::is_amqp10);
         let is_held = self.ack_mode == AckMode::OnConfirm && returns.record(body, is_amqp10);
-        is_held.ok_or_else(|| End::Destination.failure(reason))
+        is_held.ok_or_else(|| self.failure_for_return(reason))
     }
 
     fn confirm(&mut self, sequence: u64, multiple: bool, accepted: bool) {
@@ -163,6 +165,12 @@ impl Pump {
             && self.published.len() < self.window.min(limit)
             && let Some(held) = self.waiting.pop_front()
         {
+            let Some(meaning) =
+                self.delaying
+                    .meaning_of_return(&held.message, destination, self.unroutable)
+            else {
+                return self.waiting.push_front(held);
+            };
             if let Some(turns) = &self.turns
                 && held.size() >= TURN_BYTES_MIN
                 && !turn
@@ -172,7 +180,8 @@ impl Pump {
                 self.next_turn = turn;
                 return self.waiting.push_front(held);
             }
-            destination.publish(&held.message, self.unroutable != Unroutable::Drop);
+            let is_mandatory = self.unroutable != Unroutable::Drop && meaning != Return::Delayed;
+            destination.publish(&held.message, is_mandatory);
             self.last_sequence += 1;
             self.published
                 .insert(self.last_sequence, (held, turn.take()));

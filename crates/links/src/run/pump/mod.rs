@@ -13,6 +13,7 @@
 //! - A source is attached only while no message is held, so all delivery tags are of one channel.
 
 mod backlog;
+mod delays;
 mod destination;
 mod requeues;
 mod returns;
@@ -29,6 +30,7 @@ use crate::client::Connection;
 use crate::definition::AckMode;
 use crate::status::Failure;
 use backlog::QueueGauge;
+use delays::DelayingExchanges;
 use returns::Returns;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -128,6 +130,7 @@ pub(super) struct Pump {
     held_bytes: HeldBytes,
     /// Present once the destination has returned a message that must not be dropped.
     returns: Option<Returns>,
+    delaying: DelayingExchanges,
     /// While deliveries are [skipped](Self::skip_while_stalled), the memory that the first one needs.
     skipped_size: Option<usize>,
     pub(super) throttle: Throttle,
@@ -176,6 +179,7 @@ impl Pump {
             held_tags: BTreeMap::new(),
             held_bytes,
             returns: None,
+            delaying: DelayingExchanges::default(),
             skipped_size: None,
             throttle: Throttle::default(),
             settled: Vec::new(),
