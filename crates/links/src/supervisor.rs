@@ -13,7 +13,9 @@
 use crate::definition::DefinitionError;
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
-use crate::run::{Allowance, Batches, DRAIN_TIMEOUT, PublishTurns, QueueCleanup, Stop, Task};
+use crate::run::{
+    Allowance, Batches, DRAIN_TIMEOUT, FormerQueues, PublishTurns, QueueCleanup, Stop, Task,
+};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -49,6 +51,7 @@ pub struct Supervisor {
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     turns: PublishTurns,
     batches: Batches,
+    former_queues: FormerQueues,
     /// The allowance of each virtual host that has limited links, and that of the other links.
     allowances: Mutex<BTreeMap<Option<String>, Allowance>>,
     wake: Notify,
@@ -64,6 +67,7 @@ impl Supervisor {
             totals: Arc::default(),
             turns: PublishTurns::default(),
             batches: Batches::default(),
+            former_queues: FormerQueues::default(),
             allowances: Mutex::default(),
             wake: Notify::new(),
             is_stopping: AtomicBool::new(false),
@@ -85,7 +89,7 @@ impl Supervisor {
     pub async fn run(self: Arc<Self>) {
         let (mut plan, mut planned_version) = (Plan::default(), None);
         let (mut next_plan, mut last_leased) = (Instant::now(), Instant::now());
-        let mut cleanup = QueueCleanup::default();
+        let mut cleanup = QueueCleanup::new(self.former_queues.clone());
         while !self.is_stopping.load(Ordering::Acquire) {
             let has_states = self.host.table().has_link_states();
             if !has_states && self.running.lock().is_empty() {
@@ -185,6 +189,7 @@ impl Supervisor {
             totals: self.totals.clone(),
             turns: self.turns.clone(),
             batches: self.batches.clone(),
+            former_queues: self.former_queues.clone(),
             allowance: self.allowance_of(link.authority.is_limited.then(|| id.vhost.clone())),
         });
         let handle = match link.definition.clone() {

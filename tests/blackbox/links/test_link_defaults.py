@@ -104,10 +104,44 @@ def test_source_of_a_shovel_changes_only_without_a_backlog(site):
     until(lambda: queue not in site.names("queues"))
 
 
-def test_edit_leaves_a_backlog_that_it_could_not_count(server, site, remote):
+def preview_import(site, value):
+    body = {"parameters": [{"component": "shovel", "name": "s", "value": value}]}
+    return site.api.request("POST", "definitions", site.vhost, query="dry_run=true", body=body)[1]["preview"]
+
+
+@pytest.mark.parametrize("where", ["site", "remote"])
+def test_shovel_with_a_new_key_first_forwards_its_old_queue(request, site, where):
+    source = request.getfixturevalue(where)
+    uri = site.local_uri if where == "site" else source.uri
+    site.put("shovel", "s", from_topic(uri, site.local_uri, "order.*"))
+    queue, edited = pause_with_backlog(site, source), from_topic(uri, site.local_uri, "invoice.*")
+    preview = preview_import(site, edited)
+    assert not preview.get("queues") and not preview.get("warnings")
+    site.api.post("definitions", site.vhost, body={"parameters": [{"component": "shovel", "name": "s", "value": edited}]})
+    site.api.put("shovels", site.vhost, "s", "resume")
+    until(lambda: source.channel.routed("amq.topic", "invoice.sent", b"5"))
+    assert site.take_bodies("q", 6) == numbered(0, 6)
+    assert queue not in source.names("queues")
+
+
+def test_new_author_gets_no_old_messages_that_it_may_not_read(server, site, maker):
+    site.put("shovel", "s", from_topic(site.local_uri, site.local_uri, "order.*"))
+    queue = pause_with_backlog(site, site)
+    site.api.put("topic-permissions", site.vhost, "maker", body={"exchange": "amq.topic", "write": "", "read": "^invoice"})
+    edited = {"component": "shovel", "name": "s", "value": from_topic(site.local_uri, site.local_uri, "invoice.*"), "author": {"user": "maker"}}
+    site.api.post("definitions", site.vhost, body={"parameters": [edited]})
+    maker.put("shovels", site.vhost, "s", "resume")
+    until(lambda: site.channel.routed("amq.topic", "invoice.sent", b"own"))
+    assert site.take_bodies("q", 1) == [b"own"]
+    assert site.channel.bodies(queue) == numbered(0, 5)
+
+
+def test_edit_leaves_a_backlog_that_it_can_neither_count_nor_reach(server, site, remote):
     site.put("shovel", "s", from_topic(remote.uri, site.local_uri, "order.*"))
-    queue = pause_with_backlog(site, remote)
-    site.put("shovel", "s", from_topic(remote.uri, site.local_uri, "invoice.*"))
+    queue, edited = pause_with_backlog(site, remote), from_topic(site.local_uri, site.local_uri, "invoice.*")
+    preview = preview_import(site, edited)
+    assert not preview.get("queues") and "leaves its backlog" in preview["warnings"][0]
+    site.put("shovel", "s", edited)
     until(lambda: "has left messages in the queue of its former source" in server.log)
     assert not remote.channel.routed("amq.topic", "order.paid")
     until(lambda: [each for each in remote.api.get("doctor")["findings"] if each.get("queue") == queue])

@@ -3,7 +3,8 @@
 use super::definitions::Definitions;
 use super::link::{self, Link, LinkId, LinkKind};
 use super::objects::Object;
-use super::shovel_queue::queue_name;
+use super::shovel_queue::{inherits_queue, queue_name};
+use crate::definition::shovel::Shovel;
 use crate::host::Host;
 use std::collections::BTreeSet;
 use warren_model::Definition;
@@ -15,7 +16,12 @@ pub enum Fate {
     Unchanged,
     /// It is paused or restarted.
     Stopped,
-    /// It no longer exists, or gives up its queue at the source.
+    /// It is restarted with another queue at its source. The old one keeps its messages.
+    Redirected {
+        /// Whether the link still forwards those messages.
+        inherits_queue: bool,
+    },
+    /// It no longer exists.
     Removed,
 }
 
@@ -82,17 +88,30 @@ impl Forecast {
             queue: queue.filter(|_| id.kind == LinkKind::Queue),
             can_federate: true,
         };
-        let own_queue = |found: &Link| match &found.definition {
-            Ok(link::Definition::Shovel(shovel)) => queue_name("", id, shovel),
-            Ok(link::Definition::Federated(_)) | Err(_) => None,
-        };
         match [&self.before, &self.after].map(|definitions| find(definitions, id, &object)) {
             [before, after] if before == after => Fate::Unchanged,
-            [Some(before), Some(after)] if own_queue(&before) != own_queue(&after) => Fate::Removed,
+            [Some(before), Some(after)]
+                if own_queue(id, &before).is_some_and(|old| Some(old) != own_queue(id, &after)) =>
+            {
+                let both = shovel(&before).zip(shovel(&after));
+                let inherits_queue = both.is_some_and(|(old, new)| inherits_queue(old, new));
+                Fate::Redirected { inherits_queue }
+            }
             [_, Some(_)] => Fate::Stopped,
             [_, None] => Fate::Removed,
         }
     }
+}
+
+fn shovel(link: &Link) -> Option<&Shovel> {
+    match &link.definition {
+        Ok(link::Definition::Shovel(shovel)) => Some(shovel),
+        Ok(link::Definition::Federated(_)) | Err(_) => None,
+    }
+}
+
+fn own_queue(id: &LinkId, link: &Link) -> Option<String> {
+    queue_name("", id, shovel(link)?)
 }
 
 fn find(definitions: &Definitions, id: &LinkId, object: &Object) -> Option<Link> {

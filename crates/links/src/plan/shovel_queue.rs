@@ -2,6 +2,7 @@
 //! changed it would abandon the queues of the previous one.
 
 use super::link::LinkId;
+use crate::definition::amqp10::Protocol;
 use crate::definition::shovel::{Shovel, Source};
 use crate::definition::uri::Uri;
 use crate::host::Host;
@@ -22,17 +23,35 @@ pub(crate) fn queue_name(cluster_id: &str, id: &LinkId, shovel: &Shovel) -> Opti
         return None;
     };
     // A local source does not depend on the cluster's id, which a restore from a backup changes.
-    // Hosts are left out, because another address may lead to the same broker.
-    let place = |uri: &Uri| {
-        let remote = uri.address.is_some().then_some(cluster_id);
-        (remote, uri.vhost_or("/").to_owned())
-    };
-    let places: BTreeSet<_> = shovel.source_uris.iter().map(place).collect();
+    let place = |(is_remote, vhost): (bool, _)| (is_remote.then_some(cluster_id), vhost);
+    let places: BTreeSet<_> = source_places(shovel).map(place).collect();
     let identity = serde_json::json!([id.vhost, id.name, name, key, places]);
     let hash = blake3::hash(identity.to_string().as_bytes()).to_hex();
     let label = id.name[..id.name.floor_char_boundary(200)].replace(char::is_control, "");
     let prefix = crate::SHOVEL_QUEUE_PREFIX;
     Some(format!("{prefix}{label} {}", &hash[..24]))
+}
+
+/// Returns whether a shovel that is edited from `old` to `new` forwards the messages in its old queue.
+/// It must reach that queue, and AMQP 1.0 cannot unbind it.
+pub(crate) fn inherits_queue(old: &Shovel, new: &Shovel) -> bool {
+    matches!(new.source, Source::Exchange { .. })
+        && *new.source_uris.protocol() == Protocol::Amqp091
+        && BTreeSet::from_iter(source_places(old)) == BTreeSet::from_iter(source_places(new))
+        && shares_source_address(old, new)
+}
+
+pub(crate) fn shares_source_address(a: &Shovel, b: &Shovel) -> bool {
+    let address = |uri: &Uri| uri.address.as_ref().map(ToString::to_string);
+    let own: BTreeSet<_> = a.source_uris.iter().map(address).collect();
+    b.source_uris.iter().any(|uri| own.contains(&address(uri)))
+}
+
+/// Returns whether each URI of the source has a host, and its virtual host. The hosts are left out,
+/// because another address may lead to the same broker.
+fn source_places(shovel: &Shovel) -> impl Iterator<Item = (bool, &str)> {
+    let uris = shovel.source_uris.iter();
+    uris.map(|uri| (uri.address.is_some(), uri.vhost_or("/")))
 }
 
 #[cfg(test)]

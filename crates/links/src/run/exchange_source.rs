@@ -19,7 +19,8 @@ use crate::plan::shovel_queue::queue_name;
 use crate::status::{End, Failure};
 use warren_client::CHANNEL;
 use warren_protocol::{
-    ACCESS_REFUSED, Method, OwnedTable, PRECONDITION_FAILED, QueueBind, QueueDeclare, Value,
+    ACCESS_REFUSED, Method, NOT_FOUND, OwnedTable, PRECONDITION_FAILED, QueueBind, QueueDeclare,
+    Value,
 };
 
 /// One year. No value means "unlimited".
@@ -35,6 +36,8 @@ pub(super) struct ExchangeSource<'a> {
     needs_binding: bool,
     /// Whether this task has consumed that queue, so that a later refusal must not abandon it.
     has_consumed: bool,
+    /// Whether the consumer is on one of the shovel's [former queues](super::former_queues).
+    is_on_former_queue: bool,
 }
 
 impl<'a> ExchangeSource<'a> {
@@ -50,7 +53,13 @@ impl<'a> ExchangeSource<'a> {
             queue: queue_name(&task.host.announced_identity().1, &task.id, shovel)?,
             needs_binding: false,
             has_consumed: false,
+            is_on_former_queue: false,
         })
+    }
+
+    /// Returns whether the shovel must consume again once its queue is empty.
+    pub(super) fn is_on_former_queue(&self) -> bool {
+        self.is_on_former_queue
     }
 
     /// Declares and binds a queue, and starts `consumer` on it. May replace the connection.
@@ -60,6 +69,7 @@ impl<'a> ExchangeSource<'a> {
         uri: &Uri,
         consumer: Consumer<'_>,
     ) -> Result<Subscription, Failure> {
+        self.is_on_former_queue = false;
         if source.manages_queues() {
             let refusal = match self.consume_durable(source, consumer).await {
                 Err(failure)
@@ -112,10 +122,46 @@ impl<'a> ExchangeSource<'a> {
         if self.needs_binding {
             return Err(source.failure("failed to bind a queue: the broker accepts no requests"));
         }
+        let former = self.former_queue_with_messages(source).await?;
+        self.is_on_former_queue = former.is_some();
+        let queue = former.as_deref().unwrap_or(queue);
+        let started = Consumer { queue, ..consumer }.start(source).await;
+        if started.as_ref().is_err_and(is_refusal) {
+            self.task.former_queues.forget(&self.task.id, queue);
+        }
         Ok(Subscription {
             own_queue: Some(queue.to_owned()),
-            ..Consumer { queue, ..consumer }.start(source).await?
+            ..started?
         })
+    }
+
+    /// Retires the shovel's former queues, up to the first that has messages, and returns its name.
+    /// The new queue must be bound, so that no message misses both.
+    async fn former_queue_with_messages(
+        &self,
+        source: &mut Connection,
+    ) -> Result<Option<String>, Failure> {
+        let (id, former_queues) = (&self.task.id, &self.task.former_queues);
+        while let Some(former) = former_queues.oldest(id).filter(|_| !source.is_amqp10()) {
+            match former.retire(source).await {
+                Ok(true) => return Ok(Some(former.name)),
+                Ok(false) => {}
+                // The new author or login may have no right to those messages.
+                Err(failure) if is_refusal(&failure) && source.is_open() => {
+                    tracing::warn!(
+                        vhost = id.vhost,
+                        name = id.name,
+                        queue = former.name,
+                        reason = failure.reason,
+                        "a shovel cannot empty the queue of its former source; move its messages, then delete it"
+                    );
+                    source.call(CHANNEL, Method::ChannelOpen).await?;
+                }
+                Err(failure) => return Err(failure),
+            }
+            former_queues.forget(id, &former.name);
+        }
+        Ok(None)
     }
 
     async fn consume_temporary(
@@ -167,6 +213,10 @@ impl<'a> ExchangeSource<'a> {
         *source = self.task.connect(End::Source, uri, &name).await?;
         Ok(())
     }
+}
+
+fn is_refusal(failure: &Failure) -> bool {
+    matches!(failure.reply_code, Some(ACCESS_REFUSED | NOT_FOUND))
 }
 
 /// Declares a queue, and returns its name.

@@ -10,6 +10,7 @@ mod exchange_source;
 mod exchange_type;
 mod failover;
 mod failure_store;
+mod former_queues;
 mod halt;
 mod headers;
 mod held_bytes;
@@ -26,6 +27,7 @@ mod throttle;
 mod upstream_queues;
 mod upstream_type;
 
+pub(crate) use former_queues::FormerQueues;
 pub(crate) use held_bytes::Allowance;
 pub(crate) use publish_turns::PublishTurns;
 pub(crate) use pump::DRAIN_TIMEOUT;
@@ -74,6 +76,7 @@ pub(crate) struct Task {
     pub(crate) totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     pub(crate) turns: PublishTurns,
     pub(crate) batches: Batches,
+    pub(crate) former_queues: FormerQueues,
     /// The memory for large messages that the link shares with others.
     pub(crate) allowance: Allowance,
 }

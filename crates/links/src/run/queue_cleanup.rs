@@ -1,26 +1,26 @@
 //! Deletes the durable queue of a shovel from an exchange, once the shovel is gone or has another
 //! source. Only the shovel's deletion discards messages: after an edit, a queue that has any is
-//! unbound and kept.
+//! unbound and kept, and the shovel [forwards them](super::former_queues) if it can.
 //!
 //! Every node's supervisor does this, because a paused shovel has no task, and the node of a running
 //! one may have failed. Cost: one short connection from each node to each URI of the source.
 
+use super::former_queues::{FormerQueue, FormerQueues};
 use super::upstream_queues::deletion;
 use crate::authority::Authority;
 use crate::client::{Connection, short};
 use crate::definition::shovel::{Shovel, Source};
 use crate::definition::uri::Uri;
 use crate::host::Host;
-use crate::plan::shovel_queue::queue_name;
+use crate::plan::shovel_queue::{inherits_queue, queue_name, shares_source_address};
 use crate::plan::{Definition, LinkId, Plan};
 use crate::status::{End, Failure};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_client::CHANNEL;
-use warren_protocol::{QueueDelete, QueueUnbind};
 
 /// Lets the shovel stop first. The delay doubles after each attempt, to 17 minutes in total.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
@@ -28,15 +28,25 @@ const ATTEMPTS: u32 = 11;
 /// Limits the memory for sources that cannot be reached.
 const DELETIONS_MAX: usize = 1024;
 
-#[derive(Default)]
 pub(crate) struct QueueCleanup {
     queues: BTreeMap<String, ShovelQueue>,
     deletions: JoinSet<()>,
+    former_queues: FormerQueues,
 }
 
 impl QueueCleanup {
+    pub(crate) fn new(former_queues: FormerQueues) -> Self {
+        Self {
+            queues: BTreeMap::new(),
+            deletions: JoinSet::new(),
+            former_queues,
+        }
+    }
+
     /// Records the queues of a new plan, and starts to delete those that no shovel needs any more.
     pub(crate) fn update(&mut self, host: &Arc<dyn Host>, plan: &Plan) {
+        self.former_queues
+            .retain_shovels(|id| plan.links.contains_key(id));
         if plan.links.is_empty() && self.queues.is_empty() {
             return;
         }
@@ -46,6 +56,8 @@ impl QueueCleanup {
             if let Ok(Definition::Shovel(shovel)) = &link.definition
                 && let Some(name) = queue_name(&cluster_id, id, shovel)
             {
+                // An edit may have returned to an earlier source.
+                self.former_queues.forget(id, &name);
                 let queue = ShovelQueue {
                     host: host.clone(),
                     name: name.clone(),
@@ -54,7 +66,7 @@ impl QueueCleanup {
                     authority: link.authority.clone(),
                 };
                 if let Some(old) = self.queues.insert(name, queue)
-                    && !old.shares_address_with(shovel)
+                    && !shares_source_address(&old.shovel, shovel)
                 {
                     old.warn(
                         "the source has another address; ignore this if it is the same broker",
@@ -64,6 +76,9 @@ impl QueueCleanup {
         }
         while self.deletions.try_join_next().is_some() {}
         for (_, queue) in self.queues.extract_if(.., |_, queue| !queue.is_needed()) {
+            if let Some(former) = queue.as_former().filter(|_| queue.successor().is_some()) {
+                self.former_queues.add(&queue.id, former);
+            }
             if self.deletions.len() < DELETIONS_MAX {
                 let is_edited = queue.has_shovel();
                 self.deletions.spawn(queue.delete(is_edited));
@@ -83,22 +98,40 @@ struct ShovelQueue {
 }
 
 impl ShovelQueue {
-    fn shares_address_with(&self, other: &Shovel) -> bool {
-        let address = |uri: &Uri| uri.address.as_ref().map(ToString::to_string);
-        let own: BTreeSet<_> = self.shovel.source_uris.iter().map(address).collect();
-        other
-            .source_uris
-            .iter()
-            .any(|uri| own.contains(&address(uri)))
+    /// Reads the table, because a plan can be outdated, and leaves out the links beyond a limit.
+    fn current_shovel(&self) -> Option<Shovel> {
+        let text = self
+            .host
+            .table()
+            .parameter(&self.id.parameter())
+            .map(str::to_owned)?;
+        Shovel::parse(&serde_json::from_str(&text).ok()?).ok()
     }
 
-    /// Reads the table, because a plan can be outdated, and leaves out the links beyond a limit.
     fn is_needed(&self) -> bool {
-        let (key, (_, cluster_id)) = (self.id.parameter(), self.host.announced_identity());
-        let text = self.host.table().parameter(&key).map(str::to_owned);
-        text.and_then(|text| Shovel::parse(&serde_json::from_str(&text).ok()?).ok())
+        let (_, cluster_id) = self.host.announced_identity();
+        self.current_shovel()
             .and_then(|shovel| queue_name(&cluster_id, &self.id, &shovel))
             .is_some_and(|name| name == self.name)
+    }
+
+    /// Returns the new queue of a shovel that forwards the messages of this one.
+    fn successor(&self) -> Option<String> {
+        let new = self
+            .current_shovel()
+            .filter(|new| inherits_queue(&self.shovel, new))?;
+        queue_name(&self.host.announced_identity().1, &self.id, &new)
+    }
+
+    fn as_former(&self) -> Option<FormerQueue> {
+        let Source::Exchange { name, key } = &self.shovel.source else {
+            return None;
+        };
+        Some(FormerQueue {
+            name: self.name.clone(),
+            exchange: name.clone(),
+            key: key.clone(),
+        })
     }
 
     fn has_shovel(&self) -> bool {
@@ -157,36 +190,25 @@ impl ShovelQueue {
     }
 
     async fn delete_if_empty(&self, source: &mut Connection) -> Result<(), Failure> {
-        let queue = short(&self.name);
-        // The AMQP 1.0 adapter has no request to unbind.
-        if let Source::Exchange { name, key } = &self.shovel.source
-            && !source.is_amqp10()
+        let successor = self.successor();
+        // Until then, a message that matches both keys would reach neither queue.
+        if let Some(queue) = &successor
+            && source.queue_counts(short(queue)).await?.is_none()
         {
-            let unbind = QueueUnbind {
-                queue,
-                exchange: short(name),
-                routing_key: short(key),
-                ..QueueUnbind::default()
-            };
-            source.call(CHANNEL, unbind).await?;
+            return Err(source.failure("the shovel has not declared its new queue"));
         }
-        let counts = source.queue_counts(queue).await?;
-        if let Some(messages @ 1..) = counts.map(|counts| counts.ready) {
+        if let Some(former) = self.as_former()
+            && former.retire(source).await?
+            && successor.is_none()
+        {
             tracing::warn!(
                 vhost = self.id.vhost,
                 name = self.id.name,
                 queue = self.name,
-                messages,
                 "a shovel has left messages in the queue of its former source; move them, then delete the queue"
             );
-            return Ok(());
         }
-        let delete = QueueDelete {
-            // RabbitMQ refuses the condition for a quorum queue.
-            if_empty: source.is_warren(),
-            ..deletion(queue)
-        };
-        source.call(CHANNEL, delete).await.map(drop)
+        Ok(())
     }
 
     fn warn(&self, reason: &str) {

@@ -29,8 +29,8 @@ use warren_protocol::{OwnedTable, OwnedValue, Table};
 const TICK: Duration = Duration::from_secs(1);
 const FORWARD_HEADER: &str = "x-shovelled";
 const TIMESTAMP_HEADER: &str = "x-shovelled-timestamp";
-/// A `queue-length` shovel ends when this many consecutive ticks find its source empty. One could
-/// be a reply that overtook deliveries.
+/// A `queue-length` shovel ends, and another leaves a former queue, when this many consecutive ticks
+/// find its source empty. One could be a reply that overtook deliveries.
 const EMPTY_TICKS: u32 = 2;
 
 pub(super) async fn run(task: &Task, shovel: &Shovel) {
@@ -129,6 +129,11 @@ struct ShovelTransfer<'a> {
 impl ShovelTransfer<'_> {
     fn remaining(&self) -> Option<u64> {
         self.task.status.lock().remaining
+    }
+
+    fn is_on_former_queue(&self) -> bool {
+        let source = self.exchange_source.as_ref();
+        source.is_some_and(ExchangeSource::is_on_former_queue)
     }
 
     /// Proposes the remaining count, if it has changed.
@@ -379,7 +384,7 @@ impl Transfer for ShovelTransfer<'_> {
         if let Some(stored) = self.store_progress() {
             tokio::spawn(stored);
         }
-        if self.shovel.limit == Limit::QueueLength {
+        if self.shovel.limit == Limit::QueueLength || self.is_on_former_queue() {
             self.watch_for_empty_source(pump);
         }
         if let Source::Exchange { .. } = self.shovel.source {
@@ -392,9 +397,13 @@ impl Transfer for ShovelTransfer<'_> {
         let is_over = self
             .deadline
             .is_some_and(|deadline| Instant::now() >= deadline);
-        match is_over || self.remaining() == Some(0) || self.empty_ticks >= EMPTY_TICKS {
-            true => Flow::Finished,
-            false => Flow::Continue,
+        match (
+            is_over || self.remaining() == Some(0),
+            self.empty_ticks >= EMPTY_TICKS,
+        ) {
+            (false, false) => Flow::Continue,
+            (false, true) if self.is_on_former_queue() => Flow::Reconnect,
+            (true, _) | (false, true) => Flow::Finished,
         }
     }
 }

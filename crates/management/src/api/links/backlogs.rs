@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use warren_api_types::links::LinkBacklog;
-use warren_api_types::preview::{Accuracy, QueueLoss};
+use warren_api_types::preview::{Accuracy, Preview, QueueLoss};
 use warren_links::{Backlog, Definition, Fate, Forecast, LinkKind, Phase, Source, own_queue_here};
 use warren_model::command::ParameterKey;
 use warren_model::link::is_startable;
@@ -51,7 +51,12 @@ pub(crate) async fn check_edit_keeps_backlog(
     let mut messages = 0;
     for link in observe_backlogs(node, Some(&key.vhost)).await {
         let backlog = link.status.backlog.lost_on_delete;
-        if backlog > 0 && forecast.fate(host, &link.id) == Fate::Removed {
+        if backlog > 0
+            && matches!(
+                forecast.fate(host, &link.id),
+                Fate::Redirected { .. } | Fate::Removed
+            )
+        {
             messages += backlog;
         }
         tokio::task::consume_budget().await;
@@ -69,16 +74,17 @@ pub(crate) async fn check_edit_keeps_backlog(
     ))
 }
 
-/// Returns the messages that links would discard if these objects were set and removed. Each link
-/// appears as a queue.
+/// Adds the messages that links would discard or leave behind if these objects were set and removed.
+/// A link that discards some appears as a queue.
 pub(in crate::api) async fn forecast(
     node: &Node,
     put: &[warren_model::Definition],
     remove: &[warren_model::Definition],
-) -> Vec<QueueLoss> {
-    let (host, mut losses) = (node.admin().forwarding().host(), Vec::new());
+    preview: &mut Preview,
+) {
+    let host = node.admin().forwarding().host();
     if !host.table().has_link_states() {
-        return losses;
+        return;
     }
     let mut forecasts = BTreeMap::new();
     for link in observe_backlogs(node, None).await {
@@ -93,15 +99,31 @@ pub(in crate::api) async fn forecast(
         // A link's durable queue at its source outlasts a restart.
         let outlasts_stop =
             id.kind == LinkKind::Exchange || link.is_paused || backlog.lost_on_delete > 0;
-        let deleted = match forecast.fate(host, id) {
+        let fate = forecast.fate(host, id);
+        // A temporary queue does not stay.
+        if fate
+            == (Fate::Redirected {
+                inherits_queue: false,
+            })
+            && backlog.lost_on_stop == 0
+        {
+            preview.warnings.push(format!(
+                "shovel '{}' in vhost '{}' gets another source, and leaves its backlog in its old queue",
+                id.name, id.vhost
+            ));
+        }
+        let deleted = match fate {
             Fate::Unchanged => continue,
-            Fate::Stopped if backlog.lost_on_stop == 0 && outlasts_stop => continue,
-            Fate::Stopped => backlog.lost_on_stop,
+            Fate::Stopped | Fate::Redirected { .. }
+                if backlog.lost_on_stop == 0 && outlasts_stop =>
+            {
+                continue;
+            }
+            Fate::Stopped | Fate::Redirected { .. } => backlog.lost_on_stop,
             Fate::Removed => backlog.lost_on_delete,
         };
-        losses.push(as_queue_loss(&link, deleted));
+        preview.queues.push(as_queue_loss(&link, deleted));
     }
-    losses
 }
 
 /// Like [`observe`], but also counts the queues of shovels that are in this cluster. A shovel that is

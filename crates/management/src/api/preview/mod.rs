@@ -100,9 +100,7 @@ pub(crate) async fn preview_in_scope(
     }
     let proposals = proposal::by_vhost(node, &settings, changes, scope).await;
     preview.queues = forecast(node, changes, &proposals, &mut report).await;
-    preview
-        .queues
-        .extend(backlogs::forecast(node, changes.put, changes.remove).await);
+    backlogs::forecast(node, changes.put, changes.remove, &mut preview).await;
     preview
         .queues
         .sort_by_key(|loss| std::cmp::Reverse(loss.total()));
