@@ -86,7 +86,7 @@ pub use admin::restore;
 pub use admin::retained;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
 pub use admin::traffic;
-pub use admin::undo::UndoError;
+pub use admin::undo::{UndoError, UndoReport};
 pub use admin::vhosts::VhostTotals;
 pub use alarms::majorities::DiskAlarmScope;
 pub use alarms::vhosts::VhostUsage;

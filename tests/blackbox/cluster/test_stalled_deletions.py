@@ -139,7 +139,7 @@ def test_declare_outlives_a_delete_that_timed_out(tmp_path: Path) -> None:
             assert on.bodies(name) == [b"kept"]
 
 
-@pytest.mark.parametrize("command", ["apply", "undo"])
+@pytest.mark.parametrize("command", ["apply", "undo", "repeated undo"])
 def test_apply_or_undo_outlives_a_delete_that_timed_out(tmp_path: Path, command: str) -> None:
     names, file = [f"q{number}" for number in range(6)], tmp_path / "shop.json"
     file.write_text(json.dumps({"queues": [{"name": name} for name in names]}))
@@ -162,7 +162,10 @@ def test_apply_or_undo_outlives_a_delete_that_timed_out(tmp_path: Path, command:
         for name in names:
             cluster.api(1).delete("queues", "/", name)
             deletions.append(cluster.api(1).get("routing", "history")["changes"][0]["id"])
-        apply()
+        if command == "repeated undo":
+            list(map(undo, deletions))
+        else:
+            apply()
         channels = {name: channel(cluster, 1) for name in names}
         for node in cluster.nodes:
             (node.folder / "stalled").touch()

@@ -49,37 +49,53 @@ impl UndoError {
     }
 }
 
+/// The description of an applied undo.
+pub trait UndoReport {
+    /// Adds the description of a second undo, which has restored queues that the first one skipped.
+    fn merge(&mut self, second: Self);
+}
+
+impl UndoReport for () {
+    fn merge(&mut self, (): Self) {}
+}
+
 impl Admin {
-    /// Reverses change `id` atomically. `describe` gets each plan before it is proposed, and its result
-    /// for the last applied one is returned.
+    /// Reverses change `id` atomically. `describe` gets each plan before it is proposed, and its results
+    /// for the applied ones are returned.
     ///
     /// A queue that the undo skips may have a pending deletion, for example of a prune that has timed
     /// out. A second undo then restores it. The wait must not precede the first, which cancels a prune.
     ///
     /// # Errors
     /// Only after [`UndoError::Propose`], or if that second undo fails, can anything have changed.
-    pub async fn undo<F: Future>(
+    pub async fn undo<F: Future<Output: UndoReport>>(
         &self,
         id: u64,
         actor: &Actor,
         describe: impl Fn(UndoPlan) -> F,
     ) -> Result<F::Output, UndoError> {
-        let (description, skipped) = self.undo_once(id, actor, &describe).await?;
-        if skipped.is_empty() {
-            return Ok(description);
-        }
+        let (mut description, skipped) = self.undo_once(id, actor, &describe).await?;
         match self.survive_pending_deletions(&skipped).await {
-            Ok(true) => Ok(description),
-            Ok(false) => Ok(self.undo_once(id, actor, &describe).await?.0),
+            Ok(true) => {}
+            Ok(false) => {
+                let (second, _) = self.undo_once(id, actor, &describe).await?;
+                description.merge(second);
+            }
             // The undo has been applied, so the error must not say that nothing has changed.
-            Err(_) => Err(UndoError::Propose(ProposeError::TimedOut {
-                waited: UNDO_TIMEOUT,
-            })),
+            Err(_) => {
+                return Err(UndoError::Propose(ProposeError::TimedOut {
+                    waited: UNDO_TIMEOUT,
+                }));
+            }
         }
+        Ok(description)
     }
 
     /// Waits for the pending deletions of `queues`, and returns whether all of them still exist.
     async fn survive_pending_deletions(&self, queues: &[Definition]) -> Result<bool, ProposeError> {
+        if queues.is_empty() {
+            return Ok(true);
+        }
         let (metadata, session) = (self.cluster.metadata(), self.cluster.local.own_session());
         let barrier = Command::barrier_at(self.cluster.level(), "/", session);
         metadata.propose(barrier, UNDO_TIMEOUT).await?;
@@ -90,7 +106,8 @@ impl Admin {
         }))
     }
 
-    /// Returns the description of the applied plan, and the queues that it has skipped because they exist.
+    /// Returns the description of the applied plan, and the existing queues that it has skipped without
+    /// waiting for their deletions.
     async fn undo_once<F: Future>(
         &self,
         id: u64,
@@ -100,7 +117,7 @@ impl Admin {
         let proposer = self.proposer();
         let mut failure = UndoError::Unplaced;
         for _ in 0..ATTEMPTS_MAX {
-            let plan = self.plan_undo(id).await.inspect_err(|error| {
+            let plan = self.plan_after_deletions(id).await.inspect_err(|error| {
                 audit::change_refused(
                     actor,
                     "routing.undo",
@@ -109,11 +126,11 @@ impl Admin {
                     &error.to_string(),
                 );
             })?;
+            if plan.undo.records.is_empty() {
+                return Ok((describe(plan).await, Vec::new()));
+            }
             let (undo, skipped) = (plan.undo.clone(), plan.existing_queues());
             let result = (describe(plan).await, skipped);
-            if undo.records.is_empty() {
-                return Ok(result);
-            }
             let proposed =
                 proposer.propose_for(&|| actor.clone(), Command::Undo(undo.into()), UNDO_TIMEOUT);
             failure = match proposed.await?.outcome {
@@ -131,6 +148,24 @@ impl Admin {
     /// # Errors
     /// Fails if the change is not in the history, or cannot be undone.
     pub async fn plan_undo(&self, id: u64) -> Result<UndoPlan, UndoError> {
+        self.check_plan(id, self.plan_inverse(id).await?).await
+    }
+
+    /// Like [`Self::plan_undo`]. If nothing seems left to do, as in a repetition after a timeout, it
+    /// first waits for the pending deletions of the skipped queues.
+    async fn plan_after_deletions(&self, id: u64) -> Result<UndoPlan, UndoError> {
+        let plan = self.plan_inverse(id).await?;
+        if plan.undo.records.is_empty()
+            && !self
+                .survive_pending_deletions(&plan.existing_queues())
+                .await?
+        {
+            return self.plan_undo(id).await;
+        }
+        self.check_plan(id, plan).await
+    }
+
+    async fn plan_inverse(&self, id: u64) -> Result<UndoPlan, UndoError> {
         let cluster = self.cluster.clone();
         let planned = self.cluster.metadata().read_changes(move |history| {
             let departures = history.departures_since(id)?;
@@ -145,7 +180,10 @@ impl Admin {
                 None => Err(UndoError::missing(id, &history.retained())),
             })
         });
-        let plan = planned.await??;
+        planned.await?
+    }
+
+    async fn check_plan(&self, id: u64, plan: UndoPlan) -> Result<UndoPlan, UndoError> {
         if plan.undo.records.is_empty()
             && let Some(by) = self.undone_by(id).await?
         {

@@ -8,8 +8,9 @@ use crate::server::extract::{NodeState, PathParams, QueryParams};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use futures::FutureExt as _;
 use warren_api_types::changes::{ChangedObject, RoutingUndo};
-use warren_node::{Node, UndoError};
+use warren_node::{Node, UndoError, UndoReport};
 use warren_routing::changes::{ObjectPage, SkipReason, UndoPlan};
 
 pub(crate) async fn undo(
@@ -26,8 +27,8 @@ pub(crate) async fn undo(
             describe(&node, node.admin().plan_undo(id).await?).await,
         ));
     }
-    let describe = |plan| describe(&node, plan);
-    let mut response = node
+    let describe = |plan| describe(&node, plan).map(Report);
+    let Report(mut response) = node
         .admin()
         .undo(id, &access::current_actor(), describe)
         .await?;
@@ -77,6 +78,33 @@ async fn describe(node: &Node, mut plan: UndoPlan) -> RoutingUndo {
     }
 }
 
+struct Report(RoutingUndo);
+
+impl UndoReport for Report {
+    fn merge(&mut self, Self(second): Self) {
+        let first = &mut self.0;
+        // The second plan also skips what the first has done.
+        first
+            .skipped
+            .retain(|object| second.skipped.contains(object));
+        first.more_skipped = first.more_skipped.min(second.more_skipped);
+        // A binding that the first undo restored was deleted with its queue, and has returned again.
+        first
+            .objects
+            .retain(|object| !second.objects.contains(object));
+        first.objects.extend(second.objects);
+        first.more_objects += second.more_objects;
+        first.queues.extend(second.queues);
+        first.settings.extend(second.settings);
+        first.more_settings = first
+            .more_settings
+            .into_iter()
+            .chain(second.more_settings)
+            .reduce(u64::saturating_add);
+        first.warnings.extend(second.warnings);
+    }
+}
+
 impl From<UndoError> for Error {
     fn from(error: UndoError) -> Self {
         match error {
@@ -89,5 +117,31 @@ impl From<UndoError> for Error {
             )),
             UndoError::Propose(_) | UndoError::Unplaced => Self::unavailable(error.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn report(objects: &[&str], skipped: &[&str]) -> Report {
+        let object = |name| json!({"kind": "", "name": name, "before": null, "after": null, "secret_changed": false});
+        let [objects, skipped] =
+            [objects, skipped].map(|names| Vec::from_iter(names.iter().map(|name| object(*name))));
+        let fields =
+            json!({"undoes": 1, "objects": objects, "more_objects": 0, "skipped": skipped});
+        Report(serde_json::from_value(fields).unwrap())
+    }
+
+    #[test]
+    fn report_of_two_passes_lists_each_object_once() {
+        let mut merged = report(&["exchange", "binding"], &["deleted queue", "other queue"]);
+        merged.merge(report(
+            &["deleted queue", "binding"],
+            &["exchange", "other queue"],
+        ));
+        let expected = report(&["exchange", "deleted queue", "binding"], &["other queue"]);
+        assert_eq!(json!(merged.0), json!(expected.0));
     }
 }
