@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from amqp import Channel, Connection, ConnectionClosed
 from amqp10_client import Client
-from launcher import Cluster
+from launcher import Cluster, logged
 from programs import warrenctl
 from targets import Api, ApiError, eventually
 
@@ -45,10 +45,10 @@ def declare(on: Channel, name: str) -> None:
     on.queue_bind(name, name)
 
 
-def cluster_with_faulty_disks(tmp_path: Path) -> Cluster:
+def cluster_with_faulty_disks(tmp_path: Path, config: dict[str, int] | None = None) -> Cluster:
     library = tmp_path / "disk.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=INTERPOSER, text=True, check=True, timeout=60)
-    cluster = Cluster(tmp_path, shards=3)
+    cluster = Cluster(tmp_path, config=config, shards=3)
     for node in cluster.nodes:
         node.environment["LD_PRELOAD"] = str(library)
     return cluster
@@ -179,3 +179,28 @@ def test_apply_or_undo_outlives_a_delete_that_timed_out(tmp_path: Path, command:
 
         on = channel(cluster, 1)
         assert [name for name in names if not on.routed("", name, b"kept")] == []
+
+
+def test_startup_import_outlives_a_delete_on_a_stalled_disk(tmp_path: Path) -> None:
+    """Only the queue's node stalls, so the other two can commit the import before that node has deleted the queue."""
+    with cluster_with_faulty_disks(tmp_path, {"cluster.replicas": 1}) as cluster:
+        cluster.settle(1)
+        on = channel(cluster, 1)
+        on.queue_declare("q")
+        leader = eventually(lambda: cluster.api(1).get("queues", "/", "q").get("leader"), 60)
+        [stalled] = [node for node in cluster.nodes if node.name == leader]
+        starting = next(node for node in cluster.nodes if node is not stalled)
+        starting.stop()
+        (starting.folder / "d.json").write_text(json.dumps({"queues": [{"vhost": "/", "name": "q"}]}))
+        starting.config["definitions.file"] = "d.json"
+        (stalled.folder / "stalled").touch()
+        with pytest.raises(TimeoutError):
+            stalled.api().request("DELETE", "queues", "/", "q", query="if-empty=true", timeout=1)
+        starting.start()
+        logged(starting, 'action="node.down"', f'node="{stalled.name}"')
+        (stalled.folder / "stalled").unlink()
+        starting.wait_ready()
+
+        changes = starting.api().get("routing", "history")["changes"]
+        assert [change["action"] for change in changes[:2]] == ["definitions.import", "queue.delete"]
+        assert channel(cluster, 1).routed("", "q", b"kept")
