@@ -8,13 +8,14 @@
 //!    A light sender is exempt: a longer route or a stalled host also looks like a saturated path.
 //! 2. Behind a long queue, a connection may send a packet after each keep-alive interval of silence.
 //!    With a full window, quinn sends neither keep-alives nor acknowledgements, and its first loss
-//!    probe takes several round trips.
+//!    probe takes several round trips. The same applies on any path once nothing has been acknowledged
+//!    for half of QUIC's idle timeout, because the next probe may then come after that timeout.
 //! 3. When the MTU falls, the reductions since the last delivery of a large packet are undone. Those
 //!    packets were lost because of their size, and say nothing about the path's capacity.
 //!
 //! # Cost
-//! A path without losses or long queues only updates counters. Congestion can make quinn lower the MTU
-//! by mistake. Rule 3 then restores too large a window, until the next loss.
+//! A path without losses or long queues only updates counters and reads the clock. Congestion can make quinn
+//! lower the MTU by mistake. Rule 3 then restores too large a window, until the next loss.
 
 use crate::network::MTU_MIN;
 use quinn::congestion::{Controller, ControllerFactory, Cubic};
@@ -33,6 +34,8 @@ pub(crate) struct CongestionConfig {
     pub saturation_delay: Duration,
     /// The connection's keep-alive interval. Its timer makes quinn read the window again.
     pub keep_alive: Duration,
+    /// QUIC's idle timeout.
+    pub idle_timeout: Duration,
 }
 
 impl ControllerFactory for CongestionConfig {
@@ -59,6 +62,7 @@ struct CongestionControl {
     /// An estimate between acknowledgements, because quinn reports no MTU probes.
     bytes_in_flight: u64,
     last_sent: Instant,
+    last_acknowledged: Instant,
     /// The large sends that ended a silence, since the last delivery of a large packet.
     keep_alives_sent: u32,
     /// A round trip ends when a packet sent after its start is acknowledged.
@@ -80,6 +84,7 @@ impl CongestionControl {
             is_app_limited: false,
             bytes_in_flight: 0,
             last_sent: now,
+            last_acknowledged: now,
             keep_alives_sent: 0,
             round_start: now,
             delivered_this_round: 0,
@@ -126,14 +131,16 @@ impl CongestionControl {
         self.cubic.window() < before
     }
 
-    /// Returns a window with room for one packet per keep-alive interval of silence.
-    fn keep_alive_window(&self) -> u64 {
+    /// Whether rule 2 applies.
+    fn needs_keep_alives(&self, now: Instant) -> bool {
         let covered = self.config.keep_alive * self.keep_alives_sent.saturating_add(1);
-        if covered > self.large_packet_delay * KEEP_ALIVE_DELAYS {
-            return 0;
-        }
-        // quinn passes no time here. Its runtimes use tokio's clock, also in the simulator.
-        let silence = tokio::time::Instant::from_std(self.last_sent).elapsed();
+        (self.is_saturated() && covered <= self.large_packet_delay * KEEP_ALIVE_DELAYS)
+            || now >= self.last_acknowledged + self.config.idle_timeout / 2
+    }
+
+    /// Returns a window with room for one packet per keep-alive interval of silence.
+    fn keep_alive_window(&self, now: Instant) -> u64 {
+        let silence = now.saturating_duration_since(self.last_sent);
         match silence.div_duration_f64(self.config.keep_alive) as u64 {
             0 => 0,
             // quinn sends no packet that would fill the window exactly.
@@ -144,8 +151,10 @@ impl CongestionControl {
 
 impl Controller for CongestionControl {
     fn window(&self) -> u64 {
-        match self.is_saturated() {
-            true => self.cubic.window().max(self.keep_alive_window()),
+        // quinn passes no time here. Its runtimes use tokio's clock, also in the simulator.
+        let now = tokio::time::Instant::now().into_std();
+        match self.needs_keep_alives(now) {
+            true => self.cubic.window().max(self.keep_alive_window(now)),
             false => self.cubic.window(),
         }
     }
@@ -168,6 +177,7 @@ impl Controller for CongestionControl {
         rtt: &RttEstimator,
     ) {
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        self.last_acknowledged = now;
         self.queueing_delay = now.saturating_duration_since(sent + rtt.min());
         if self.is_large_packet(bytes) {
             self.before_losses = None;
@@ -230,6 +240,7 @@ mod tests {
     const CONFIG: CongestionConfig = CongestionConfig {
         saturation_delay: Duration::from_millis(50),
         keep_alive: Duration::from_millis(200),
+        idle_timeout: Duration::from_secs(6),
     };
 
     fn now() -> Instant {

@@ -143,13 +143,13 @@ fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfi
     // Allow a full window for every stream plus the handshake, so that no stream blocks another.
     let all = window * CLASSES + (64 << 10);
     let mut quic = TransportConfig::default();
-    let idle = idle
+    let max_idle = idle
         .try_into()
         .map_err(|_| StartError::Config(ConfigError::IdleTimeout(idle)))?;
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(MTU_MAX)
         .black_hole_cooldown(BLACK_HOLE_COOLDOWN);
-    quic.max_idle_timeout(Some(idle))
+    quic.max_idle_timeout(Some(max_idle))
         .keep_alive_interval(Some(keep_alive))
         // One stream for the handshake and one per traffic class.
         .max_concurrent_bidi_streams(VarInt::from_u32(CLASSES + 1))
@@ -166,6 +166,7 @@ fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfi
         .congestion_controller_factory(Arc::new(CongestionConfig {
             saturation_delay: config.round_trip_max.duration(),
             keep_alive,
+            idle_timeout: idle,
         }))
         .mtu_discovery_config(Some(mtu));
     Ok(Arc::new(quic))

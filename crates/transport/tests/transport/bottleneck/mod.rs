@@ -73,7 +73,7 @@ async fn four_senders_share_a_buffer_of_a_few_jumbo_packets() {
 
 #[tokio::test(start_paused = true)]
 async fn links_survive_a_bottleneck_that_both_directions_share() {
-    for buffer_bytes in [15_000, 21_000, 100_000] {
+    for buffer_bytes in [13_400, 14_000, 21_000, 100_000] {
         let network = MemoryNetwork::new(Path {
             buffer_bytes,
             ..TWO_MEGABITS
