@@ -152,6 +152,8 @@ pub struct ConsumerDelivery<'a> {
     pub credit_batch: u32,
     /// The message's earlier deliveries. Only link consumers of queues get them.
     pub history: DeliveryHistory,
+    /// The message's place in the order of retained publishes, if it has one.
+    pub order: Option<warren_model::metadata::OrderStamp>,
 }
 
 impl ConsumerDelivery<'_> {

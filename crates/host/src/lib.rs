@@ -65,7 +65,7 @@ pub use publishing::{
     CombinedOutcome, Publish, PublishOutcome, PublishStatus, Publishing, RejectReason,
 };
 pub use reply_to::{REPLY_TO, is_reply_address};
-pub use request::{CONNECTION_CHANNEL, HostReply, HostRequest, StoredPage};
+pub use request::{CONNECTION_CHANNEL, HostReply, HostRequest, PageOrder, StoredPage};
 pub use session::{ProtocolSession, QueueSession, SessionView, Stage};
 pub use shrink::{BYTES_KEPT, shrink_if_sparse};
 pub use topology::{DeclareCheck, QueueDescription, Topology};

@@ -31,6 +31,23 @@ pub trait Publishing {
     fn store(&mut self, _store: Store, _key: &[u8], _publish: &Publish<'_>) -> PublishStatus {
         PublishStatus::Unavailable("this host has no stores".to_owned())
     }
+    /// Returns whether [`Self::publish_in_order`] is available. It is not during an upgrade from 1.1.0.
+    fn orders_publishes(&self) -> bool {
+        false
+    }
+    /// Publishes an MQTT message through [`Store::Retained`], whose leader retains it if it has the RETAIN
+    /// flag, and routes it. All queues therefore get such messages in one order.
+    ///
+    /// The store reports an outcome too, so a message for one queue is `Routed(2)`. This method and
+    /// [`Self::publish`] are `Busy` until the earlier messages of the other one have reached their queues.
+    fn publish_in_order(&mut self, _topic: &[u8], _publish: &Publish<'_>) -> PublishStatus {
+        PublishStatus::Unavailable("this host has no stores".to_owned())
+    }
+    /// Returns whether a message from [`Self::publish_in_order`] has yet to reach its queues.
+    #[inline]
+    fn has_ordered_publishes(&self) -> bool {
+        false
+    }
 }
 
 /// A publish, borrowed from the read buffer.

@@ -109,6 +109,9 @@ pub enum HostRequest {
         /// The [`StoredPage::next`] of the previous page.
         after: Option<Vec<u8>>,
     },
+    /// Waits until the retained values before this position have reached their subscribers' queues, or
+    /// for a few seconds. Reply: [`HostReply::Routed`] or a refusal.
+    AwaitRouted(u64),
 }
 
 /// A part of the values that match a filter.
@@ -118,6 +121,17 @@ pub struct StoredPage {
     pub records: Vec<Vec<u8>>,
     /// The `after` of the next page, or `None` if this is the last.
     pub next: Option<Vec<u8>>,
+    /// Set for retained messages, if the host [orders](crate::Publishing::orders_publishes) them.
+    pub order: Option<PageOrder>,
+}
+
+/// The place of a page in the order of retained publishes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PageOrder {
+    /// The position of each record. The copy that subscribers get has the next one.
+    pub positions: Vec<u64>,
+    /// The page reflects exactly the publishes before this position. It is 0 if there is no store.
+    pub end: u64,
 }
 
 /// The result of a [`HostRequest`].
@@ -141,6 +155,8 @@ pub enum HostReply {
     Empty,
     /// A page of a store.
     Stored(StoredPage),
+    /// The retained values before this position have reached their subscribers' queues.
+    Routed(u64),
     /// The request was refused.
     Refused(Refusal),
 }

@@ -262,6 +262,8 @@ impl FeatureLevel {
     /// Queues keep the messages that earlier levels dropped by default: the backlogs of offline MQTT
     /// sessions and of shovels, parked messages, and dead letters that a skipped policy routes.
     pub const SAFE_DEFAULTS: FeatureLevel = FeatureLevel(12);
+    /// The leader of a store of retained messages routes them, in the order of its log.
+    pub const ORDERED_RETAINED: FeatureLevel = FeatureLevel(12);
 }
 
 impl Default for FeatureLevel {

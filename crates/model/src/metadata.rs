@@ -9,6 +9,7 @@
 //!
 //! From feature level 9, a fourth field holds the [`DeliveryCounts`]: `failures (4) returns (4)`.
 //! From level 11, the highest bit of `present` has no field; see [`forbid_displacement`].
+//! From level 12, a fifth field holds the [`OrderStamp`]: `number (8) time (8)`.
 
 use crate::message::{FLAGS_AT, Message, RECORD_HEADER, extension, insert_extension};
 use warren_protocol::{Properties, Table, Value, priority_and_expiration};
@@ -153,8 +154,53 @@ impl DeliveryCounts {
     }
 }
 
+/// Marks an MQTT publish that its virtual host's store of retained messages orders.
+///
+/// It is in the header extension, so a copy that a shovel or an import publishes has none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OrderStamp {
+    /// In the store, the *ticket* by which the publisher asks for the result. In a routed copy, the
+    /// message's position in the store.
+    pub number: u64,
+    /// The cluster's time of the publish. Positions begin again in a restored store, but times do not.
+    pub published_ms: u64,
+}
+
+impl OrderStamp {
+    const BIT: u8 = 4;
+
+    /// Reads the stamp of the record at the start of `record`. A dead letter or a moved message has left
+    /// the order, and has none.
+    #[inline]
+    pub fn of(record: &[u8]) -> Option<Self> {
+        let [_, present, fields @ ..] = extension(record) else {
+            return None;
+        };
+        let bit = |number: u8| usize::from(present >> number & 1);
+        if bit(Self::BIT) == 0
+            || RecordFlags::of(record).has(RecordFlags::DEAD_LETTER | RecordFlags::MOVED)
+        {
+            return None;
+        }
+        let field = fields.get(bit(0) + 8 * (bit(1) + bit(2) + bit(3))..)?;
+        let (number, time) = field.split_first_chunk()?;
+        Some(Self {
+            number: u64::from_le_bytes(*number),
+            published_ms: u64::from_le_bytes(*time.first_chunk()?),
+        })
+    }
+
+    /// Like [`RecordMetadata::write`], with this stamp.
+    pub fn write(self, metadata: RecordMetadata, block: &mut Vec<u8>, start: usize) {
+        let (mut bytes, end) = metadata.encode(DeliveryCounts::default());
+        (bytes[0], bytes[1]) = (bytes[0] + 16, bytes[1] | 1 << Self::BIT);
+        let (number, time) = (self.number.to_le_bytes(), self.published_ms.to_le_bytes());
+        insert_extension(block, start, &[&bytes[..end], &number, &time].concat());
+    }
+}
+
 impl RecordMetadata {
-    /// The size of a header extension with all fields.
+    /// The size of a header extension with all fields but an [`OrderStamp`].
     pub const EXTENSION_BYTES_MAX: usize = 2 + 1 + 8 + 8 + 8;
 
     /// Reads the metadata of a record. A malformed record yields the defaults; the consumer's
@@ -223,6 +269,12 @@ impl RecordMetadata {
 
     /// Like [`Self::write`], with delivery counts.
     pub fn write_with_counts(&self, counts: DeliveryCounts, block: &mut Vec<u8>, start: usize) {
+        let (bytes, end) = self.encode(counts);
+        insert_extension(block, start, &bytes[..end]);
+    }
+
+    /// Returns the header extension and its length.
+    fn encode(&self, counts: DeliveryCounts) -> ([u8; Self::EXTENSION_BYTES_MAX], usize) {
         let (mut bytes, mut end) = ([0; Self::EXTENSION_BYTES_MAX], 2);
         let counts = u64::from(counts.returns) << 32 | u64::from(counts.failures);
         let delay_ms = Some(self.delay_ms).filter(|ms| *ms > 0);
@@ -240,7 +292,7 @@ impl RecordMetadata {
             }
         }
         bytes[0] = end as u8 - 1;
-        insert_extension(block, start, &bytes[..end]);
+        (bytes, end)
     }
 }
 
@@ -281,6 +333,36 @@ fn number(text: &[u8]) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn order_stamp_has_a_fixed_format_and_ends_with_a_move() {
+        let message = Message {
+            exchange: b"x",
+            routing_key: b"k",
+            properties: &[0, 0],
+            body: b"",
+            persistent: false,
+            native: crate::message::Native::NONE,
+        };
+        let metadata = RecordMetadata {
+            ttl_ms: Some(1),
+            ..RecordMetadata::default()
+        };
+        let stamp = OrderStamp {
+            number: 2,
+            published_ms: 3,
+        };
+        let mut record = message.to_record();
+        assert_eq!(OrderStamp::of(&record), None);
+        stamp.write(metadata, &mut record, 0);
+        let fields = [1u64, 2, 3].map(u64::to_le_bytes).concat();
+        assert_eq!(extension(&record), [&[25, 0b1_0010], &fields[..]].concat());
+        assert_eq!(OrderStamp::of(&record), Some(stamp));
+        assert_eq!(RecordMetadata::of(&record), metadata);
+        assert_eq!(Message::read(&record, 0), Ok(message));
+        RecordFlags::MOVED.set_in(&mut record);
+        assert_eq!(OrderStamp::of(&record), None);
+    }
 
     #[test]
     fn header_extension_overrides_properties_and_preserves_message() {

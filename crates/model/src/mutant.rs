@@ -149,6 +149,9 @@ mutants! {
     DisconnectKeepsWill "disconnect-keeps-will" "a will is published after a normal DISCONNECT",
     OrphanedWillWithheld "orphaned-will-withheld" "a will is not published when its node is lost",
     RetainedNotReplaced "retained-not-replaced" "a store keeps the first value of each key",
+    RetainedRoutedEarly "retained-routed-early" "a connection routes its retained publishes itself, in any order with those of others",
+    RetainedRepeatsSent "retained-repeats-sent" "a subscriber gets the older retained publishes that a new leader of the store routes again",
+    RetainedBeforeBacklog "retained-before-backlog" "a retained value overtakes the older messages in its subscriber's queue",
     FailedCommitSettles "failed-commit-settles" "a commit applies its acknowledgements although a queue has refused its message",
     AbortCommits "abort-commits" "STOMP's ABORT commits the transaction",
 }

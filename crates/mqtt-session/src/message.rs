@@ -178,6 +178,13 @@ pub(crate) fn qos_of(message: &Message<'_>, part: Option<&MqttPart<'_>>) -> Qos 
     }
 }
 
+/// Returns the topic of a routed message.
+pub(crate) fn topic_of(message: &Message<'_>) -> Vec<u8> {
+    let mut topic = Vec::new();
+    put_topic(&mut topic, message, MqttPart::read(message.native).as_ref());
+    topic
+}
+
 /// Replaces `out` with the topic of a routed message.
 #[inline]
 pub(crate) fn put_topic(out: &mut Vec<u8>, message: &Message<'_>, part: Option<&MqttPart<'_>>) {

@@ -38,6 +38,8 @@ pub(crate) struct Subscription {
     pub(crate) options: Options,
     pub(crate) queue: QueueKind,
     pub(crate) arguments: Vec<u8>,
+    /// The position in the store of retained messages at which it began, or 0 if that is unknown.
+    pub(crate) since: u64,
 }
 
 /// The combined options of the subscriptions that match a message.
@@ -116,6 +118,7 @@ impl Subscription {
             options,
             queue,
             arguments: arguments.to_bytes(),
+            since: 0,
         }
     }
 
@@ -149,6 +152,7 @@ impl Subscription {
             options,
             queue,
             arguments,
+            since: 0,
         }
     }
 }
@@ -187,6 +191,29 @@ impl Subscriptions {
         let removed = self.by_filter.remove(filter)?;
         self.with_options -= usize::from(removed.options.affect_deliveries());
         Some(removed)
+    }
+
+    /// Sets [`Subscription::since`].
+    pub(crate) fn begin_at(&mut self, filter: &[u8], position: u64) {
+        if let Some(subscription) = self.by_filter.get_mut(filter) {
+            subscription.since = position;
+        }
+    }
+
+    /// Forgets when the subscriptions began, because the store's positions have begun again.
+    pub(crate) fn forget_beginnings(&mut self) {
+        self.by_filter
+            .values_mut()
+            .for_each(|found| found.since = 0);
+    }
+
+    /// Returns the earliest [`Subscription::since`] of those that match a topic.
+    pub(crate) fn matching_since(&self, topic: &[u8]) -> Option<u64> {
+        let mut earliest = None;
+        self.for_each_matching(topic, |found| {
+            earliest = Some(found.since.min(earliest.unwrap_or(u64::MAX)));
+        });
+        earliest
     }
 
     /// Returns whether any subscription has No Local, Retain As Published or an identifier.

@@ -44,6 +44,7 @@ pub use format::{entry, stored};
 pub use message::{death, headers};
 pub use queue::{
     CacheLimit, DeadLetter, DeadLetterOutcome, HeldMessages, MemoryUse, OrderProperties,
+    RoutedPublish,
 };
 pub use replica::{index, lossy_replay, refusals, removed, shard, stand_in};
 pub use stats::MessageCounts;

@@ -24,7 +24,7 @@ use link::{LinkNotice, LinkRequest};
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 use search::{SearchRequest, SearchStep};
-use store::{StorePage, StoreRead};
+use store::{OrderedPage, RoutingProgress, RoutingQuery, StorePage, StoreRead};
 use survey::{Survey, SurveyRequest};
 use warren_model::{
     ConsumerId, ConsumerOptions, Credit, QueueId, SessionId, Settlement, ShardId, Subscription,
@@ -306,7 +306,8 @@ impl QueueRequestKind {
     /// Returns the read of a store, if the request is one.
     pub fn store_read(&self) -> Option<&StoreRead> {
         if let QueueRequestKind::Admin(operation) = self
-            && let QueueOperation::ReadStore(read) = &**operation
+            && let QueueOperation::ReadStore(read) | QueueOperation::ReadInOrder(read) =
+                &**operation
         {
             return Some(read);
         }
@@ -568,6 +569,10 @@ pub enum QueueResponse {
     Searched(Box<SearchStep>),
     /// The response to [`QueueOperation::ReadStore`].
     Stored(Box<StorePage>),
+    /// The response to [`QueueOperation::ReadInOrder`].
+    StoredInOrder(Box<OrderedPage>),
+    /// The response to [`QueueOperation::AwaitRouting`].
+    Routing(Box<RoutingProgress>),
 }
 
 /// An administrative operation on a queue. Requires feature level 3.
@@ -625,6 +630,10 @@ pub enum QueueOperation {
     /// Reads a page of a store, once the writes that its leader has admitted are applied. Response:
     /// [`QueueResponse::Stored`]. Requires feature level 11.
     ReadStore(Box<StoreRead>),
+    /// Like `ReadStore`. Response: [`QueueResponse::StoredInOrder`]. Requires feature level 12.
+    ReadInOrder(Box<StoreRead>),
+    /// Response: [`QueueResponse::Routing`]. Requires feature level 12.
+    AwaitRouting(Box<RoutingQuery>),
 }
 
 /// The blocked message groups of a queue. It is empty for a queue without groups.

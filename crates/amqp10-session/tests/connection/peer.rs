@@ -128,6 +128,7 @@ impl Peer {
             history: DeliveryHistory::default(),
             message: stored(body),
             credit_batch: 0,
+            order: None,
         };
         self.next_position += 1;
         self.connection.deliver(&delivery, &mut self.host);

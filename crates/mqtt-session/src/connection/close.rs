@@ -201,6 +201,7 @@ impl Connection {
     fn begin_draining(&mut self, host: &mut impl Host) {
         self.input.discard();
         self.release_consumers(host);
+        self.save_reads(host);
         (self.steps, self.filters, self.retained) = Default::default();
         (self.phase, self.ending.is_requested, self.is_runnable) = (Phase::Draining, true, true);
     }

@@ -21,6 +21,7 @@ use warren_host::{
 };
 use warren_model::Settlement;
 use warren_model::message::Message;
+use warren_model::metadata::OrderStamp;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::mqtt::{Qos, topic};
@@ -43,6 +44,7 @@ struct Arrival {
     kind: QueueKind,
     redelivered: bool,
     credit_batch: u32,
+    order: Option<OrderStamp>,
 }
 
 /// How a message is sent.
@@ -81,6 +83,18 @@ impl Outbox {
         std::mem::take(&mut self.written_bytes)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Returns the number of a consumer's deliveries that wait.
+    pub(super) fn count_of(&self, consumer: u32) -> u64 {
+        let arrivals = self.waiting.iter().map(|(arrival, _)| arrival);
+        arrivals
+            .filter(|arrival| arrival.unsettled.consumer == consumer)
+            .count() as u64
+    }
+
     pub(super) fn clear(&mut self) {
         (self.waiting, self.waiting_bytes) = (VecDeque::new(), 0);
     }
@@ -94,10 +108,9 @@ impl Connection {
 
     /// Returns the bytes of the deliveries that wait until all retained messages are sent.
     pub fn bytes_behind_retained(&self) -> u64 {
-        if self.retained.is_idle() {
-            0
-        } else {
-            self.outbox.waiting_bytes as u64
+        match self.retained.holds_deliveries() {
+            true => self.outbox.waiting_bytes as u64,
+            false => 0,
         }
     }
 
@@ -110,7 +123,7 @@ impl Connection {
     /// Returns whether nothing has to be sent before a new delivery.
     #[inline]
     fn is_caught_up(&self) -> bool {
-        self.may_send() && self.retained.is_idle() && self.outbox.waiting.is_empty()
+        self.may_send() && !self.retained.holds_deliveries() && self.outbox.waiting.is_empty()
     }
 
     /// Returns the number of new deliveries that would not have to wait.
@@ -136,7 +149,7 @@ impl Connection {
         }
         let before = self.output.bytes.len();
         self.send_retained();
-        while self.retained.is_idle()
+        while !self.retained.holds_deliveries()
             && let Some((arrival, record)) = self.outbox.waiting.pop_front()
         {
             if Message::read(&record, 0)
@@ -161,8 +174,11 @@ impl Connection {
         host: &mut impl Host,
     ) -> bool {
         let is_lost = arrival.unsettled.position == LOST_POSITION;
+        let is_outdated = |order| self.is_outdated(arrival.unsettled, order, message);
         if is_lost {
             self.settle(arrival.needs_settlement(), Settlement::Requeue, host);
+        } else if arrival.order.is_some_and(is_outdated) {
+            self.settle(arrival.needs_settlement(), Settlement::AutoAck, host);
         } else if arrival.kind != QueueKind::Qos1 || !self.adopt(arrival.unsettled, host) {
             let mut topic = std::mem::take(&mut self.outbox.topic);
             let is_done = self.try_send(arrival, message, &mut topic, host);
@@ -172,7 +188,13 @@ impl Connection {
             }
         }
         let number = arrival.unsettled.consumer;
+        self.is_runnable |= self
+            .retained
+            .record_delivery(number, arrival.order, message);
         if let Some(consumer) = self.queues.get_mut(number) {
+            if let Some(order) = arrival.order.filter(|_| !is_lost) {
+                consumer.seen.record(arrival.unsettled, order);
+            }
             consumer.progress.record_written(
                 number,
                 message.record_len(),
@@ -368,6 +390,7 @@ impl ConsumerSession for Connection {
             kind: consumer.kind,
             redelivered: delivery.redelivered,
             credit_batch: delivery.credit_batch,
+            order: delivery.order,
         };
         if arrival.needs_settlement().is_some() {
             consumer.progress.record_delivery(host.now_ms());

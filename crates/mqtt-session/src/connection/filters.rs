@@ -1,5 +1,6 @@
 //! SUBSCRIBE and UNSUBSCRIBE. The filters of a packet are checked one after another, and their
-//! bindings are proposed together. The response waits until every node has them.
+//! bindings are proposed together. The response waits until every node has them, and until the
+//! [retained](super::retained) messages can survive the connection.
 
 use super::queues::QueueName;
 use super::steps::{Next, Step, into_result, opening_failure};
@@ -82,7 +83,8 @@ impl Connection {
             self.change_current_filter(&mut changes, host)?;
             self.is_runnable = true;
         }
-        if changes.offset < changes.encoded.len() || changes.pending_replies > 0 {
+        let is_bound = changes.offset == changes.encoded.len() && changes.pending_replies == 0;
+        if !is_bound || !self.begin_retained(host) {
             self.filters = Some(changes);
             return Ok(());
         }
@@ -165,8 +167,10 @@ impl Connection {
         }
         let old = self.subscriptions.get(filter.as_bytes()).cloned();
         let unchanged = old.clone().filter(|old| old.options == options);
-        let new =
-            unchanged.unwrap_or_else(|| Subscription::new(filter, options, self.output.version));
+        let new = unchanged.unwrap_or_else(|| Subscription {
+            since: old.as_ref().map_or(0, |old| old.since),
+            ..Subscription::new(filter, options, self.output.version)
+        });
         let queue = match shared {
             Some(_) => QueueName::shared(filter),
             None => Some(self.own_queue(new.queue)),
@@ -211,7 +215,7 @@ impl Connection {
             RetainHandling::Never => false,
         };
         if wants_retained && shared.is_none() {
-            self.retained.add(filter.as_bytes());
+            self.retained.add(filter.as_bytes(), old.is_none());
         }
         self.subscriptions.insert(filter.as_bytes(), new);
         Ok(Some(options.qos as u8))
@@ -239,7 +243,7 @@ impl Connection {
             requests.push(propose(Command::Unbind(binding)));
         }
         self.subscriptions.remove(filter.as_bytes());
-        self.retained.remove(filter.as_bytes());
+        self.end_read(filter.as_bytes());
         Ok(Some(reason::SUCCESS))
     }
 

@@ -149,6 +149,11 @@ impl InFlight {
         })
     }
 
+    /// Returns whether a retained message may be sent again with an earlier connection's identifier.
+    pub(super) fn may_reuse(&self, id: u16) -> bool {
+        self.room() > 0 && id > POSITION_IDS && !self.sent.contains_key(&id)
+    }
+
     #[inline]
     pub(super) fn insert(
         &mut self,
@@ -279,6 +284,7 @@ impl Connection {
         code: u8,
         host: &mut impl Host,
     ) {
+        self.acknowledge_retained(id, kind == kind::PUBCOMP);
         let is_rejected = code >= reason::UNSPECIFIED_ERROR;
         let Some(sent) = self.in_flight.sent.get_mut(&id) else {
             if kind == kind::PUBREC && !is_rejected {

@@ -7,7 +7,7 @@
 //!   their [`queues`] that way.
 //! - [`publish`] routes the client's messages, and acknowledges them in order.
 //! - [`deliver`] sends the messages of the queues and the [`retained`] ones, and [`in_flight`] follows
-//!   them until the client has acknowledged them.
+//!   them until the client has acknowledged them. [`order`] drops those that would take a topic back.
 //! - [`packet_ids`] stores the state of QoS 2 for a persistent session.
 //!
 //! Replies and outcomes only record their results. [`Connection::advance`] then runs the work that can
@@ -21,6 +21,7 @@ mod deliver;
 mod filters;
 mod in_flight;
 mod input;
+mod order;
 mod packet_ids;
 mod publish;
 mod queues;
@@ -51,6 +52,7 @@ mod channel {
     /// The writes that precede a PUBREL, and the waits for settlements that precede their deletion.
     pub(super) const RELEASE: u16 = 5;
     pub(super) const FILTERS: u16 = 6;
+    /// The requests for retained messages, and the writes that precede a SUBACK.
     pub(super) const RETAINED: u16 = 7;
     pub(super) const AUTHORIZE: u16 = 8;
     /// Requests and writes whose results do not matter.
@@ -118,6 +120,7 @@ pub struct Connection {
     outbox: deliver::Outbox,
     in_flight: in_flight::InFlight,
     retained: retained::RetainedReads,
+    beginning: order::LatestBeginning,
     packet_ids: packet_ids::PacketIds,
     counts: SampledCounts,
     last_request: u64,
@@ -145,6 +148,7 @@ impl Connection {
             outbox: Default::default(),
             in_flight: Default::default(),
             retained: Default::default(),
+            beginning: Default::default(),
             packet_ids: Default::default(),
             counts: SampledCounts::default(),
             last_request: 0,
@@ -239,7 +243,7 @@ impl QueueSession for Connection {
                 Ok(())
             }
             channel::FILTERS => self.handle_filter_reply(reply),
-            channel::RETAINED => self.retained.record_reply(reply),
+            channel::RETAINED => self.handle_retained_reply(id, reply),
             channel::RELEASE => {
                 self.handle_settled();
                 Ok(())
@@ -264,7 +268,7 @@ impl QueueSession for Connection {
         match channel {
             channel::MAIN => return self.publishes.record_routing(sequence, outcome),
             channel::PREPARE => self.publishes.record_preparation(sequence, outcome),
-            channel::RECEIVE | channel::COMPLETE | channel::RELEASE => {
+            channel::RECEIVE | channel::COMPLETE | channel::RELEASE | channel::RETAINED => {
                 self.handle_written(channel, sequence, outcome);
             }
             _ => return,

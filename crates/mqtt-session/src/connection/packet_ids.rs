@@ -9,6 +9,7 @@
 //! | `QUEUE/i/ID` | `s` and a publish id | the message is routed | |
 //! | `QUEUE/i/ID` | `r` | PUBREC | before PUBCOMP |
 //! | `QUEUE/o/ID` | `p` and the message's position, if it has one | PUBREL | once the message has left its queue |
+//! | `QUEUE/r/HASH` | `u` and the progress of a filter's [retained](super::retained) messages | SUBACK | once all are acknowledged |
 //!
 //! A message that is sent again between the first two writes gets the same publish id. The queues of
 //! sessions deduplicate by it.
@@ -22,6 +23,7 @@ use super::{Connection, channel};
 use crate::codec::kind;
 use crate::failure::{Failure, reason};
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 use warren_host::{
     Host, HostRequest, Publish, PublishAttempt, PublishOutcome, PublishStatus, StoredPage,
 };
@@ -36,6 +38,8 @@ const NO_PROPERTIES: &[u8] = &[0, 0];
 
 const INBOUND: char = 'i';
 const OUTBOUND: char = 'o';
+const RETAINED: char = 'r';
+const UNFINISHED: u8 = b'u';
 const STARTED: u8 = b's';
 const ROUTED: u8 = b'r';
 const RELEASED: u8 = b'p';
@@ -190,6 +194,18 @@ impl PacketIds {
         self.write(OUTBOUND, id, Vec::new(), (channel::UNAWAITED, id.into()));
     }
 
+    /// Stores the progress of a filter's retained messages, or deletes it.
+    pub(super) fn store_progress(&mut self, filter: &[u8], progress: Option<&[u8]>, channel: u16) {
+        let value = progress.map(|progress| [&[UNFINISHED], progress].concat());
+        let hash = blake3::hash(filter).to_hex();
+        self.write(
+            RETAINED,
+            &hash[..32],
+            value.unwrap_or_default(),
+            (channel, 0),
+        );
+    }
+
     /// Returns the step that reads the next page of the session's values.
     pub(super) fn read_step(&self, after: Option<Vec<u8>>) -> Step {
         let request = HostRequest::ReadStore {
@@ -200,7 +216,7 @@ impl PacketIds {
         Step::request(request, Next::PacketIdsRead)
     }
 
-    fn key(&self, direction: char, id: u16) -> String {
+    fn key(&self, direction: char, id: impl Display) -> String {
         let queue = self.queue.unwrap_or_default();
         Store::owned_key(queue, format_args!("{direction}/{id}"))
     }
@@ -209,7 +225,7 @@ impl PacketIds {
     fn write(
         &mut self,
         direction: char,
-        id: u16,
+        id: impl Display,
         value: Vec<u8>,
         (channel, sequence): (u16, u64),
     ) -> bool {
@@ -235,6 +251,10 @@ impl Connection {
             .iter()
             .filter_map(|record| Message::read(record, 0).ok())
         {
+            if let [UNFINISHED, progress @ ..] = message.body {
+                self.retained.restore(progress);
+                continue;
+            }
             let id = str::from_utf8(message.routing_key)
                 .ok()
                 .and_then(|key| key.rsplit('/').next()?.parse().ok());
@@ -323,6 +343,7 @@ impl Connection {
         match channel {
             _ if outcome != PublishOutcome::Accepted => self.packet_ids.has_failed = true,
             channel::RECEIVE => self.publishes.record_receipt(sequence),
+            channel::RETAINED => self.retained.record_saved(),
             channel::COMPLETE => {
                 self.output
                     .acknowledge(kind::PUBCOMP, sequence as u16, reason::SUCCESS)

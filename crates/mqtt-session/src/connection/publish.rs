@@ -1,9 +1,8 @@
 //! The client's publishes, from their packets to their PUBACK or PUBREC.
 //!
-//! Most are routed at once. A retained message is stored first, so that a new subscriber either reads
-//! it or receives it. A persistent session's QoS 2 message first stores its [packet
-//! identifier](super::packet_ids). Those are *held* meanwhile, and so are the publishes that follow
-//! them.
+//! Most are routed at once. A retained message goes [through the store](warren_host::Publishing::publish_in_order), and a
+//! persistent session's QoS 2 message first stores its [packet identifier](super::packet_ids). Those are
+//! *held* until the host takes them, and so are the publishes that follow them.
 //!
 //! Invariant: publishes are routed, and acknowledged, in the order of their packets.
 
@@ -35,6 +34,8 @@ pub(super) struct Publishes {
     aliases: InboundAliases,
     held: VecDeque<Held>,
     held_bytes: usize,
+    /// The number of held publishes that must go through the store.
+    held_in_order: usize,
     /// The sequence number of the first held publish.
     first_held: u64,
     /// The number of held publishes whose writes have all been sent.
@@ -55,7 +56,9 @@ struct Held {
     /// The message's record. It is empty if the publish repeats a QoS 2 one.
     record: Vec<u8>,
     must_store_id: bool,
+    /// Whether it must be stored before it is routed.
     must_retain: bool,
+    is_in_order: bool,
     /// The writes that have no outcome yet.
     writes: u8,
     /// The reason code, once the publish has failed.
@@ -248,7 +251,8 @@ impl Connection {
             topic: resolved.as_deref().unwrap_or(packet.topic),
             ..packet
         };
-        if packet.retain || packet.qos == Qos::ExactlyOnce || self.publishes.has_held() {
+        let must_wait = self.publishes.has_held() || host.has_ordered_publishes();
+        if packet.retain || packet.qos == Qos::ExactlyOnce || must_wait {
             return self.hold(&packet, host).map(|()| true);
         }
         let mut converter = std::mem::take(&mut self.publishes.converter);
@@ -263,6 +267,7 @@ impl Connection {
         let result = self.route(
             &converter.convert(&packet, sender),
             (packet.qos, packet.id),
+            false,
             host,
         );
         converter.shrink();
@@ -285,6 +290,10 @@ impl Connection {
                 .filter(|_| packet.qos == Qos::ExactlyOnce),
             ..self.sender()
         };
+        let is_retained = packet.retain && !is_repeat;
+        let is_in_order = is_retained && host.orders_publishes();
+        // A deletion must not wait for the end of the shortage that it relieves.
+        let is_urgent = packet.payload.is_empty() && self.pressure.is_alarm;
         let held = Held {
             qos: packet.qos,
             id: packet.id,
@@ -293,11 +302,13 @@ impl Connection {
                 false => Converter::default().convert(packet, sender).to_record(),
             },
             must_store_id: arrival == Arrival::MustStore,
-            must_retain: packet.retain && !is_repeat,
+            must_retain: is_retained && (!is_in_order || is_urgent),
+            is_in_order,
             writes: 0,
             failure: None,
         };
         self.publishes.held_bytes += held.bytes();
+        self.publishes.held_in_order += usize::from(is_in_order);
         self.publishes.held.push_back(held);
         self.is_runnable = true;
         Ok(())
@@ -322,12 +333,15 @@ impl Connection {
             if held.failure.take_if(is_unretained).is_some() {
                 host.count_unretained();
             }
+            // A message between two retained ones takes their path, or each would wait for the other.
+            let is_between = self.publishes.held_in_order > 0 && host.has_ordered_publishes();
+            let is_in_order = held.is_in_order || is_between;
             match (held.failure, Message::read(&held.record, 0)) {
                 (Some(code), _) => self.refuse(packet, code, host),
                 (None, Err(_)) => self
                     .publishes
                     .push_response(packet, 0, reason::SUCCESS, true),
-                (None, Ok(message)) if self.route(&message, packet, host)? => {}
+                (None, Ok(message)) if self.route(&message, packet, is_in_order, host)? => {}
                 (None, Ok(_)) => {
                     self.publishes.held.push_front(held);
                     break;
@@ -337,6 +351,7 @@ impl Connection {
             (publishes.first_held, publishes.prepared) =
                 (publishes.first_held + 1, publishes.prepared - 1);
             publishes.held_bytes -= held.bytes();
+            publishes.held_in_order -= usize::from(held.is_in_order);
             shrink_if_sparse(&mut publishes.held);
         }
         Ok(())
@@ -361,15 +376,9 @@ impl Connection {
         else {
             return Ok(true);
         };
-        let mut topic = Vec::new();
-        message::put_topic(
-            &mut topic,
-            &message,
-            MqttPart::read(message.native).as_ref(),
-        );
         let status = host.store(
             Store::Retained,
-            &topic,
+            &message::topic_of(&message),
             &to_publish(&message, channel::PREPARE, Some(sequence)),
         );
         let submission = self.interpret(status, host)?;
@@ -389,10 +398,15 @@ impl Connection {
         &mut self,
         message: &Message<'_>,
         packet: (Qos, u16),
+        is_in_order: bool,
         host: &mut impl Host,
     ) -> Result<bool, Failure> {
         let sequence = (packet.0 != Qos::AtMostOnce).then(|| self.publishes.next_response());
-        let status = host.publish(&to_publish(message, channel::MAIN, sequence));
+        let publish = to_publish(message, channel::MAIN, sequence);
+        let status = match is_in_order {
+            true => host.publish_in_order(&message::topic_of(message), &publish),
+            false => host.publish(&publish),
+        };
         let (outcomes, code) = match self.interpret(status, host)? {
             Submission::MustWait => return Ok(false),
             Submission::Denied => (0, reason::NOT_AUTHORIZED),
@@ -402,8 +416,9 @@ impl Connection {
             } => {
                 self.counts.now.publish += 1;
                 self.counts.now.drop_unroutable += u64::from(!has_queue);
+                let queues = outcomes - u32::from(is_in_order);
                 let is_declined =
-                    || sequence.is_some() && self.is_declined_everywhere(message, outcomes);
+                    || sequence.is_some() && self.is_declined_everywhere(message, queues);
                 let has_subscriber = has_queue && !is_declined();
                 (
                     outcomes,
@@ -433,8 +448,7 @@ impl Connection {
         if queues != 1 || !self.subscriptions.have_options() {
             return false;
         }
-        let mut topic = Vec::new();
-        message::put_topic(&mut topic, message, MqttPart::read(message.native).as_ref());
+        let topic = message::topic_of(message);
         [QueueKind::Qos1, QueueKind::Qos0]
             .into_iter()
             .map(|kind| self.subscriptions.matching(kind, &topic, true))

@@ -2,6 +2,7 @@
 
 mod permits;
 
+use super::order::SeenPublishes;
 use super::steps::{Next, Step};
 use super::{Connection, Phase, channel};
 use crate::failure::Failure;
@@ -19,7 +20,7 @@ use warren_model::mqtt::queues::{
     has_unrequested_expiry,
 };
 use warren_model::update::ArgumentUpdate;
-use warren_model::{Command, ConsumerOptions, QueueId, Refusal, Subscription};
+use warren_model::{Command, ConsumerOptions, QueueRef, Refusal, Subscription};
 use warren_protocol::{OwnedValue, ShortStr, Table, TableBuilder};
 
 /// The tag of every consumer, as in RabbitMQ.
@@ -46,7 +47,8 @@ pub(super) struct Consumer {
     pub(super) progress: ConsumerProgress,
     /// The filter of a shared subscription, with its prefix.
     pub(super) shared_filter: Box<[u8]>,
-    queue: QueueId,
+    pub(super) queue: QueueRef,
+    pub(super) seen: SeenPublishes,
     /// Whether the consumer only waits for its last deliveries to be acknowledged.
     is_cancelled: bool,
 }
@@ -215,7 +217,8 @@ impl Connection {
             kind: queue.kind,
             progress: ConsumerProgress::default(),
             shared_filter: shared_filter.unwrap_or_default().into_bytes().into(),
-            queue: found.queue.id,
+            queue: found.queue,
+            seen: SeenPublishes::default(),
             is_cancelled: false,
         };
         self.queues.consumers.insert(number, consumer);
@@ -264,7 +267,7 @@ impl Connection {
             return;
         };
         host.consumer_started(&consumer.status(number));
-        let id = consumer.queue;
+        let id = consumer.queue.id;
         let mut steps = Vec::from_iter(self.expiry_step(queue, host));
         if queue.kind == QueueKind::Qos1 && self.queues.are_durable {
             self.packet_ids.attach(id);

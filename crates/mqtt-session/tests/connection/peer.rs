@@ -154,6 +154,7 @@ impl Peer {
             } => HostReply::Stored(StoredPage {
                 records: vec![MESSAGE.to_record(); 2],
                 next: after.is_none().then(|| b"a".to_vec()),
+                order: None,
             }),
             HostRequest::ReadStore { .. } => HostReply::Stored(StoredPage::default()),
             _ => self.host.execute(&request),
@@ -195,6 +196,7 @@ impl Peer {
             message: MESSAGE,
             credit_batch: 0,
             history: DeliveryHistory::default(),
+            order: None,
         };
         assert!(self.connection.deliver(&delivery, &mut self.host));
         self.iterate();

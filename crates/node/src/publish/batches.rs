@@ -459,6 +459,14 @@ impl Publisher {
         batches.any(|sent| !sent.batch.items.is_empty())
     }
 
+    /// Returns whether a message for another queue than `stores` still awaits its outcome.
+    pub(crate) fn has_unfinished_publishes(&self, stores: &[QueueId]) -> bool {
+        let sent = self.to_shards.values().flat_map(|to| to.in_flight.values());
+        let mut items = (sent.flat_map(|sent| &sent.batch.items))
+            .chain(self.outgoing.iter().flat_map(|out| &out.items));
+        self.to_workers.has_unfinished() || items.any(|item| !stores.contains(&item.queue))
+    }
+
     /// Adds the settlement of a no-ack get whose response does not await the commit. The response to
     /// the connection's close awaits it instead.
     pub(crate) fn settle_get(&mut self, shard: ShardId, settled: SettlementItem) {

@@ -24,10 +24,10 @@ use warren_model::QueueRef;
 use warren_model::command::QueueLocation;
 
 /// How long an idle session is kept, because opening and closing one adds entries to shard logs.
-const LINGER: Duration = Duration::from_secs(2);
+pub(super) const LINGER: Duration = Duration::from_secs(2);
 /// Delay before reopening an interrupted session, so that a node waiting for its sessions to end
 /// sees none.
-const REOPEN_DELAY: Duration = Duration::from_millis(100);
+pub(super) const REOPEN_DELAY: Duration = Duration::from_millis(100);
 /// The window during a disk alarm. The windows of all publishers must fit into the space that is left
 /// when a disk becomes exhausted.
 const DISK_ALARM_WINDOW_BYTES: usize = 256 << 10;

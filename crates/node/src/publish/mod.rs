@@ -21,8 +21,10 @@ pub(crate) mod history;
 mod interceptors;
 pub(crate) mod internal;
 mod observation;
+pub(crate) mod ordered;
 mod outcomes;
 pub(crate) mod replies;
+pub(crate) mod request;
 mod routing;
 pub(crate) mod single;
 mod staged;
@@ -62,7 +64,7 @@ use std::sync::Arc;
 use warren_memory::{Charge, Pool};
 use warren_model::command::QueueLocation;
 use warren_model::message::{Message, Native, append_head};
-use warren_model::metadata::{RecordFlags, RecordMetadata};
+use warren_model::metadata::{OrderStamp, RecordFlags, RecordMetadata};
 use warren_model::{FeatureLevel, SessionId, ShardId};
 use warren_protocol::delivery_mode;
 use warren_routing::Route;
@@ -93,6 +95,18 @@ impl<'a> From<OutgoingMessage<'a>> for Message<'a> {
             properties: message.properties,
             body: message.body,
             persistent: delivery_mode(message.properties) == Some(2),
+            native: message.native,
+        }
+    }
+}
+
+impl<'a> From<Message<'a>> for OutgoingMessage<'a> {
+    fn from(message: Message<'a>) -> Self {
+        Self {
+            exchange: message.exchange,
+            routing_key: message.routing_key,
+            properties: message.properties,
+            body: message.body,
             native: message.native,
         }
     }
@@ -142,6 +156,8 @@ pub(crate) struct Publisher {
     route: Route,
     /// See [`Self::take_history_count`].
     history_count: u32,
+    /// The stamp of the [ordered](ordered) publish that is being enqueued.
+    order: Option<OrderStamp>,
     /// The next batch for each target that was ever used. Entries are never removed, because hops
     /// refer to them by index.
     outgoing: Vec<OutgoingBatch>,
@@ -206,6 +222,7 @@ impl Publisher {
             annotation_bytes: 0,
             unfinished_items: 0,
             history_count: 0,
+            order: None,
             last_message: 0,
             outcomes: Vec::new(),
             receipts: Vec::new(),
@@ -285,8 +302,8 @@ impl Publisher {
         tag: Option<PublishTag>,
     ) -> u32 {
         let persistent = delivery_mode(message.properties) == Some(2);
-        let long_head =
-            self.long_head_if_supported(RecordMetadata::from_properties(message.properties, flags));
+        let metadata = RecordMetadata::from_properties(message.properties, flags);
+        let (long_head, order) = (self.long_head_if_supported(metadata), self.order);
         self.enqueue_with(hops, tag, |block| {
             let start = block.len();
             append_head(
@@ -298,7 +315,9 @@ impl Publisher {
                 persistent,
             );
             flags.set_in(&mut block[start..]);
-            if let Some(head) = long_head {
+            if let Some(stamp) = order {
+                stamp.write(metadata, block, start);
+            } else if let Some(head) = long_head {
                 head.write(block, start);
             }
             // Growing the block again after a large body would double its capacity.

@@ -146,7 +146,11 @@ impl Publisher {
 
     /// Returns the flags for a message's record. Flags are set only if all nodes support them,
     /// because older releases would ignore them.
-    fn flags(&self, hops: &[Hop], properties: &Properties<'_>) -> Result<RecordFlags, Refusal> {
+    pub(super) fn flags(
+        &self,
+        hops: &[Hop],
+        properties: &Properties<'_>,
+    ) -> Result<RecordFlags, Refusal> {
         let headers = properties.headers.unwrap_or_default();
         let flags = RecordFlags::for_publish(headers, hops.iter().any(|hop| hop.is_delayed));
         let level = self.handles.cluster.metadata().table().level();

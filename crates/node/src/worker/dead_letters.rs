@@ -56,6 +56,7 @@ const ALARM_TARGET_BYTES: u64 = 256 << 10;
 const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The worker's handle to the forwarding task.
+#[derive(Clone)]
 pub(super) struct DeadLetterForwarder(mpsc::UnboundedSender<ForwarderRequest>);
 
 enum ForwarderRequest {

@@ -39,6 +39,13 @@ pub(crate) enum WorkerMessage {
         queue: QueueId,
         results: Vec<(u64, DeadLetterOutcome)>,
     },
+    /// The results of routing a store's ordered publishes.
+    Routed {
+        group: QueueGroup,
+        term: u64,
+        store: QueueId,
+        results: Vec<warren_queue::RoutedPublish>,
+    },
     /// The link to a node was lost (`None`), or its incarnations up to the given one have ended.
     PeerGone(NodeId, Option<Incarnation>),
     /// A node without a link is marked silent.

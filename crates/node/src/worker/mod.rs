@@ -29,6 +29,7 @@ mod handles;
 mod key_budget;
 mod memory;
 mod message;
+mod ordered;
 mod paging;
 mod queue_changes;
 pub(crate) mod queue_reports;
@@ -93,6 +94,7 @@ struct ActiveLeader {
     leader: QueueLeader,
     /// Forwards dead letters. Started when the first one occurs.
     forwarder: Option<DeadLetterForwarder>,
+    routers: ordered::OrderedRouters,
     hold: DeadLetterHold,
     /// The transfers and drains that wait for a [flush](QueueLeader::flush), oldest first.
     flushes: VecDeque<oneshot::Sender<()>>,
@@ -233,6 +235,16 @@ impl Worker {
             } => {
                 self.with_leader_in_term(group, term, |leader, context| {
                     leader.complete_dead_letters(queue, &results, context)
+                });
+            }
+            WorkerMessage::Routed {
+                group,
+                term,
+                store,
+                results,
+            } => {
+                self.with_leader_in_term(group, term, |leader, context| {
+                    leader.complete_ordered_publishes(store, &results, context)
                 });
             }
             WorkerMessage::PeerGone(node, None) => {
@@ -431,6 +443,18 @@ impl Worker {
             }
         }
         for letters in self.out.dead_letters.drain(..) {
+            if letters.definition.settings.store.is_some() {
+                let store = letters.queue;
+                active.routers.send(letters, || ordered::StoreLeader {
+                    handles: self.handles.clone(),
+                    worker: self.index,
+                    group,
+                    term,
+                    store,
+                    hold: active.hold.clone(),
+                });
+                continue;
+            }
             let start = || {
                 let (handles, hold) = (self.handles.clone(), active.hold.clone());
                 DeadLetterForwarder::start(handles, self.index, group, term, hold)

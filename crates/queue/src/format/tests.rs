@@ -460,6 +460,37 @@ fn store_messages() -> [(&'static str, Vec<u8>); 2] {
     ]
 }
 
+fn ordered_publish_messages() -> [(&'static str, Vec<u8>); 4] {
+    let read = QueueOperation::ReadInOrder(Box::new(store::StoreRead {
+        filter: "f".into(),
+        after: "a".into(),
+        count: 3,
+        reserved_bytes: None,
+    }));
+    let page = QueueResponse::StoredInOrder(Box::new(store::OrderedPage {
+        page: store::StorePage::default(),
+        positions: vec![6],
+        end: 7,
+    }));
+    let query = QueueOperation::AwaitRouting(Box::new(store::RoutingQuery {
+        tickets: 1..2,
+        values_end: 3,
+    }));
+    let progress = QueueResponse::Routing(Box::new(store::RoutingProgress {
+        next_ticket: 2,
+        failures: vec![(1, store::RoutingFailure::Unreachable(QueueId(4)))],
+        values_end: 3,
+    }));
+    let admin = |operation: QueueOperation| request(QueueRequestKind::Admin(operation.into()));
+    let respond = |response| to_session(ToSession::Response { id: 5, response });
+    [
+        ("read-in-order-12", admin(read)),
+        ("stored-in-order-12", respond(page)),
+        ("await-routing-12", admin(query)),
+        ("routing-12", respond(progress)),
+    ]
+}
+
 fn search_messages() -> [(&'static str, Vec<u8>); 2] {
     use crate::protocol::search::{ScanOrder, SearchPurpose, SearchRequest, SearchStep, Selector};
     let operation = QueueOperation::Search(Box::new(SearchRequest {
@@ -625,7 +656,8 @@ fn formats_match_golden_bytes() {
         .chain(links::reservations())
         .chain(early_counts())
         .chain([("prune-10", prune_request())])
-        .chain(store_messages());
+        .chain(store_messages())
+        .chain(ordered_publish_messages());
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

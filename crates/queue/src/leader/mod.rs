@@ -58,7 +58,7 @@ pub use sessions::outbox::Outbox;
 pub use sessions::requests::REQUEST_TIMEOUT;
 pub use step::{DeadLetterBatch, LeaderEnv, LeaderOutput, QueueDefinition, StepContext, StepTime};
 
-use crate::queue::{CacheLimit, DeadLetterOutcome, MemoryUse, SharedBlocks};
+use crate::queue::{CacheLimit, DeadLetterOutcome, MemoryUse, RoutedPublish, SharedBlocks};
 use crate::replica::index::QueueIndex;
 use crate::stats::{FlowStats, MessageCounts};
 use activity::ActivitySchedule;
@@ -327,6 +327,23 @@ impl QueueLeader {
             }
         });
         self.complete_deleted(queue, outcomes, step);
+    }
+
+    /// Reports the results of a store's ordered publishes, which it has emitted as dead letters.
+    pub fn complete_ordered_publishes(
+        &mut self,
+        store: QueueId,
+        results: &[RoutedPublish],
+        step: &mut StepContext<'_>,
+    ) {
+        let now_ms = step.now.wall_ms;
+        self.with_queue(store, step, |served, _| {
+            for routed in results {
+                let queue = &mut served.queue;
+                queue.record_routed(*routed);
+                queue.complete_dead_letter(routed.position, DeadLetterOutcome::Confirmed, now_ms);
+            }
+        });
     }
 
     /// Returns a queue's counts and statistics, or `None` if it is empty and has not been used in

@@ -1,6 +1,9 @@
-//! Reads of a [store](warren_model::mqtt::Store). They require feature level 11.
+//! Reads of a [store](warren_model::mqtt::Store). They require feature level 11, and the types
+//! for ordered publishes level 12.
 
 use rkyv::{Archive, Deserialize, Serialize};
+use std::ops::Range;
+use warren_model::QueueId;
 
 /// Requests one page of the values whose keys match a filter.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -26,4 +29,41 @@ pub struct StorePage {
     pub next: Option<Vec<u8>>,
     /// The number of all values in the store.
     pub total: u64,
+}
+
+/// A page, with its place in the order of the store's publishes.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub struct OrderedPage {
+    pub page: StorePage,
+    /// The position of each record.
+    pub positions: Vec<u64>,
+    /// The position that the next applied write will get.
+    pub end: u64,
+}
+
+/// Waits until a store's leader has routed some committed publishes.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub struct RoutingQuery {
+    /// The tickets of a publisher. The response waits for the first one.
+    pub tickets: Range<u64>,
+    /// The response also waits for the publishes of all values before this position.
+    pub values_end: u64,
+}
+
+/// The response to a [`RoutingQuery`]. It may report no progress, so that the request does not time out.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub struct RoutingProgress {
+    /// The query's tickets before this one are finished.
+    pub next_ticket: u64,
+    /// Those of them that some queue has not accepted.
+    pub failures: Vec<(u64, RoutingFailure)>,
+    /// The publishes of all values before this position are finished.
+    pub values_end: u64,
+}
+
+/// A queue that has not accepted an ordered publish.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RoutingFailure {
+    Refused(QueueId),
+    Unreachable(QueueId),
 }

@@ -28,8 +28,8 @@ pub(crate) enum Admission {
     Refused,
     /// Refused to the publisher, but stored so that it can be dead-lettered.
     RefusedAndDeadLettered,
-    /// A dead letter that is confirmed and immediately dead-lettered again. If it were refused, its
-    /// sender would retry forever and each attempt would leave a copy.
+    /// Confirmed, and immediately sent on. That is a store's copy of an ordered publish, or a dead
+    /// letter: if that were refused, its sender would retry forever and each attempt would leave a copy.
     Forwarded,
     /// Confirmed but not stored, because the queue knows the message's key.
     Duplicate,

@@ -5,7 +5,8 @@
 //! [`Queue::dead_letter`] marks a message as dead-lettering. Once that is in the log, no leader
 //! will deliver it again, and it is emitted for publishing. It leaves the queue when its targets
 //! have confirmed it ([`Queue::complete_dead_letter`]). A new leader resends all messages that are
-//! still dead-lettering, so each arrives at least once.
+//! still dead-lettering, so each arrives at least once. A store has its ordered publishes routed in
+//! the same way.
 
 mod backlog;
 
@@ -186,6 +187,18 @@ impl DeadLetterState {
     fn next_unsent(&self) -> Option<(u64, DeathReason)> {
         let ((number, _), next) = self.unsent.first_key_value()?;
         (*number < HELD).then_some(*next)
+    }
+
+    /// Returns the position of the next message to send.
+    pub(super) fn first_unsent(&self) -> Option<u64> {
+        self.next_unsent().map(|(position, _)| position)
+    }
+
+    /// Returns the lowest unfinished position, if the messages are sent in the order of their positions.
+    pub(super) fn first_unfinished(&self) -> Option<u64> {
+        let in_flight = self.in_flight.keys().next().copied();
+        let unlogged = || self.unlogged.front().map(|(position, ..)| *position);
+        in_flight.or_else(|| self.first_unsent()).or_else(unlogged)
     }
 
     fn all_unsent(&self) -> impl Iterator<Item = u64> {
@@ -381,7 +394,8 @@ impl Queue {
             .filter(|d| d.in_flight_bytes < window_bytes)
             && let Some((position, reason)) = dead.next_unsent()
         {
-            if self.settings.dead_letters.is_none() {
+            let is_store = self.settings.store.is_some();
+            if self.settings.dead_letters.is_none() && !is_store {
                 self.dead_letter_state().pop_unsent();
                 let parks = reason == DeathReason::DeliveryLimit;
                 self.park_or_discard(position, reason, parks, context.now_ms());
@@ -419,6 +433,9 @@ impl Queue {
             dead.in_flight_bytes += u64::from(cost);
             dead.sample_window();
             self.evict_record(position);
+            if is_store {
+                self.record_sent_copy(position, &record);
+            }
             context.dead_letter(DeadLetter {
                 position,
                 reason,
@@ -451,9 +468,11 @@ impl Queue {
         dead.in_flight_bytes -= u64::from(cost);
         if outcome == DeadLetterOutcome::Confirmed {
             dead.dead_lettering -= 1;
-            self.flow.dead_letter += 1;
-            let mode = DeadLetterMode::of(&self.settings);
-            self.removal_counts().record_confirmed(mode);
+            if self.settings.store.is_none() {
+                self.flow.dead_letter += 1;
+                let mode = DeadLetterMode::of(&self.settings);
+                self.removal_counts().record_confirmed(mode);
+            }
             return self.remove(position, ChangeCause::Forwarded);
         }
         if outcome == DeadLetterOutcome::Cycle {

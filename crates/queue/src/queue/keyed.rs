@@ -337,6 +337,11 @@ fn headers_of(record: &[u8]) -> Option<Table<'_>> {
     Properties::parse(message.properties).ok()?.headers
 }
 
+/// Returns the key of a record that is a persistent MQTT session's publish at QoS 2.
+pub(super) fn publish_key_of(record: &[u8]) -> Option<MessageKey> {
+    mqtt_publish_key(record, headers_of(record)?.get(PUBLISH_ID_HEADER)?)
+}
+
 /// Returns the key of a QoS 2 publish. Another client that copies its headers publishes a new message, and
 /// so does a shovel that changes its routing key.
 fn mqtt_publish_key(record: &[u8], id: Value<'_>) -> Option<MessageKey> {

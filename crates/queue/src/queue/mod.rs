@@ -53,6 +53,7 @@ pub use records::quarantine::HeldMessages;
 pub(crate) use records::shared_block::{SharedBlock, SharedBlocks};
 pub(crate) use records::window::{RecordWindow, WINDOW_OVERHEAD, WindowBuilder};
 pub(crate) use records::{Record, RecordBuffer};
+pub use store::RoutedPublish;
 
 use crate::stats::{Flow, MessageCounts};
 use crate::types::FIRST_POSITION;

@@ -30,8 +30,9 @@ impl ShardState {
             }
             Ok(EntryOp::Removed(span)) if !is_history(span.queue) => None,
             // The dead letter's route may be newer than the backup's definitions.
-            Ok(EntryOp::StateSet(_, state))
-                if matches!(state.phase, DeliveryPhase::DeadLettering(_)) =>
+            Ok(EntryOp::StateSet(span, state))
+                if matches!(state.phase, DeliveryPhase::DeadLettering(_))
+                    && !is_history(span.queue) =>
             {
                 None
             }
@@ -60,6 +61,16 @@ impl QueueIndex {
     /// Whether any message is waiting for its dead-letter targets.
     pub fn has_pending_dead_letters(&self) -> bool {
         self.states().dead_letters().next().is_some()
+    }
+
+    /// Removes a store's copies of the publishes that it has yet to route. They are not values.
+    pub fn remove_unrouted_copies(&mut self) {
+        let states = self.states().iter();
+        let copies =
+            states.filter(|(_, state)| matches!(state.phase, DeliveryPhase::DeadLettering(_)));
+        for position in Vec::from_iter(copies.map(|(position, _)| position)) {
+            self.remove(position, 1);
+        }
     }
 
     /// Returns the key of the message at `position`, if it has one.

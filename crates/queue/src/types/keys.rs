@@ -117,6 +117,11 @@ impl KeyIndex {
         self.keys.len() as u64
     }
 
+    /// Returns the number of keys that last as long as their messages.
+    pub(crate) fn len_without_ttl(&self) -> u64 {
+        self.len() - self.expiries.len() as u64
+    }
+
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.len() * KEY_BYTES + self.expiries.len() as u64 * EXPIRY_BYTES
     }

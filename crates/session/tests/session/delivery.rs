@@ -36,6 +36,7 @@ fn delivery_body_is_split_at_frame_max() {
                 position: 1,
                 redelivered: true,
                 message: message(&body),
+                order: None,
             },
             &mut peer.host,
         );
@@ -459,6 +460,7 @@ fn credit_waits_while_too_many_deliveries_are_unacked() {
             position,
             redelivered: false,
             message: message(b"body"),
+            order: None,
         };
         peer.session.deliver(&delivery, &mut peer.host);
     }
@@ -490,6 +492,7 @@ fn credit_for_written_deliveries_is_returned_in_batches() {
             position,
             redelivered: false,
             message: message(&body),
+            order: None,
         };
         written += delivered.message.record_len() as u64 + 64;
         peer.session.deliver(&delivered, &mut peer.host);

@@ -35,6 +35,7 @@ fn deliver(own_bytes: usize) -> (usize, usize, Vec<String>) {
         consumer: peer.consume(1, "t", false),
         position: 1,
         redelivered: false,
+        order: None,
         message: Message {
             properties: &properties,
             ..message(b"")

@@ -234,6 +234,7 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
         | HostRequest::DeleteTemporary(_) => HostReply::Done,
         HostRequest::Get { .. }
         | HostRequest::ReadStore { .. }
+        | HostRequest::AwaitRouted(_)
         | HostRequest::ClaimClientId(_)
         | HostRequest::SetWillFate(_) => HostReply::Empty,
         HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(2),
@@ -278,6 +279,7 @@ fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
                 position: rng.next_u64(),
                 redelivered: false,
                 message: message(&[1; 20]),
+                order: None,
             };
             session.deliver(&delivered, host);
         }

@@ -297,6 +297,7 @@ impl Peer {
             | HostRequest::DeleteTemporary(_) => HostReply::Done,
             HostRequest::Get { .. }
             | HostRequest::ReadStore { .. }
+            | HostRequest::AwaitRouted(_)
             | HostRequest::ClaimClientId(_)
             | HostRequest::SetWillFate(_) => HostReply::Empty,
             HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(4),
@@ -330,6 +331,7 @@ impl Peer {
             position,
             redelivered,
             message: message(b"m"),
+            order: None,
         };
         self.session.deliver(&delivered, &mut self.host);
     }

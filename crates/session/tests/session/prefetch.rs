@@ -383,6 +383,7 @@ impl PrefetchModel {
                         position,
                         redelivered: false,
                         message: message(b"m"),
+                        order: None,
                     },
                     host,
                 );

@@ -144,9 +144,18 @@ impl ShardCopy {
             BTreeSet::from_iter(queues.iter().map(|queue| queue.id)),
             self.applied(),
         );
+        let stores = queues
+            .iter()
+            .filter(|queue| queue.kind == SelectedKind::Retained);
+        let stores = BTreeSet::from_iter(stores.map(|queue| queue.id));
         let mut all = std::mem::take(&mut self.state);
         let kept = all.queues_mut().filter(|(id, _)| ids.contains(&id.0));
-        let kept = kept.map(|(id, index)| (id, std::mem::take(index)));
+        let kept = kept.map(|(id, index)| {
+            if stores.contains(&id.0) {
+                index.remove_unrouted_copies();
+            }
+            (id, std::mem::take(index))
+        });
         self.state = ShardState::restore(kept, [], Default::default(), applied);
         self.keyed.retain(|(id, _)| ids.contains(&id.0));
         self.chunks

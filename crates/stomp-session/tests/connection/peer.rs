@@ -145,6 +145,7 @@ impl Peer {
             },
             credit_batch: 0,
             history: DeliveryHistory::default(),
+            order: None,
         };
         self.connection
             .deliver(&delivery, &mut self.host)

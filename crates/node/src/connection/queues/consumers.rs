@@ -273,6 +273,9 @@ impl SessionHost {
                             true => history_of(&block[item.offset as usize..]),
                             false => DeliveryHistory::default(),
                         },
+                        order: warren_model::metadata::OrderStamp::of(
+                            &block[item.offset as usize..],
+                        ),
                     };
                     if session.deliver(&delivered, self) && auto_settle {
                         self.settle(item.consumer, delivered.position, Settlement::AutoAck);

@@ -148,6 +148,7 @@ impl SessionHost {
             request.kind.is_harmful_if_late() && request.kind.consumer().is_none()
         };
         self.publisher.has_uncommitted_publishes()
+            || !self.ordered.is_empty()
             || self.publisher.has_uncommitted_gets()
             || !self.held_back.is_empty()
             || !self.unsent_proposals.is_empty()

@@ -143,6 +143,7 @@ impl Host for SessionHost {
                 filter,
                 after,
             } => self.read_store((channel, id), store, filter, after),
+            HostRequest::AwaitRouted(end) => self.await_routed(channel, id, end),
             HostRequest::EarlyCount(queue) => self.count_early(channel, id, queue),
             HostRequest::Purge(queue) => self.start_request(
                 channel,

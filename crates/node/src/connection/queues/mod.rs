@@ -22,6 +22,7 @@ mod iteration;
 mod link_consumers;
 mod link_credit;
 mod log;
+mod ordered;
 mod permissions;
 mod proposals;
 mod publish;
@@ -116,6 +117,8 @@ enum ResponseAction {
     },
     /// Completes the reattachment of a consumer whose leader was lost.
     Reattached(u32),
+    /// Completes the session's ordered publishes.
+    Routed,
 }
 
 /// Marks the ids of internal requests, for which no channel is waiting.
@@ -144,6 +147,7 @@ pub(super) struct SessionHost {
     /// Whether the client has begun any publish while its virtual host was below its byte limit.
     has_published_within_limit: bool,
     transactions: Transactions,
+    ordered: ordered::OrderedPublishes,
     /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
     pub(super) unread: UnreadAccount,
@@ -200,6 +204,7 @@ impl SessionHost {
             moves_from: None,
             has_published_within_limit: false,
             transactions: Transactions::default(),
+            ordered: Default::default(),
             reply_addresses: BTreeMap::new(),
             waiting_gets: BTreeMap::new(),
             pending_gets: BTreeMap::new(),

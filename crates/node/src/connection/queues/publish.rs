@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_host::{NoLease, Publish, PublishStatus, Publishing, QueueSession, Stage};
 use warren_links::LocalRouting;
-use warren_model::ShardId;
 use warren_model::command::QueueLocation;
 use warren_model::mqtt::Store;
+use warren_model::{FeatureLevel, ShardId, mutant};
 use warren_routing::{RouteError, STREAM};
 
 /// How long a connection may hold more than [`UNFINISHED_BYTES_MAX`] of incomplete publishes while
@@ -81,24 +81,38 @@ impl Publishing for SessionHost {
     fn store(&mut self, store: Store, key: &[u8], publish: &Publish<'_>) -> PublishStatus {
         self.write_store(store, key, publish)
     }
+
+    fn orders_publishes(&self) -> bool {
+        self.handles.cluster.level() >= FeatureLevel::ORDERED_RETAINED
+            && !mutant!(RetainedRoutedEarly)
+    }
+
+    fn publish_in_order(&mut self, topic: &[u8], publish: &Publish<'_>) -> PublishStatus {
+        self.submit_in_order(topic, publish)
+    }
+
+    #[inline]
+    fn has_ordered_publishes(&self) -> bool {
+        !self.ordered.is_empty()
+    }
 }
 
 impl SessionHost {
-    /// Passes a publish to the publisher, unless the node has no lease or an alarm blocks it.
+    /// Returns the status of a publish that must wait for the lease or for the end of an alarm.
     #[inline]
-    fn submit_publish(&mut self, publish: &Publish<'_>, timing: PublishTiming) -> PublishStatus {
+    pub(super) fn check_admission(&mut self, publish: &Publish<'_>) -> Option<PublishStatus> {
         match self.lease.check() {
             Ok(true) => {}
-            Ok(false) => return PublishStatus::Busy,
-            Err(NoLease) => return PublishStatus::Unavailable(NO_LEASE.into()),
+            Ok(false) => return Some(PublishStatus::Busy),
+            Err(NoLease) => return Some(PublishStatus::Unavailable(NO_LEASE.into())),
         }
         if !self.passes_byte_limit(publish.was_buffered) {
-            return PublishStatus::Busy;
+            return Some(PublishStatus::Busy);
         }
         let alarms = &self.handles.alarms;
         if alarms.blocks_only_some_shards() {
             if self.wait.wait_for_shard(self.find_blocked_shard(publish)) {
-                return PublishStatus::Busy;
+                return Some(PublishStatus::Busy);
             }
         } else if alarms.is_active() {
             let may_finish = alarms.is_buffer_alarm() && publish.was_buffered;
@@ -106,10 +120,24 @@ impl SessionHost {
                 if self.drained_node.get().is_some() {
                     self.wait.wait_for_turn();
                 }
-                return PublishStatus::Busy;
+                return Some(PublishStatus::Busy);
             }
             alarms.end_turn(self.id);
         }
+        None
+    }
+
+    /// Passes a publish to the publisher, unless it must wait.
+    #[inline]
+    fn submit_publish(&mut self, publish: &Publish<'_>, timing: PublishTiming) -> PublishStatus {
+        if let Some(status) = self.check_admission(publish) {
+            return status;
+        }
+        if !self.ordered.is_empty() {
+            self.wait.wait_for_order();
+            return PublishStatus::Busy;
+        }
+        self.ordered.record_direct_publish();
         // One read can hold thousands of publishes, each with an item for thousands of queues.
         if matches!(timing, PublishTiming::Now) && !self.publisher.has_room_for_items() {
             self.wait.wait_for_window();
@@ -370,14 +398,27 @@ impl SessionHost {
         // Frames that were queued behind a get have now been processed, and there may be no further
         // iteration to flush them.
         self.flush();
-        self.publisher
-            .report_outcomes(|tag, outcome| match tag.series {
-                COMMITS => self.transactions.record_outcome(tag.sequence, outcome),
-                channel => session.confirm(channel, tag.sequence, outcome),
-            });
+        self.report_outcomes(session);
+        if !self.ordered.is_empty() || self.wait.awaits_order() {
+            self.advance_ordered(session);
+            self.report_outcomes(session);
+            // A closing connection may have waited only for those.
+            self.send_held_back();
+        }
         for reply in self.transactions.take_replies() {
             // The connection owns the receiver, so this cannot fail.
             let _ = self.inbox.send(reply);
         }
+    }
+
+    fn report_outcomes(&mut self, session: &mut impl QueueSession) {
+        self.publisher
+            .report_outcomes(|tag, outcome| match tag.series {
+                COMMITS => self.transactions.record_outcome(tag.sequence, outcome),
+                series if self.ordered.owns(series) => {
+                    self.ordered.record_write(tag.sequence, outcome)
+                }
+                channel => session.confirm(channel, tag.sequence, outcome),
+            });
     }
 }

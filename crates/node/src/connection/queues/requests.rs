@@ -65,6 +65,10 @@ impl SessionHost {
         }
         match (response, &request.on_response) {
             (QueueResponse::NotLeader, _) => self.schedule_retry(id, request),
+            (QueueResponse::Routing(progress), ResponseAction::Routed) => {
+                self.handle_routing_progress(session, Some(*progress));
+            }
+            (_, ResponseAction::Routed) => self.handle_routing_progress(session, None),
             (QueueResponse::NeedsCommit, _) => {
                 request.kind = QueueRequestKind::Count;
                 self.send_after_publishes(id, request);
@@ -587,6 +591,9 @@ impl SessionHost {
         if !gone && !is_unavailable && Instant::now() < request.deadline {
             return self.send_request(id, request);
         }
+        if let ResponseAction::Routed = request.on_response {
+            return self.handle_routing_progress(session, None);
+        }
         if let ResponseAction::Reattached(consumer) = request.on_response {
             if let QueueRequestKind::Reattach { .. } = request.kind
                 && !gone
@@ -669,7 +676,17 @@ fn to_reply(response: QueueResponse) -> HostReply {
         QueueResponse::Stored(page) => HostReply::Stored(warren_host::StoredPage {
             records: page.records,
             next: page.next,
+            order: None,
         }),
+        QueueResponse::StoredInOrder(read) => HostReply::Stored(warren_host::StoredPage {
+            records: read.page.records,
+            next: read.page.next,
+            order: Some(warren_host::PageOrder {
+                positions: read.positions,
+                end: read.end,
+            }),
+        }),
+        QueueResponse::Routing(progress) => HostReply::Routed(progress.values_end),
         QueueResponse::Refused { code, text } => HostReply::Refused(Refusal { code, text }),
         QueueResponse::GetOk { .. }
         | QueueResponse::NotLeader

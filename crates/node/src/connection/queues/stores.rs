@@ -10,7 +10,9 @@ use crate::auth::permissions::Access;
 use crate::cluster::wire::{QueueOperation, QueueRequestKind};
 use crate::connection::unread::Recipient;
 use crate::publish::{PublishTag, stores};
-use warren_host::{HostReply, NoLease, Publish, PublishStatus, StoredPage};
+use warren_host::{
+    HostReply, NoLease, PageOrder, Publish, PublishStatus, Publishing as _, StoredPage,
+};
 use warren_model::command::QueueLocation;
 use warren_model::mqtt::Store;
 use warren_model::mqtt::topic::NAME_BYTES_MAX;
@@ -56,7 +58,7 @@ impl SessionHost {
         PublishStatus::Routed(1)
     }
 
-    fn check_retain(&self, topic: &[u8], publish: &Publish<'_>) -> Result<(), Refusal> {
+    pub(super) fn check_retain(&self, topic: &[u8], publish: &Publish<'_>) -> Result<(), Refusal> {
         let (principal, vhost) = (self.identity.principal(), self.identity.vhost());
         let exchange = String::from_utf8_lossy(publish.exchange);
         let table = self.handles.cluster.metadata().table().read();
@@ -73,7 +75,7 @@ impl SessionHost {
 
     /// Waits for the creation of a store as for a replay: with periodic retries and a timeout.
     #[cold]
-    fn wait_for_store(&mut self, store: Store) -> PublishStatus {
+    pub(super) fn wait_for_store(&mut self, store: Store) -> PublishStatus {
         match stores::create_in_background(&self.handles.publish, self.identity.vhost(), store) {
             Ok(()) => self.wait_for_replay(NOT_CREATED.to_owned()),
             Err(refusal) => PublishStatus::Refused(refusal),
@@ -82,7 +84,11 @@ impl SessionHost {
 
     /// Returns whether a write must wait, and arranges its retry. Alarms and the byte limit apply only
     /// to a `retained` message, because consumers need the other writes in order to drain their queues.
-    fn must_wait_to_store(&mut self, shard: ShardId, retained: Option<&Publish<'_>>) -> bool {
+    pub(super) fn must_wait_to_store(
+        &mut self,
+        shard: ShardId,
+        retained: Option<&Publish<'_>>,
+    ) -> bool {
         if retained.is_some_and(|publish| !self.passes_byte_limit(publish.was_buffered)) {
             return true;
         }
@@ -113,10 +119,14 @@ impl SessionHost {
         after: Option<Vec<u8>>,
     ) {
         let cluster = &self.handles.cluster;
+        let is_ordered = store == Store::Retained && self.orders_publishes();
         let Some(queue) = stores::find(cluster, self.identity.vhost(), store) else {
             // Without a lease, the table may lack a store that has values.
             let reply = match cluster.metadata().may_route() {
-                true => HostReply::Stored(StoredPage::default()),
+                true => HostReply::Stored(StoredPage {
+                    order: is_ordered.then(PageOrder::default),
+                    ..StoredPage::default()
+                }),
                 false => HostReply::Refused(Refusal::new(320, NO_LEASE)),
             };
             return self.reply_through_inbox(channel, id, reply);
@@ -127,7 +137,11 @@ impl SessionHost {
             count: u32::MAX,
             reserved_bytes: (store == Store::Retained).then_some(0),
         };
-        let kind = QueueRequestKind::Admin(QueueOperation::ReadStore(read.into()).into());
+        let operation = match is_ordered {
+            true => QueueOperation::ReadInOrder(read.into()),
+            false => QueueOperation::ReadStore(read.into()),
+        };
+        let kind = QueueRequestKind::Admin(operation.into());
         self.start_request(channel, id, queue, kind, ResponseAction::Reply);
     }
 
@@ -137,14 +151,17 @@ impl SessionHost {
         id: u64,
         kind: &QueueRequestKind,
     ) -> Option<QueueRequestKind> {
-        let unreserved = kind.store_read()?;
-        let read = StoreRead {
-            reserved_bytes: Some(self.unread.reservation(Recipient::Get(id))?),
-            ..unreserved.clone()
+        let QueueRequestKind::Admin(operation) = kind else {
+            return None;
         };
-        Some(QueueRequestKind::Admin(
-            QueueOperation::ReadStore(read.into()).into(),
-        ))
+        let bytes = self.unread.reservation(Recipient::Get(id))?;
+        let mut operation = operation.clone();
+        let (QueueOperation::ReadStore(read) | QueueOperation::ReadInOrder(read)) = &mut *operation
+        else {
+            return None;
+        };
+        read.reserved_bytes = Some(bytes);
+        Some(QueueRequestKind::Admin(operation))
     }
 }
 

@@ -21,12 +21,29 @@ pub(super) struct PublishWait {
     awaits_replay: bool,
     awaits_window: bool,
     awaits_turn: bool,
+    /// Whether a publish waits for the session's earlier ones, and whether any of those has finished.
+    awaits_order: bool,
+    has_order_advanced: bool,
 }
 
 impl PublishWait {
     /// Records a wait for room in the publisher's window.
     pub(super) fn wait_for_window(&mut self) {
         self.awaits_window = true;
+    }
+
+    /// Records a wait for publishes that the next one must not overtake.
+    pub(super) fn wait_for_order(&mut self) {
+        (self.awaits_order, self.has_order_advanced) = (true, false);
+    }
+
+    /// Records that such a publish has finished.
+    pub(super) fn order_advanced(&mut self) {
+        self.has_order_advanced = true;
+    }
+
+    pub(super) fn awaits_order(&self) -> bool {
+        self.awaits_order
     }
 
     /// Records a wait during an alarm that lets some publishes continue.
@@ -79,7 +96,8 @@ impl PublishWait {
         if self.blocked_since.is_some() || self.awaits_replay {
             return Some(Instant::now() + BLOCKED_RETRY_DELAY);
         }
-        (self.awaits_window && window_has_room()).then(Instant::now)
+        let is_in_turn = self.awaits_order && self.has_order_advanced;
+        (is_in_turn || (self.awaits_window && window_has_room())).then(Instant::now)
     }
 
     /// Clears the reasons. Returns whether a publish has had to wait since the last call.
@@ -94,6 +112,7 @@ impl PublishWait {
         std::mem::take(&mut self.awaits_replay)
             | std::mem::take(&mut self.awaits_window)
             | std::mem::take(&mut self.awaits_turn)
+            | std::mem::take(&mut self.awaits_order)
             | self.blocked_since.is_some()
     }
 

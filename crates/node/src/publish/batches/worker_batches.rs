@@ -63,6 +63,10 @@ impl WorkerBatches {
     pub(in crate::publish) fn has_in_flight(&self) -> bool {
         !self.in_flight.is_empty()
     }
+
+    pub(super) fn has_unfinished(&self) -> bool {
+        self.has_in_flight() || !self.waiting.is_empty()
+    }
 }
 
 struct WorkerBatch {

@@ -3,6 +3,7 @@
 use crate::auth::audit::Actor;
 use crate::auth::principal::Principal;
 use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::publish::ordered::{self, OrderedWrite};
 use crate::publish::standalone::StandalonePublisher;
 use crate::publish::{
     OutgoingMessage, PublishHandles, PublishTag, Publisher, PublishingUser, stores,
@@ -14,12 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_host::{PublishOutcome, RejectReason};
-use warren_model::SessionId;
 use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordMetadata;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::{Store, topic};
 use warren_model::mqtt_client::{ClientAction, Will};
+use warren_model::{FeatureLevel, QueueRef, SessionId};
+use warren_queue::protocol::store::RoutingFailure;
 use warren_routing::{MqttClient, RouteError};
 
 /// The pause after an attempt that has published nothing.
@@ -31,8 +33,11 @@ const REPEAT_DELAY: Duration = Duration::from_secs(10);
 struct Sending {
     session: SessionId,
     client: MqttClient,
-    /// Whether the will has been routed. A retained one is stored first.
+    /// Whether the will has been routed, or the store routes it. One that the store refuses is routed
+    /// afterwards.
     is_routed: bool,
+    /// The store that a retained will was sent to as an ordered publish, and its ticket.
+    ordered: Option<(QueueRef, u64)>,
     outcomes_left: u32,
     has_failed: bool,
 }
@@ -54,6 +59,7 @@ pub(super) async fn send(handles: Arc<PublishHandles>, sessions: Vec<SessionId>)
                         session,
                         client: client.clone(),
                         is_routed: false,
+                        ordered: None,
                         outcomes_left: 0,
                         has_failed: false,
                     };
@@ -80,9 +86,9 @@ pub(super) async fn send(handles: Arc<PublishHandles>, sessions: Vec<SessionId>)
 async fn publish_all(handles: &Arc<PublishHandles>, mut sending: BTreeMap<u64, Sending>) {
     let mut session = StandalonePublisher::open(handles);
     let mut ready = Vec::from_iter(sending.keys().copied());
-    let mut is_first_step = true;
+    let mut first_ticket = Some(ordered::first_ticket(handles));
     loop {
-        let mut finished = Vec::new();
+        let (mut finished, mut committed) = (Vec::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
         for sequence in std::mem::take(&mut ready) {
             let Some(mut will) = sending.remove(&sequence) else {
                 continue;
@@ -92,11 +98,19 @@ async fn publish_all(handles: &Arc<PublishHandles>, mut sending: BTreeMap<u64, S
                 &mut session.publisher,
                 &mut will,
                 sequence,
-                is_first_step,
+                first_ticket.map(|first| first + sequence),
             ) {
                 _ if will.has_failed => handles.wills.record_attempt(will.session, REPEAT_DELAY),
                 Started::MustWait => handles.wills.record_attempt(will.session, RETRY_DELAY),
-                Started::Outcomes(0) => finished.push(will.session),
+                Started::Outcomes(0) => match will.ordered {
+                    Some((store, ticket)) => {
+                        committed
+                            .entry(store)
+                            .or_default()
+                            .insert(ticket, will.session);
+                    }
+                    None => finished.push(will.session),
+                },
                 Started::Outcomes(outcomes_left) => drop(sending.insert(
                     sequence,
                     Sending {
@@ -106,12 +120,15 @@ async fn publish_all(handles: &Arc<PublishHandles>, mut sending: BTreeMap<u64, S
                 )),
             }
         }
-        is_first_step = false;
+        first_ticket = None;
         session
             .publisher
             .count_traffic(ClientProtocol::Mqtt, Instant::now());
         session.publisher.flush();
         forget(handles, finished);
+        for (store, wills) in committed {
+            tasks::spawn(forget_when_routed(handles.clone(), store, wills));
+        }
         if sending.is_empty() || session.drive().await.is_err() {
             break;
         }
@@ -128,6 +145,9 @@ async fn publish_all(handles: &Arc<PublishHandles>, mut sending: BTreeMap<u64, S
                 }
             );
             will.outcomes_left -= 1;
+            if will.outcomes_left == 0 && outcome != PublishOutcome::Accepted {
+                will.is_routed &= will.ordered.take().is_none();
+            }
             ready.extend((will.outcomes_left == 0).then_some(tag.sequence));
         });
     }
@@ -136,13 +156,13 @@ async fn publish_all(handles: &Arc<PublishHandles>, mut sending: BTreeMap<u64, S
     }
 }
 
-/// Stores or routes a will, whichever is next.
+/// Stores or routes a will, whichever is next. Only the first step has a `ticket`.
 fn advance(
     handles: &PublishHandles,
     publisher: &mut Publisher,
     sending: &mut Sending,
     sequence: u64,
-    is_first_step: bool,
+    ticket: Option<u64>,
 ) -> Started {
     let (client, vhost) = (&sending.client, &*sending.client.vhost);
     let will = client
@@ -156,13 +176,10 @@ fn advance(
     };
     let native = with_expiry(will, &message, handles.cluster.clock.now_ms());
     let message = OutgoingMessage {
-        exchange: message.exchange,
-        routing_key: message.routing_key,
-        properties: message.properties,
-        body: message.body,
         native: Native::from_bytes(&native),
+        ..message.into()
     };
-    let retained = retained_topic(client).filter(|_| is_first_step);
+    let retained = retained_topic(client).zip(ticket);
     let is_blocked = handles.alarms.is_vhost_blocked(vhost)
         || (retained.is_some() && handles.alarms.is_active())
         || handles
@@ -180,16 +197,6 @@ fn advance(
         series: 0,
         sequence,
     };
-    // Routing reports a missing permission.
-    if let Some(topic) =
-        retained.filter(|_| super::check(&handles.cluster, &principal, vhost, will).is_ok())
-    {
-        let Some(store) = stores::find(&handles.cluster, vhost, Store::Retained) else {
-            return Started::MustWait;
-        };
-        publisher.store(store, &topic, &message, tag);
-        return Started::Outcomes(1);
-    }
     let actor = || Actor {
         user: principal.name().to_owned(),
         peer: String::new(),
@@ -202,7 +209,29 @@ fn advance(
     };
     publisher.forget_routes();
     publisher.firehose.protocol = ClientProtocol::Mqtt;
-    let started = match publisher.publish(&user, &message, Some(tag)) {
+    // Routing reports a missing permission.
+    let is_permitted = |_: &_| super::check(&handles.cluster, &principal, vhost, will).is_ok();
+    let result = match retained.filter(is_permitted) {
+        None => publisher.publish(&user, &message, Some(tag)),
+        Some((topic, ticket)) => {
+            let Some(store) = stores::find(&handles.cluster, vhost, Store::Retained) else {
+                return Started::MustWait;
+            };
+            if handles.cluster.level() < FeatureLevel::ORDERED_RETAINED {
+                publisher.store(store, &topic, &message, tag);
+                return Started::Outcomes(1);
+            }
+            let write = OrderedWrite {
+                store,
+                topic: &topic,
+                ticket,
+            };
+            let submitted = publisher.publish_in_order(&user, &message, write, tag);
+            sending.ordered = submitted.is_ok().then_some((store, ticket));
+            submitted.map(|submitted| submitted.writes)
+        }
+    };
+    let started = match result {
         Ok(outcomes) => Started::Outcomes(outcomes),
         Err(refusal) if RouteError::is_replaying(&refusal) => Started::MustWait,
         Err(refusal) => {
@@ -240,6 +269,38 @@ fn with_expiry(will: &Will, message: &Message<'_>, now_ms: u64) -> Vec<u8> {
         MqttPart { expires_ms, ..part }.append(&mut native);
     }
     native
+}
+
+/// Deletes the records of wills, by ticket, once the store has routed them. The client's next publishes
+/// wait until then, and so cannot overtake its will.
+async fn forget_when_routed(
+    handles: Arc<PublishHandles>,
+    store: QueueRef,
+    mut wills: BTreeMap<u64, SessionId>,
+) {
+    let mut deadline = Instant::now() + COMMAND_TIMEOUT;
+    while let Some((&first, &last)) = wills.keys().next().zip(wills.keys().next_back())
+        && Instant::now() < deadline
+    {
+        let Some(progress) = ordered::request_progress(&handles, store, first..last + 1).await
+        else {
+            tokio::time::sleep(RETRY_DELAY / 10).await;
+            continue;
+        };
+        deadline = Instant::now() + COMMAND_TIMEOUT;
+        for (ticket, failure) in progress.failures {
+            if let RoutingFailure::Unreachable(_) = failure
+                && let Some(session) = wills.remove(&ticket)
+            {
+                handles.wills.record_attempt(session, REPEAT_DELAY);
+            }
+        }
+        let routed = wills.extract_if(..progress.next_ticket, |_, _| true);
+        forget(&handles, routed.map(|(_, session)| session).collect());
+    }
+    for session in wills.into_values() {
+        handles.wills.record_attempt(session, REPEAT_DELAY);
+    }
 }
 
 /// Deletes records in the background, because the publisher's session must not wait.

@@ -5,9 +5,12 @@
 //! shard's majority is missing or about to stop. A *drain* waits until the dead letters that it has
 //! begun are finished, and their removals are committed.
 //!
-//! In-memory queues are never held: they have no next leader.
+//! The ordered publishes of stores are held and drained alike. In-memory queues are never held: they have
+//! no next leader.
 
-use crate::worker::{QueueGroup, Worker, WorkerHandles};
+use crate::tasks;
+use crate::worker::{QueueGroup, ShardMessage, Worker, WorkerHandles};
+use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
@@ -21,7 +24,7 @@ pub(in crate::worker) struct DeadLetterHold {
 }
 
 impl DeadLetterHold {
-    pub(super) fn applies(&self, handles: &WorkerHandles, source: QueueGroup) -> bool {
+    pub(in crate::worker) fn applies(&self, handles: &WorkerHandles, source: QueueGroup) -> bool {
         let keeps_majority = |shard| {
             let status = handles.shards.status(shard);
             let mut voter_sets = status.iter().flat_map(|status| &status.voter_sets);
@@ -44,12 +47,25 @@ impl Worker {
         }
     }
 
-    /// Starts a drain. Without a forwarder there is nothing to wait for, and `done` is dropped.
+    /// Starts a drain. If there is nothing to wait for, `done` is dropped.
     pub(in crate::worker) fn drain_dead_letters(&self, shard: ShardId, done: oneshot::Sender<()>) {
-        let active = self.leaders.get(&QueueGroup::Shard(shard));
-        if let Some(forwarder) = active.and_then(|active| active.forwarder.as_ref()) {
-            forwarder.drain(done);
+        let Some(active) = self.leaders.get(&QueueGroup::Shard(shard)) else {
+            return;
+        };
+        let (routers, forwarder) = (active.routers.drain(), active.forwarder.clone());
+        if routers.is_empty() && forwarder.is_none() {
+            return;
         }
+        let handles = self.handles.clone();
+        tasks::spawn(async move {
+            join_all(routers).await;
+            match forwarder {
+                Some(forwarder) => forwarder.drain(done),
+                None => {
+                    (handles.workers).send_to_shard(shard, ShardMessage::DeadLettersDrained(done))
+                }
+            }
+        });
     }
 
     /// Completes a drain, once the removals of the dead letters are committed.

@@ -91,6 +91,7 @@ impl ServedQueue {
             return;
         }
         if self.queue.dead_lettering() > 0
+            && self.definition.settings.store.is_none()
             && step.now.level >= FeatureLevel::DEAD_LETTER_SOURCES
             && let Some(source) = self.reconcile_source(id, step)
         {

@@ -35,9 +35,9 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
 pub(in crate::leader) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a get waits for the repair of the first message, before it finds the queue empty.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a read waits for a store's new leader to sort its keys. It then gets an empty page, so that the
-/// session asks again instead of timing out.
-const REBUILD_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request waits for a store's leader to sort its keys, or to route a publish. Its response then
+/// reports no progress, so that the session asks again instead of timing out.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// When the response to a request is sent.
 enum Disposition {
@@ -281,7 +281,12 @@ impl ServedQueue {
                 .reset_if_disconnected(ConsumerId { session, number }, context);
         }
         if let Some(read) = kind.store_read() {
-            return !self.queue.awaits_rebuild(read) || waited >= REBUILD_TIMEOUT;
+            return !self.queue.awaits_rebuild(read) || waited >= STORE_WAIT_MAX;
+        }
+        if let QueueRequestKind::Admin(operation) = kind
+            && let QueueOperation::AwaitRouting(query) = &**operation
+        {
+            return self.queue.has_routed(query) || waited >= STORE_WAIT_MAX;
         }
         self.queue.prepare_response(context);
         if is_get {
@@ -507,8 +512,25 @@ impl ServedQueue {
             }
             QueueOperation::ReadStore(read) => {
                 return queue
-                    .read_store(read, context)
+                    .read_store(
+                        read,
+                        |read| QueueResponse::Stored(read.page.into()),
+                        context,
+                    )
                     .map_or(Disposition::Later, Disposition::Now);
+            }
+            QueueOperation::ReadInOrder(read) => {
+                return queue
+                    .read_store(
+                        read,
+                        |read| QueueResponse::StoredInOrder(read.into()),
+                        context,
+                    )
+                    .map_or(Disposition::Later, Disposition::Now);
+            }
+            QueueOperation::AwaitRouting(query) => {
+                let progress = queue.routing_progress(query);
+                return Disposition::Now(QueueResponse::Routing(progress.into()));
             }
             QueueOperation::LastValue { routing_key } => {
                 // Position 0 is never used, so browsing before position 1 finds nothing.

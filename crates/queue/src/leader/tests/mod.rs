@@ -14,6 +14,7 @@ mod load;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod naive;
+mod ordered_publishes;
 mod page_files;
 mod paging;
 mod preview;

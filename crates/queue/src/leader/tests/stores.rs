@@ -14,7 +14,7 @@ use warren_test_support::Rng;
 /// A key, the size of its body, and its lifetime.
 type Write<'a> = (&'a str, usize, Option<u64>);
 
-fn store(values_max: u32, bytes_max: u64) -> Rig {
+pub(super) fn store(values_max: u32, bytes_max: u64) -> Rig {
     Rig::replicated(QueueSettings {
         keeps_last_values: true,
         store: Some(StoreLimits {
@@ -105,7 +105,7 @@ fn values_of(pages: &[StorePage]) -> Vec<(String, usize)> {
         .collect()
 }
 
-fn read(rig: &mut Rig, filter: &str) -> Vec<(String, usize)> {
+pub(super) fn read(rig: &mut Rig, filter: &str) -> Vec<(String, usize)> {
     values_of(&pages(rig, filter))
 }
 

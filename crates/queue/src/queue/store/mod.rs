@@ -2,7 +2,8 @@
 //! an empty body deletes a value, any value can expire, and nothing is evicted.
 //!
 //! Writes use the hashed keys that every replica has, so a new leader accepts them at once. Reads use the
-//! sorted [`values`], which a new leader rebuilds by reading every record once.
+//! sorted [`values`], which a new leader rebuilds by reading every record once. The store of retained
+//! messages also decides the order in which they are [routed](ordered).
 //!
 //! Invariants:
 //! - The sizes and the hashed keys include the writes in flight, so that the limits hold.
@@ -10,19 +11,24 @@
 //! - Until the rebuild ends, the byte limit uses an estimate, and refuses no replacement of an unread
 //!   value.
 
+mod ordered;
 mod orphans;
 mod read;
 mod values;
+
+pub use ordered::RoutedPublish;
 
 use super::records::lookup::LookupMiss;
 use super::{
     Admission, MessageInfo, Queue, QueueChange, QueueEnv, STALE_SETTINGS_RETRY_MS, TICK_BUDGET,
 };
 use crate::types::cause::ChangeCause;
+use ordered::OrderedPublishes;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use values::{SortedValues, StoredValue};
 use warren_model::message::Message;
+use warren_model::metadata::OrderStamp;
 use warren_model::mqtt::StoreLimits;
 
 /// How long a store refuses new keys after the node has found that it exceeds its share of the key budget.
@@ -41,12 +47,13 @@ pub(super) struct StoreState {
     /// The record bytes that readers have requested from the next disk read.
     awaited_bytes: u64,
     paused_until_ms: u64,
+    ordered: OrderedPublishes,
     orphans: orphans::OrphanSearch,
 }
 
 impl StoreState {
     pub(super) fn memory_bytes(&self) -> u64 {
-        self.values.memory_bytes()
+        self.values.memory_bytes() + self.ordered.memory_bytes()
     }
 
     pub(super) fn add_size(&mut self, position: u64, record_bytes: usize) {
@@ -85,7 +92,8 @@ impl Queue {
     }
 
     fn value_count(&self) -> u64 {
-        self.keyed.as_ref().map_or(0, |keyed| keyed.index.len())
+        let keyed = self.keyed.as_ref();
+        keyed.map_or(0, |keyed| keyed.index.len_without_ttl())
     }
 
     /// Returns the number of a store's values and their record bytes, including the writes in flight.
@@ -109,6 +117,18 @@ impl Queue {
         let Ok(message) = Message::read(record, 0) else {
             return Admission::Refused;
         };
+        match OrderStamp::of(record) {
+            Some(stamp) => self.admit_ordered((record, &message), stamp.number, limits, now_ms),
+            None => self.admit_value((record, &message), limits, now_ms),
+        }
+    }
+
+    fn admit_value(
+        &mut self,
+        (record, message): (&[u8], &Message<'_>),
+        limits: StoreLimits,
+        now_ms: u64,
+    ) -> Admission {
         let previous = self.last_value(message.routing_key);
         if message.body.is_empty() {
             if let Some(position) = previous {
@@ -158,9 +178,11 @@ impl Queue {
         store.unread_bytes = if store.sizes.is_empty() { bytes } else { 0 };
     }
 
-    /// Continues the rebuild, and then removes expired values. Returns the time of the next call.
+    /// Has the committed publishes routed, continues the rebuild, and then removes expired values. Returns
+    /// the time of the next call.
     pub(super) fn tick_store(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
         let now_ms = context.now_ms();
+        self.send_dead_letters(context);
         if self.is_rebuilding() {
             // A completed read and the retry of an unreadable record both cause a tick.
             return self.continue_rebuild(context).then_some(now_ms);

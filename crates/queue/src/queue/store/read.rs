@@ -5,7 +5,7 @@
 
 use super::values::StoredValue;
 use crate::protocol::QueueResponse;
-use crate::protocol::store::{StorePage, StoreRead};
+use crate::protocol::store::{OrderedPage, StorePage, StoreRead};
 use crate::queue::records::lookup::{LookupMiss, SizeAccuracy};
 use crate::queue::{Queue, QueueEnv};
 use warren_model::mqtt::topic;
@@ -36,19 +36,25 @@ impl Queue {
     }
 
     /// Returns the response, or `None` if the page's first value is not in memory yet. A read that
-    /// [awaits the rebuild](Self::awaits_rebuild) makes no progress.
+    /// [awaits the rebuild](Self::awaits_rebuild) makes no progress. `respond` wraps the page.
     pub(crate) fn read_store(
         &mut self,
         read: &StoreRead,
+        respond: fn(OrderedPage) -> QueueResponse,
         context: &mut impl QueueEnv,
     ) -> Option<QueueResponse> {
+        let (mut positions, end) = (Vec::new(), self.next);
         let mut page = StorePage {
             total: self.value_count(),
             ..StorePage::default()
         };
         if self.awaits_rebuild(read) {
             page.next = Some(read.after.clone());
-            return Some(QueueResponse::Stored(page.into()));
+            return Some(respond(OrderedPage {
+                page,
+                positions,
+                end,
+            }));
         }
         if self.is_rebuilding() {
             self.read_out_of_turn(&read.filter, context)?;
@@ -63,14 +69,21 @@ impl Queue {
         for n in 0..matches.len() {
             let cached = matches[n].record.take();
             match cached.or_else(|| self.fetch_value(&matches[n..], context)) {
-                Some(record) => page.records.push(record),
+                Some(record) => {
+                    page.records.push(record);
+                    positions.push(matches[n].position);
+                }
                 None => {
                     page.next = Some(matches.swap_remove(n.checked_sub(1)?).key);
                     break;
                 }
             }
         }
-        Some(QueueResponse::Stored(page.into()))
+        Some(respond(OrderedPage {
+            page,
+            positions,
+            end,
+        }))
     }
 
     /// Adds one key's value before the rebuild reaches it. Returns `None` if that must wait.

@@ -263,6 +263,7 @@ impl SessionHost {
             },
             // Stream consumers use no byte credit.
             credit_batch: 0,
+            order: None,
             history: DeliveryHistory {
                 is_dead_letter,
                 ..DeliveryHistory::default()

@@ -1,0 +1,220 @@
+//! Ordered publishes: the MQTT messages that reach their queues through the store of retained messages,
+//! so that the store and all subscribers see them in one order.
+//!
+//! The publisher's node checks, counts and traces the publish as usual, but sends it only to the store.
+//! The store's leader has a [`router`], which sends the committed publishes to their queues. The publisher
+//! then asks that leader for the result, by the publish's *ticket*.
+
+pub(crate) mod router;
+
+use super::outcomes::ItemOutcome;
+use super::request::{recoveries_of, request_once};
+use super::routing::HeaderRouting;
+use super::routing::routes::Hop;
+use super::{Hops, OutgoingMessage, PublishHandles, PublishTag, Publisher, PublishingUser};
+use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::cluster::wire::{QueueOperation, QueueRequestKind, QueueResponse};
+use std::ops::Range;
+use tokio::time::timeout;
+use warren_model::metadata::{OrderStamp, RecordFlags};
+use warren_model::mqtt::native::{MqttPart, routed_topic};
+use warren_model::mqtt::topic;
+use warren_model::{QueueId, QueueRef, Refusal};
+use warren_protocol::{Properties, TableBuilder, Value};
+use warren_queue::protocol::store::{RoutingFailure, RoutingProgress, RoutingQuery};
+use warren_routing::RouteError;
+
+/// With `queue_write_checks`, this header lists the ids of the queues that the publisher may write to. Its
+/// value is a byte array, which no MQTT client can send.
+const PERMITTED_HEADER: &str = "x-mqtt-permitted-queues";
+
+/// Where an ordered publish is sent.
+#[derive(Clone, Copy)]
+pub(crate) struct OrderedWrite<'a> {
+    pub(crate) store: QueueRef,
+    pub(crate) topic: &'a [u8],
+    pub(crate) ticket: u64,
+}
+
+/// An ordered publish that is on its way to the store.
+#[derive(Clone, Copy)]
+pub(crate) struct Submitted {
+    /// The number of outcomes that the store will report. The last is whether it routes the message.
+    pub(crate) writes: u32,
+    /// The number of queues that the message matches on this node.
+    pub(crate) queues: u32,
+}
+
+/// Returns a publisher's first ticket. It is random, so that the ranges of publishers do not meet.
+pub(crate) fn first_ticket(handles: &PublishHandles) -> u64 {
+    handles.cluster.local.random_number() >> 1
+}
+
+/// Returns the request for the results of committed publishes.
+pub(crate) fn routing_request(tickets: Range<u64>, values_end: u64) -> QueueRequestKind {
+    let query = RoutingQuery {
+        tickets,
+        values_end,
+    };
+    QueueRequestKind::Admin(QueueOperation::AwaitRouting(query.into()).into())
+}
+
+/// Asks the store's leader once for the results of committed publishes.
+pub(super) async fn request_progress(
+    handles: &PublishHandles,
+    store: QueueRef,
+    tickets: Range<u64>,
+) -> Option<RoutingProgress> {
+    let request = routing_request(tickets, 0);
+    let response = request_once(handles, store, request, recoveries_of(handles, store));
+    let QueueResponse::Routing(progress) = timeout(COMMAND_TIMEOUT, response).await.ok()?? else {
+        return None;
+    };
+    Some(*progress)
+}
+
+impl Publisher {
+    /// Like [`Self::publish`], but sends the message to the store. The store's outcomes have `tag`.
+    pub(crate) fn publish_in_order(
+        &mut self,
+        user: &PublishingUser<'_>,
+        message: &OutgoingMessage<'_>,
+        write: OrderedWrite<'_>,
+        tag: PublishTag,
+    ) -> Result<Submitted, Refusal> {
+        self.with_route(user, message, |publisher, message, hops, _| {
+            let cluster = &publisher.handles.cluster;
+            let (assignment, published_ms) = (cluster.current_assignment(), cluster.clock.now_ms());
+            let restricted = (cluster.settings().queue_write_checks)
+                .then(|| with_permitted_queues(message.properties, hops));
+            let stored = OutgoingMessage {
+                routing_key: write.topic,
+                properties: restricted.as_deref().unwrap_or(message.properties),
+                ..*message
+            };
+            let part = MqttPart::read(message.native).unwrap_or_default();
+            // The value and its copy share one record, and one batch.
+            let store = [publisher.hop(&assignment, write.store.id, write.store.location); 2];
+            let items = &store[..1 + usize::from(part.retain)];
+            publisher.order = Some(OrderStamp {
+                number: write.ticket,
+                published_ms,
+            });
+            let writes = publisher.enqueue(&stored, RecordFlags::default(), items, Some(tag));
+            publisher.order = None;
+            publisher.traffic.totals.to_confirm += u64::from(part.qos as u8 > 0);
+            let queues = hops.len() as u32 - publisher.take_history_count();
+            Submitted { writes, queues }
+        })
+    }
+
+    /// Sends an ordered publish to its queues, without checking or counting it again. Its routing key is
+    /// its topic. Returns the number of outcomes to expect.
+    pub(crate) fn route_ordered(
+        &mut self,
+        vhost: &str,
+        stored: &OutgoingMessage<'_>,
+        order: Option<OrderStamp>,
+        tag: Option<PublishTag>,
+    ) -> Result<u32, RouteError> {
+        let key = Vec::from_iter(topic::to_key(stored.routing_key));
+        let properties = Properties::parse(stored.properties).unwrap_or_default();
+        let (mut permitted, mut stripped) = (None, None);
+        let headers = properties.headers.unwrap_or_default();
+        if let Some(Value::Bytes(ids)) = headers.get(PERMITTED_HEADER) {
+            permitted = Some(ids.as_chunks().0);
+            stripped = properties.without_header(PERMITTED_HEADER);
+        }
+        let message = OutgoingMessage {
+            routing_key: &key,
+            properties: stripped.as_deref().unwrap_or(stored.properties),
+            ..*stored
+        };
+        let is_permitted = |id: QueueId| {
+            permitted.is_none_or(|ids: &[_]| ids.binary_search(&id.0.to_be_bytes()).is_ok())
+        };
+        let hops = self.find_hops(vhost, &message, is_permitted)?;
+        let routing = HeaderRouting {
+            flags: self.flags(&hops, &properties).unwrap_or_default(),
+            ..HeaderRouting::default()
+        };
+        self.order = order;
+        let outcomes = self.dispatch(vhost, &message, &hops, routing, tag);
+        (self.order, self.history_count) = (None, 0);
+        Ok(outcomes)
+    }
+
+    fn find_hops(
+        &mut self,
+        vhost: &str,
+        message: &OutgoingMessage<'_>,
+        is_permitted: impl Fn(QueueId) -> bool,
+    ) -> Result<Hops, RouteError> {
+        let query = warren_routing::Publish {
+            vhost,
+            exchange: message.exchange,
+            routing_keys: &[message.routing_key],
+            mqtt_topic: routed_topic(message.native, message.routing_key),
+            properties: message.properties,
+        };
+        let cluster = self.handles.cluster.clone();
+        let table = cluster.metadata().table().read();
+        table.route(&query, &mut self.route)?;
+        let (assignment, mut hops) = (cluster.assignment(&table), Hops::new());
+        for index in 0..self.route.queues.len() {
+            let queue = self.route.queues[index];
+            if is_permitted(queue.id) && !self.route.histories().contains(&queue.id) {
+                hops.push(Hop {
+                    is_delayed: self.route.is_delayed(queue.id),
+                    ..self.hop(&assignment, queue.id, queue.place)
+                });
+            }
+        }
+        if !self.route.histories().is_empty() {
+            self.add_history_hops(&assignment, &mut hops);
+        }
+        Ok(hops)
+    }
+
+    /// Adds the `count` outcomes of an ordered publish that the store has committed.
+    pub(crate) fn add_routed_outcomes(
+        &mut self,
+        tag: PublishTag,
+        count: u32,
+        failure: Option<RoutingFailure>,
+    ) {
+        let last = match failure {
+            None => ItemOutcome::Accepted,
+            Some(RoutingFailure::Refused(queue)) => ItemOutcome::Refused(queue),
+            Some(RoutingFailure::Unreachable(queue)) => ItemOutcome::Unreachable(queue),
+        };
+        // If its only queue has refused the message, no subscriber can have it.
+        let others = match (last, count) {
+            (ItemOutcome::Refused(_), 2) => last,
+            _ => ItemOutcome::Accepted,
+        };
+        let outcomes = std::iter::repeat_n(others, count as usize - 1).chain([last]);
+        self.outcomes.extend(outcomes.map(|outcome| (tag, outcome)));
+    }
+}
+
+/// Returns the properties with the [`PERMITTED_HEADER`].
+fn with_permitted_queues(encoded: &[u8], hops: &[Hop]) -> Vec<u8> {
+    let mut ids = Vec::from_iter(hops.iter().map(|hop| hop.queue.0.to_be_bytes()));
+    ids.sort_unstable();
+    let mut properties = Properties::parse(encoded).unwrap_or_default();
+    let mut headers = TableBuilder::new();
+    for (name, value) in properties.headers.unwrap_or_default() {
+        if name != PERMITTED_HEADER {
+            headers.put_value(name.as_bytes(), &value);
+        }
+    }
+    headers.put_value(
+        PERMITTED_HEADER.as_bytes(),
+        &Value::Bytes(ids.as_flattened()),
+    );
+    properties.headers = Some(headers.as_table());
+    let mut restricted = Vec::new();
+    properties.encode(&mut restricted);
+    restricted
+}

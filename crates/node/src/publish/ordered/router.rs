@@ -1,0 +1,247 @@
+//! The task that routes the committed publishes of one store, beside that store's leader.
+//!
+//! Invariants:
+//! - It sends them through one session, so each queue gets them in the order of the store.
+//! - If that session ends, or the leader changes, the unfinished ones are sent again. An MQTT subscriber
+//!   recognizes such a repeat by its [`OrderStamp`].
+//! - The leader bounds the number of unfinished publishes. Each store has its own task, so the slow queue
+//!   of one virtual host delays no other.
+
+use crate::publish::internal::{LINGER, REOPEN_DELAY};
+use crate::publish::outcomes::ItemOutcome;
+use crate::publish::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
+use crate::publish::{OutgoingMessage, PublishHandles, PublishTag, Publisher};
+use crate::tasks;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
+use warren_model::QueueId;
+use warren_model::message::Message;
+use warren_model::metadata::OrderStamp;
+use warren_queue::protocol::store::RoutingFailure;
+use warren_queue::{DeadLetter, RoutedPublish};
+use warren_routing::RouteError;
+
+/// The leader that a router works for.
+pub(crate) trait RouterOwner: Send + 'static {
+    /// Returns whether no publish may be begun, because the next leader would send it again.
+    fn is_held(&self) -> bool;
+    /// Passes results to the leader.
+    fn report(&self, results: Vec<RoutedPublish>);
+}
+
+/// The handle to the task, which ends when this is dropped.
+pub(crate) struct OrderedRouter(mpsc::UnboundedSender<Request>);
+
+enum Request {
+    Route(Vec<DeadLetter>),
+    Drain(oneshot::Sender<()>),
+}
+
+/// A publish that awaits the outcomes of its queues.
+struct Sent {
+    copy: DeadLetter,
+    outcomes_left: u32,
+    failure: Option<RoutingFailure>,
+}
+
+struct RouterTask<O> {
+    handles: Arc<PublishHandles>,
+    owner: O,
+    store: QueueId,
+    vhost: Arc<str>,
+    requests: mpsc::UnboundedReceiver<Request>,
+    waiting: VecDeque<DeadLetter>,
+    /// By position. All of them precede the waiting ones.
+    sent: BTreeMap<u64, Sent>,
+    results: Vec<RoutedPublish>,
+    drains: Vec<oneshot::Sender<()>>,
+}
+
+impl OrderedRouter {
+    pub(crate) fn start(
+        handles: Arc<PublishHandles>,
+        (store, vhost): (QueueId, Arc<str>),
+        owner: impl RouterOwner,
+    ) -> Self {
+        let (sender, requests) = mpsc::unbounded_channel();
+        let task = RouterTask {
+            handles,
+            owner,
+            store,
+            vhost,
+            requests,
+            waiting: VecDeque::new(),
+            sent: BTreeMap::new(),
+            results: Vec::new(),
+            drains: Vec::new(),
+        };
+        tasks::spawn(task.run());
+        Self(sender)
+    }
+
+    /// Queues the store's copies of committed publishes behind the earlier ones.
+    pub(crate) fn send(&self, copies: Vec<DeadLetter>) {
+        // The task outlives this sender unless the runtime is shutting down.
+        let _ = self.0.send(Request::Route(copies));
+    }
+
+    /// Returns a receiver that is closed once the owner has the results of all begun publishes.
+    pub(crate) fn drain(&self) -> oneshot::Receiver<()> {
+        let (done, drained) = oneshot::channel();
+        let _ = self.0.send(Request::Drain(done));
+        drained
+    }
+}
+
+impl<O: RouterOwner> RouterTask<O> {
+    async fn run(mut self) {
+        while !self.requests.is_closed() {
+            if self.waiting.is_empty() {
+                self.drains.clear();
+                let request = self.requests.recv().await;
+                self.accept(request);
+            } else if let Err(reason) = self.serve(StandalonePublisher::open(&self.handles)).await {
+                tracing::debug!(%reason, "the session that routes retained messages has ended");
+                for sent in std::mem::take(&mut self.sent).into_values().rev() {
+                    self.waiting.push_front(sent.copy);
+                }
+                sleep(REOPEN_DELAY).await;
+            } else if !self.waiting.is_empty() {
+                // A stopping node waits until it has no sessions.
+                self.drains.clear();
+                let request = self.requests.recv().await;
+                self.accept(request);
+            }
+        }
+    }
+
+    fn accept(&mut self, request: Option<Request>) {
+        match request {
+            Some(Request::Route(copies)) => self.waiting.extend(copies),
+            Some(Request::Drain(done)) => self.drains.push(done),
+            None => {}
+        }
+    }
+
+    /// Routes until the session has been idle for [`LINGER`], or the node or the leader stops.
+    async fn serve(&mut self, mut session: StandalonePublisher) -> Result<(), SessionInterrupted> {
+        while !self.requests.is_closed() {
+            while let Ok(request) = self.requests.try_recv() {
+                self.accept(Some(request));
+            }
+            self.dispatch(&mut session.publisher);
+            if !self.results.is_empty() {
+                self.owner.report(std::mem::take(&mut self.results));
+            }
+            if self.sent.is_empty() {
+                self.drains.clear();
+                if self.handles.cluster.local.is_stopping() {
+                    break;
+                }
+            }
+            let must_poll = !self.waiting.is_empty() && session.publisher.has_room();
+            let is_idle = self.waiting.is_empty() && self.sent.is_empty();
+            tokio::select! {
+                biased;
+                step = session.drive() => {
+                    self.collect(&mut session.publisher);
+                    step?;
+                }
+                request = self.requests.recv() => self.accept(request),
+                () = sleep(LEASE_POLL_INTERVAL), if must_poll => {}
+                () = sleep(LINGER), if is_idle => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the waiting publishes, as far as the lease, the owner and the window allow.
+    fn dispatch(&mut self, publisher: &mut Publisher) {
+        let metadata = self.handles.cluster.metadata();
+        if self.waiting.is_empty() || !metadata.may_route() || self.owner.is_held() {
+            return;
+        }
+        while publisher.has_room()
+            && let Some(copy) = self.waiting.pop_front()
+        {
+            let Some(outcomes_left) = self.route(publisher, &copy) else {
+                return self.waiting.push_front(copy);
+            };
+            let sent = Sent {
+                copy,
+                outcomes_left,
+                failure: None,
+            };
+            match outcomes_left {
+                0 => self.finish(&sent),
+                _ => drop(self.sent.insert(sent.copy.position, sent)),
+            }
+        }
+    }
+
+    /// Returns the number of outcomes to expect, or `None` if the publish must wait.
+    fn route(&self, publisher: &mut Publisher, copy: &DeadLetter) -> Option<u32> {
+        let table = self.handles.cluster.metadata().table();
+        // A later virtual host with the same name must not get the message.
+        let exists = table.read().store_of(self.store).is_some();
+        let (true, Ok(message)) = (exists, Message::read(&copy.record, 0)) else {
+            return Some(0);
+        };
+        let order = OrderStamp::of(&copy.record).map(|stamp| OrderStamp {
+            number: copy.position,
+            ..stamp
+        });
+        let tag = PublishTag {
+            series: 0,
+            sequence: copy.position,
+        };
+        let stored = OutgoingMessage::from(message);
+        match publisher.route_ordered(&self.vhost, &stored, order, Some(tag)) {
+            Ok(outcomes) => Some(outcomes),
+            // If the exchange was deleted meanwhile, so were the subscriptions.
+            Err(error) => (error != RouteError::Replaying).then_some(0),
+        }
+    }
+
+    fn collect(&mut self, publisher: &mut Publisher) {
+        for (tag, outcome) in publisher.outcomes.drain(..) {
+            let Some(sent) = self.sent.get_mut(&tag.sequence) else {
+                continue;
+            };
+            let exists = |queue| {
+                let table = self.handles.cluster.metadata().table().read();
+                table.queue_by_id(queue).is_some()
+            };
+            sent.outcomes_left -= 1;
+            sent.failure = match outcome {
+                ItemOutcome::Refused(queue) if exists(queue) => {
+                    sent.failure.or(Some(RoutingFailure::Refused(queue)))
+                }
+                ItemOutcome::Unreachable(queue) if exists(queue) => {
+                    Some(RoutingFailure::Unreachable(queue))
+                }
+                ItemOutcome::Accepted
+                | ItemOutcome::Neutral
+                | ItemOutcome::QueueDeleted
+                | ItemOutcome::Refused(_)
+                | ItemOutcome::Unreachable(_)
+                | ItemOutcome::ReplyDropped => sent.failure,
+            };
+            if sent.outcomes_left == 0
+                && let Some(sent) = self.sent.remove(&tag.sequence)
+            {
+                self.finish(&sent);
+            }
+        }
+    }
+
+    fn finish(&mut self, sent: &Sent) {
+        self.results.push(RoutedPublish {
+            position: sent.copy.position,
+            ticket: OrderStamp::of(&sent.copy.record).map_or(0, |stamp| stamp.number),
+            failure: sent.failure,
+        });
+    }
+}

@@ -1,0 +1,145 @@
+//! Tests of the publishes that a store orders: their copies, their results and changes of leader.
+
+use super::harness::{QUEUE, Rig};
+use super::stores::{read, store};
+use crate::RoutedPublish;
+use crate::protocol::store::{RoutingFailure, RoutingProgress, RoutingQuery};
+use crate::protocol::{PublishItem, QueueOperation, QueueResponse};
+use warren_model::message::{Message, Native};
+use warren_model::metadata::{OrderStamp, RecordMetadata};
+use warren_model::mqtt::Qos;
+use warren_model::mqtt::native::MqttPart;
+use warren_model::mqtt::queues::PUBLISH_ID_HEADER;
+use warren_protocol::{Properties, TableBuilder};
+
+/// Sends a retained publish, and returns its refused items. At QoS 2, its size is its publish id.
+fn retain(rig: &mut Rig, ticket: u64, (topic, size): (&str, usize), qos: Qos) -> Vec<u32> {
+    let (mut native, mut properties, mut headers) = (Vec::new(), Vec::new(), TableBuilder::new());
+    let part = MqttPart {
+        qos,
+        retain: true,
+        ..MqttPart::default()
+    };
+    part.append(&mut native);
+    headers.put(PUBLISH_ID_HEADER, &(size as i64).into());
+    let list = Properties {
+        headers: (qos == Qos::ExactlyOnce).then(|| headers.as_table()),
+        ..Properties::default()
+    };
+    list.encode(&mut properties);
+    let message = Message {
+        exchange: b"amq.topic",
+        routing_key: topic.as_bytes(),
+        properties: &properties,
+        body: &vec![7; size],
+        persistent: false,
+        native: Native::from_bytes(&native),
+    };
+    let (mut record, published_ms) = (message.to_record(), 0);
+    let stamp = OrderStamp {
+        number: ticket,
+        published_ms,
+    };
+    stamp.write(RecordMetadata::default(), &mut record, 0);
+    let item = PublishItem {
+        queue: QUEUE,
+        offset: 0,
+        len: record.len() as u32,
+    };
+    rig.batch(vec![item; 2], record.into(), Vec::new()).unwrap()
+}
+
+/// Takes the copies that the leader has handed over, as successes.
+fn copies(rig: &mut Rig) -> Vec<RoutedPublish> {
+    rig.advance(1);
+    let letters = rig
+        .out
+        .dead_letters
+        .drain(..)
+        .flat_map(|batch| batch.letters);
+    let routed = letters.map(|copy| RoutedPublish {
+        position: copy.position,
+        ticket: OrderStamp::of(&copy.record).unwrap().number,
+        failure: None,
+    });
+    routed.collect()
+}
+
+fn tickets(copies: &[RoutedPublish]) -> Vec<u64> {
+    copies.iter().map(|copy| copy.ticket).collect()
+}
+
+fn complete(rig: &mut Rig, results: &[RoutedPublish]) {
+    rig.act(|leader, step| leader.complete_ordered_publishes(QUEUE, results, step));
+    rig.flush();
+}
+
+fn progress(rig: &mut Rig, tickets: std::ops::Range<u64>) -> Option<RoutingProgress> {
+    let query = RoutingQuery {
+        tickets,
+        values_end: 0,
+    };
+    let QueueResponse::Routing(progress) =
+        rig.operate(QueueOperation::AwaitRouting(query.into()))?
+    else {
+        panic!("expected the progress")
+    };
+    Some(*progress)
+}
+
+#[test]
+fn replaced_values_and_deletions_are_routed_in_order_also_by_the_next_leader() {
+    let mut rig = store(10, 1 << 20);
+    for (ticket, value) in [(7, ("a", 1)), (3, ("a", 2)), (8, ("b", 1)), (4, ("b", 0))] {
+        assert_eq!(retain(&mut rig, ticket, value, Qos::AtLeastOnce), [0; 0]);
+    }
+    let routed = copies(&mut rig);
+    assert_eq!(tickets(&routed), [7, 3, 8, 4]);
+    complete(&mut rig, &routed[..1]);
+    rig.fail_over();
+    assert_eq!(copies(&mut rig), routed[1..]);
+    assert_eq!(read(&mut rig, "#"), [("a".to_owned(), 2)]);
+}
+
+#[test]
+fn publisher_waits_only_for_its_own_tickets_and_learns_their_failures() {
+    let mut rig = store(10, 1 << 20);
+    for ticket in [1, 50, 51, 52] {
+        retain(&mut rig, ticket, ("a", 1), Qos::AtLeastOnce);
+    }
+    let (mut routed, failure) = (copies(&mut rig), RoutingFailure::Refused(QUEUE));
+    routed[2].failure = Some(failure);
+    complete(&mut rig, &routed[1..3]);
+    let expected = RoutingProgress {
+        next_ticket: 52,
+        failures: vec![(51, failure)],
+        values_end: routed[0].position - 1,
+    };
+    assert_eq!(progress(&mut rig, 50..53), Some(expected));
+    assert_eq!(progress(&mut rig, 1..2), None);
+}
+
+#[test]
+fn refused_value_is_routed_only_at_qos_0() {
+    let mut rig = store(1, 1 << 20);
+    assert_eq!(retain(&mut rig, 1, ("a", 1), Qos::AtLeastOnce), [0; 0]);
+    assert_eq!(retain(&mut rig, 2, ("b", 1), Qos::AtLeastOnce), [0, 1]);
+    assert_eq!(retain(&mut rig, 3, ("b", 1), Qos::AtMostOnce), [0]);
+    assert_eq!(tickets(&copies(&mut rig)), [1, 3]);
+}
+
+#[test]
+fn resend_at_qos_2_replaces_no_later_value_unless_a_queue_lacks_it() {
+    let mut rig = store(2, 1 << 20);
+    retain(&mut rig, 1, ("a", 1), Qos::ExactlyOnce);
+    retain(&mut rig, 2, ("a", 2), Qos::ExactlyOnce);
+    assert_eq!(retain(&mut rig, 3, ("a", 1), Qos::ExactlyOnce), [0; 0]);
+    let mut routed = copies(&mut rig);
+    assert_eq!(tickets(&routed), [1, 2]);
+    assert_eq!(read(&mut rig, "#"), [("a".to_owned(), 2)]);
+    routed[0].failure = Some(RoutingFailure::Refused(QUEUE));
+    complete(&mut rig, &routed);
+    retain(&mut rig, 4, ("a", 1), Qos::ExactlyOnce);
+    assert_eq!(retain(&mut rig, 5, ("b", 3), Qos::ExactlyOnce), [0; 0]);
+    assert_eq!(tickets(&copies(&mut rig)), [4, 5]);
+}

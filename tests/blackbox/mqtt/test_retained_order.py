@@ -1,0 +1,155 @@
+"""Retained publishes have one order, for the store and for every subscriber, and outlast a lost connection."""
+
+import threading
+
+import pytest
+
+from launcher import Cluster
+from mqtt_client import PUBACK, PUBREC, PUBREL, Client
+
+
+def publish_all(client, messages, qos=1):
+    """Sends (topic, payload, retain) without waiting, and then checks the acknowledgements."""
+    ids = [client.start_publish(topic, payload, qos, retain) for topic, payload, retain in messages]
+    assert all(client.acknowledgement(PUBACK, packet_id) < 0x80 for packet_id in ids if qos)
+
+
+def numbered(topic, numbers, retain=True):
+    return [(topic, b"%d" % number, retain) for number in numbers]
+
+
+def test_concurrent_writers_have_one_order_for_the_store_and_all_subscribers(connect):
+    subscribers = [connect(1), connect(2, "resident", expiry=60), connect(3, version=4)]
+    for subscriber in subscribers:
+        subscriber.subscribe("lamp/#")
+    writers = [connect(node) for node in (1, 2, 3)]
+    for topic in range(100):
+        ids = [writer.start_publish(f"lamp/{topic}", b"%d" % number, retain=True) for number, writer in enumerate(writers)]
+        assert [writer.acknowledgement(PUBACK, each) for writer, each in zip(writers, ids, strict=True)] == [0, 0, 0]
+    seen = [[(m.topic, m.payload) for m in (subscriber.receive() for _ in range(300))] for subscriber in subscribers]
+    assert seen[0] == seen[1] == seen[2]
+    late = connect(2)
+    late.subscribe("lamp/#")
+    assert {m.topic: m.payload for m in (late.receive() for _ in range(100))} == dict(seen[0])
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_retained_and_other_publishes_of_one_client_keep_their_order(connect, qos):
+    subscribers = [connect(2), connect(3, "resident", expiry=60)]
+    for subscriber in subscribers:
+        subscriber.subscribe("meter")
+    writer = connect(1)
+    for batch in range(20):
+        publish_all(writer, [("meter", b"%d" % n, n % 3 == 0 or n % 7 == 0) for n in range(batch * 25, batch * 25 + 25)], qos)
+    for subscriber in subscribers:
+        assert subscriber.payloads(500) == [b"%d" % n for n in range(500)]
+    late = connect(1)
+    late.subscribe("meter")
+    assert late.receive().payload == b"498"
+
+
+def test_new_subscriber_of_a_busy_topic_gets_the_retained_value_and_then_every_later_one(connect):
+    writer, done = connect(1), threading.Event()
+    writer.publish("meter", b"0", retain=True)
+
+    def count():
+        for batch in range(1, 20_000):
+            if not done.is_set():
+                publish_all(writer, numbered("meter", range(batch * 5 - 4, batch * 5 + 1)))
+
+    thread = threading.Thread(target=count)
+    thread.start()
+    try:
+        for attempt in range(24):
+            reader = connect(1 + attempt % 3)
+            reader.subscribe("meter", qos=attempt % 2)
+            messages = [reader.receive() for _ in range(12)]
+            reader.drop()
+            first = int(messages[0].payload)
+            assert [(int(m.payload), m.retain) for m in messages] == [(first + n, n == 0) for n in range(12)]
+    finally:
+        done.set()
+        thread.join()
+
+
+def test_retained_value_follows_the_backlog_of_a_session_that_subscribes_again(connect):
+    device = connect(1, "pump", expiry=60)
+    device.subscribe("level")
+    device.disconnect()
+    publish_all(connect(2), numbered("level", range(50)))
+    device = connect(3, "pump", expiry=60, receive_max=2)
+    device.subscribe("level")
+    messages = [device.receive() for _ in range(51)]
+    assert [(int(m.payload), m.retain) for m in messages] == [*((n, False) for n in range(50)), (49, True)]
+
+
+@pytest.mark.parametrize("version", [4, 5])
+def test_resumed_session_gets_exactly_the_retained_messages_that_it_has_not_acknowledged(connect, version):
+    topics = [f"config/{n:03}" for n in range(300)]
+    publish_all(connect(1), [(topic, bytes(2000), True) for topic in topics])
+    device = connect(1, "pump", version=version, expiry=60, receive_max=100)
+    device.subscribe("config/#")
+    assert [device.receive().topic for _ in range(150)] == topics[:150]
+    unacknowledged = [device.receive(acknowledge=False) for _ in range(100)]
+    device.drop()
+    device = connect(2, "pump", version=version, expiry=60)
+    again = [device.receive() for _ in range(150)]
+    assert [(m.topic, m.retain) for m in again] == [(topic, True) for topic in topics[150:]]
+    assert [(m.id, m.dup) for m in again[:100]] == [(m.id, True) for m in unacknowledged]
+    assert not any(m.dup for m in again[100:])
+    device.disconnect()
+    device = connect(3, "pump", version=version, expiry=60)
+    connect(1).publish("config/end", b"live")
+    assert device.receive().payload == b"live"
+
+
+def test_retained_message_at_qos_2_is_released_instead_of_repeated(connect):
+    writer = connect(1)
+    for topic in ("valve/a", "valve/b"):
+        writer.publish(topic, b"open", qos=2, retain=True)
+    device = connect(1, "pump", expiry=60)
+    device.subscribe("valve/+", qos=2)
+    first, second = device.receive(acknowledge=False), device.receive(acknowledge=False)
+    device.send(PUBREC, first.id.to_bytes(2))
+    device.acknowledgement(PUBREL, first.id)
+    device.drop()
+    device = connect(2, "pump", expiry=60)
+    device.acknowledgement(PUBREL, first.id)
+    again = device.receive(acknowledge=False)
+    assert (again.topic, again.id, again.dup) == ("valve/b", second.id, True)
+
+
+def test_unsubscribing_ends_the_retained_messages_for_good(connect):
+    publish_all(connect(1), [(f"config/{n}", b"x", True) for n in range(5)])
+    device = connect(1, "pump", expiry=60, receive_max=1)
+    device.subscribe("config/#", "live")
+    assert device.receive(acknowledge=False).retain
+    device.unsubscribe("config/#")
+    device.disconnect()
+    device = connect(2, "pump", expiry=60)
+    connect(1).publish("live", b"first")
+    assert device.receive().payload == b"first"
+
+
+def test_retained_will_precedes_the_next_publish_of_its_client(connect):
+    watcher = connect(3)
+    watcher.subscribe("status")
+    for attempt in range(6):
+        connect(1 + attempt % 3, "pump", will={"topic": "status", "payload": b"offline", "retain": True})
+        successor = connect(1 + (attempt + 1) % 3, "pump")
+        successor.publish("status", b"online", retain=attempt % 2 == 0)
+        assert watcher.payloads(2) == [b"offline", b"online"]
+        successor.disconnect()
+
+
+def test_retained_messages_of_a_session_survive_its_node(tmp_path):
+    with Cluster(tmp_path, 3, shards=2, protocols=True) as cluster:
+        topics = {f"config/{n}" for n in range(250)}
+        publish_all(Client(cluster.nodes[1].mqtt, "guest"), [(topic, b"x", True) for topic in topics])
+        device = Client(cluster.nodes[0].mqtt, "guest", "pump", expiry=600, receive_max=10)
+        device.subscribe("config/#")
+        assert device.receive(acknowledge=False).retain
+        cluster.kill(1)
+        device = Client(cluster.nodes[1].mqtt, "guest", "pump", expiry=600)
+        assert device.session_present
+        assert {device.receive().topic for _ in topics} == topics
