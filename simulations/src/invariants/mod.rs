@@ -299,7 +299,7 @@ pub const ALL: [(&str, &str); 60] = [
     ),
     (
         mqtt::NAME,
-        "a persistent session resumes on any node, a connection that was taken over publishes nothing, a retained value never goes back, a will is published unless DISCONNECT has discarded it, and no client record remains",
+        "a persistent session resumes on any node, a connection that was taken over publishes nothing, retained values have one order, never go back and outlast a lost connection, a will is published unless DISCONNECT has discarded it, and no client record remains",
     ),
     (
         "no-hang",

@@ -1,5 +1,5 @@
 //! The `mqtt` invariant: sessions resume, a takeover silences the older connection, retained values
-//! never go back, and wills are published when they are due. It holds under all faults.
+//! have one order and never go back, and wills are published when they are due. It holds under all faults.
 
 use crate::client::mqtt::{Ack, FAILURE, Packet};
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +75,79 @@ impl RetainedView {
         Err(format!(
             "'{topic}' had the retained value {value} after {newer}"
         ))
+    }
+}
+
+/// The order in which subscribers have seen the values of a topic with several writers.
+#[derive(Debug, Default)]
+pub(crate) struct TopicOrder {
+    /// How often each value was sent. One that was sent again may have two places in the order.
+    sends: BTreeMap<u32, u32>,
+    connections: Vec<Vec<u32>>,
+}
+
+impl TopicOrder {
+    pub(crate) fn record_send(&mut self, value: u32) {
+        *self.sends.entry(value).or_default() += 1;
+    }
+
+    /// Records the values that one connection has got, whether retained or live.
+    pub(crate) fn record_connection(&mut self, values: Vec<u32>) {
+        self.connections.push(values);
+    }
+
+    /// Checks that one order of the values explains all connections.
+    pub(crate) fn check(&self, topic: &str) -> Result<(), String> {
+        let mut earlier = BTreeMap::<u32, BTreeSet<u32>>::new();
+        for values in &self.connections {
+            let mut values = values.clone();
+            values.retain(|value| self.sends.get(value) == Some(&1));
+            // Another SUBSCRIBE repeats the current value.
+            values.dedup();
+            for [before, after] in values.array_windows() {
+                earlier.entry(*after).or_default().insert(*before);
+            }
+        }
+        // The values that cannot be put in order are on a cycle, or follow one.
+        loop {
+            let mut found = earlier
+                .iter()
+                .filter(|(_, of)| !of.iter().any(|v| earlier.contains_key(v)));
+            let Some((&value, _)) = found.next() else {
+                break;
+            };
+            earlier.remove(&value);
+        }
+        match earlier.first_key_value() {
+            Some((value, before)) => Err(format!(
+                "the subscribers of '{topic}' saw no single order, beginning at {value} after {before:?}"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Checks the last value that a persistent session has got, once the writers have finished.
+pub(crate) fn check_last_value(
+    topic: &str,
+    last: Option<u32>,
+    retained: u32,
+) -> Result<(), String> {
+    match last == Some(retained) {
+        true => Ok(()),
+        false => Err(format!(
+            "'{topic}' retains {retained}, but its subscriber ends with {last:?}"
+        )),
+    }
+}
+
+/// Checks that a persistent session has got all retained messages of its subscription.
+pub(crate) fn check_retained_arrived(round: &str, missing: &BTreeSet<u32>) -> Result<(), String> {
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "the device of '{round}' lacks the retained settings {missing:?}"
+        )),
     }
 }
 
@@ -161,6 +234,22 @@ mod tests {
         view.check("t", 7, false).unwrap();
         assert!(view.check("t", 6, true).is_err());
         view.check("t", 7, true).unwrap();
+    }
+
+    #[test]
+    fn disagreement_or_step_back_is_a_violation_unless_the_value_was_sent_again() {
+        let check = |sends: &[u32], connections: &[&[u32]]| {
+            let mut order = TopicOrder::default();
+            sends.iter().for_each(|value| order.record_send(*value));
+            connections
+                .iter()
+                .for_each(|values| order.record_connection(values.to_vec()));
+            order.check("t").is_ok()
+        };
+        assert!(check(&[1, 2, 3], &[&[3, 3, 1], &[1, 2], &[3, 2]]));
+        assert!(!check(&[1, 2, 3], &[&[3, 1], &[1, 2], &[2, 3]]));
+        assert!(!check(&[1, 2], &[&[2, 1, 2]]));
+        assert!(check(&[1, 2, 2], &[&[2, 1, 2]]));
     }
 
     #[test]

@@ -30,6 +30,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: mqtt_late_writes,
     },
     Scenario {
+        name: "retained-writers",
+        description: "several MQTT clients retain values on one topic, while leaders change",
+        reaches: &[Subject::Case(Case::MovedExchange)],
+        seconds: 10,
+        script: retained_writers,
+    },
+    Scenario {
         name: "retained-backups",
         description: "retained messages are backed up and restored, while leaders change",
         reaches: &[Subject::Case(Case::RetainedRestore)],
@@ -38,12 +45,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// Six consecutive clients have all of MQTT's roles. The isolated node returns with its connections.
+/// Seven consecutive clients have all of MQTT's roles. The isolated node returns with its connections.
 fn mqtt_sessions(options: &mut Options) {
     use FaultKind::{Hold, Kill, Partition, Pause, PowerLoss, Stop};
     let draws = options.draws();
     options.nodes = 3;
-    options.workloads = vec![Workload::MqttFleet; 6];
+    options.workloads = vec![Workload::MqttFleet; Role::ALL.len()];
     options.workloads.push(Workload::StompClient);
     options.tuning.grace_period = Duration::from_secs(draws.pick("grace period", &[0, 10]));
     add_fault(options, draws.pick("crash", &[Kill, PowerLoss]), 0, 2..5);
@@ -64,6 +71,14 @@ fn mqtt_late_writes(options: &mut Options) {
     options.habits.mqtt_roles = vec![Role::Retained, Role::Retained, exactly_once];
     options.habits.think = Duration::from_millis(300);
     add_fault(options, FaultKind::Partition, 0, 1..8);
+}
+
+fn retained_writers(options: &mut Options) {
+    options.nodes = 3;
+    options.workloads = vec![Workload::MqttFleet; 2];
+    options.habits.mqtt_roles = vec![Role::Writers];
+    options.habits.think = Duration::from_millis(60);
+    replace_leaders(options);
 }
 
 fn retained_backups(options: &mut Options) {

@@ -5,6 +5,7 @@ mod retained;
 mod session;
 mod takeover;
 mod wills;
+mod writers;
 
 use super::WorkloadContext;
 use super::rounds::Round;
@@ -18,16 +19,18 @@ pub(crate) enum Role {
     Retained,
     Takeover,
     Wills,
+    Writers,
 }
 
 impl Role {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Flow(Promise::ExactlyOnce),
         Self::Retained,
         Self::Flow(Promise::AtLeastOnce),
         Self::Wills,
         Self::Flow(Promise::NoLoss),
         Self::Takeover,
+        Self::Writers,
     ];
 }
 
@@ -41,6 +44,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             Role::Retained => retained::run(ctx, &round).await,
             Role::Takeover => takeover::run(ctx, &round).await,
             Role::Wills => wills::run(ctx, &round).await,
+            Role::Writers => writers::run(ctx, &round).await,
         }
     }
 }

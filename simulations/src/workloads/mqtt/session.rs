@@ -111,12 +111,16 @@ impl Session {
 
     /// Returns once the server has granted the subscription. Nothing may be published to it yet.
     pub(super) async fn subscribe(&mut self, filter: &str, qos: u8) {
-        let filter = filter.to_owned();
-        self.begin(Step::Subscribe { filter, qos });
+        self.begin_subscribe(filter, qos);
         while !self.is_idle() {
             let events = self.poll().await;
             assert!(events.is_empty(), "{} got {events:?} too early", self.id);
         }
+    }
+
+    pub(super) fn begin_subscribe(&mut self, filter: &str, qos: u8) {
+        let filter = filter.to_owned();
+        self.begin(Step::Subscribe { filter, qos });
     }
 
     fn begin(&mut self, step: Step) {
