@@ -83,6 +83,7 @@ pub use route::{Publish, Route, RouteError, RouteTarget};
 pub use table::Table;
 pub use table::binding_id::BindingId;
 pub use table::binding_scan::{BindingCopy, BindingFilter, BindingScan};
+pub use table::declarers::VIA_LOCAL;
 pub use table::dependencies::Dependencies;
 pub use table::view::{BindingView, ExchangeView, QueueView, properties_key};
 pub use update::changed_arguments;

@@ -57,6 +57,18 @@ def test_new_token_replaces_permissions_of_cached_routes_and_consumers(node):
         eventually(lambda: connection.process_data_events(0.1) or cancelled, 30, "the consumer is cancelled")
 
 
+def test_token_reads_a_queue_that_a_wider_token_of_its_subject_has_bound(node):
+    with node.connect("", KEY.token()) as deployment:
+        channel = deployment.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("deployed", durable=True)
+        channel.queue_bind("deployed", "amq.topic", "deployed")
+        channel.basic_publish("amq.topic", "deployed", b"m")
+        with node.connect("", KEY.token("warren.read:*/deployed")) as service:
+            assert service.channel().basic_get("deployed", auto_ack=True)[2] == b"m"
+        channel.queue_delete("deployed")
+
+
 @pytest.mark.parametrize(
     ("secret", "text"),
     [

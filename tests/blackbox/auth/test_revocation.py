@@ -2,6 +2,7 @@
 
 import contextlib
 import secrets
+import time
 
 import pytest
 
@@ -20,11 +21,16 @@ TIMEOUT_S = 30
 
 
 class Service(WebService):
-    """Knows the user `remote`, and grants everything except the names in `denied`."""
+    """Knows the user `remote`, and grants everything except the names and keys in `denied`. It fails at the key `broken`."""
 
     def __init__(self):
-        super().__init__(lambda _, asked: "allow" if asked["username"] == "remote" and asked.get("name") not in self.denied else "deny")
+        super().__init__(self.answer)
         self.denied = set()
+
+    def answer(self, _, asked):
+        if asked.get("routing_key") == "broken":
+            return 500, ""
+        return "allow" if asked["username"] == "remote" and not self.denied & {asked.get("name"), asked.get("routing_key")} else "deny"
 
 
 @pytest.fixture(scope="module")
@@ -180,13 +186,17 @@ def test_consumer_of_a_named_queue_ends_when_its_own_binding_is_forbidden(tenant
     tenant.await_ready(1)
 
 
-@pytest.mark.parametrize("way", ["amqp", "http", "exchange"])
+@pytest.mark.parametrize("way", ["amqp", "http", "apply", "exchange"])
 def test_forbidden_binding_of_an_earlier_connection_bars_only_its_user(node, tenant, way):
     api, setup = node.api(tenant.name, tenant.name), tenant.amqp()
     if way == "amqp":
         setup.channel().queue_bind("q", "amq.topic", "news.#")
     elif way == "http":
         api.post("bindings", tenant.name, "e", "amq.topic", "q", "q", body={"routing_key": "news.#"})
+    elif way == "apply":
+        tenant.set_password(tenant.name, "policymaker")
+        binding = {"source": "amq.topic", "destination": "q", "destination_type": "queue", "routing_key": "news.#"}
+        api.post("definitions", tenant.name, "apply", body={"bindings": [binding]})
     else:
         tenant.admin.queue_bind("q", "amq.fanout", "")
         setup.channel().exchange_bind("amq.fanout", "amq.topic", "news.#")
@@ -211,6 +221,55 @@ def test_forbidden_binding_of_an_earlier_connection_bars_only_its_user(node, ten
     tenant.admin.queue_bind("q", "amq.topic", "news.#")
     assert tenant.admin.routed("amq.topic", "news.a", b"granted")
     assert tenant.amqp().channel().bodies("q") == [b"granted"]
+
+
+@pytest.mark.parametrize("remedy", ["repetition", "new user", "promotion"])
+def test_administrator_lifts_the_bar_of_a_forbidden_binding(tenant, remedy):
+    tenant.amqp().channel().queue_bind("q", "amq.topic", "news.#")
+    tenant.permit(configure="^$", write="^$", read="^q$")
+    assert tenant.admin.routed("amq.topic", "news.a", b"granted")
+    channel = tenant.amqp().channel()
+    assert channel.queue_declare("q", passive=True).message_count == 1
+    with pytest.raises(ChannelClosed, match="amq.topic.*queue 'q'"):
+        channel.get("q")
+    if remedy == "repetition":
+        tenant.admin.queue_bind("q", "amq.topic", "news.#")
+    elif remedy == "new user":
+        tenant.api.delete("users", tenant.name)
+        tenant.set_password(tenant.name)
+        tenant.permit(read="^q$")
+    else:
+        tenant.set_password(tenant.name, "administrator")
+    assert tenant.amqp().channel().bodies("q") == [b"granted"]
+
+
+def test_user_without_its_tag_cannot_consume_its_events_again(tenant):
+    tenant.set_password(tenant.name, "monitoring")
+    tenant.api.put("permissions", "/", tenant.name, body=EVERYTHING)
+    connection = Connection((HOST, tenant.node.amqp), user=tenant.name, password=tenant.name)
+    tenant.callback(connection.drop)
+    channel = connection.channel()
+    channel.queue_declare(tenant.name)
+    tenant.callback(tenant.api.delete, "queues", "/", tenant.name)
+    channel.queue_bind(tenant.name, "amq.rabbitmq.event", "none")
+    channel.consume(tenant.name, "barred")
+    tenant.set_password(tenant.name)
+    assert channel.wait("basic.cancel").consumer_tag == "barred"
+    with pytest.raises(ChannelClosed, match="tag monitoring"):
+        channel.consume(tenant.name)
+
+
+def test_http_backend_is_asked_only_about_the_bindings_of_the_connection(tenant, service):
+    service.denied = set()
+    tenant.amqp("remote").channel().queue_bind("q", "amq.topic", "earlier")
+    service.requests.clear()
+    channel = tenant.amqp("remote").channel()
+    channel.queue_bind("q", "amq.topic", "own")
+    channel.consume("q", "barred")
+    service.denied = {"own"}
+    eventually(lambda: tenant.admin.routed("", "q") and tenant.admin.exists("q").consumer_count == 0, TIMEOUT_S, "the consumer is cancelled")
+    service.denied = set()
+    assert {asked.get("routing_key") for _, _, asked in service.requests} == {None, "own"}
 
 
 def test_binding_of_another_user_does_not_end_a_consumer(tenant):
@@ -260,6 +319,21 @@ def test_http_backend_is_asked_again_about_a_will(node, tenant, service):
     logged(node, "dropped the will", tenant.name)
     service.denied = set()
     assert [body for body in tenant.admin.bodies("q") if body] == [b"permitted"]
+
+
+def test_failure_of_another_question_does_not_save_a_denied_will(node, tenant, service):
+    service.denied = set()
+    tenant.admin.queue_bind("q", "amq.topic", "gone")
+    client = MqttClient(node.mqtt, f"{tenant.name}:remote", "device", password="remote", will={"topic": "gone", "payload": b"will"})
+    tenant.callback(client.drop)
+    service.denied = {"gone"}
+    # The grant at CONNECT lasts for a second.
+    time.sleep(3)
+    client.start_publish("broken", b"")
+    assert client.end_code() is not None
+    logged(node, "dropped the will", tenant.name)
+    service.denied = set()
+    assert tenant.admin.exists("q").message_count == 0
 
 
 def test_http_backend_revokes_running_consumers(tenant, service):

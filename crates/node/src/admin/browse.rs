@@ -130,12 +130,10 @@ pub async fn find(
 ) -> Result<QueueRef, Refusal> {
     let handles = &admin.publish;
     let table = || handles.cluster.metadata().table().read();
-    let access = if configures {
-        Access::Configure
-    } else {
-        Access::Read
+    let check = || match configures {
+        true => user.check(&table(), vhost, Access::Configure, "queue", name),
+        false => admin.access.check_receiving(&table(), user, vhost, name),
     };
-    let check = || user.check(&table(), vhost, access, "queue", name);
     user.decide(check).await?;
     let table = table();
     let view = table.check_passive_queue(vhost, name, handles.cluster.local.own_session())?;

@@ -28,7 +28,7 @@ pub const TARGET: &str = "audit";
 /// The [`Actor::via`] of the HTTP API.
 pub const VIA_HTTP: &str = "http";
 /// The [`Actor::via`] of the node's local socket.
-pub const VIA_LOCAL: &str = "local";
+pub const VIA_LOCAL: &str = warren_routing::VIA_LOCAL;
 /// The values of [`Actor::via`] that a request to a queue's leader can carry.
 const FORWARDED_VIAS: [&str; 7] = [
     "amqp", "mqtt", "stomp", "stream", "startup", VIA_HTTP, VIA_LOCAL,

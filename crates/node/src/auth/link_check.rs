@@ -201,7 +201,8 @@ impl AccessControl {
                 return require(!is_restricted, UserDenial::LoopbackUser);
             }
             Permission::ConfigureQueue(name) => on_queue(Access::Configure, name),
-            Permission::ReadQueue(name) => on_queue(Access::Read, name),
+            Permission::ReadQueue(name) => on_queue(Access::Read, name)
+                .and_then(|()| self.check_declared_bindings(table, user, vhost, name)),
             Permission::WriteQueue(_) if !self.cluster.settings().queue_write_checks => Ok(()),
             Permission::WriteQueue(name) => on_queue(Access::Write, name),
             Permission::ReadExchange(name, key) => on_exchange(Access::Read, name, key)

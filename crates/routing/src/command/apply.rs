@@ -270,15 +270,15 @@ impl Table {
             } else {
                 self.apply_one(QueueId::new(index, next), command, applied)
             });
-            if let Command::Bind(binding) = command
-                && let Some(Some(by)) = attributions.get(position)
+            if let Some(Some(by)) = attributions.get(position)
                 && outcomes.last() == Some(&CommandOutcome::Done)
             {
-                self.record_declarer(binding, &by.origin.user, applied);
+                self.record_declarer(command, &by.origin, applied);
             }
             // Not part of `delete_user`, with which a refused import also removes its new users.
             if let Command::DeleteUser { name } = command {
                 self.mark_deleted_author(name, applied);
+                self.erase_deleted_declarer(name, applied);
             }
             applied
                 .changes_by_command

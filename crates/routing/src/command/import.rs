@@ -136,7 +136,7 @@ impl Table {
             }
             Definition::Author(imported) => {
                 self.pause_replaced_link(&imported.key, applied);
-                self.record_author(&imported.key, &imported.author, applied);
+                self.import_author(&imported.key, &imported.author, applied);
                 Ok(())
             }
         }

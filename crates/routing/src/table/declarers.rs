@@ -1,13 +1,15 @@
 //! Records which users have declared a binding, so that a narrowed permission can tell their
 //! bindings from those that an administrator has made for them.
 //!
-//! Only a [`Command::Bind`](warren_model::Command::Bind) has a declarer, even if it repeats a binding.
-//! Administrators are not recorded. Nor are the bindings of exclusive queues and MQTT sessions,
-//! which all count as their subscriber's.
+//! A bind records its user, even if it repeats a binding, and so does an applied topology file. Only
+//! internal users are recorded, because the rights of an external login say nothing about those of
+//! the next. An administrator's bind erases the binding's declarers instead. The bindings of exclusive
+//! queues and MQTT sessions have none, because they all count as their subscriber's.
 //!
-//! Invariant: a declarer's record is deleted with its binding.
+//! Invariant: a declarer's record is deleted with its binding, and with its user.
 //!
-//! Cost: a record and about 16 bytes of memory for each user of a binding.
+//! Cost: a record and about 16 bytes of memory for each user of a binding. Deleting a user takes
+//! one pass over all of them.
 
 use crate::command::apply::ApplyOutput;
 use crate::record::restore::reject_duplicate;
@@ -18,9 +20,13 @@ use crate::table::names::Symbol;
 use crate::table::view::BindingView;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use warren_model::FeatureLevel;
+use warren_model::change::Origin;
 use warren_model::command::Binding;
 use warren_model::mqtt::queues::QueueKind;
+use warren_model::{Command, Definition, FeatureLevel};
+
+/// The [`Origin::via`] of a node's local socket, whose user is an administrator.
+pub const VIA_LOCAL: &str = "local";
 
 /// Pairs of a binding's slot and a user's interned name. Clones of the table share them until one changes.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +36,11 @@ impl Declarers {
     fn of(&self, binding: u32) -> impl Iterator<Item = Symbol> {
         let pairs = self.0.range((binding, 0)..=(binding, u32::MAX));
         pairs.map(|(_, user)| Symbol(*user))
+    }
+
+    fn bindings_of(&self, user: Symbol) -> impl Iterator<Item = u32> {
+        let pairs = self.0.iter().filter(move |(_, other)| *other == user.0);
+        pairs.map(|(binding, _)| *binding)
     }
 
     fn contains(&self, binding: u32, user: Symbol) -> bool {
@@ -77,45 +88,62 @@ impl Table {
         declared
     }
 
-    /// Returns whether repeating an existing binding would record `user` as one of its declarers.
-    pub fn lacks_declarer(&self, binding: &Binding, user: &str) -> bool {
-        self.binding_without_declarer(binding, user).is_some()
+    /// Returns whether the internal `user` would change the declarers of a binding by repeating it.
+    pub fn changes_declarers(&self, binding: &Binding, user: &str) -> bool {
+        let number = self.find_binding(binding).ok().flatten();
+        number.is_some_and(|number| match self.is_administrator(user) {
+            true => self.declarers.of(number).next().is_some(),
+            false => self.lacks_declarer(number, user),
+        })
     }
 
-    /// Records that `user` has declared `binding`.
+    /// Updates the declarers of the bindings that a successful command has declared.
     pub(crate) fn record_declarer(
         &mut self,
-        binding: &Binding,
-        user: &str,
+        command: &Command,
+        origin: &Origin,
         applied: &mut ApplyOutput,
     ) {
-        if let Some(number) = self.binding_without_declarer(binding, user) {
-            let user = self.names.acquire(user.as_bytes());
-            self.declarers.insert(number, user);
-            self.put(
-                applied,
-                self.declarer_key(number, user),
-                record::empty_value(),
-            );
+        if let Command::Bind(binding) = command {
+            self.update_declarers(binding, origin, applied);
+        } else if let Command::Apply(change) = command {
+            for definition in &change.put {
+                if let Definition::Binding(binding) = definition {
+                    self.update_declarers(binding, origin, applied);
+                }
+            }
         }
     }
 
-    /// Returns the slot of `binding` if it exists, and `user` has yet to be recorded for it.
-    fn binding_without_declarer(&self, binding: &Binding, user: &str) -> Option<u32> {
-        let mut tags = self.user(user).into_iter().flat_map(|user| &user.tags);
-        // The broker's own commands have no user.
-        if self.level() < FeatureLevel::SAFE_DEFAULTS
-            || user.is_empty()
-            || tags.any(|tag| tag == "administrator")
-        {
-            return None;
+    fn update_declarers(&mut self, binding: &Binding, origin: &Origin, applied: &mut ApplyOutput) {
+        let Ok(Some(number)) = self.find_binding(binding) else {
+            return;
+        };
+        if origin.via == VIA_LOCAL || self.is_administrator(&origin.user) {
+            self.erase_declarers(number, applied);
+        } else if self.lacks_declarer(number, &origin.user) {
+            let user = self.names.acquire(origin.user.as_bytes());
+            self.declarers.insert(number, user);
+            let key = self.declarer_key(number, user);
+            self.put(applied, key, record::empty_value());
         }
-        let number = self.find_binding(binding).ok()??;
+    }
+
+    fn is_administrator(&self, user: &str) -> bool {
+        let mut tags = self.user(user).into_iter().flat_map(|user| &user.tags);
+        tags.any(|tag| tag == "administrator")
+    }
+
+    /// Returns whether `user` has yet to be recorded for the binding in slot `number`.
+    fn lacks_declarer(&self, number: u32, user: &str) -> bool {
         let queue = self.bindings.get(number).destination.as_queue();
         let is_subscription = queue
             .map(|slot| &self.queues[slot])
             .is_some_and(|queue| queue.exclusive.is_some() || QueueKind::of(&queue.name).is_some());
-        (!is_subscription && !self.has_declarer(number, user)).then_some(number)
+        self.level() >= FeatureLevel::SAFE_DEFAULTS
+            && self.user(user).is_some()
+            && !is_subscription
+            && !self.has_declarer(number, user)
     }
 
     fn has_declarer(&self, number: u32, user: &str) -> bool {
@@ -123,17 +151,28 @@ impl Table {
         user.is_some_and(|user| self.declarers.contains(number, user))
     }
 
-    /// Erases the declarers of the binding in slot `number`, which is about to be removed.
+    /// Erases the declarers of the binding in slot `number`.
     pub(crate) fn erase_declarers(&mut self, number: u32, applied: &mut ApplyOutput) {
         for user in Vec::from_iter(self.declarers.of(number)) {
-            self.erase(
-                applied,
-                self.declarer_key(number, user),
-                &record::empty_value(),
-            );
-            self.declarers.remove(number, user);
-            self.names.release(user);
+            self.erase_declarer(number, user, applied);
         }
+    }
+
+    /// Erases the deleted user `name` from the declarers of all bindings.
+    pub(crate) fn erase_deleted_declarer(&mut self, name: &str, applied: &mut ApplyOutput) {
+        let Some(user) = self.names.find(name.as_bytes()) else {
+            return;
+        };
+        for number in Vec::from_iter(self.declarers.bindings_of(user)) {
+            self.erase_declarer(number, user, applied);
+        }
+    }
+
+    fn erase_declarer(&mut self, number: u32, user: Symbol, applied: &mut ApplyOutput) {
+        let key = self.declarer_key(number, user);
+        self.erase(applied, key, &record::empty_value());
+        self.declarers.remove(number, user);
+        self.names.release(user);
     }
 
     pub(crate) fn load_declarer(

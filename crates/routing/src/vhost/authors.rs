@@ -18,7 +18,8 @@ use warren_model::{FeatureLevel, Refusal};
 pub(crate) struct Authorship {
     pub(crate) value_hash: [u8; 32],
     pub(crate) author: Author,
-    /// Whether the internal user who set the parameter has been deleted since.
+    /// Whether the internal user who set the parameter has been deleted since, or may have been
+    /// before an import.
     pub(crate) is_deleted: bool,
 }
 
@@ -29,8 +30,8 @@ impl Table {
         (Some(recorded.value_hash) == self.authored_value_hash(key)).then_some(&recorded.author)
     }
 
-    /// Returns whether the internal user who set a parameter has been deleted since. A new user
-    /// with that name gives the link its rights, but has never known the credentials in it.
+    /// Returns whether the internal user who set a parameter may have been deleted since. A new
+    /// user with that name gives the link its rights, but has never known the credentials in it.
     pub fn is_author_deleted(&self, key: &ParameterKey) -> bool {
         self.links
             .author(key)
@@ -70,17 +71,33 @@ impl Table {
     }
 
     /// Records the author of the current value of a parameter or policy, if that exists.
-    pub(crate) fn record_author(
-        &mut self,
-        key: &ParameterKey,
-        author: &Author,
-        applied: &mut ApplyOutput,
-    ) {
+    fn record_author(&mut self, key: &ParameterKey, author: &Author, applied: &mut ApplyOutput) {
         let authorship = self.authored_value_hash(key).map(|value_hash| Authorship {
             value_hash,
             author: author.clone(),
             // Resuming a link records its author again.
             is_deleted: self.is_author_deleted(key) && self.parameter_author(key) == Some(author),
+        });
+        self.set_author(key, authorship, applied);
+    }
+
+    /// Records an imported author. A file cannot tell its author from today's user of that name, so
+    /// an author who is new to the table counts as deleted.
+    pub(crate) fn import_author(
+        &mut self,
+        key: &ParameterKey,
+        author: &Author,
+        applied: &mut ApplyOutput,
+    ) {
+        if self.parameter_author(key) == Some(author) {
+            return;
+        }
+        let authorship = self.authored_value_hash(key).map(|value_hash| Authorship {
+            value_hash,
+            author: author.clone(),
+            is_deleted: self.level() >= FeatureLevel::SAFE_DEFAULTS
+                && key.component != POLICY_COMPONENT
+                && matches!(author, Author::Internal(_)),
         });
         self.set_author(key, authorship, applied);
     }

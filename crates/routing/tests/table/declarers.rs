@@ -1,6 +1,7 @@
 //! Tests the records of the users who have declared a binding.
 
 use crate::world::{TableFixture, binding, delete_queue, exchange_binding};
+use warren_model::command::{PasswordHashing, User};
 use warren_model::sweep::SweepCommand;
 use warren_model::{Command, FeatureLevel};
 
@@ -11,6 +12,18 @@ fn world_at(level: FeatureLevel) -> TableFixture {
         .exchange("x", "topic")
         .exchange("y", "fanout")
         .queue("q");
+    for (name, tag) in [
+        ("ann", "management"),
+        ("bob", "monitoring"),
+        ("root", "administrator"),
+    ] {
+        world.run_ok(Command::PutUser(User {
+            name: name.into(),
+            password_hash: Vec::new(),
+            hashing: PasswordHashing::SaltedSha256,
+            tags: vec![tag.into()],
+        }));
+    }
     world
 }
 
@@ -40,18 +53,38 @@ fn declarers_are_found_through_exchanges_and_go_with_their_binding() {
     assert!(
         world
             .table
-            .lacks_declarer(&binding("y", "given", "q"), "ann")
+            .changes_declarers(&binding("y", "given", "q"), "ann")
     );
     assert!(
         !world
             .table
-            .lacks_declarer(&binding("x", "shared", "q"), "ann")
+            .changes_declarers(&binding("x", "shared", "q"), "ann")
     );
     world.assert_consistent();
 
     world.run_ok(Command::Unbind(binding("x", "shared", "q")));
     world.bind("x", "shared", "q");
     assert_eq!(keys(&world, "ann"), ["indirect"]);
+    world.assert_consistent();
+}
+
+#[test]
+fn declarers_go_with_their_user_and_yield_to_an_administrator() {
+    let mut world = world_at(FeatureLevel::SAFE_DEFAULTS);
+    for user in ["ann", "bob", "external"] {
+        for key in ["a", "b"] {
+            world.run_as(user, Command::Bind(binding("x", key, "q")));
+        }
+    }
+    assert_eq!(keys(&world, "external"), [""; 0]);
+    world.run_ok(Command::DeleteUser { name: "ann".into() });
+    assert_eq!(keys(&world, "ann"), [""; 0]);
+
+    let repeated = binding("x", "a", "q");
+    assert!(world.table.changes_declarers(&repeated, "root"));
+    world.run_as("root", Command::Bind(repeated.clone()));
+    assert!(!world.table.changes_declarers(&repeated, "root"));
+    assert_eq!(keys(&world, "bob"), ["b"]);
     world.assert_consistent();
 }
 

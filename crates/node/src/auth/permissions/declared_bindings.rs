@@ -1,45 +1,61 @@
-//! Applies a user's current permissions to the bindings that the user has declared earlier.
+//! Applies an internal user's current permissions to the bindings that it has declared earlier.
 //!
 //! A user may not read a queue that one of its own, now forbidden, bindings leads to. The binding
 //! stays, so that the queue's other consumers lose no message. Other users' bindings do not count:
 //! an administrator may bind a queue for a consumer who could not.
 //!
-//! Cost: each check of a queue's read permission, as for a get, visits the bindings that lead to it.
+//! Cost: a check visits the bindings that lead to the queue, so a connection remembers its result.
 
+use super::Access;
+use crate::auth::AccessControl;
 use crate::auth::principal::{Principal, Rights};
 use warren_model::Refusal;
 use warren_model::command::Binding;
 use warren_routing::{BindingView, Table};
 
-impl Principal {
-    /// Returns a 403 refusal if the user has declared a binding that leads to `queue`, and may no
-    /// longer receive its messages.
-    pub(super) fn check_declared_bindings(
+impl AccessControl {
+    /// Authorizes (403) receiving the messages of `queue`.
+    pub(crate) fn check_receiving(
         &self,
         table: &Table,
+        user: &Principal,
         vhost: &str,
         queue: &str,
     ) -> Result<(), Refusal> {
-        if let Rights::Link(link) = &self.rights {
+        user.check(table, vhost, Access::Read, "queue", queue)?;
+        self.check_declared_bindings(table, user, vhost, queue)
+    }
+
+    /// Returns a 403 refusal if an internal user has declared a binding that leads to `queue`, and may
+    /// no longer receive its messages. Administrators can grant themselves any permission.
+    pub(crate) fn check_declared_bindings(
+        &self,
+        table: &Table,
+        user: &Principal,
+        vhost: &str,
+        queue: &str,
+    ) -> Result<(), Refusal> {
+        if let Rights::Link(link) = &user.rights {
             let mut authors = link.restricting(table);
-            return authors.try_for_each(|a| a.check_declared_bindings(table, vhost, queue));
+            return authors.try_for_each(|a| self.check_declared_bindings(table, a, vhost, queue));
         }
-        // Check every binding, so that an authorization backend gets all questions at once.
-        let mut result = Ok(());
-        for binding in table.bindings_declared_by(self.name(), vhost, queue) {
-            result = result.and(self.check_existing_binding(table, &binding));
+        if !user.is_internal() || user.is_administrator(table) {
+            return Ok(());
         }
-        result.map_err(|Refusal { text, .. }| {
+        let declared = table.bindings_declared_by(user.name(), vhost, queue);
+        let check = |binding| self.check_existing_binding(table, user, binding);
+        declared.iter().try_for_each(check).map_err(|Refusal { text, .. }| {
             Refusal::access_refused(format!(
-                "{text}; the user's binding of it leads to queue '{queue}', and an administrator must remove or permit it"
+                "{text}; the user's binding of it leads to queue '{queue}', and an administrator must remove or repeat it"
             ))
         })
     }
 
-    /// Like [`Self::check_binding_source`], for a binding in the table.
+    /// Authorizes (403) receiving the messages that a binding in the table selects.
     pub(crate) fn check_existing_binding(
         &self,
         table: &Table,
+        user: &Principal,
         view: &BindingView<'_>,
     ) -> Result<(), Refusal> {
         let binding = Binding {
@@ -50,6 +66,7 @@ impl Principal {
             arguments: view.arguments.to_vec(),
             session: warren_model::SessionId::default(),
         };
-        self.check_binding_source(table, view.vhost, &binding)
+        user.check_binding_source(table, view.vhost, &binding)?;
+        self.check_event_source(table, user, view.source)
     }
 }

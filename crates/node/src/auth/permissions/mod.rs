@@ -30,6 +30,8 @@ use warren_routing::Table;
 
 /// The prefix of the queue names that the broker generates.
 pub(crate) const GENERATED_PREFIX: &str = "amq.gen-";
+/// Ends a refusal without a decision. Any other ends with a quoted name.
+const UNAVAILABLE: &str = "is unavailable";
 
 impl Principal {
     /// Returns whether the user may publish messages with another user's name in `user_id`.
@@ -78,8 +80,6 @@ impl Principal {
         name: &str,
     ) -> bool {
         self.resource_verdict(table, vhost, access, kind, name) == Verdict::Allowed
-            && (!reads_queue(access, kind)
-                || self.check_declared_bindings(table, vhost, name).is_ok())
     }
 
     /// Returns whether the user's messages may enter `queue`. Without a clear decision, the result
@@ -113,11 +113,7 @@ impl Principal {
             (_, name) => name,
         };
         let verdict = self.resource_verdict(table, vhost, access, kind, name);
-        self.require(verdict, || format!("{kind} '{name}' in vhost '{vhost}'"))?;
-        match reads_queue(access, kind) {
-            true => self.check_declared_bindings(table, vhost, name),
-            false => Ok(()),
-        }
+        self.require(verdict, || format!("{kind} '{name}' in vhost '{vhost}'"))
     }
 
     /// Returns a 403 refusal if the user has no permission at all on a name, because a passive
@@ -198,7 +194,7 @@ impl Principal {
         let cause = match verdict {
             Verdict::Allowed => return Ok(()),
             Verdict::Denied | Verdict::Rejected => String::new(),
-            Verdict::Unavailable(backend) => format!(", backend {backend} is unavailable"),
+            Verdict::Unavailable(backend) => format!(", backend {backend} {UNAVAILABLE}"),
         };
         Err(Refusal::access_refused(format!(
             "access to {} refused for user '{}'{cause}",
@@ -221,8 +217,9 @@ impl Principal {
     }
 }
 
-fn reads_queue(access: Access, kind: &str) -> bool {
-    access == Access::Read && kind == "queue"
+/// Returns whether a check was refused only because its backend could not be asked.
+pub(crate) fn is_outage(refusal: &Refusal) -> bool {
+    refusal.text.ends_with(UNAVAILABLE)
 }
 
 /// Returns the first verdict that does not allow, if there is one.

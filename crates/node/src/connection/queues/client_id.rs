@@ -5,6 +5,7 @@
 
 use super::SessionHost;
 use crate::auth::audit::{self, Actor};
+use crate::auth::permissions::is_outage;
 use crate::auth::principal::Principal;
 use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::cluster::inbox::InboxMessage;
@@ -120,16 +121,12 @@ async fn is_will_revoked(
     };
     let check = || {
         let admitted = principal.check_vhost(&table.read(), &client.vhost);
-        admitted.and(wills::check(
-            &handles.cluster,
-            principal,
-            &client.vhost,
-            will,
-        ))
+        let permitted = wills::check(&handles.cluster, principal, &client.vhost, will);
+        let mut refusals = [admitted, permitted].into_iter().filter_map(Result::err);
+        refusals.find(|refusal| !is_outage(refusal))
     };
-    let refusal = principal.decide(check).await.err();
+    let refusal = principal.decide(check).await;
     refusal
-        .filter(|_| !principal.is_backend_unavailable())
         .inspect(|refusal| {
             report_dropped_will(handles, actor, &client.vhost, &client.client_id, refusal)
         })

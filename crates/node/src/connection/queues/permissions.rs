@@ -2,13 +2,15 @@
 //!
 //! A consumer needs the read permission on its queue. A *subscription* is a queue that only its
 //! subscribers bind: an exclusive one, or one that the broker has named. Its bindings must stay
-//! permitted too, and so must the bindings of any other queue that the user has declared. The rest
-//! may be an administrator's, and any reader may receive what they select.
+//! permitted too, and so must the bindings of any other queue that an internal user, or an external
+//! user's connection, has declared. The rest may be an administrator's, and any reader may receive
+//! what they select.
 //!
 //! Cost: one check per consumer and per binding of its queue, after each change of the user.
 
 use super::SessionHost;
 use crate::auth::permissions::{Access, GENERATED_PREFIX};
+use crate::connection::topology::own_bindings::is_subscription;
 use crate::stats::protocol::ClientProtocol;
 use std::collections::BTreeMap;
 use warren_host::QueueSession;
@@ -16,7 +18,6 @@ use warren_model::command::Destination;
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::mqtt::topic;
 use warren_model::{QueueId, Refusal};
-use warren_routing::plan::is_subscription_queue;
 use warren_routing::{BindingView, QueueView, Table};
 
 impl SessionHost {
@@ -47,11 +48,10 @@ impl SessionHost {
 
     /// Returns the consumers whose queues the user may not read.
     pub(super) fn forbidden_consumers(&self) -> BTreeMap<u32, Refusal> {
-        let (user, vhost) = (self.identity.principal(), self.identity.vhost());
         let table = self.handles.cluster.metadata().table().read();
         BTreeMap::from_iter(self.consuming().filter_map(|(consumer, queue)| {
             let name = table.queue_by_id(queue)?.name;
-            let checked = user.check(&table, vhost, Access::Read, "queue", name);
+            let checked = self.identity.check_receiving(&table, name);
             Some((consumer, checked.err()?))
         }))
     }
@@ -90,24 +90,30 @@ impl SessionHost {
         result
     }
 
-    /// Returns a 403 refusal if the user can read `queue`, but may no longer create one of its own
-    /// bindings of it.
+    /// Returns a 403 refusal if the user can read `queue`, but may no longer create one of the
+    /// connection's bindings of it.
     fn check_bindings(&self, table: &Table, queue: &QueueView<'_>) -> Result<(), Refusal> {
         let (user, vhost) = (self.identity.principal(), self.identity.vhost());
-        if !user.allows(table, vhost, Access::Read, "queue", queue.name) {
+        let (own, is_subscription) = (&self.identity.own_bindings, is_subscription(queue));
+        if !is_subscription && own.is_empty()
+            || !user.allows(table, vhost, Access::Read, "queue", queue.name)
+        {
             return Ok(());
         }
-        let mut own = table.bindings_declared_by(user.name(), vhost, queue.name);
-        if is_subscription(queue) {
-            let destination = Destination::Queue(queue.name.to_owned());
-            let is_mqtt = QueueKind::of(queue.name).is_some();
-            let all = table.bindings_of_destination(vhost, &destination);
-            own.extend(all.filter(|binding| !is_mqtt || self.is_mqtt_filter(binding)));
-        }
+        let (access, destination) = (
+            &self.handles.access,
+            Destination::Queue(queue.name.to_owned()),
+        );
         // Check every binding, so that an authorization backend gets all questions at once.
         let mut result = Ok(());
-        for binding in &own {
-            result = result.and(self.check_source(table, binding));
+        for binding in table.bindings_of_destination(vhost, &destination) {
+            let is_own = match QueueKind::of(queue.name) {
+                Some(_) => self.is_mqtt_filter(&binding),
+                None => is_subscription || own.contains(queue.name, &binding),
+            };
+            if is_own {
+                result = result.and(access.check_existing_binding(table, user, &binding));
+            }
         }
         result
     }
@@ -125,15 +131,4 @@ impl SessionHost {
         binding.source == self.handles.cluster.settings().mqtt.exchange
             && !topic::filter_of_binding(binding.key, binding.arguments).starts_with(b"$share/")
     }
-
-    fn check_source(&self, table: &Table, binding: &BindingView<'_>) -> Result<(), Refusal> {
-        let (user, access) = (self.identity.principal(), &self.handles.access);
-        user.check_existing_binding(table, binding)?;
-        access.check_event_source(table, user, binding.source)
-    }
-}
-
-/// Returns whether only its subscribers bind `queue`.
-fn is_subscription(queue: &QueueView<'_>) -> bool {
-    queue.exclusive.is_some() || is_subscription_queue(queue.name)
 }

@@ -213,6 +213,7 @@ impl StreamHost {
                     .check(table, self.identity.vhost(), access, kind, name)
             };
             match permission {
+                Permission::Read if kind == "queue" => self.identity.check_receiving(table, name),
                 Permission::Read => may(Access::Read),
                 Permission::Write => may(Access::Write),
                 Permission::ReadOrWrite => may(Access::Read).or_else(|_| may(Access::Write)),

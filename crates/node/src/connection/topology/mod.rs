@@ -2,10 +2,12 @@
 //! change them: permission checks, and predictions from the local routing table.
 //!
 //! [`cleanup`] delays a declare whose result depends on a node that may have failed.
-//! [`exclusives`] deletes a session's exclusive queues.
+//! [`exclusives`] deletes a session's exclusive queues. [`own_bindings`] remembers what an external
+//! user's connection has bound.
 
 pub(super) mod cleanup;
 pub(super) mod exclusives;
+pub(super) mod own_bindings;
 
 use super::identity::ClientIdentity;
 use crate::auth::permissions::Access;
@@ -140,7 +142,8 @@ impl Topology for ClientIdentity {
     }
 
     fn check_read_permission(&self, queue: &str) -> Result<(), Refusal> {
-        self.may(Access::Read, "queue", queue)
+        let table = self.handles.cluster.metadata().table().read();
+        self.check_receiving(&table, queue)
             .map_err(|refusal| self.audit_refusal("queue.read", queue, refusal))
     }
 
@@ -227,9 +230,14 @@ impl Topology for ClientIdentity {
     }
 
     fn check_bind(&self, command: &Binding) -> DeclareCheck {
+        let is_internal = self.principal().is_internal();
         let may = self.may_bind(command).and_then(|()| {
             let table = self.handles.cluster.metadata().table().read();
-            table.check_supported_binding(command)
+            table.check_supported_binding(command)?;
+            if !is_internal {
+                self.own_bindings.record(&table, command);
+            }
+            Ok(())
         });
         if let Err(refusal) = may {
             return DeclareCheck::Refused(self.audit_refusal(
@@ -241,8 +249,9 @@ impl Topology for ClientIdentity {
         self.check(
             || binding_record_key(command),
             // A repeated bind also waits until the binding has its exchange's history, and
-            // goes through the log the first time that this user declares it.
-            |table| match table.awaits_replay(command) || table.lacks_declarer(command, self.user())
+            // goes through the log if it changes who has declared it.
+            |table| match table.awaits_replay(command)
+                || is_internal && table.changes_declarers(command, self.user())
             {
                 true => CheckResult::New,
                 false => table.check_bind(command),
