@@ -113,10 +113,11 @@ def test_delayed_messages_arrive_once_and_an_unroutable_one_waits(site):
         assert (rabbit.kept, rabbit.probes) == (numbered(0, 5), 1)
 
 
-def test_delay_header_does_not_excuse_the_return_of_another_exchange(site):
+def test_shovel_halts_if_a_delayed_exchange_may_be_behind_another(site):
     with Rabbit(b"topic") as rabbit:
         start(site, rabbit)
-        assert "to no queue" in site.await_shovel(state="terminated", forwarded=0, halted=False)["reason"]
+        assert "publish directly to that exchange" in site.await_shovel(halted=True, forwarded=0)["reason"]
+        until(lambda: site.counts("q") == (5, 0))
 
 
 def test_shovel_halts_if_a_returned_message_may_have_been_delayed(site):

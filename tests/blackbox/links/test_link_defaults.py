@@ -117,11 +117,75 @@ def test_shovel_with_a_new_key_first_forwards_its_old_queue(request, site, where
     queue, edited = pause_with_backlog(site, source), from_topic(uri, site.local_uri, "invoice.*")
     preview = preview_import(site, edited)
     assert not preview.get("queues") and not preview.get("warnings")
-    site.api.post("definitions", site.vhost, body={"parameters": [{"component": "shovel", "name": "s", "value": edited}]})
+    import_shovel(site, edited)
     site.api.put("shovels", site.vhost, "s", "resume")
     until(lambda: source.channel.routed("amq.topic", "invoice.sent", b"5"))
     assert site.take_bodies("q", 6) == numbered(0, 6)
     assert queue not in source.names("queues")
+
+
+def import_shovel(site, value):
+    site.api.post("definitions", site.vhost, body={"parameters": [{"component": "shovel", "name": "s", "value": value}]})
+
+
+def shovel_keys(site):
+    return [binding["routing_key"] for binding in site.api.get("bindings", site.vhost) if binding["source"] == "amq.topic"]
+
+
+@pytest.mark.parametrize("state", ["paused", "terminated"])
+def test_old_key_stops_collecting_although_the_shovel_does_not_run(site, state):
+    site.put("shovel", "s", from_topic(site.local_uri, site.local_uri, "#"))
+    site.await_shovel(state="running")
+    edited = from_topic(site.local_uri, site.uri, "public.#") | {"dest-queue": "partner"}
+    if state == "paused":
+        site.api.put("shovels", site.vhost, "s", "pause")
+        import_shovel(site, edited)
+    else:
+        site.put("shovel", "s", edited | {"dest-uri": f"{site.uri}-typo"})
+    until(lambda: shovel_keys(site) == ["public.#"])
+    site.await_shovel(state=state)
+    assert not site.channel.routed("amq.topic", "secret.a", b"secret")
+    assert site.channel.routed("amq.topic", "public.a", b"public")
+    site.put("shovel", "s", edited)
+    site.await_shovel(state="running", forwarded=1)
+    assert site.channel.bodies("partner") == [b"public"]
+
+
+def test_deletion_removes_the_queue_of_an_edit_that_never_ran(site):
+    site.put("shovel", "s", from_topic(site.local_uri, site.local_uri, "order.*"))
+    site.await_shovel(state="running")
+    site.api.put("shovels", site.vhost, "s", "pause")
+    import_shovel(site, from_topic(site.local_uri, site.local_uri, "invoice.*"))
+    until(lambda: shovel_keys(site) == ["invoice.*"])
+    site.api.delete("parameters", "shovel", site.vhost, "s")
+    until(lambda: list(site.names("queues")) == ["q"])
+
+
+@pytest.mark.parametrize("edits", [1, 2])
+def test_new_destination_gets_no_backlog_of_the_old_key(site, edits):
+    site.put("shovel", "s", from_topic(site.local_uri, site.local_uri, "order.*"))
+    queue, new_key = pause_with_backlog(site, site), from_topic(site.local_uri, site.local_uri, "invoice.*")
+    if edits == 2:
+        import_shovel(site, new_key)
+        until(lambda: shovel_keys(site) == ["invoice.*"])
+    import_shovel(site, new_key | {"dest-queue": "partner"})
+    site.api.put("shovels", site.vhost, "s", "resume")
+    site.await_shovel(state="running")
+    assert site.channel.routed("amq.topic", "invoice.sent", b"own")
+    assert site.take_bodies("partner", 1) == [b"own"]
+    assert site.channel.bodies(queue) == numbered(0, 5)
+
+
+def test_other_consumer_of_the_old_queue_does_not_stall_the_shovel(site):
+    site.put("shovel", "s", from_topic(site.local_uri, site.local_uri, "order.*"))
+    queue, other = pause_with_backlog(site, site), site.open_channel()
+    other.qos(1)
+    other.consume(queue)
+    assert other.deliveries(1)
+    import_shovel(site, from_topic(site.local_uri, site.local_uri, "invoice.*"))
+    site.api.put("shovels", site.vhost, "s", "resume")
+    until(lambda: site.channel.routed("amq.topic", "invoice.sent", b"5"))
+    assert site.take_bodies("q", 5) == numbered(1, 6)
 
 
 def test_new_author_gets_no_old_messages_that_it_may_not_read(server, site, maker):
@@ -228,6 +292,10 @@ def test_new_user_cannot_read_the_credentials_of_its_namesake(site, maker):
     for action in "pause", "resume":
         maker.put("federation-upstreams", site.vhost, "u", action)
         assert read() == f"amqp://{MASK}@{HOST}"
+    exported = site.api.get("definitions", site.vhost)
+    site.api.delete("parameters", "federation-upstream", site.vhost, "u")
+    site.api.post("definitions", site.vhost, body=exported)
+    assert read() == f"amqp://{MASK}@{HOST}"
     write("second")
     assert "second" in read()
 

@@ -33,8 +33,18 @@ pub(crate) fn queue_name(cluster_id: &str, id: &LinkId, shovel: &Shovel) -> Opti
 }
 
 /// Returns whether a shovel that is edited from `old` to `new` forwards the messages in its old queue.
-/// It must reach that queue, and AMQP 1.0 cannot unbind it.
+/// They were collected for the old destination, and no other may get them.
 pub(crate) fn inherits_queue(old: &Shovel, new: &Shovel) -> bool {
+    let place = |uri: &Uri| (address(uri), uri.vhost_or("/").to_owned());
+    let places = |shovel: &Shovel| BTreeSet::from_iter(shovel.destination_uris.iter().map(place));
+    reaches_queue(old, new)
+        && old.destination == new.destination
+        && old.destination_uris.protocol() == new.destination_uris.protocol()
+        && places(old) == places(new)
+}
+
+/// Returns whether `new` has its queue beside that of `old`, and can unbind that. AMQP 1.0 cannot.
+pub(crate) fn reaches_queue(old: &Shovel, new: &Shovel) -> bool {
     matches!(new.source, Source::Exchange { .. })
         && *new.source_uris.protocol() == Protocol::Amqp091
         && BTreeSet::from_iter(source_places(old)) == BTreeSet::from_iter(source_places(new))
@@ -42,9 +52,12 @@ pub(crate) fn inherits_queue(old: &Shovel, new: &Shovel) -> bool {
 }
 
 pub(crate) fn shares_source_address(a: &Shovel, b: &Shovel) -> bool {
-    let address = |uri: &Uri| uri.address.as_ref().map(ToString::to_string);
     let own: BTreeSet<_> = a.source_uris.iter().map(address).collect();
     b.source_uris.iter().any(|uri| own.contains(&address(uri)))
+}
+
+fn address(uri: &Uri) -> Option<String> {
+    uri.address.as_ref().map(ToString::to_string)
 }
 
 /// Returns whether each URI of the source has a host, and its virtual host. The hosts are left out,

@@ -9,6 +9,7 @@
 //! the queue.
 
 use super::destination::durable_queue;
+use super::former_queues::Remains;
 use super::subscription::{Consumer, Retention, Subscription};
 use super::upstream_queues::deletion;
 use super::{Task, headers};
@@ -17,6 +18,7 @@ use crate::definition::shovel::{Shovel, Source};
 use crate::definition::uri::Uri;
 use crate::plan::shovel_queue::queue_name;
 use crate::status::{End, Failure};
+use std::collections::BTreeSet;
 use warren_client::CHANNEL;
 use warren_protocol::{
     ACCESS_REFUSED, Method, NOT_FOUND, OwnedTable, PRECONDITION_FAILED, QueueBind, QueueDeclare,
@@ -28,6 +30,7 @@ const TIMEOUT_MS: i64 = 365 * 24 * 60 * 60 * 1000;
 
 pub(super) struct ExchangeSource<'a> {
     task: &'a Task,
+    shovel: &'a Shovel,
     exchange: &'a str,
     key: &'a str,
     /// The name of the durable queue.
@@ -38,6 +41,8 @@ pub(super) struct ExchangeSource<'a> {
     has_consumed: bool,
     /// Whether the consumer is on one of the shovel's [former queues](super::former_queues).
     is_on_former_queue: bool,
+    /// The former queues that had only consumers left. Each is waited for once.
+    awaited_queues: BTreeSet<String>,
 }
 
 impl<'a> ExchangeSource<'a> {
@@ -48,12 +53,14 @@ impl<'a> ExchangeSource<'a> {
         };
         Some(Self {
             task,
+            shovel,
             exchange: name,
             key,
             queue: queue_name(&task.host.announced_identity().1, &task.id, shovel)?,
             needs_binding: false,
             has_consumed: false,
             is_on_former_queue: false,
+            awaited_queues: BTreeSet::new(),
         })
     }
 
@@ -107,15 +114,7 @@ impl<'a> ExchangeSource<'a> {
         consumer: Consumer<'_>,
     ) -> Result<Subscription, Failure> {
         let queue = self.queue.as_str();
-        if source.queue_counts(short(queue)).await?.is_none() {
-            let mut arguments = OwnedTable::new();
-            arguments
-                .put("x-internal-purpose", "shovel")
-                .put("x-queue-type", "classic");
-            let arguments = arguments.to_bytes();
-            declare(source, durable_queue(queue, Some(&arguments))).await?;
-            self.needs_binding = true;
-        }
+        self.needs_binding |= declare_if_missing(source, queue).await?;
         // An AMQP 1.0 connection skips requests during an alarm, so that it can still consume.
         let reply = source.call(CHANNEL, self.binding(queue)).await?;
         self.needs_binding &= Method::decode(&reply) != Ok(Method::QueueBindOk);
@@ -124,7 +123,7 @@ impl<'a> ExchangeSource<'a> {
         }
         let former = self.former_queue_with_messages(source).await?;
         self.is_on_former_queue = former.is_some();
-        let queue = former.as_deref().unwrap_or(queue);
+        let queue = former.as_deref().unwrap_or(&self.queue);
         let started = Consumer { queue, ..consumer }.start(source).await;
         if started.as_ref().is_err_and(is_refusal) {
             self.task.former_queues.forget(&self.task.id, queue);
@@ -138,14 +137,20 @@ impl<'a> ExchangeSource<'a> {
     /// Retires the shovel's former queues, up to the first that has messages, and returns its name.
     /// The new queue must be bound, so that no message misses both.
     async fn former_queue_with_messages(
-        &self,
+        &mut self,
         source: &mut Connection,
     ) -> Result<Option<String>, Failure> {
         let (id, former_queues) = (&self.task.id, &self.task.former_queues);
-        while let Some(former) = former_queues.oldest(id).filter(|_| !source.is_amqp10()) {
+        if source.is_amqp10() {
+            return Ok(None);
+        }
+        for former in former_queues.inherited_by(id, self.shovel) {
             match former.retire(source).await {
-                Ok(true) => return Ok(Some(former.name)),
-                Ok(false) => {}
+                Ok(Remains::Consumers) if !self.awaited_queues.insert(former.name.clone()) => {
+                    continue;
+                }
+                Ok(Remains::Messages | Remains::Consumers) => return Ok(Some(former.name)),
+                Ok(Remains::Nothing) => {}
                 // The new author or login may have no right to those messages.
                 Err(failure) if is_refusal(&failure) && source.is_open() => {
                     tracing::warn!(
@@ -215,8 +220,25 @@ impl<'a> ExchangeSource<'a> {
     }
 }
 
-fn is_refusal(failure: &Failure) -> bool {
+pub(super) fn is_refusal(failure: &Failure) -> bool {
     matches!(failure.reply_code, Some(ACCESS_REFUSED | NOT_FOUND))
+}
+
+/// Returns whether the durable queue was missing.
+pub(super) async fn declare_if_missing(
+    source: &mut Connection,
+    queue: &str,
+) -> Result<bool, Failure> {
+    if source.queue_counts(short(queue)).await?.is_some() {
+        return Ok(false);
+    }
+    let mut arguments = OwnedTable::new();
+    arguments
+        .put("x-internal-purpose", "shovel")
+        .put("x-queue-type", "classic");
+    let arguments = arguments.to_bytes();
+    declare(source, durable_queue(queue, Some(&arguments))).await?;
+    Ok(true)
 }
 
 /// Declares a queue, and returns its name.

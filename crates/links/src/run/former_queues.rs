@@ -1,12 +1,14 @@
 //! The queues that shovels had before an edit of their source's exchange or key.
 //!
 //! Messages arrive in such a queue until it is unbound, so it can have some even if the edit found no
-//! backlog. The shovel forwards them before it consumes its new queue. Every node keeps the list in
-//! memory, because the shovel may move.
+//! backlog. While its destination is the same, the shovel forwards them before it consumes its new
+//! queue. Every node keeps the list in memory, because the shovel may move.
 
 use super::upstream_queues::deletion;
 use crate::client::{Connection, short};
+use crate::definition::shovel::{Shovel, Source};
 use crate::plan::LinkId;
+use crate::plan::shovel_queue::inherits_queue;
 use crate::status::Failure;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -21,12 +23,20 @@ const QUEUES_MAX: usize = 16;
 #[derive(Clone, Default)]
 pub(crate) struct FormerQueues(Arc<Mutex<BTreeMap<LinkId, Vec<FormerQueue>>>>);
 
-/// A queue with its only binding.
+/// A queue, and the definition that it has served.
 #[derive(Clone)]
 pub(super) struct FormerQueue {
     pub(super) name: String,
-    pub(super) exchange: String,
-    pub(super) key: String,
+    pub(super) shovel: Arc<Shovel>,
+}
+
+/// What is left of a queue after [`FormerQueue::retire`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Remains {
+    Nothing,
+    Messages,
+    /// No message is ready, but a consumer may requeue some.
+    Consumers,
 }
 
 impl FormerQueues {
@@ -39,8 +49,11 @@ impl FormerQueues {
         queues.push(queue);
     }
 
-    pub(super) fn oldest(&self, id: &LinkId) -> Option<FormerQueue> {
-        self.0.lock().get(id)?.first().cloned()
+    /// Returns the queues whose messages `shovel` may forward.
+    pub(super) fn inherited_by(&self, id: &LinkId, shovel: &Shovel) -> Vec<FormerQueue> {
+        let mut queues = self.0.lock().get(id).cloned().unwrap_or_default();
+        queues.retain(|queue| inherits_queue(&queue.shovel, shovel));
+        queues
     }
 
     pub(super) fn forget(&self, id: &LinkId, name: &str) {
@@ -57,30 +70,37 @@ impl FormerQueues {
 }
 
 impl FormerQueue {
-    /// Unbinds the queue, and deletes it if it is unused and empty. Returns whether it remains.
-    pub(super) async fn retire(&self, source: &mut Connection) -> Result<bool, Failure> {
-        let queue = short(&self.name);
+    pub(super) async fn unbind(&self, source: &mut Connection) -> Result<(), Failure> {
         // The AMQP 1.0 adapter has no request to unbind.
-        if !source.is_amqp10() {
+        if let Source::Exchange { name, key } = &self.shovel.source
+            && !source.is_amqp10()
+        {
             let unbind = QueueUnbind {
-                queue,
-                exchange: short(&self.exchange),
-                routing_key: short(&self.key),
+                queue: short(&self.name),
+                exchange: short(name),
+                routing_key: short(key),
                 ..QueueUnbind::default()
             };
             source.call(CHANNEL, unbind).await?;
         }
-        let Some(counts) = source.queue_counts(queue).await? else {
-            return Ok(false);
-        };
-        if counts.ready > 0 || counts.consumers > 0 {
-            return Ok(true);
+        Ok(())
+    }
+
+    /// Unbinds the queue, and deletes it if it is unused and empty.
+    pub(super) async fn retire(&self, source: &mut Connection) -> Result<Remains, Failure> {
+        self.unbind(source).await?;
+        let queue = short(&self.name);
+        match source.queue_counts(queue).await? {
+            None => return Ok(Remains::Nothing),
+            Some(counts) if counts.ready > 0 => return Ok(Remains::Messages),
+            Some(counts) if counts.consumers > 0 => return Ok(Remains::Consumers),
+            Some(_) => {}
         }
         let delete = QueueDelete {
             // RabbitMQ refuses the condition for a quorum queue.
             if_empty: source.is_warren(),
             ..deletion(queue)
         };
-        source.call(CHANNEL, delete).await.map(|_| false)
+        source.call(CHANNEL, delete).await.map(|_| Remains::Nothing)
     }
 }

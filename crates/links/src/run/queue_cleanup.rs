@@ -1,18 +1,19 @@
 //! Deletes the durable queue of a shovel from an exchange, once the shovel is gone or has another
-//! source. Only the shovel's deletion discards messages: after an edit, a queue that has any is
-//! unbound and kept, and the shovel [forwards them](super::former_queues) if it can.
+//! source. Only the shovel's deletion discards messages: after an edit, the queue is unbound at once,
+//! and kept if it has any. The shovel [forwards them](super::former_queues) if it may.
 //!
 //! Every node's supervisor does this, because a paused shovel has no task, and the node of a running
-//! one may have failed. Cost: one short connection from each node to each URI of the source.
+//! one may have failed. Cost: a few short connections from each node to each URI of the source.
 
-use super::former_queues::{FormerQueue, FormerQueues};
+use super::exchange_source::{declare_if_missing, is_refusal};
+use super::former_queues::{FormerQueue, FormerQueues, Remains};
 use super::upstream_queues::deletion;
 use crate::authority::Authority;
 use crate::client::{Connection, short};
 use crate::definition::shovel::{Shovel, Source};
 use crate::definition::uri::Uri;
 use crate::host::Host;
-use crate::plan::shovel_queue::{inherits_queue, queue_name, shares_source_address};
+use crate::plan::shovel_queue::{inherits_queue, queue_name, reaches_queue, shares_source_address};
 use crate::plan::{Definition, LinkId, Plan};
 use crate::status::{End, Failure};
 use std::collections::BTreeMap;
@@ -21,10 +22,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_client::CHANNEL;
+use warren_protocol::{Method, QueueBind};
 
 /// Lets the shovel stop first. The delay doubles after each attempt, to 17 minutes in total.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
 const ATTEMPTS: u32 = 11;
+/// If only the shovel can bind its new queue, the old one stays bound for this many attempts, or 7.5 s.
+const ATTEMPTS_BEFORE_GAP: u32 = 4;
 /// Limits the memory for sources that cannot be reached.
 const DELETIONS_MAX: usize = 1024;
 
@@ -75,9 +79,14 @@ impl QueueCleanup {
             }
         }
         while self.deletions.try_join_next().is_some() {}
-        for (_, queue) in self.queues.extract_if(.., |_, queue| !queue.is_needed()) {
-            if let Some(former) = queue.as_former().filter(|_| queue.successor().is_some()) {
-                self.former_queues.add(&queue.id, former);
+        for (_, queue) in Vec::from_iter(self.queues.extract_if(.., |_, queue| !queue.is_needed()))
+        {
+            if queue.is_inherited() {
+                self.former_queues.add(&queue.id, queue.as_former());
+            }
+            // That queue is about to exist, even if its definition is never started.
+            if let Some(next) = queue.successor().filter(|next| queue.shares_login(next)) {
+                self.queues.entry(next.name.clone()).or_insert(next);
             }
             if self.deletions.len() < DELETIONS_MAX {
                 let is_edited = queue.has_shovel();
@@ -89,6 +98,7 @@ impl QueueCleanup {
     }
 }
 
+#[derive(Clone)]
 struct ShovelQueue {
     host: Arc<dyn Host>,
     name: String,
@@ -115,23 +125,32 @@ impl ShovelQueue {
             .is_some_and(|name| name == self.name)
     }
 
-    /// Returns the new queue of a shovel that forwards the messages of this one.
-    fn successor(&self) -> Option<String> {
+    /// Returns the queue that replaces this one at the same source.
+    fn successor(&self) -> Option<Self> {
         let new = self
             .current_shovel()
-            .filter(|new| inherits_queue(&self.shovel, new))?;
-        queue_name(&self.host.announced_identity().1, &self.id, &new)
+            .filter(|new| reaches_queue(&self.shovel, new))?;
+        Some(Self {
+            name: queue_name(&self.host.announced_identity().1, &self.id, &new)?,
+            shovel: Arc::new(new),
+            ..self.clone()
+        })
     }
 
-    fn as_former(&self) -> Option<FormerQueue> {
-        let Source::Exchange { name, key } = &self.shovel.source else {
-            return None;
-        };
-        Some(FormerQueue {
+    fn shares_login(&self, other: &Self) -> bool {
+        self.shovel.source_uris == other.shovel.source_uris
+    }
+
+    fn is_inherited(&self) -> bool {
+        self.current_shovel()
+            .is_some_and(|new| inherits_queue(&self.shovel, &new))
+    }
+
+    fn as_former(&self) -> FormerQueue {
+        FormerQueue {
             name: self.name.clone(),
-            exchange: name.clone(),
-            key: key.clone(),
-        })
+            shovel: self.shovel.clone(),
+        }
     }
 
     fn has_shovel(&self) -> bool {
@@ -141,12 +160,13 @@ impl ShovelQueue {
     /// Visits every URI, because they may lead to independent brokers.
     async fn delete(self, is_edited: bool) {
         let mut remaining: Vec<&Uri> = self.shovel.source_uris.iter().collect();
-        for attempt in 0..ATTEMPTS {
-            sleep(FIRST_DELAY * 2_u32.pow(attempt)).await;
+        // An edit has an additional attempt without a delay, which only unbinds.
+        for attempt in u32::from(!is_edited)..=ATTEMPTS {
+            sleep(FIRST_DELAY * (2_u32.pow(attempt) / 2)).await;
             for uri in std::mem::take(&mut remaining) {
-                match Box::pin(self.connect_and_delete(uri, is_edited)).await {
+                match Box::pin(self.connect_and_delete(uri, is_edited, attempt)).await {
                     Ok(()) => {}
-                    Err(failure) if attempt + 1 == ATTEMPTS => self.warn(&failure.reason),
+                    Err(failure) if attempt == ATTEMPTS => self.warn(&failure.reason),
                     Err(_) => remaining.push(uri),
                 }
             }
@@ -156,7 +176,12 @@ impl ShovelQueue {
         }
     }
 
-    async fn connect_and_delete(&self, uri: &Uri, is_edited: bool) -> Result<(), Failure> {
+    async fn connect_and_delete(
+        &self,
+        uri: &Uri,
+        is_edited: bool,
+        attempt: u32,
+    ) -> Result<(), Failure> {
         let host = &*self.host;
         let (vhost, name) = (uri.vhost_or("/"), format!("Shovel {}", self.id.name));
         if uri.address.is_none() && !host.table().vhost_exists(vhost) {
@@ -164,12 +189,17 @@ impl ShovelQueue {
         }
         let mut source =
             Connection::open(host, &self.authority, End::Source, (uri, vhost), &name).await?;
-        let deleted = self.delete_at(&mut source, is_edited).await;
+        let deleted = self.delete_at(&mut source, is_edited, attempt).await;
         source.close().await;
         deleted
     }
 
-    async fn delete_at(&self, source: &mut Connection, is_edited: bool) -> Result<(), Failure> {
+    async fn delete_at(
+        &self,
+        source: &mut Connection,
+        is_edited: bool,
+        attempt: u32,
+    ) -> Result<(), Failure> {
         let counts = source.queue_counts(short(&self.name)).await?;
         // The shovel may have been set again, which only a node with a lease is sure to know.
         if !self.host.has_lease() {
@@ -177,11 +207,11 @@ impl ShovelQueue {
         }
         match counts.filter(|_| source.manages_queues() && !self.is_needed()) {
             None => Ok(()),
-            Some(counts) if counts.consumers > 0 => Err(source.failure("the queue has a consumer")),
             Some(_) if !source.describes_queues() => {
                 Err(source.failure("the broker accepts no requests"))
             }
-            Some(_) if is_edited && self.has_shovel() => self.delete_if_empty(source).await,
+            Some(_) if is_edited && self.has_shovel() => self.retire(source, attempt).await,
+            Some(counts) if counts.consumers > 0 => Err(source.failure("the queue has a consumer")),
             Some(_) => source
                 .call(CHANNEL, deletion(short(&self.name)))
                 .await
@@ -189,18 +219,22 @@ impl ShovelQueue {
         }
     }
 
-    async fn delete_if_empty(&self, source: &mut Connection) -> Result<(), Failure> {
-        let successor = self.successor();
+    async fn retire(&self, source: &mut Connection, attempt: u32) -> Result<(), Failure> {
         // Until then, a message that matches both keys would reach neither queue.
-        if let Some(queue) = &successor
-            && source.queue_counts(short(queue)).await?.is_none()
-        {
+        if !self.bind_successor(source).await? && attempt < ATTEMPTS_BEFORE_GAP {
             return Err(source.failure("the shovel has not declared its new queue"));
         }
-        if let Some(former) = self.as_former()
-            && former.retire(source).await?
-            && successor.is_none()
-        {
+        // Another edit may have returned to this source meanwhile.
+        if self.is_needed() {
+            return Ok(());
+        }
+        let former = self.as_former();
+        former.unbind(source).await?;
+        let counts = source.queue_counts(short(&self.name)).await?;
+        if attempt == 0 || counts.is_some_and(|counts| counts.consumers > 0) {
+            return Err(source.failure("the queue has a consumer"));
+        }
+        if former.retire(source).await? != Remains::Nothing && !self.is_inherited() {
             tracing::warn!(
                 vhost = self.id.vhost,
                 name = self.id.name,
@@ -209,6 +243,39 @@ impl ShovelQueue {
             );
         }
         Ok(())
+    }
+
+    /// Binds the new queue, because its shovel may be paused or unable to connect. Returns false if
+    /// that is left to the shovel.
+    async fn bind_successor(&self, source: &mut Connection) -> Result<bool, Failure> {
+        let Some(next) = self.successor() else {
+            return Ok(true);
+        };
+        let queue = short(&next.name);
+        let (name, key) = match &next.shovel.source {
+            Source::Exchange { name, key } if self.shares_login(&next) => (name, key),
+            // The editor has no claim to the rights of the old login.
+            Source::Exchange { .. } | Source::Queue { .. } => {
+                return Ok(source.queue_counts(queue).await?.is_some());
+            }
+        };
+        let binding = QueueBind {
+            queue,
+            exchange: short(name),
+            routing_key: short(key),
+            ..QueueBind::default()
+        };
+        let bound = async {
+            declare_if_missing(source, &next.name).await?;
+            source.call(CHANNEL, binding).await
+        };
+        match bound.await {
+            Err(failure) if is_refusal(&failure) && source.is_open() => source
+                .call(CHANNEL, Method::ChannelOpen)
+                .await
+                .map(|_| false),
+            bound => bound.map(|_| true),
+        }
     }
 
     fn warn(&self, reason: &str) {

@@ -222,9 +222,12 @@ impl ShovelTransfer<'_> {
     /// Counts the ticks on which the source has nothing left. The count may never reach 0, because
     /// messages can expire, go to other consumers, or have been moved just before a crash.
     fn watch_for_empty_source(&mut self, pump: &mut Pump) {
-        // Another consumer may be a dead predecessor, whose messages will be requeued.
+        // Another consumer may be a dead predecessor, whose messages will be requeued. On a former
+        // queue, waiting for it would hold up the new one.
         let counts = pump.source_counts.take();
-        let is_empty = counts.is_some_and(|counts| counts.ready == 0 && counts.consumers <= 1);
+        let is_empty = counts.is_some_and(|counts| {
+            counts.ready == 0 && (counts.consumers <= 1 || self.is_on_former_queue())
+        });
         self.empty_ticks = if is_empty && pump.pending() == 0 {
             self.empty_ticks + 1
         } else {

@@ -1,8 +1,9 @@
 //! Publishes to RabbitMQ's delayed-message exchange, which returns every `mandatory` message that it
 //! delays, although it keeps it. Publishing such a message again would repeat it forever.
 //!
-//! Before the first message with a delay, the pump therefore asks for its exchange's type. If the
-//! broker does not reveal it, the return of such a message halts the link.
+//! Before the first message with a delay, the pump therefore asks for its exchange's type. With any
+//! other type, the return of such a message halts the link, because a delayed-message exchange may be
+//! bound to that exchange.
 //!
 //! Cost: a look at the headers of each message for another product's exchange, and one probe per
 //! exchange and connection.
@@ -21,7 +22,7 @@ use warren_routing::DELAYED;
 /// Each message may name another exchange.
 const EXCHANGES_MAX: usize = 256;
 
-const MAY_BE_DELAYED: &str = "the exchange has returned a message with x-delay, and does not reveal whether it is a delayed-message exchange, which keeps such messages; if it is, use AMQP 0-9-1 with a login that may configure it, or the ack-mode on-publish; otherwise bind a queue for the routing key";
+const MAY_BE_DELAYED: &str = "the exchange has returned a message with x-delay, which a delayed-message exchange may have kept; if so, publish directly to that exchange over AMQP 0-9-1 with a login that may configure it, or set ack-mode to on-publish; otherwise bind a queue for the routing key; then restart the shovel";
 
 /// What the return of a message would mean.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,7 +110,7 @@ impl Pump {
         }
         let meaning = match probed.kind.as_deref() {
             Some(DELAYED) => Return::Delayed,
-            Some(_) => Return::Unroutable,
+            Some(_) => Return::Ambiguous,
             None => {
                 // The exchange may keep every message that is in flight when the link halts.
                 self.window = 1;
