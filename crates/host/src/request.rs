@@ -109,8 +109,8 @@ pub enum HostRequest {
         /// The [`StoredPage::next`] of the previous page.
         after: Option<Vec<u8>>,
     },
-    /// Waits until the retained values before this position have reached their subscribers' queues, or
-    /// for a few seconds. Reply: [`HostReply::Routed`] or a refusal.
+    /// Waits until the retained value at this position has reached its subscribers' queues. Reply:
+    /// [`HostReply::Routed`], a refusal, or [`HostReply::Empty`] after a few seconds.
     AwaitRouted(u64),
 }
 
@@ -155,7 +155,7 @@ pub enum HostReply {
     Empty,
     /// A page of a store.
     Stored(StoredPage),
-    /// The retained values before this position have reached their subscribers' queues.
+    /// A retained value has reached its subscribers' queues, and so have all before this position.
     Routed(u64),
     /// The request was refused.
     Refused(Refusal),

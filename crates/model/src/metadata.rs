@@ -156,13 +156,13 @@ impl DeliveryCounts {
 
 /// Marks an MQTT publish that its virtual host's store of retained messages orders.
 ///
-/// It is in the header extension, so a copy that a shovel or an import publishes has none.
+/// It is in the header extension, so a copy that a shovel or an import publishes has none. Nor has a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OrderStamp {
     /// In the store, the *ticket* by which the publisher asks for the result. In a routed copy, the
     /// message's position in the store.
     pub number: u64,
-    /// The cluster's time of the publish. Positions begin again in a restored store, but times do not.
+    /// The cluster's time of the publish. Positions begin again in a recovered store, but times do not.
     pub published_ms: u64,
 }
 
@@ -188,6 +188,13 @@ impl OrderStamp {
             number: u64::from_le_bytes(*number),
             published_ms: u64::from_le_bytes(*time.first_chunk()?),
         })
+    }
+
+    /// Returns a copy of the record without its stamp, if it has one.
+    pub fn remove(record: &[u8]) -> Option<Vec<u8>> {
+        let mut copy = Self::of(record).map(|_| record.to_vec())?;
+        copy[RECORD_HEADER + 1] &= !(1 << Self::BIT);
+        Some(copy)
     }
 
     /// Like [`RecordMetadata::write`], with this stamp.

@@ -200,7 +200,7 @@ impl Subscriptions {
         }
     }
 
-    /// Forgets when the subscriptions began, because the store's positions have begun again.
+    /// Forgets when the subscriptions began, so that no publish counts as earlier.
     pub(crate) fn forget_beginnings(&mut self) {
         self.by_filter
             .values_mut()

@@ -571,8 +571,10 @@ pub enum QueueResponse {
     Stored(Box<StorePage>),
     /// The response to [`QueueOperation::ReadInOrder`].
     StoredInOrder(Box<OrderedPage>),
-    /// The response to [`QueueOperation::AwaitRouting`].
+    /// The response to [`RoutingQuery::Tickets`].
     Routing(Box<RoutingProgress>),
+    /// The value of a [`RoutingQuery::Value`] is routed, and so are all values before this position.
+    RoutedValues(u64),
 }
 
 /// An administrative operation on a queue. Requires feature level 3.
@@ -632,7 +634,7 @@ pub enum QueueOperation {
     ReadStore(Box<StoreRead>),
     /// Like `ReadStore`. Response: [`QueueResponse::StoredInOrder`]. Requires feature level 12.
     ReadInOrder(Box<StoreRead>),
-    /// Response: [`QueueResponse::Routing`]. Requires feature level 12.
+    /// Waits for a store's ordered publishes. Requires feature level 12.
     AwaitRouting(Box<RoutingQuery>),
 }
 

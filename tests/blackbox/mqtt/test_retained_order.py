@@ -1,11 +1,13 @@
 """Retained publishes have one order, for the store and for every subscriber, and outlast a lost connection."""
 
+import signal
 import threading
 
 import pytest
 
 from launcher import Cluster
 from mqtt_client import PUBACK, PUBREC, PUBREL, Client
+from programs import warrenctl
 
 
 def publish_all(client, messages, qos=1):
@@ -83,6 +85,29 @@ def test_retained_value_follows_the_backlog_of_a_session_that_subscribes_again(c
     assert [(int(m.payload), m.retain) for m in messages] == [*((n, False) for n in range(50)), (49, True)]
 
 
+@pytest.mark.parametrize("steps", [("subscribe", "unsubscribe"), ("unsubscribe", "subscribe")])
+def test_replacing_a_filter_keeps_its_backlog(connect, steps):
+    device = connect(1, receive_max=1)
+    device.subscribe("tank/#")
+    publish_all(connect(2), [("tank/level", b"%d" % n, n % 2 == 0) for n in range(21)])
+    for step in steps:
+        getattr(device, step)("tank/level" if step == "subscribe" else "tank/#")
+    assert device.payloads(22) == [b"%d" % n for n in (*range(21), 20)]
+
+
+def test_restored_messages_are_not_taken_for_repeats(cluster, vhost, connect, tmp_path):
+    node, queue = cluster.nodes[0], "mqtt-subscription-pumpqos1"
+    device = connect(1, "pump", expiry=60)
+    device.subscribe("level")
+    device.disconnect()
+    publish_all(connect(2), numbered("level", range(5)))
+    warrenctl(node, "backup", "create", tmp_path / "backup", "-p", vhost, "--queue", queue)
+    cluster.api(1).delete("queues", vhost, queue, "contents")
+    publish_all(connect(2), numbered("level", [5]))
+    warrenctl(node, "backup", "restore", tmp_path / "backup", "--append", "--yes")
+    assert connect(3, "pump", expiry=60).payloads(6) == [b"%d" % n for n in (5, *range(5))]
+
+
 @pytest.mark.parametrize("version", [4, 5])
 def test_resumed_session_gets_exactly_the_retained_messages_that_it_has_not_acknowledged(connect, version):
     topics = [f"config/{n:03}" for n in range(300)]
@@ -153,3 +178,21 @@ def test_retained_messages_of_a_session_survive_its_node(tmp_path):
         device = Client(cluster.nodes[1].mqtt, "guest", "pump", expiry=600)
         assert device.session_present
         assert {device.receive().topic for _ in topics} == topics
+
+
+def test_refusal_is_reported_although_the_leader_of_the_store_changes(tmp_path):
+    with Cluster(tmp_path, 3, shards=1, protocols=True) as cluster:
+        api = cluster.api(1)
+        api.put("queues", "/", "full", body={"durable": True, "arguments": {"x-max-length": 0, "x-overflow": "reject-publish"}})
+        api.post("bindings", "/", "e", "amq.topic", "q", "full", body={"routing_key": "level"})
+        leader = cluster.nodes[cluster.number_of(api.get("ring")["placements"][0]["leader"]) - 1]
+        writers = [Client(node.mqtt, "guest") for node in cluster.nodes if node is not leader] * 2
+        stopping, codes = threading.Thread(target=leader.stop, args=(signal.SIGTERM,)), []
+        for batch in range(20_000):
+            sent = [(writer, writer.start_publish("level", b"x", retain=True)) for writer in writers for _ in range(30)]
+            if batch == 3:
+                stopping.start()
+            codes.extend(writer.acknowledgement(PUBACK, packet_id) for writer, packet_id in sent)
+            if batch > 3 and not stopping.is_alive():
+                break
+        assert [n for n, code in enumerate(codes) if code != 0x97] == []

@@ -87,12 +87,11 @@ impl Outbox {
         self.waiting.is_empty()
     }
 
-    /// Returns the number of a consumer's deliveries that wait.
-    pub(super) fn count_of(&self, consumer: u32) -> u64 {
+    /// Returns the stamp of each waiting delivery of a consumer, oldest first.
+    pub(super) fn stamps_of(&self, consumer: u32) -> impl Iterator<Item = Option<OrderStamp>> {
         let arrivals = self.waiting.iter().map(|(arrival, _)| arrival);
-        arrivals
-            .filter(|arrival| arrival.unsettled.consumer == consumer)
-            .count() as u64
+        let own = arrivals.filter(move |arrival| arrival.unsettled.consumer == consumer);
+        own.map(|arrival| arrival.order)
     }
 
     pub(super) fn clear(&mut self) {

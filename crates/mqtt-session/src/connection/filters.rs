@@ -244,6 +244,7 @@ impl Connection {
         }
         self.subscriptions.remove(filter.as_bytes());
         self.end_read(filter.as_bytes());
+        self.record_unsubscribe();
         Ok(Some(reason::SUCCESS))
     }
 

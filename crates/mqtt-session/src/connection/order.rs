@@ -28,13 +28,15 @@ pub(super) struct SeenPublishes {
 pub(super) struct LatestBeginning {
     position: u64,
     unix_ms: u64,
+    /// Whether the queues may have messages of a subscription that has ended.
+    has_unsubscribed: bool,
 }
 
 impl SeenPublishes {
     /// Returns whether the store has routed a publish again, which its new leader does.
     ///
     /// A leader routes in order, so a later message in the queue with an earlier position in the store
-    /// repeats another. The exception is a store that was restored, whose publishes are newer than all.
+    /// repeats another. The exception is a store that was recovered, whose publishes are newer than all.
     fn is_repeat(&self, delivery: Unsettled, order: OrderStamp) -> bool {
         queue_position(delivery.position) > self.queue_position
             && order.number <= self.store_position
@@ -58,14 +60,23 @@ impl Connection {
         filters: impl Iterator<Item = &'a [u8]>,
         position: u64,
     ) -> bool {
-        let unix_ms = self.conditions.unix_ms;
-        let previous =
-            std::mem::replace(&mut self.beginning, LatestBeginning { position, unix_ms });
-        if position < previous.position {
+        let previous = std::mem::replace(&mut self.beginning.position, position);
+        self.beginning.unix_ms = self.conditions.unix_ms;
+        if position < previous {
             self.subscriptions.forget_beginnings();
         }
-        filters.for_each(|filter| self.subscriptions.begin_at(filter, position));
-        position >= previous.position
+        // Otherwise an earlier publish may be owed to an earlier subscription.
+        if !self.beginning.has_unsubscribed && !self.client.has_resumed {
+            filters.for_each(|filter| self.subscriptions.begin_at(filter, position));
+        }
+        position >= previous
+    }
+
+    /// Keeps the messages that an ended subscription has left in the queues.
+    pub(super) fn record_unsubscribe(&mut self) {
+        if !std::mem::replace(&mut self.beginning.has_unsubscribed, true) {
+            self.subscriptions.forget_beginnings();
+        }
     }
 
     /// Returns whether a delivery repeats another, or precedes all subscriptions that match it.
@@ -126,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn publishes_of_a_restored_store_are_no_repeats() {
+    fn publishes_of_a_recovered_store_are_no_repeats() {
         let deliveries = [(1, 900, 10), (2, 2, 50), (3, 4, 50), (4, 4, 50)];
         assert_eq!(repeats(deliveries), [false, false, false, true]);
     }

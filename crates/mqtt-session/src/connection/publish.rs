@@ -27,6 +27,9 @@ use warren_model::mqtt::{Qos, Store};
 
 /// The memory of the held publishes at which further ones stay in the backlog.
 const HELD_BYTES_MAX: usize = 512 << 10;
+/// How many publishes may follow a retained one through the store, instead of waiting for it. Further ones
+/// wait once, and then take the direct path.
+const FOLLOWERS_MAX: u16 = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Publishes {
@@ -34,8 +37,8 @@ pub(super) struct Publishes {
     aliases: InboundAliases,
     held: VecDeque<Held>,
     held_bytes: usize,
-    /// The number of held publishes that must go through the store.
-    held_in_order: usize,
+    /// The number of publishes that have followed the last retained one through the store.
+    followers: u16,
     /// The sequence number of the first held publish.
     first_held: u64,
     /// The number of held publishes whose writes have all been sent.
@@ -308,7 +311,6 @@ impl Connection {
             failure: None,
         };
         self.publishes.held_bytes += held.bytes();
-        self.publishes.held_in_order += usize::from(is_in_order);
         self.publishes.held.push_back(held);
         self.is_runnable = true;
         Ok(())
@@ -333,9 +335,8 @@ impl Connection {
             if held.failure.take_if(is_unretained).is_some() {
                 host.count_unretained();
             }
-            // A message between two retained ones takes their path, or each would wait for the other.
-            let is_between = self.publishes.held_in_order > 0 && host.has_ordered_publishes();
-            let is_in_order = held.is_in_order || is_between;
+            let follows = self.publishes.followers < FOLLOWERS_MAX && host.has_ordered_publishes();
+            let is_in_order = held.is_in_order || follows;
             match (held.failure, Message::read(&held.record, 0)) {
                 (Some(code), _) => self.refuse(packet, code, host),
                 (None, Err(_)) => self
@@ -351,7 +352,10 @@ impl Connection {
             (publishes.first_held, publishes.prepared) =
                 (publishes.first_held + 1, publishes.prepared - 1);
             publishes.held_bytes -= held.bytes();
-            publishes.held_in_order -= usize::from(held.is_in_order);
+            publishes.followers = match held.is_in_order {
+                true => 0,
+                false => publishes.followers + u16::from(follows),
+            };
             shrink_if_sparse(&mut publishes.held);
         }
         Ok(())

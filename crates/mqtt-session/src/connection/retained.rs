@@ -6,7 +6,7 @@
 //! - Deliveries wait until the last page is sent.
 //! - A subscription begins where its first page was read. It does not get the [earlier](super::order)
 //!   publishes as deliveries, nor the later ones as retained messages.
-//! - If an older subscription matches a value too, the queues' [`backlog`] is sent first.
+//! - If an older subscription may have matched a value too, the queues' [`backlog`] is sent first.
 //!
 //! A persistent session stores its [`progress`], so that its next connection can continue.
 
@@ -130,7 +130,7 @@ impl RetainedReads {
     #[inline]
     pub(super) fn holds_deliveries(&self) -> bool {
         match &self.page {
-            Some(page) => !matches!(page.stage, Stage::Behind(_)),
+            Some(page) => !matches!(&page.stage, Stage::Behind(backlog) if backlog.is_due()),
             None => !self.waiting.is_empty(),
         }
     }
@@ -151,7 +151,7 @@ impl RetainedReads {
             return false;
         };
         if let Stage::Behind(backlog) = &mut page.stage {
-            backlog.record_delivery(consumer);
+            backlog.record_delivery(consumer, order);
         }
         if let Some(order) = order {
             page.update(order, message);

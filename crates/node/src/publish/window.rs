@@ -79,8 +79,9 @@ impl Publisher {
         self.is_memory_scarce = self.handles.alarms.memory.is_scarce();
     }
 
+    /// Returns a limit on publishes in flight, which is lower while memory is scarce.
     #[inline]
-    pub(super) fn limit(&self, plentiful: usize) -> usize {
+    pub(crate) fn limit(&self, plentiful: usize) -> usize {
         if self.is_memory_scarce {
             plentiful / SCARCE_DIVISOR
         } else {

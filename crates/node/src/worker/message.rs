@@ -45,6 +45,7 @@ pub(crate) enum WorkerMessage {
         term: u64,
         store: QueueId,
         results: Vec<warren_queue::RoutedPublish>,
+        sent_end: u64,
     },
     /// The link to a node was lost (`None`), or its incarnations up to the given one have ended.
     PeerGone(NodeId, Option<Incarnation>),

@@ -242,9 +242,10 @@ impl Worker {
                 term,
                 store,
                 results,
+                sent_end,
             } => {
                 self.with_leader_in_term(group, term, |leader, context| {
-                    leader.complete_ordered_publishes(store, &results, context)
+                    leader.complete_ordered_publishes(store, (&results, sent_end), context)
                 });
             }
             WorkerMessage::PeerGone(node, None) => {

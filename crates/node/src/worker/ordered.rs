@@ -50,12 +50,13 @@ impl RouterOwner for StoreLeader {
         self.hold.applies(&self.handles, self.group)
     }
 
-    fn report(&self, results: Vec<RoutedPublish>) {
+    fn report(&self, results: Vec<RoutedPublish>, sent_end: u64) {
         let message = WorkerMessage::Routed {
             group: self.group,
             term: self.term,
             store: self.store,
             results,
+            sent_end,
         };
         // Workers live as long as the node.
         let _ = self.handles.workers.send(self.worker, message);

@@ -460,7 +460,7 @@ fn store_messages() -> [(&'static str, Vec<u8>); 2] {
     ]
 }
 
-fn ordered_publish_messages() -> [(&'static str, Vec<u8>); 4] {
+fn ordered_publish_messages() -> [(&'static str, Vec<u8>); 5] {
     let read = QueueOperation::ReadInOrder(Box::new(store::StoreRead {
         filter: "f".into(),
         after: "a".into(),
@@ -472,14 +472,10 @@ fn ordered_publish_messages() -> [(&'static str, Vec<u8>); 4] {
         positions: vec![6],
         end: 7,
     }));
-    let query = QueueOperation::AwaitRouting(Box::new(store::RoutingQuery {
-        tickets: 1..2,
-        values_end: 3,
-    }));
+    let query = QueueOperation::AwaitRouting(Box::new(store::RoutingQuery::Tickets(1..2)));
     let progress = QueueResponse::Routing(Box::new(store::RoutingProgress {
         next_ticket: 2,
         failures: vec![(1, store::RoutingFailure::Unreachable(QueueId(4)))],
-        values_end: 3,
     }));
     let admin = |operation: QueueOperation| request(QueueRequestKind::Admin(operation.into()));
     let respond = |response| to_session(ToSession::Response { id: 5, response });
@@ -488,6 +484,7 @@ fn ordered_publish_messages() -> [(&'static str, Vec<u8>); 4] {
         ("stored-in-order-12", respond(page)),
         ("await-routing-12", admin(query)),
         ("routing-12", respond(progress)),
+        ("routed-values-12", respond(QueueResponse::RoutedValues(3))),
     ]
 }
 

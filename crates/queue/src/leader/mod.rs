@@ -329,20 +329,20 @@ impl QueueLeader {
         self.complete_deleted(queue, outcomes, step);
     }
 
-    /// Reports the results of a store's ordered publishes, which it has emitted as dead letters.
+    /// Reports the results of a store's ordered publishes, which it has emitted as dead letters. Those
+    /// before `sent_end` leave its window, so that one which waits for a silent node delays no other.
     pub fn complete_ordered_publishes(
         &mut self,
         store: QueueId,
-        results: &[RoutedPublish],
+        (results, sent_end): (&[RoutedPublish], u64),
         step: &mut StepContext<'_>,
     ) {
         let now_ms = step.now.wall_ms;
         self.with_queue(store, step, |served, _| {
             for routed in results {
-                let queue = &mut served.queue;
-                queue.record_routed(*routed);
-                queue.complete_dead_letter(routed.position, DeadLetterOutcome::Confirmed, now_ms);
+                served.queue.complete_copy(*routed, now_ms);
             }
+            served.queue.release_window(sent_end);
         });
     }
 

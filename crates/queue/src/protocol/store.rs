@@ -41,24 +41,24 @@ pub struct OrderedPage {
     pub end: u64,
 }
 
-/// Waits until a store's leader has routed some committed publishes.
-#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
-pub struct RoutingQuery {
-    /// The tickets of a publisher. The response waits for the first one.
-    pub tickets: Range<u64>,
-    /// The response also waits for the publishes of all values before this position.
-    pub values_end: u64,
+/// Waits until a store's leader has routed a committed publish. After a few seconds the response reports no
+/// progress, so that the request does not time out.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub enum RoutingQuery {
+    /// The first of a publisher's tickets. Response: [`Routing`](super::QueueResponse::Routing).
+    Tickets(Range<u64>),
+    /// The publish of the value at this position. Response:
+    /// [`RoutedValues`](super::QueueResponse::RoutedValues), or `Empty`.
+    Value(u64),
 }
 
-/// The response to a [`RoutingQuery`]. It may report no progress, so that the request does not time out.
+/// The results of a publisher's tickets.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct RoutingProgress {
     /// The query's tickets before this one are finished.
     pub next_ticket: u64,
-    /// Those of them that some queue has not accepted.
+    /// Those of them that some queue has not accepted, in order.
     pub failures: Vec<(u64, RoutingFailure)>,
-    /// The publishes of all values before this position are finished.
-    pub values_end: u64,
 }
 
 /// A queue that has not accepted an ordered publish.

@@ -448,6 +448,15 @@ impl Queue {
         SendStop::Done
     }
 
+    /// Takes the dead letters in flight before `end` out of the window, because another window has them.
+    pub(crate) fn release_window(&mut self, end: u64) {
+        let dead = self.dead_letter_state();
+        let latest_first = dead.in_flight.range_mut(..end).rev();
+        for (_, sent) in latest_first.take_while(|(_, sent)| sent.cost > 0) {
+            dead.in_flight_bytes -= u64::from(std::mem::take(&mut sent.cost));
+        }
+    }
+
     /// Handles the outcome of an in-flight dead letter.
     pub(crate) fn complete_dead_letter(
         &mut self,

@@ -147,6 +147,16 @@ impl KeyIndex {
         })
     }
 
+    /// Returns the keys with a TTL whose bytes are in a range.
+    pub(crate) fn expiring_in(&self, range: Range<[u8; 16]>) -> impl Iterator<Item = [u8; 16]> {
+        let found = self
+            .holders
+            .range(MessageKey(range.start)..MessageKey(range.end));
+        found
+            .filter(|(_, holder)| holder.expires_ms != WITH_MESSAGE)
+            .map(|(key, _)| key.0)
+    }
+
     /// Returns the position of the message that has `key`, unless the key has expired.
     pub(crate) fn find(&self, key: MessageKey, now_ms: u64) -> Option<u64> {
         let holder = self.holders.get(&key)?;

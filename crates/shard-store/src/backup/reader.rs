@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use warren_backup::{Frame, MessageFrame, Placement};
+use warren_model::metadata::OrderStamp;
 use warren_model::stream::StreamPayload;
 use warren_model::{QueueId, ShardId};
 use warren_queue::index::{Extent, ExtentLocation};
@@ -315,7 +316,8 @@ impl BackupReader {
         Frame::Message(MessageFrame {
             arrived_ms: timed.arrived_ms,
             placements,
-            record: timed.record,
+            // A subscriber would take a restored message for a repeat of one that it has had.
+            record: OrderStamp::remove(&timed.record).map_or(timed.record, Into::into),
         })
     }
 

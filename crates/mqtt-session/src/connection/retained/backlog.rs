@@ -1,22 +1,25 @@
 //! Lets the older publishes of a page's topics go first. They are on their way only if the session had
 //! subscribed to those topics before, as a client does that subscribes again after each reconnect.
 //!
-//! The store first confirms that it has routed them. Each of the session's queues then reports its length,
-//! and that many deliveries are sent. Messages may expire instead, so an idle connection asks again.
+//! The store first confirms that it has routed the page's newest value, and with it the earlier ones for
+//! the same queue. Each of the session's queues then reports its length, and at most that many deliveries
+//! are sent. Messages may expire instead, so an idle connection asks again.
 
 use super::{Connection, Stage, channel};
 use crate::connection::deliver::Outbox;
 use warren_host::{Host, HostReply, HostRequest};
 use warren_model::QueueRef;
+use warren_model::metadata::OrderStamp;
 use warren_model::mqtt::queues::QueueKind;
 
 #[derive(Debug)]
 pub(super) struct Backlog {
-    /// The end of the page's values, and of those that the store has routed.
-    awaited_end: u64,
-    routed_end: u64,
+    /// The end of the page's values.
+    values_end: u64,
+    /// Set once they are routed, to the position before which the store has routed all values.
+    routed_end: Option<u64>,
     request: Option<u64>,
-    /// Set once the values are routed.
+    /// Set once their lengths are requested.
     queues: Option<Vec<QueueBacklog>>,
 }
 
@@ -24,53 +27,71 @@ pub(super) struct Backlog {
 struct QueueBacklog {
     consumer: u32,
     queue: QueueRef,
-    /// An upper bound on the deliveries that must still be sent.
-    remaining: u64,
+    /// An upper bound on the deliveries that must still be sent, once the queue has responded.
+    remaining: Option<u64>,
     request: Option<u64>,
     /// Whether the client has made any progress since the last request.
     may_be_shorter: bool,
 }
 
 impl Backlog {
-    pub(super) fn new(awaited_end: u64) -> Self {
+    pub(super) fn new(values_end: u64) -> Self {
         Self {
-            awaited_end,
-            routed_end: 0,
+            values_end,
+            routed_end: None,
             request: None,
             queues: None,
         }
     }
 
-    pub(super) fn record_delivery(&mut self, consumer: u32) {
+    /// Returns whether deliveries are known to precede the page.
+    pub(super) fn is_due(&self) -> bool {
+        let mut queues = self.queues.iter().flatten();
+        queues.any(|queue| queue.remaining > Some(0))
+    }
+
+    /// Returns the position of the last publish that must precede the page. It follows its value.
+    fn last_publish(&self) -> u64 {
+        self.values_end.max(self.routed_end.unwrap_or(0))
+    }
+
+    pub(super) fn record_delivery(&mut self, consumer: u32, order: Option<OrderStamp>) {
+        let is_last = order.is_some_and(|order| order.number >= self.last_publish());
         for queue in self.queues.iter_mut().flatten() {
-            queue.remaining = queue
-                .remaining
-                .saturating_sub((queue.consumer == consumer).into());
             queue.may_be_shorter = true;
+            if queue.consumer == consumer {
+                let remaining = queue.remaining.map(|count| count.saturating_sub(1));
+                queue.remaining = if is_last { Some(0) } else { remaining };
+            }
         }
     }
 
     pub(super) fn record_acknowledgement(&mut self) {
-        self.queues
-            .iter_mut()
-            .flatten()
-            .for_each(|queue| queue.may_be_shorter = true);
+        for queue in self.queues.iter_mut().flatten() {
+            queue.may_be_shorter = true;
+        }
     }
 
     /// A queue's response follows the deliveries that it no longer counts, so those are in the `outbox`.
     pub(super) fn record_reply(&mut self, id: u64, reply: &HostReply, outbox: &Outbox) {
-        if let HostReply::Routed(end) = reply
-            && self.request.take_if(|request| *request == id).is_some()
+        if self.request.take_if(|request| *request == id).is_some()
+            && let HostReply::Routed(end) = reply
         {
-            self.routed_end = *end;
+            self.routed_end = Some(*end);
         }
+        let last = self.last_publish();
         for queue in self.queues.iter_mut().flatten() {
-            if let HostReply::Counts { messages, .. } = reply
+            if let HostReply::Counts { messages, .. } = *reply
                 && queue.request.take_if(|request| *request == id).is_some()
             {
-                queue.remaining = queue
-                    .remaining
-                    .min(messages + outbox.count_of(queue.consumer));
+                // If the outbox has the whole backlog, the deliveries after its last older publish can wait.
+                let precedes = |order: Option<OrderStamp>| {
+                    messages > 0 || order.is_some_and(|order| order.number <= last)
+                };
+                let waiting = (1..).zip(outbox.stamps_of(queue.consumer));
+                let due = waiting.filter(|(_, order)| precedes(*order)).last();
+                let count = messages + due.map_or(0, |(count, _)| count);
+                queue.remaining = Some(count.min(queue.remaining.unwrap_or(count)));
             }
         }
     }
@@ -85,26 +106,25 @@ impl Connection {
         if let Stage::Behind(backlog) = &mut page.stage
             && self.has_sent(backlog, host)
         {
-            self.retained.delivered_end = backlog.routed_end;
+            self.retained.delivered_end = backlog.routed_end.unwrap_or(0);
             (page.stage, self.is_runnable) = (Stage::Sending, true);
         }
         self.retained.page = Some(page);
     }
 
     fn has_sent(&mut self, backlog: &mut Backlog, host: &mut impl Host) -> bool {
-        if backlog.routed_end < backlog.awaited_end {
-            let request = HostRequest::AwaitRouted(backlog.awaited_end);
+        if backlog.routed_end.is_none() {
+            let request = HostRequest::AwaitRouted(backlog.values_end - 1);
             backlog
                 .request
                 .get_or_insert_with(|| self.request(channel::RETAINED, request, host));
             return false;
         }
-        let is_first = backlog.queues.is_none();
         let is_idle = self.outbox.is_empty() && self.in_flight.room() > 0;
         let queues = backlog.queues.get_or_insert_with(|| self.own_backlogs());
-        queues.retain(|queue| queue.remaining > 0);
+        queues.retain(|queue| queue.remaining != Some(0));
         for queue in queues.iter_mut().filter(|queue| queue.request.is_none()) {
-            if is_first || (is_idle && queue.may_be_shorter) {
+            if queue.remaining.is_none() || (is_idle && queue.may_be_shorter) {
                 let request = HostRequest::Count(queue.queue);
                 queue.request = Some(self.request(channel::RETAINED, request, host));
                 queue.may_be_shorter = false;
@@ -121,7 +141,7 @@ impl Connection {
         own.map(|(number, consumer)| QueueBacklog {
             consumer: number,
             queue: consumer.queue,
-            remaining: u64::MAX,
+            remaining: None,
             request: None,
             may_be_shorter: false,
         })

@@ -7,7 +7,7 @@ use super::publish::outgoing;
 use super::{ResponseAction, SessionHost};
 use crate::publish::ordered::{OrderedWrite, first_ticket, routing_request};
 use crate::publish::{OutgoingMessage, PublishTag, PublishingUser, stores};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use warren_host::{
     HostReply, Publish, PublishOutcome, PublishStatus, QueueSession, RejectReason, shrink_if_sparse,
 };
@@ -15,7 +15,7 @@ use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::mqtt::Store;
 use warren_model::{QueueRef, Refusal};
-use warren_queue::protocol::store::{RoutingFailure, RoutingProgress};
+use warren_queue::protocol::store::{RoutingFailure, RoutingProgress, RoutingQuery};
 use warren_routing::RouteError;
 
 /// The series of the store's outcomes. It is no channel of an MQTT session, and no other has such writes.
@@ -44,7 +44,6 @@ struct Unrouted {
     outcomes: u32,
     bytes: usize,
     writes_left: u32,
-    /// Whether the store has refused the value or the copy; see [`WriteResult`].
     result: WriteResult,
     /// The message, if it must be routed directly when the store refuses it. Its publisher would neither
     /// learn of that, nor send it again.
@@ -92,6 +91,9 @@ impl OrderedPublishes {
                 WriteResult::Failed(RejectReason::Unavailable)
             }
         };
+        if publish.writes_left == 0 && outcome == PublishOutcome::Accepted {
+            publish.fallback = None;
+        }
     }
 
     fn pop(&mut self) -> Option<Unrouted> {
@@ -126,7 +128,8 @@ impl SessionHost {
             return PublishStatus::Busy;
         }
         let ordered = &self.ordered;
-        let has_room = ordered.publishes.len() < PUBLISHES_MAX && ordered.bytes < BYTES_MAX;
+        let has_room = ordered.publishes.len() < self.publisher.limit(PUBLISHES_MAX)
+            && ordered.bytes < self.publisher.limit(BYTES_MAX);
         let has_same_store = ordered.is_empty() || ordered.store == Some(store);
         if !has_room || !has_same_store || self.awaits_direct_publishes() {
             self.wait.wait_for_order();
@@ -231,7 +234,10 @@ impl SessionHost {
             let tickets = self.ordered.first_ticket..self.ordered.first_ticket + committed;
             self.ordered.asked_end = Some(tickets.end);
             self.last_internal_request += 1;
-            let (id, request) = (self.last_internal_request, routing_request(tickets, 0));
+            let (id, request) = (
+                self.last_internal_request,
+                routing_request(RoutingQuery::Tickets(tickets)),
+            );
             self.start_request(0, id, store, request, ResponseAction::Routed);
         }
     }
@@ -254,10 +260,9 @@ impl SessionHost {
                 Some(RoutingFailure::Unreachable(store.id)),
             ),
         };
-        let mut failures = failures.into_iter().peekable();
+        let failures = BTreeMap::from_iter(failures);
         for ticket in self.ordered.first_ticket..end {
-            let failure = failures.next_if(|(of, _)| *of == ticket);
-            self.finish_first(session, failure.map(|(_, failure)| failure).or(otherwise));
+            self.finish_first(session, failures.get(&ticket).copied().or(otherwise));
         }
     }
 
@@ -303,17 +308,17 @@ impl SessionHost {
     }
 
     /// Serves [`warren_host::HostRequest::AwaitRouted`].
-    pub(super) fn await_routed(&mut self, channel: u16, id: u64, values_end: u64) {
+    pub(super) fn await_routed(&mut self, channel: u16, id: u64, position: u64) {
         match stores::find(
             &self.handles.cluster,
             self.identity.vhost(),
             Store::Retained,
         ) {
             Some(store) => {
-                let request = routing_request(0..0, values_end);
+                let request = routing_request(RoutingQuery::Value(position));
                 self.start_request(channel, id, store, request, ResponseAction::Reply);
             }
-            None => self.reply_through_inbox(channel, id, HostReply::Routed(values_end)),
+            None => self.reply_through_inbox(channel, id, HostReply::Routed(0)),
         }
     }
 }

@@ -686,7 +686,7 @@ fn to_reply(response: QueueResponse) -> HostReply {
                 end: read.end,
             }),
         }),
-        QueueResponse::Routing(progress) => HostReply::Routed(progress.values_end),
+        QueueResponse::RoutedValues(end) => HostReply::Routed(end),
         QueueResponse::Refused { code, text } => HostReply::Refused(Refusal { code, text }),
         QueueResponse::GetOk { .. }
         | QueueResponse::NotLeader
@@ -699,6 +699,7 @@ fn to_reply(response: QueueResponse) -> HostReply {
         | QueueResponse::Searched(_)
         | QueueResponse::NeedsReservation(_)
         | QueueResponse::NeedsCommit
+        | QueueResponse::Routing(_)
         | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(
             541,
             "unexpected response from the queue leader",

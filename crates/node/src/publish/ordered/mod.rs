@@ -6,6 +6,7 @@
 //! then asks that leader for the result, by the publish's *ticket*.
 
 pub(crate) mod router;
+mod write_checks;
 
 use super::outcomes::ItemOutcome;
 use super::request::{recoveries_of, request_once};
@@ -19,14 +20,11 @@ use tokio::time::timeout;
 use warren_model::metadata::{OrderStamp, RecordFlags};
 use warren_model::mqtt::native::{MqttPart, routed_topic};
 use warren_model::mqtt::topic;
-use warren_model::{QueueId, QueueRef, Refusal};
-use warren_protocol::{Properties, TableBuilder, Value};
+use warren_model::{QueueRef, Refusal};
+use warren_protocol::Properties;
 use warren_queue::protocol::store::{RoutingFailure, RoutingProgress, RoutingQuery};
 use warren_routing::RouteError;
-
-/// With `queue_write_checks`, this header lists the ids of the queues that the publisher may write to. Its
-/// value is a byte array, which no MQTT client can send.
-const PERMITTED_HEADER: &str = "x-mqtt-permitted-queues";
+use write_checks::WriteChecks;
 
 /// Where an ordered publish is sent.
 #[derive(Clone, Copy)]
@@ -50,13 +48,21 @@ pub(crate) fn first_ticket(handles: &PublishHandles) -> u64 {
     handles.cluster.local.random_number() >> 1
 }
 
-/// Returns the request for the results of committed publishes.
-pub(crate) fn routing_request(tickets: Range<u64>, values_end: u64) -> QueueRequestKind {
-    let query = RoutingQuery {
-        tickets,
-        values_end,
-    };
+pub(crate) fn routing_request(query: RoutingQuery) -> QueueRequestKind {
     QueueRequestKind::Admin(QueueOperation::AwaitRouting(query.into()).into())
+}
+
+fn routing_query<'a>(
+    vhost: &'a str,
+    message: &'a OutgoingMessage<'a>,
+) -> warren_routing::Publish<'a> {
+    warren_routing::Publish {
+        vhost,
+        exchange: message.exchange,
+        routing_keys: std::slice::from_ref(&message.routing_key),
+        mqtt_topic: routed_topic(message.native, message.routing_key),
+        properties: message.properties,
+    }
 }
 
 /// Asks the store's leader once for the results of committed publishes.
@@ -65,7 +71,7 @@ pub(super) async fn request_progress(
     store: QueueRef,
     tickets: Range<u64>,
 ) -> Option<RoutingProgress> {
-    let request = routing_request(tickets, 0);
+    let request = routing_request(RoutingQuery::Tickets(tickets));
     let response = request_once(handles, store, request, recoveries_of(handles, store));
     let QueueResponse::Routing(progress) = timeout(COMMAND_TIMEOUT, response).await.ok()?? else {
         return None;
@@ -86,7 +92,7 @@ impl Publisher {
             let cluster = &publisher.handles.cluster;
             let (assignment, published_ms) = (cluster.current_assignment(), cluster.clock.now_ms());
             let restricted = (cluster.settings().queue_write_checks)
-                .then(|| with_permitted_queues(message.properties, hops));
+                .then(|| publisher.with_write_checks(user.vhost, message, hops));
             let stored = OutgoingMessage {
                 routing_key: write.topic,
                 properties: restricted.as_deref().unwrap_or(message.properties),
@@ -119,21 +125,14 @@ impl Publisher {
     ) -> Result<u32, RouteError> {
         let key = Vec::from_iter(topic::to_key(stored.routing_key));
         let properties = Properties::parse(stored.properties).unwrap_or_default();
-        let (mut permitted, mut stripped) = (None, None);
-        let headers = properties.headers.unwrap_or_default();
-        if let Some(Value::Bytes(ids)) = headers.get(PERMITTED_HEADER) {
-            permitted = Some(ids.as_chunks().0);
-            stripped = properties.without_header(PERMITTED_HEADER);
-        }
+        let checks = WriteChecks::of(stored, &properties);
+        let stripped = checks.and_then(|_| properties.without_header(write_checks::HEADER));
         let message = OutgoingMessage {
             routing_key: &key,
             properties: stripped.as_deref().unwrap_or(stored.properties),
             ..*stored
         };
-        let is_permitted = |id: QueueId| {
-            permitted.is_none_or(|ids: &[_]| ids.binary_search(&id.0.to_be_bytes()).is_ok())
-        };
-        let hops = self.find_hops(vhost, &message, is_permitted)?;
+        let hops = self.find_hops(vhost, &message, checks)?;
         let routing = HeaderRouting {
             flags: self.flags(&hops, &properties).unwrap_or_default(),
             ..HeaderRouting::default()
@@ -148,22 +147,16 @@ impl Publisher {
         &mut self,
         vhost: &str,
         message: &OutgoingMessage<'_>,
-        is_permitted: impl Fn(QueueId) -> bool,
+        checks: Option<WriteChecks<'_>>,
     ) -> Result<Hops, RouteError> {
-        let query = warren_routing::Publish {
-            vhost,
-            exchange: message.exchange,
-            routing_keys: &[message.routing_key],
-            mqtt_topic: routed_topic(message.native, message.routing_key),
-            properties: message.properties,
-        };
         let cluster = self.handles.cluster.clone();
         let table = cluster.metadata().table().read();
-        table.route(&query, &mut self.route)?;
+        table.route(&routing_query(vhost, message), &mut self.route)?;
         let (assignment, mut hops) = (cluster.assignment(&table), Hops::new());
         for index in 0..self.route.queues.len() {
             let queue = self.route.queues[index];
-            if is_permitted(queue.id) && !self.route.histories().contains(&queue.id) {
+            let is_permitted = checks.is_none_or(|checks| checks.permits(&table, queue.id));
+            if is_permitted && !self.route.histories().contains(&queue.id) {
                 hops.push(Hop {
                     is_delayed: self.route.is_delayed(queue.id),
                     ..self.hop(&assignment, queue.id, queue.place)
@@ -196,25 +189,4 @@ impl Publisher {
         let outcomes = std::iter::repeat_n(others, count as usize - 1).chain([last]);
         self.outcomes.extend(outcomes.map(|outcome| (tag, outcome)));
     }
-}
-
-/// Returns the properties with the [`PERMITTED_HEADER`].
-fn with_permitted_queues(encoded: &[u8], hops: &[Hop]) -> Vec<u8> {
-    let mut ids = Vec::from_iter(hops.iter().map(|hop| hop.queue.0.to_be_bytes()));
-    ids.sort_unstable();
-    let mut properties = Properties::parse(encoded).unwrap_or_default();
-    let mut headers = TableBuilder::new();
-    for (name, value) in properties.headers.unwrap_or_default() {
-        if name != PERMITTED_HEADER {
-            headers.put_value(name.as_bytes(), &value);
-        }
-    }
-    headers.put_value(
-        PERMITTED_HEADER.as_bytes(),
-        &Value::Bytes(ids.as_flattened()),
-    );
-    properties.headers = Some(headers.as_table());
-    let mut restricted = Vec::new();
-    properties.encode(&mut restricted);
-    restricted
 }

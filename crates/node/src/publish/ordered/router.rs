@@ -4,8 +4,8 @@
 //! - It sends them through one session, so each queue gets them in the order of the store.
 //! - If that session ends, or the leader changes, the unfinished ones are sent again. An MQTT subscriber
 //!   recognizes such a repeat by its [`OrderStamp`].
-//! - The leader bounds the number of unfinished publishes. Each store has its own task, so the slow queue
-//!   of one virtual host delays no other.
+//! - The leader's window bounds the publishes that wait, and the session's window those that are sent. Each
+//!   store has its own task, so the slow queue of one virtual host delays no other.
 
 use crate::publish::internal::{LINGER, REOPEN_DELAY};
 use crate::publish::outcomes::ItemOutcome;
@@ -19,6 +19,8 @@ use tokio::time::sleep;
 use warren_model::QueueId;
 use warren_model::message::Message;
 use warren_model::metadata::OrderStamp;
+use warren_model::mqtt::Qos;
+use warren_model::mqtt::native::MqttPart;
 use warren_queue::protocol::store::RoutingFailure;
 use warren_queue::{DeadLetter, RoutedPublish};
 use warren_routing::RouteError;
@@ -27,8 +29,8 @@ use warren_routing::RouteError;
 pub(crate) trait RouterOwner: Send + 'static {
     /// Returns whether no publish may be begun, because the next leader would send it again.
     fn is_held(&self) -> bool;
-    /// Passes results to the leader.
-    fn report(&self, results: Vec<RoutedPublish>);
+    /// Passes results to the leader, and the position after the last publish that has been sent.
+    fn report(&self, results: Vec<RoutedPublish>, sent_end: u64);
 }
 
 /// The handle to the task, which ends when this is dropped.
@@ -131,9 +133,12 @@ impl<O: RouterOwner> RouterTask<O> {
             while let Ok(request) = self.requests.try_recv() {
                 self.accept(Some(request));
             }
+            let waiting = self.waiting.len();
             self.dispatch(&mut session.publisher);
-            if !self.results.is_empty() {
-                self.owner.report(std::mem::take(&mut self.results));
+            if !self.results.is_empty() || self.waiting.len() < waiting {
+                let sent_end = self.sent.keys().next_back().map_or(0, |last| last + 1);
+                self.owner
+                    .report(std::mem::take(&mut self.results), sent_end);
             }
             if self.sent.is_empty() {
                 self.drains.clear();
@@ -238,10 +243,15 @@ impl<O: RouterOwner> RouterTask<O> {
     }
 
     fn finish(&mut self, sent: &Sent) {
+        let has_response = |_: &_| {
+            let message = Message::read(&sent.copy.record, 0).ok();
+            let part = message.and_then(|message| MqttPart::read(message.native));
+            part.is_some_and(|part| part.qos != Qos::AtMostOnce)
+        };
         self.results.push(RoutedPublish {
             position: sent.copy.position,
             ticket: OrderStamp::of(&sent.copy.record).map_or(0, |stamp| stamp.number),
-            failure: sent.failure,
+            failure: sent.failure.filter(has_response),
         });
     }
 }

@@ -510,27 +510,14 @@ impl ServedQueue {
                     .search_step(request, context)
                     .map_or(Disposition::Later, respond);
             }
-            QueueOperation::ReadStore(read) => {
+            QueueOperation::ReadStore(read) | QueueOperation::ReadInOrder(read) => {
+                let is_ordered = matches!(operation, QueueOperation::ReadInOrder(_));
                 return queue
-                    .read_store(
-                        read,
-                        |read| QueueResponse::Stored(read.page.into()),
-                        context,
-                    )
-                    .map_or(Disposition::Later, Disposition::Now);
-            }
-            QueueOperation::ReadInOrder(read) => {
-                return queue
-                    .read_store(
-                        read,
-                        |read| QueueResponse::StoredInOrder(read.into()),
-                        context,
-                    )
+                    .read_store(read, is_ordered, context)
                     .map_or(Disposition::Later, Disposition::Now);
             }
             QueueOperation::AwaitRouting(query) => {
-                let progress = queue.routing_progress(query);
-                return Disposition::Now(QueueResponse::Routing(progress.into()));
+                return Disposition::Now(queue.routing_response(query));
             }
             QueueOperation::LastValue { routing_key } => {
                 // Position 0 is never used, so browsing before position 1 finds nothing.

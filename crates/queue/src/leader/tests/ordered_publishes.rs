@@ -70,15 +70,12 @@ fn tickets(copies: &[RoutedPublish]) -> Vec<u64> {
 }
 
 fn complete(rig: &mut Rig, results: &[RoutedPublish]) {
-    rig.act(|leader, step| leader.complete_ordered_publishes(QUEUE, results, step));
+    rig.act(|leader, step| leader.complete_ordered_publishes(QUEUE, (results, 0), step));
     rig.flush();
 }
 
 fn progress(rig: &mut Rig, tickets: std::ops::Range<u64>) -> Option<RoutingProgress> {
-    let query = RoutingQuery {
-        tickets,
-        values_end: 0,
-    };
+    let query = RoutingQuery::Tickets(tickets);
     let QueueResponse::Routing(progress) =
         rig.operate(QueueOperation::AwaitRouting(query.into()))?
     else {
@@ -113,10 +110,33 @@ fn publisher_waits_only_for_its_own_tickets_and_learns_their_failures() {
     let expected = RoutingProgress {
         next_ticket: 52,
         failures: vec![(51, failure)],
-        values_end: routed[0].position - 1,
     };
+    assert_eq!(progress(&mut rig, 50..53), Some(expected.clone()));
+    rig.fail_over();
+    assert_eq!(tickets(&copies(&mut rig)), [1, 52]);
     assert_eq!(progress(&mut rig, 50..53), Some(expected));
     assert_eq!(progress(&mut rig, 1..2), None);
+}
+
+#[test]
+fn copy_that_waits_for_its_queue_delays_no_other() {
+    let mut rig = store(10, 1 << 30);
+    retain(&mut rig, 1, ("slow", 3 << 20), Qos::AtLeastOnce);
+    retain(&mut rig, 2, ("quick", 1), Qos::AtLeastOnce);
+    let slow = copies(&mut rig);
+    assert_eq!(tickets(&slow), [1]);
+    let sent_end = slow[0].position + 1;
+    rig.act(|leader, step| leader.complete_ordered_publishes(QUEUE, (&[], sent_end), step));
+    let quick = copies(&mut rig);
+    complete(&mut rig, &quick);
+    let [quick, slow] = [quick[0], slow[0]].map(|copy| {
+        let query = RoutingQuery::Value(copy.position - 1);
+        rig.operate(QueueOperation::AwaitRouting(query.into()))
+    });
+    assert!(matches!(
+        (quick, slow),
+        (Some(QueueResponse::RoutedValues(_)), None)
+    ));
 }
 
 #[test]

@@ -172,7 +172,9 @@ impl Queue {
         }
         let (mut unread, bytes) = (self.ready.runs(), self.ready.bytes);
         unread.reverse();
+        let end = self.next;
         let store = self.store_mut();
+        store.ordered.inherit(end);
         store.unread = unread;
         // The count of ready bytes is meaningful only until a value is replaced.
         store.unread_bytes = if store.sizes.is_empty() { bytes } else { 0 };

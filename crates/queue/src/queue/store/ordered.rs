@@ -1,5 +1,5 @@
 //! The store's part in *ordered publishes*: the retained MQTT publishes of a virtual host, and the others
-//! that a client sends between them. The store's log is their order, for itself and for all subscribers.
+//! that a client sends right after them. The store's log is their order, for itself and for all subscribers.
 //!
 //! A retained publish arrives as two adjacent items with one record. The first is the value. The second,
 //! the *copy*, leaves the store like a dead letter: it is handed to the worker once it is committed, and
@@ -9,24 +9,31 @@
 //! - A value that is stored is also routed, even if its publisher's node fails.
 //! - A value that is refused is not routed, unless it has QoS 0.
 //! - Copies are handed over in the order of their positions.
+//! - A failure is logged before its copy is removed, so no later leader takes it for a success. It is a key
+//!   with a TTL, whose bytes are `ticket (8) queue (8)`, big-endian. The highest bit of `queue` is set if
+//!   that was unreachable.
 
+use crate::protocol::QueueResponse;
 use crate::protocol::store::{RoutingFailure, RoutingProgress, RoutingQuery};
-use crate::queue::{Admission, Queue};
+use crate::queue::keyed::publish_key_of;
+use crate::queue::{Admission, DeadLetterOutcome, Queue};
 use crate::types::delivery_state::DeathReason;
 use crate::types::keys::{KeyHolder, KeyUpdate, MessageKey};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use warren_model::QueueId;
 use warren_model::message::Message;
 use warren_model::metadata::OrderStamp;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::{Qos, StoreLimits};
 
-/// The number of failures that are remembered. A publisher asks for its own within a round trip.
-const FAILURES_MAX: usize = 16_384;
-/// How long, and for how many publishes at QoS 2, the store recognizes a resend.
-const PUBLISH_ID_TTL_MS: u64 = 600_000;
-const PUBLISH_IDS_MAX: u64 = 65_536;
-/// The approximate memory of an entry in either map, including node slack.
-const ENTRY_BYTES: u64 = 48;
+/// The lifetime and the number of the keys that are no topics: failures, and the ids by which the store
+/// recognizes a resend at QoS 2.
+const NOTE_TTL_MS: u64 = 600_000;
+const NOTES_MAX: u64 = 65_536;
+const UNREACHABLE: u64 = 1 << 63;
+/// The approximate memory of an unfinished copy's ticket, including node slack.
+const TICKET_BYTES: u64 = 48;
 
 /// The result of routing a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,27 +52,22 @@ pub(super) struct OrderedPublishes {
     last_value: Option<(u64, Admission)>,
     /// The positions of the unfinished copies, by ticket. An inherited one is added when it is read.
     unfinished: BTreeMap<u64, u64>,
-    failures: BTreeMap<u64, RoutingFailure>,
-    /// The keys of `failures`, oldest first.
-    failed_tickets: VecDeque<u64>,
+    /// The copies before this position may be inherited.
+    inherited_end: u64,
 }
 
 impl OrderedPublishes {
-    pub(super) fn memory_bytes(&self) -> u64 {
-        (self.unfinished.len() + self.failures.len()) as u64 * ENTRY_BYTES
+    pub(super) fn inherit(&mut self, end: u64) {
+        self.inherited_end = end;
     }
 
-    fn record_failure(&mut self, ticket: u64, failure: RoutingFailure) {
-        if self.failures.insert(ticket, failure).is_none() {
-            self.failed_tickets.push_back(ticket);
-        }
-        if self.failures.len() > FAILURES_MAX
-            && let Some(oldest) = self.failed_tickets.pop_front()
-        {
-            self.failures.remove(&oldest);
-        }
-        debug_assert_eq!(self.failures.len(), self.failed_tickets.len());
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.unfinished.len() as u64 * TICKET_BYTES
     }
+}
+
+fn failure_key(ticket: u64, queue: u64) -> [u8; 16] {
+    (u128::from(ticket) << 64 | u128::from(queue)).to_be_bytes()
 }
 
 impl Queue {
@@ -79,7 +81,7 @@ impl Queue {
     ) -> Admission {
         let part = MqttPart::read(message.native).unwrap_or_default();
         let publish_key = (part.retain && part.qos == Qos::ExactlyOnce)
-            .then(|| super::super::keyed::publish_key_of(record))
+            .then(|| publish_key_of(record))
             .flatten();
         let last_value = self.store_mut().ordered.last_value.take();
         let value = last_value.filter(|(of, _)| *of == ticket);
@@ -111,19 +113,23 @@ impl Queue {
         self.add_dead_letter(position, 0, DeathReason::Rejected, 0);
         self.store_mut().ordered.unfinished.insert(ticket, position);
         if let Some(key) = key {
-            let holder = KeyHolder {
-                expires_ms: now_ms + PUBLISH_ID_TTL_MS,
-                position,
-            };
-            // Keys with a TTL are evicted first, so this capacity spares the values.
-            let capacity = u32::try_from(self.value_count() + PUBLISH_IDS_MAX);
-            self.update_keys(KeyUpdate {
-                now_ms,
-                capacity: capacity.unwrap_or(u32::MAX),
-                added: vec![(key, holder)],
-            });
+            self.add_note(key, position, now_ms);
         }
         Admission::Forwarded
+    }
+
+    fn add_note(&mut self, key: MessageKey, position: u64, now_ms: u64) {
+        let holder = KeyHolder {
+            expires_ms: now_ms + NOTE_TTL_MS,
+            position,
+        };
+        // Keys with a TTL are evicted first, so this capacity spares the values.
+        let capacity = u32::try_from(self.value_count() + NOTES_MAX);
+        self.update_keys(KeyUpdate {
+            now_ms,
+            capacity: capacity.unwrap_or(u32::MAX),
+            added: vec![(key, holder)],
+        });
     }
 
     /// Notes the ticket of a copy that is being handed over.
@@ -134,60 +140,88 @@ impl Queue {
         }
     }
 
-    /// Keeps the result of a copy for its publisher. The caller then completes it as a dead letter.
-    pub(crate) fn record_routed(&mut self, routed: RoutedPublish) {
-        let ordered = &mut self.store_mut().ordered;
-        ordered.unfinished.remove(&routed.ticket);
+    /// Removes a copy that has been routed, and keeps a failure for its publisher.
+    pub(crate) fn complete_copy(&mut self, routed: RoutedPublish, now_ms: u64) {
+        self.store_mut().ordered.unfinished.remove(&routed.ticket);
         if let Some(failure) = routed.failure {
-            ordered.record_failure(routed.ticket, failure);
             // The resend of a QoS 2 publish must reach that queue.
             self.release_key(routed.position);
+            let queue = match failure {
+                RoutingFailure::Refused(queue) => queue.0,
+                RoutingFailure::Unreachable(queue) => queue.0 | UNREACHABLE,
+            };
+            let key = MessageKey::from_hash(failure_key(routed.ticket, queue));
+            let position = self
+                .keyed
+                .get_or_insert_default()
+                .index
+                .next_detached_position();
+            self.add_note(key, position, now_ms);
         }
+        self.complete_dead_letter(routed.position, DeadLetterOutcome::Confirmed, now_ms);
     }
 
     /// Whether the response to a query would report progress.
     pub(crate) fn has_routed(&self, query: &RoutingQuery) -> bool {
-        (query.tickets.is_empty() || self.next_ticket(query) > query.tickets.start)
-            && self.routed_values_end() >= query.values_end
-    }
-
-    pub(crate) fn routing_progress(&self, query: &RoutingQuery) -> RoutingProgress {
-        let next_ticket = self.next_ticket(query);
-        let failures = self.store().into_iter().flat_map(|store| {
-            let found = store
-                .ordered
-                .failures
-                .range(query.tickets.start..next_ticket);
-            found.map(|(ticket, failure)| (*ticket, *failure))
-        });
-        RoutingProgress {
-            next_ticket,
-            failures: failures.collect(),
-            values_end: self.routed_values_end(),
+        match query {
+            RoutingQuery::Tickets(tickets) => self.next_ticket(tickets) > tickets.start,
+            RoutingQuery::Value(position) => self.is_value_routed(*position),
         }
     }
 
+    pub(crate) fn routing_response(&self, query: &RoutingQuery) -> QueueResponse {
+        let tickets = match query {
+            RoutingQuery::Tickets(tickets) => tickets,
+            RoutingQuery::Value(position) if self.is_value_routed(*position) => {
+                return QueueResponse::RoutedValues(self.routed_values_end());
+            }
+            RoutingQuery::Value(_) => return QueueResponse::Empty,
+        };
+        let next_ticket = self.next_ticket(tickets);
+        let keys = failure_key(tickets.start, 0)..failure_key(next_ticket, 0);
+        let found = self
+            .keyed
+            .iter()
+            .flat_map(|keyed| keyed.index.expiring_in(keys.clone()));
+        let failures = found.map(u128::from_be_bytes).map(|key| {
+            let (ticket, queue) = ((key >> 64) as u64, QueueId(key as u64 & !UNREACHABLE));
+            match key as u64 & UNREACHABLE {
+                0 => (ticket, RoutingFailure::Refused(queue)),
+                _ => (ticket, RoutingFailure::Unreachable(queue)),
+            }
+        });
+        QueueResponse::Routing(Box::new(RoutingProgress {
+            next_ticket,
+            failures: failures.collect(),
+        }))
+    }
+
+    /// Whether the copy of the value at `position` is finished. It directly follows that value.
+    fn is_value_routed(&self, position: u64) -> bool {
+        let copy = position + 1;
+        self.dead_letters.as_ref().is_none_or(|dead| {
+            !dead.is_in_flight(copy) && dead.first_unsent().is_none_or(|unsent| unsent > copy)
+        })
+    }
+
     /// Returns the first ticket of a query that may be unfinished.
-    fn next_ticket(&self, query: &RoutingQuery) -> u64 {
-        let tickets = query.tickets.start..query.tickets.end.max(query.tickets.start);
-        let (Some(dead), Some(replicated)) = (&self.dead_letters, &self.replicated) else {
+    fn next_ticket(&self, tickets: &Range<u64>) -> u64 {
+        let tickets = tickets.start..tickets.end.max(tickets.start);
+        let (Some(dead), Some(store)) = (&self.dead_letters, self.store()) else {
             return tickets.end;
         };
-        if dead
-            .first_unsent()
-            .is_some_and(|at| at < replicated.inherited)
-        {
+        let inherited_end = store.ordered.inherited_end;
+        if dead.first_unsent().is_some_and(|at| at < inherited_end) {
             return tickets.start;
         }
         // A damaged copy is removed without a result.
         let first = dead.first_unfinished().unwrap_or(u64::MAX);
-        let stores = self.store().into_iter();
-        let mut found = stores.flat_map(|store| store.ordered.unfinished.range(tickets.clone()));
+        let mut found = store.ordered.unfinished.range(tickets.clone());
         let unfinished = found.find(|(_, position)| **position >= first);
         unfinished.map_or(tickets.end, |(ticket, _)| *ticket)
     }
 
-    /// Returns the position before which all values are routed. A value directly precedes its copy.
+    /// Returns the position before which all values are routed.
     fn routed_values_end(&self) -> u64 {
         let first = self
             .dead_letters

@@ -20,6 +20,8 @@ const EXAMINED_MAX: usize = 4096;
 const AWAITED_BYTES_MAX: u64 = 8 << 20;
 /// A smaller record counts as this size there, which bounds the number of requested records.
 const AWAITED_RECORD_BYTES_MIN: u32 = 16 << 10;
+/// A key that precedes every topic, because none contains this character.
+const BEFORE_TOPICS: &[u8] = b"\0";
 
 /// A value that belongs to a page.
 struct Match {
@@ -36,13 +38,17 @@ impl Queue {
     }
 
     /// Returns the response, or `None` if the page's first value is not in memory yet. A read that
-    /// [awaits the rebuild](Self::awaits_rebuild) makes no progress. `respond` wraps the page.
+    /// [awaits the rebuild](Self::awaits_rebuild) makes no progress.
     pub(crate) fn read_store(
         &mut self,
         read: &StoreRead,
-        respond: fn(OrderedPage) -> QueueResponse,
+        is_ordered: bool,
         context: &mut impl QueueEnv,
     ) -> Option<QueueResponse> {
+        let respond = |read: OrderedPage| match is_ordered {
+            true => QueueResponse::StoredInOrder(read.into()),
+            false => QueueResponse::Stored(read.page.into()),
+        };
         let (mut positions, end) = (Vec::new(), self.next);
         let mut page = StorePage {
             total: self.value_count(),
@@ -64,7 +70,11 @@ impl Queue {
         let bytes: u32 = matches.iter().map(|value| value.record_bytes).sum();
         let is_exceeded = |reserved: u32| bytes > reserved.max(UNRESERVED_BYTES_MAX);
         if read.reserved_bytes.is_some_and(is_exceeded) {
-            return Some(QueueResponse::NeedsReservation(bytes));
+            if !is_ordered || !read.after.is_empty() {
+                return Some(QueueResponse::NeedsReservation(bytes));
+            }
+            // A SUBACK waits for the position of the first page, so that page must not wait for memory.
+            (matches, page.next) = (Vec::new(), Some(BEFORE_TOPICS.to_vec()));
         }
         for n in 0..matches.len() {
             let cached = matches[n].record.take();
