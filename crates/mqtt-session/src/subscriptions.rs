@@ -12,6 +12,8 @@ use warren_protocol::{OwnedTable, OwnedValue, Table, Value};
 const OPTIONS_ARGUMENT: &str = "x-mqtt-subscription-opts";
 /// Up to this number of filters, comparing each one is faster than the search, which allocates.
 const SCANNED_FILTERS_MAX: usize = 8;
+/// The number of ended subscriptions that a connection remembers.
+const ENDED_MAX: usize = 32;
 
 /// The options of a subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -59,6 +61,8 @@ pub(crate) struct Subscriptions {
     by_filter: BTreeMap<Box<[u8]>, Subscription>,
     /// The number of subscriptions whose options affect more than the QoS of a delivery.
     with_options: usize,
+    /// The [`Subscription::since`] of those that have ended, whose messages may still be queued.
+    ended: BTreeMap<Box<[u8]>, u64>,
 }
 
 /// Returns the group and the filter of a shared subscription.
@@ -193,9 +197,20 @@ impl Subscriptions {
         Some(removed)
     }
 
-    /// Sets [`Subscription::since`].
+    /// Removes a subscription, but still counts it in [`Self::matching_since`].
+    pub(crate) fn end(&mut self, filter: &[u8]) {
+        if let Some(removed) = self.remove(filter)
+            && self.ended.len() < ENDED_MAX
+        {
+            self.ended.entry(filter.into()).or_insert(removed.since);
+        }
+    }
+
+    /// Sets [`Subscription::since`], unless an earlier publish may be owed to a forgotten subscription.
     pub(crate) fn begin_at(&mut self, filter: &[u8], position: u64) {
-        if let Some(subscription) = self.by_filter.get_mut(filter) {
+        if let Some(subscription) = self.by_filter.get_mut(filter)
+            && self.ended.len() < ENDED_MAX
+        {
             subscription.since = position;
         }
     }
@@ -205,11 +220,14 @@ impl Subscriptions {
         self.by_filter
             .values_mut()
             .for_each(|found| found.since = 0);
+        self.ended.values_mut().for_each(|since| *since = 0);
     }
 
-    /// Returns the earliest [`Subscription::since`] of those that match a topic.
+    /// Returns the earliest [`Subscription::since`] of those that match a topic, ended ones included.
     pub(crate) fn matching_since(&self, topic: &[u8]) -> Option<u64> {
-        let mut earliest = None;
+        let ended = self.ended.iter();
+        let ended = ended.filter(|(filter, _)| topic::matches(filter, topic));
+        let mut earliest = ended.map(|(_, since)| *since).min();
         self.for_each_matching(topic, |found| {
             earliest = Some(found.since.min(earliest.unwrap_or(u64::MAX)));
         });

@@ -95,6 +95,23 @@ def test_replacing_a_filter_keeps_its_backlog(connect, steps):
     assert device.payloads(22) == [b"%d" % n for n in (*range(21), 20)]
 
 
+def test_unsubscribing_lets_no_older_value_follow_the_retained_one(connect):
+    writer = connect(1)
+    for attempt in range(20):
+        topic, device = f"busy/{attempt}", connect(2, receive_max=1)
+        device.subscribe("other")
+        publish_all(writer, numbered(topic, [0]))
+        ids = [writer.start_publish(topic, b"%d" % n, retain=True) for n in range(1, 300)]
+        device.subscribe(topic)
+        first = device.receive(acknowledge=False)
+        device.unsubscribe("other")
+        device.send(PUBACK, first.id.to_bytes(2))
+        assert max(writer.acknowledgement(PUBACK, each) for each in ids) < 0x80
+        publish_all(writer, numbered(topic, [300]))
+        later = range(int(first.payload) + 1, 301)
+        assert device.payloads(len(later)) == [b"%d" % n for n in later]
+
+
 def test_restored_messages_are_not_taken_for_repeats(cluster, vhost, connect, tmp_path):
     node, queue = cluster.nodes[0], "mqtt-subscription-pumpqos1"
     device = connect(1, "pump", expiry=60)

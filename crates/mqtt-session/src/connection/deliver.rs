@@ -164,7 +164,7 @@ impl Connection {
         self.grant_permits(host);
     }
 
-    /// Sends or drops a delivery. Returns false if it must wait for the window or for a permission.
+    /// Sends or drops a delivery. Returns false if it must wait for the window, a permission or the store.
     #[inline]
     fn try_deliver(
         &mut self,
@@ -172,6 +172,9 @@ impl Connection {
         message: &Message<'_>,
         host: &mut impl Host,
     ) -> bool {
+        if self.retained.holds_topic_of(message) {
+            return false;
+        }
         let is_lost = arrival.unsettled.position == LOST_POSITION;
         let is_outdated = |order| self.is_outdated(arrival.unsettled, order, message);
         if is_lost {

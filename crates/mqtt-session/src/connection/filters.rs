@@ -242,9 +242,8 @@ impl Connection {
         } else {
             requests.push(propose(Command::Unbind(binding)));
         }
-        self.subscriptions.remove(filter.as_bytes());
+        self.subscriptions.end(filter.as_bytes());
         self.end_read(filter.as_bytes());
-        self.record_unsubscribe();
         Ok(Some(reason::SUCCESS))
     }
 

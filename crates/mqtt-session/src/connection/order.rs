@@ -28,8 +28,6 @@ pub(super) struct SeenPublishes {
 pub(super) struct LatestBeginning {
     position: u64,
     unix_ms: u64,
-    /// Whether the queues may have messages of a subscription that has ended.
-    has_unsubscribed: bool,
 }
 
 impl SeenPublishes {
@@ -65,18 +63,11 @@ impl Connection {
         if position < previous {
             self.subscriptions.forget_beginnings();
         }
-        // Otherwise an earlier publish may be owed to an earlier subscription.
-        if !self.beginning.has_unsubscribed && !self.client.has_resumed {
+        // An earlier publish may be owed to a subscription of an earlier connection.
+        if !self.client.has_resumed {
             filters.for_each(|filter| self.subscriptions.begin_at(filter, position));
         }
         position >= previous
-    }
-
-    /// Keeps the messages that an ended subscription has left in the queues.
-    pub(super) fn record_unsubscribe(&mut self) {
-        if !std::mem::replace(&mut self.beginning.has_unsubscribed, true) {
-            self.subscriptions.forget_beginnings();
-        }
     }
 
     /// Returns whether a delivery repeats another, or precedes all subscriptions that match it.

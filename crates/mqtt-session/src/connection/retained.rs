@@ -130,9 +130,21 @@ impl RetainedReads {
     #[inline]
     pub(super) fn holds_deliveries(&self) -> bool {
         match &self.page {
-            Some(page) => !matches!(&page.stage, Stage::Behind(backlog) if backlog.is_due()),
+            Some(page) => match &page.stage {
+                Stage::Behind(backlog) => !backlog.awaits_routing() && !backlog.is_due(),
+                Stage::Requested(_) | Stage::Arrived | Stage::Sending => true,
+            },
             None => !self.waiting.is_empty(),
         }
+    }
+
+    /// Returns whether one delivery must wait, because it may be newer than its topic's value.
+    #[inline]
+    pub(super) fn holds_topic_of(&self, message: &Message<'_>) -> bool {
+        self.page.as_ref().is_some_and(|page| {
+            matches!(&page.stage, Stage::Behind(backlog) if backlog.awaits_routing())
+                && page.values.contains_key(&message::topic_of(message))
+        })
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -282,7 +294,7 @@ impl Connection {
 
     /// Removes the values that the client must not get, and returns the page's next stage.
     fn select_values(&self, page: &mut Page, read: &Read) -> Stage {
-        let mut awaited_end = 0;
+        let mut awaited = Vec::new();
         page.values.retain(|topic, value| {
             let since = || self.subscriptions.matching_since(topic).unwrap_or(0);
             let is_due = read.progress.is_due(topic);
@@ -295,13 +307,13 @@ impl Connection {
                 if Some(since) == read.start {
                     return false;
                 }
-                awaited_end = awaited_end.max(position + 1);
+                awaited.extend((position >= self.retained.delivered_end).then_some(position));
             }
             true
         });
         page.bytes = page.values.values().map(|value| value.record.len()).sum();
-        match awaited_end > self.retained.delivered_end && !mutant!(RetainedBeforeBacklog) {
-            true => Stage::Behind(Backlog::new(awaited_end)),
+        match !awaited.is_empty() && !mutant!(RetainedBeforeBacklog) {
+            true => Stage::Behind(Backlog::new(awaited)),
             false => Stage::Sending,
         }
     }

@@ -1,9 +1,9 @@
 //! Lets the older publishes of a page's topics go first. They are on their way only if the session had
 //! subscribed to those topics before, as a client does that subscribes again after each reconnect.
 //!
-//! The store first confirms that it has routed the page's newest value, and with it the earlier ones for
-//! the same queue. Each of the session's queues then reports its length, and at most that many deliveries
-//! are sent. Messages may expire instead, so an idle connection asks again.
+//! The store first confirms that it has routed the page's values. That can wait for another client's queue,
+//! so deliveries of other topics continue meanwhile. Each of the session's queues then reports its length,
+//! and at most that many deliveries are sent. Messages may expire instead, so an idle connection asks again.
 
 use super::{Connection, Stage, channel};
 use crate::connection::deliver::Outbox;
@@ -16,8 +16,10 @@ use warren_model::mqtt::queues::QueueKind;
 pub(super) struct Backlog {
     /// The end of the page's values.
     values_end: u64,
-    /// Set once they are routed, to the position before which the store has routed all values.
-    routed_end: Option<u64>,
+    /// The positions of those that may not be routed yet, in order. The last is awaited first.
+    unrouted: Vec<u64>,
+    /// The position before which the store has routed all values.
+    routed_end: u64,
     request: Option<u64>,
     /// Set once their lengths are requested.
     queues: Option<Vec<QueueBacklog>>,
@@ -35,13 +37,19 @@ struct QueueBacklog {
 }
 
 impl Backlog {
-    pub(super) fn new(values_end: u64) -> Self {
+    pub(super) fn new(mut unrouted: Vec<u64>) -> Self {
+        unrouted.sort_unstable();
         Self {
-            values_end,
-            routed_end: None,
+            values_end: unrouted.last().map_or(0, |last| last + 1),
+            unrouted,
+            routed_end: 0,
             request: None,
             queues: None,
         }
+    }
+
+    pub(super) fn awaits_routing(&self) -> bool {
+        !self.unrouted.is_empty()
     }
 
     /// Returns whether deliveries are known to precede the page.
@@ -52,7 +60,7 @@ impl Backlog {
 
     /// Returns the position of the last publish that must precede the page. It follows its value.
     fn last_publish(&self) -> u64 {
-        self.values_end.max(self.routed_end.unwrap_or(0))
+        self.values_end.max(self.routed_end)
     }
 
     pub(super) fn record_delivery(&mut self, consumer: u32, order: Option<OrderStamp>) {
@@ -77,7 +85,9 @@ impl Backlog {
         if self.request.take_if(|request| *request == id).is_some()
             && let HostReply::Routed(end) = reply
         {
-            self.routed_end = Some(*end);
+            self.routed_end = *end;
+            self.unrouted.pop();
+            self.unrouted.retain(|position| position >= end);
         }
         let last = self.last_publish();
         for queue in self.queues.iter_mut().flatten() {
@@ -106,15 +116,15 @@ impl Connection {
         if let Stage::Behind(backlog) = &mut page.stage
             && self.has_sent(backlog, host)
         {
-            self.retained.delivered_end = backlog.routed_end.unwrap_or(0);
+            self.retained.delivered_end = backlog.routed_end;
             (page.stage, self.is_runnable) = (Stage::Sending, true);
         }
         self.retained.page = Some(page);
     }
 
     fn has_sent(&mut self, backlog: &mut Backlog, host: &mut impl Host) -> bool {
-        if backlog.routed_end.is_none() {
-            let request = HostRequest::AwaitRouted(backlog.values_end - 1);
+        if let Some(position) = backlog.unrouted.last() {
+            let request = HostRequest::AwaitRouted(*position);
             backlog
                 .request
                 .get_or_insert_with(|| self.request(channel::RETAINED, request, host));
