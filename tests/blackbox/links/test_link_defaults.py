@@ -151,6 +151,16 @@ def test_old_key_stops_collecting_although_the_shovel_does_not_run(site, state):
     assert site.channel.bodies("partner") == [b"public"]
 
 
+def test_imported_edit_is_not_bound_with_the_rights_of_the_former_author(site):
+    site.api.put("users", "maker", body={"password": "maker", "tags": "policymaker"})
+    site.put("shovel", "s", from_topic(site.local_uri, site.local_uri, "public.#"))
+    site.await_shovel(state="running")
+    edit = {"component": "shovel", "name": "s", "value": from_topic(site.local_uri, site.local_uri, "secret.#"), "author": {"user": "maker"}}
+    site.api.post("definitions", site.vhost, body={"parameters": [edit]})
+    until(lambda: "public.#" not in shovel_keys(site))
+    assert shovel_keys(site) == []
+
+
 def test_deletion_removes_the_queue_of_an_edit_that_never_ran(site):
     site.put("shovel", "s", from_topic(site.local_uri, site.local_uri, "order.*"))
     site.await_shovel(state="running")

@@ -22,6 +22,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_client::CHANNEL;
+use warren_model::author::Author;
 use warren_protocol::{Method, QueueBind};
 
 /// Lets the shovel stop first. The delay doubles after each attempt, to 17 minutes in total.
@@ -137,8 +138,15 @@ impl ShovelQueue {
         })
     }
 
+    /// A URI without a host has the rights of its author, which an edit may have replaced.
     fn shares_login(&self, other: &Self) -> bool {
-        self.shovel.source_uris == other.shovel.source_uris
+        let uris = &self.shovel.source_uris;
+        let may_use_rights = || match self.host.table().parameter_author(&self.id.parameter()) {
+            None | Some(Author::Administrator) => true,
+            Some(user) => self.authority.authors.contains(user),
+        };
+        *uris == other.shovel.source_uris
+            && (uris.iter().all(|uri| uri.address.is_some()) || may_use_rights())
     }
 
     fn is_inherited(&self) -> bool {
