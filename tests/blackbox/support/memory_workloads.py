@@ -574,7 +574,7 @@ def distinct_keys_of_watched_exchanges(driver: Driver) -> None:
     assert api.get("exchanges", driver.vhost, exchanges[0], "traffic")["more_keys"]
 
 
-@workload("Sessions", "Publish", "Shared subscriptions", "List and delete them", "x-mqtt-publish-id")
+@workload("Sessions", "Publish", "Shared subscriptions", "Order", "List and delete them", "x-mqtt-publish-id")
 def mqtt_subscribers_that_read_nothing(driver: Driver) -> None:
     """Retains messages that two persistent sessions and a group also get. Further clients then ask for all of them."""
     for client_id, topic_filter in (("first", "load/#"), ("second", "load/+"), ("member", "$share/group/load/#")):
@@ -645,6 +645,6 @@ BOUNDED = {
     "It is a fixed set of counters for each queue, and a log of bounded length.": ("Discarded messages",),
     "The section describes no state of a node.": (
         *("Example", "Limits", "Required permissions", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
-        *("What clients see during a failure", "Addresses", "Addresses and load balancers", "What cannot change", "Differences from RabbitMQ"),
+        *("What clients see during a failure", "Addresses", "Addresses and load balancers", "What cannot change", "Differences from *"),
     ),
 }
