@@ -264,7 +264,8 @@ def test_commands_count_the_messages_that_a_shovel_would_discard(tmp_path, serve
     changed = {"component": "shovel", "vhost": source.vhost, "name": "s", "value": shovel(source.uri, source.uri)}
     file = tmp_path / "definitions.json"
     file.write_text(json.dumps({"parameters": [changed]}))
-    assert "loses 20 of 20" in warrenctl(server, "definitions", "import", str(file), "--dry-run").stdout
+    preview = warrenctl(server, "definitions", "import", str(file), "--dry-run").stdout
+    assert ("loses 20 of 20" in preview, "leaves its backlog in its old queue" in preview) == (is_temporary, not is_temporary)
     unasked = [([verb, "s"], 65) for verb in ("pause", "restart") if is_temporary]
     for command, status in [(["pause", "s", "--dry-run"], 0), (["delete", "s"], 64), (["declare", "s", "{}"], 65), *unasked, (["pause", "s", "--allow-loss"], 0)]:
         warnings = warrenctl(server, "shovel", *command, "--vhost", source.vhost, status=status).stderr
