@@ -30,7 +30,7 @@ pub(super) struct FormerQueue {
     pub(super) shovel: Arc<Shovel>,
 }
 
-/// What is left of a queue after [`FormerQueue::retire`].
+/// The state of a queue after [`FormerQueue::retire`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Remains {
     Nothing,

@@ -1,4 +1,4 @@
-//! Records which users have declared a binding, so that a narrowed permission can tell their
+//! Records which users have declared a binding, so that a narrowed permission can distinguish their
 //! bindings from those that an administrator has made for them.
 //!
 //! A bind records its user, even if it repeats a binding, and so does an applied topology file. Only

@@ -81,7 +81,7 @@ impl Table {
         self.set_author(key, authorship, applied);
     }
 
-    /// Records an imported author. A file cannot tell its author from today's user of that name, so
+    /// Records an imported author. A file cannot distinguish its author from today's user of that name, so
     /// an author who is new to the table counts as deleted.
     pub(crate) fn import_author(
         &mut self,

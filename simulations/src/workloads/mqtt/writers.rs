@@ -52,7 +52,7 @@ struct SharedTopic<'a> {
     name: String,
     order: RefCell<TopicOrder>,
     last_number: Cell<u32>,
-    /// What a client still waits for, in case the round does not end.
+    /// The event that a client still waits for, in case the round does not end.
     failure: RefCell<Result<(), String>>,
 }
 

@@ -24,7 +24,7 @@ const EXCHANGES_MAX: usize = 256;
 
 const MAY_BE_DELAYED: &str = "the exchange has returned a message with x-delay, which a delayed-message exchange may have kept; if so, publish directly to that exchange over AMQP 0-9-1 with a login that may configure it, or set ack-mode to on-publish; otherwise bind a queue for the routing key; then restart the shovel";
 
-/// What the return of a message would mean.
+/// The meaning of a returned message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Return {
     Unroutable,

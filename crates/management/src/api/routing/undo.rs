@@ -83,7 +83,7 @@ struct Report(RoutingUndo);
 impl UndoReport for Report {
     fn merge(&mut self, Self(second): Self) {
         let first = &mut self.0;
-        // The second plan also skips what the first has done.
+        // The second plan also skips the changes of the first.
         first
             .skipped
             .retain(|object| second.skipped.contains(object));

@@ -169,7 +169,7 @@ impl ClientIdentity {
         if readable.len() == READABLE_QUEUES_MAX {
             readable.clear();
         }
-        // A link's session is not told when its authors change.
+        // A link's session is not notified when its authors change.
         if user.is_internal() {
             readable.insert(queue.into());
         }

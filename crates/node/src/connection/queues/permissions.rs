@@ -4,7 +4,7 @@
 //! subscribers bind: an exclusive one, or one that the broker has named. Its bindings must stay
 //! permitted too, and so must the bindings of any other queue that an internal user, or an external
 //! user's connection, has declared. The rest may be an administrator's, and any reader may receive
-//! what they select.
+//! the messages that they select.
 //!
 //! Cost: one check per consumer and per binding of its queue, after each change of the user.
 

@@ -2,8 +2,8 @@
 //! change them: permission checks, and predictions from the local routing table.
 //!
 //! [`cleanup`] delays a declare whose result depends on a node that may have failed.
-//! [`exclusives`] deletes a session's exclusive queues. [`own_bindings`] remembers what an external
-//! user's connection has bound.
+//! [`exclusives`] deletes a session's exclusive queues. [`own_bindings`] remembers the bindings that
+//! an external user's connection has declared.
 
 pub(super) mod cleanup;
 pub(super) mod exclusives;
