@@ -166,6 +166,10 @@ impl Restore {
             .iter()
             .filter(|info| info.kind == QueueKind::Retained)
         {
+            // The table of a node that has just joined has neither the level nor the virtual host.
+            if !cluster.metadata().may_route() {
+                return Err(RestoreError::NoLease);
+            }
             if cluster.level() < FeatureLevel::MQTT_AND_STOMP {
                 return Err(RestoreError::Unsupported);
             }
