@@ -30,14 +30,18 @@ def nodes(tmp_path_factory):
 @pytest.fixture
 def cluster(nodes):
     """A cluster whose virtual host `team` is empty and has a limit."""
-    api = nodes.api(1)
+    add_team(nodes)
+    yield nodes
+    nodes.api(1).delete("vhosts", "team")
+    eventually(lambda: all("team" not in metric(node, "warren_vhost_bytes_limit") for node in nodes.nodes), TIMEOUT_S, "the limit is gone")
+
+
+def add_team(cluster):
+    api = cluster.api(1)
     api.put("vhosts", "team")
     api.put("permissions", "team", "guest", body=dict.fromkeys(("configure", "write", "read"), ".*"))
-    warrenctl(nodes.nodes[0], "limit", "set", "max-bytes", "1000KiB", "--vhost", "team")
-    await_state(nodes, is_blocked=False)
-    yield nodes
-    api.delete("vhosts", "team")
-    eventually(lambda: all("team" not in metric(node, "warren_vhost_bytes_limit") for node in nodes.nodes), TIMEOUT_S, "the limit is gone")
+    warrenctl(cluster.nodes[0], "limit", "set", "max-bytes", "1000KiB", "--vhost", "team")
+    await_state(cluster, is_blocked=False)
 
 
 def metric(node, name):
@@ -192,17 +196,19 @@ def test_doctor_reports_a_connection_that_leaks_channels(cluster):
         assert "has 500 open channels" in await_finding(cluster, "channel-leak")["summary"]
 
 
-def test_block_outlasts_a_restart(cluster):
-    fill(cluster, 1, "q", 10)
-    await_state(cluster, is_blocked=True)
-    leader = cluster.number_of(cluster.api(1).get("queues", "team", "q")["leader"])
-    other = cluster.nodes[leader % 3]
-    unblocked = other.log.count("unblocking the publishers of a virtual host")
-    cluster.kill(leader)
-    cluster.start(leader)
-    cluster.settle()
-    await_state(cluster, is_blocked=True, messages=10)
-    assert other.log.count("unblocking the publishers of a virtual host") == unblocked
+def test_block_outlasts_a_restart(tmp_path):
+    # The shared cluster logs this line so often that it writes some repeats seconds late.
+    with Cluster(tmp_path, shards=3) as cluster:
+        cluster.settle()
+        add_team(cluster)
+        fill(cluster, 1, "q", 10)
+        await_state(cluster, is_blocked=True)
+        leader = cluster.number_of(cluster.api(1).get("queues", "team", "q")["leader"])
+        cluster.kill(leader)
+        cluster.start(leader)
+        cluster.settle()
+        await_state(cluster, is_blocked=True, messages=10)
+        assert "unblocking the publishers of a virtual host" not in cluster.nodes[leader % 3].log
 
 
 def test_only_histories_without_a_size_limit_count(cluster):
