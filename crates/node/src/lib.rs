@@ -115,7 +115,7 @@ pub use connection::registry::{
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use connection::stream::StreamListener;
 pub use events::{Event, Events};
-pub use health::disk::DiskReport;
+pub use health::detect::disk::DiskReport;
 pub use health::{Health, HealthReport};
 pub use node::lost_shards::{LostShardError, RecoveryPlan};
 pub use node::{Node, NodeError, publish};

@@ -9,7 +9,6 @@
 //! The client gets its reply once every node that may route has applied it.
 
 mod first_start;
-mod lag_watch;
 mod lifecycle;
 pub(crate) mod lost_shards;
 mod missed_losses;

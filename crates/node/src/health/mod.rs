@@ -1,8 +1,8 @@
 //! Detects partial failures, which leave a node running and in contact with a majority: a disk that
-//! hangs, a broken or [lossy](lossy_links) link between two nodes, and a shard thread that has stalled
-//! ([`threads`]).
+//! hangs, a broken or [lossy](detect::lossy_links) link between two nodes, and a shard thread that has stalled
+//! ([`detect::threads`]).
 //!
-//! [`Health`] samples the disk ([`disk`]) and the links ([`links`]) on a timer, and sends the result
+//! [`Health`] samples the disk ([`detect::disk`]) and the links ([`detect::links`]) on a timer, and sends the result
 //! to all peers when it changes. The Raft groups act on hung disks through [`NodeHealth`]. This
 //! module moves the metadata leadership, and the placer moves shards away from a broken link.
 //!
@@ -13,30 +13,26 @@
 //! Cost: four wake-ups per second, and one small log write every two seconds while the log is idle.
 //! Nothing is sent while nothing changes.
 
-pub(crate) mod disk;
+pub(crate) mod detect;
 mod fitness;
 mod hold_down;
-mod links;
-mod lossy_links;
 mod lost_elections;
-mod threads;
-mod timed_storage;
 
 use crate::cluster::Cluster;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::wire::{NodeCondition, NodeMessage};
-use disk::{DiskMonitor, DiskReport};
+use detect::disk::{DiskMonitor, DiskReport};
+use detect::links::LinkMonitor;
+use detect::lossy_links::{LossHistory, LossReports};
+use detect::threads::ThreadMonitor;
+use detect::timed_storage::TimedStorage;
 use hold_down::HoldDown;
-use links::LinkMonitor;
-use lossy_links::{LossHistory, LossReports};
 use lost_elections::LostElections;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use threads::ThreadMonitor;
-use timed_storage::TimedStorage;
 use tokio::time::Instant;
 use warren_consensus::{DiskState, HeartbeatSchedule, NodeHealth, RollbackStatus, TransferReason};
 use warren_model::command::QueueLocation;
@@ -450,7 +446,7 @@ impl Health {
     fn has_unreachable_queues(
         &self,
         examiner: &mut Examiner,
-        view: &links::LinkView,
+        view: &detect::links::LinkView,
         peers: &BTreeMap<NodeId, NodeCondition>,
         now: Instant,
     ) -> bool {

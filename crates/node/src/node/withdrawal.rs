@@ -7,9 +7,9 @@
 //! closes its connections only if none confirms that it is alive.
 
 use super::Node;
-use super::lag_watch::LagWatch;
 use crate::admin::nodes::standing::{Login, StandingCheck};
 use crate::cluster::messaging::LAG_REASON;
+use crate::health::detect::lag::LagWatch;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;

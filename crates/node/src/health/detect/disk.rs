@@ -6,7 +6,7 @@
 //!
 //! Time comes from tokio, so the monitor works unchanged in the simulator.
 
-use super::hold_down::HoldDown;
+use crate::health::hold_down::HoldDown;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -86,7 +86,7 @@ struct Verdict {
 
 impl DiskMonitor {
     /// Records the start of a log write. Returns the time if the write's duration is to be sampled.
-    pub(super) fn begin_log_write(&self, needs_sync: bool) -> Option<Instant> {
+    pub(in crate::health) fn begin_log_write(&self, needs_sync: bool) -> Option<Instant> {
         let (now, mut log) = (Instant::now(), self.log.lock());
         if log.pending == 0 {
             log.progressed_at = Some(now);
@@ -97,7 +97,7 @@ impl DiskMonitor {
     }
 
     /// Records the end of a log write, with the result of [`Self::begin_log_write`].
-    pub(super) fn end_log_write(&self, sampled_at: Option<Instant>) {
+    pub(in crate::health) fn end_log_write(&self, sampled_at: Option<Instant>) {
         let (now, mut log) = (Instant::now(), self.log.lock());
         log.pending -= 1;
         log.progressed_at = Some(now);
@@ -108,7 +108,7 @@ impl DiskMonitor {
     }
 
     /// Runs and times a call that blocks on the disk.
-    pub(super) fn time<T>(&self, call: impl FnOnce() -> T) -> T {
+    pub(in crate::health) fn time<T>(&self, call: impl FnOnce() -> T) -> T {
         let number = {
             let mut calls = self.calls.lock();
             calls.last += 1;
@@ -122,7 +122,7 @@ impl DiskMonitor {
     }
 
     /// Writes to the log if it has been idle. `storage` must be timed by this monitor.
-    pub(super) fn probe_if_idle(&self, storage: &dyn Storage, now: Instant) {
+    pub(in crate::health) fn probe_if_idle(&self, storage: &dyn Storage, now: Instant) {
         let is_idle = {
             let log = self.log.lock();
             log.pending == 0
@@ -140,7 +140,7 @@ impl DiskMonitor {
     }
 
     /// Updates the disk's state and passes it to the Raft groups. Call it several times per second.
-    pub(super) fn examine(&self, now: Instant, groups: &NodeHealth) {
+    pub(in crate::health) fn examine(&self, now: Instant, groups: &NodeHealth) {
         if warren_model::mutant!(HungDiskIgnored) {
             return;
         }
@@ -187,17 +187,17 @@ impl DiskMonitor {
         }
     }
 
-    pub(super) fn state(&self) -> DiskState {
+    pub(in crate::health) fn state(&self) -> DiskState {
         self.verdict.lock().state
     }
 
     /// Whether the disk has stalled too recently for this node to ask for shards.
-    pub(super) fn is_held_down(&self) -> bool {
+    pub(in crate::health) fn is_held_down(&self) -> bool {
         self.verdict.lock().is_held_down
     }
 
     /// Returns the longer of the last two sampled log writes.
-    pub(super) fn recent_sync_time(&self) -> Duration {
+    pub(in crate::health) fn recent_sync_time(&self) -> Duration {
         let log = self.log.lock();
         let longest = log.samples.iter().take(2).max();
         longest.copied().unwrap_or_default()
@@ -210,7 +210,7 @@ impl DiskMonitor {
         sample(0).min(sample(1))
     }
 
-    pub(super) fn report(&self) -> DiskReport {
+    pub(in crate::health) fn report(&self) -> DiskReport {
         // Missing samples count as fast, so that a few slow writes at startup report nothing.
         let mut samples: Vec<Duration> = self.log.lock().samples.iter().copied().collect();
         samples.resize(SAMPLES, Duration::ZERO);
@@ -227,7 +227,7 @@ impl DiskMonitor {
 mod tests {
     use super::*;
     use crate::health::TICK;
-    use crate::health::timed_storage::TimedStorage;
+    use crate::health::detect::timed_storage::TimedStorage;
     use DiskState::{Hung, Suspect, Working};
     use std::sync::Arc;
     use warren_storage::memory::{Completion, Disk};

@@ -21,7 +21,7 @@ const STALLED_TICKS: u32 = 40;
 const OPENING_TICKS_MAX: u32 = 480;
 
 /// Gives each shard thread an empty task from time to time, and waits for it to finish.
-pub(super) struct ThreadMonitor {
+pub(in crate::health) struct ThreadMonitor {
     threads: ShardThreads,
     /// The last probe of each thread, and the examinations since it was spawned.
     probes: Vec<(JoinHandle<()>, u32)>,
@@ -30,7 +30,7 @@ pub(super) struct ThreadMonitor {
 }
 
 impl ThreadMonitor {
-    pub(super) fn new(threads: ShardThreads) -> Self {
+    pub(in crate::health) fn new(threads: ShardThreads) -> Self {
         let runtimes = threads.runtimes().iter();
         let probes = runtimes.map(|runtime| (runtime.spawn(async {}), 0));
         Self {
@@ -40,9 +40,13 @@ impl ThreadMonitor {
         }
     }
 
-    /// Checks the probes and passes the result to the Raft groups. Call it once per [`super::TICK`].
+    /// Checks the probes and passes the result to the Raft groups. Call it once per [`TICK`](crate::health::TICK).
     /// `is_opening` returns whether a thread is opening the queues of a shard that it has just won.
-    pub(super) fn examine(&mut self, groups: &NodeHealth, is_opening: impl Fn(usize) -> bool) {
+    pub(in crate::health) fn examine(
+        &mut self,
+        groups: &NodeHealth,
+        is_opening: impl Fn(usize) -> bool,
+    ) {
         for (thread, (probe, ticks)) in self.probes.iter_mut().enumerate() {
             let opening_ticks = &mut self.opening_ticks[thread];
             if is_opening(thread) && *opening_ticks < OPENING_TICKS_MAX {

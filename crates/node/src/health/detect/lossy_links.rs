@@ -16,21 +16,21 @@ use warren_model::NodeId;
 const QUIET_PERIOD: Duration = Duration::from_secs(30);
 
 /// For each node, the peers to which it keeps losing packets.
-pub(super) type LossReports = BTreeMap<NodeId, Vec<NodeId>>;
+pub(in crate::health) type LossReports = BTreeMap<NodeId, Vec<NodeId>>;
 
 /// Pairs of a sender and a receiver.
 type Paths = BTreeSet<(NodeId, NodeId)>;
 
 /// The paths that have been lossy since the last [`QUIET_PERIOD`].
 #[derive(Default)]
-pub(super) struct LossHistory {
+pub(in crate::health) struct LossHistory {
     paths: Paths,
     last_loss: Option<Instant>,
 }
 
 impl LossHistory {
     /// Records the current reports, and returns whether `me` should leave leading to its `peers`.
-    pub(super) fn should_yield(
+    pub(in crate::health) fn should_yield(
         &mut self,
         me: NodeId,
         peers: &[NodeId],

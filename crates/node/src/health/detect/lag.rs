@@ -12,7 +12,7 @@ use warren_transport::Timing;
 const ASK_AFTER: Duration = Duration::from_secs(1);
 
 /// One period during which the node is behind its peers.
-pub(super) struct LagWatch {
+pub(crate) struct LagWatch {
     /// The time after which the node may be marked silent. A confirmation is valid for as long.
     limit: Duration,
     grace: Duration,
@@ -23,7 +23,7 @@ pub(super) struct LagWatch {
 }
 
 impl LagWatch {
-    pub(super) fn new(timing: &Timing, grace: Duration) -> Self {
+    pub(crate) fn new(timing: &Timing, grace: Duration) -> Self {
         Self {
             limit: timing.left_behind_after,
             grace,
@@ -33,29 +33,29 @@ impl LagWatch {
         }
     }
 
-    pub(super) fn advance(&mut self, by: Duration) {
+    pub(crate) fn advance(&mut self, by: Duration) {
         self.behind_for += by;
     }
 
-    pub(super) fn record_response(&mut self, is_up: bool) {
+    pub(crate) fn record_response(&mut self, is_up: bool) {
         self.is_marked_down = !is_up;
         self.confirmed_at = is_up.then_some(self.behind_for);
     }
 
-    pub(super) fn should_ask(&self) -> bool {
+    pub(crate) fn should_ask(&self) -> bool {
         self.behind_for >= ASK_AFTER
     }
 
-    pub(super) fn is_left_behind(&self) -> bool {
+    pub(crate) fn is_left_behind(&self) -> bool {
         self.behind_for >= self.limit
     }
 
-    pub(super) fn is_catching_up(&self) -> bool {
+    pub(crate) fn is_catching_up(&self) -> bool {
         self.confirmed_at
             .is_some_and(|at| self.behind_for < at + self.limit)
     }
 
-    pub(super) fn must_close_clients(&self) -> bool {
+    pub(crate) fn must_close_clients(&self) -> bool {
         let unconfirmed_for = self.behind_for - self.confirmed_at.unwrap_or_default();
         unconfirmed_for >= self.limit && (self.is_marked_down || unconfirmed_for >= self.grace)
     }

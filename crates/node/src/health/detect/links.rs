@@ -13,7 +13,7 @@ use warren_transport::Timing;
 
 /// Follows this node's links to the other members.
 #[derive(Debug, Default)]
-pub(super) struct LinkMonitor {
+pub(in crate::health) struct LinkMonitor {
     /// Members that no node reaches have no entry.
     members: BTreeMap<NodeId, Reachability>,
 }
@@ -26,18 +26,18 @@ enum Reachability {
 
 /// This node's links, compared with those of its peers.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct LinkView {
+pub(in crate::health) struct LinkView {
     /// The members that only peers reach.
-    pub(super) indirect: BTreeSet<NodeId>,
+    pub(in crate::health) indirect: BTreeSet<NodeId>,
     /// Those of them for which that has lasted.
-    pub(super) broken: BTreeSet<NodeId>,
+    pub(in crate::health) broken: BTreeSet<NodeId>,
     /// The peers that are able to lead, and are linked to every member that is known to run.
-    pub(super) fully_linked: Vec<NodeId>,
+    pub(in crate::health) fully_linked: Vec<NodeId>,
 }
 
 impl LinkMonitor {
     /// Compares this node's links to the other `members` with the reports of its linked `peers`.
-    pub(super) fn examine(
+    pub(in crate::health) fn examine(
         &mut self,
         members: &[NodeId],
         linked: &[NodeId],
