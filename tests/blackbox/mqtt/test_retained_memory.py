@@ -121,4 +121,6 @@ def test_qos_0_publish_is_routed_when_the_memory_for_topics_is_full(tmp_path):
         eventually(is_full, 4 * TIMEOUT_S, "the store refuses new topics")
         sender.publish("new/state", b"on", qos=0, retain=True)
         assert reader.payloads(1) == [b"on"]
-        assert [line.split()[-1] for line in node.metrics().splitlines() if line.startswith("warren_mqtt_unretained_total")] == ["1"]
+        assert node.api().request("GET", "retained", "/", query="filter=new/state")[1]["messages"] == []
+        # The publisher's node counts it when the store reports the routing, which may follow the delivery.
+        eventually(lambda: "warren_mqtt_unretained_total 1" in node.metrics().splitlines(), TIMEOUT_S, "the publish is counted")
