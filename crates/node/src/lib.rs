@@ -15,6 +15,7 @@
 //! | `stats` | counters and rates | [`Counters`] |
 //! | `events` | reports for the event exchange | [`Events`], [`Event`] |
 //! | `cluster` | the leader directory, the cluster's time, and messages to nodes and tasks | `Cluster`, `Messenger` |
+//! | `health` | this node's faults, and its reactions to them | [`Health`], `Stance` |
 //! | `auth` | logins, permissions, limits and auditing | [`AccessControl`], `Proposer` |
 //! | `alarms` | memory and disk alarms | [`Alarms`] |
 //! | `publish` | routing, batching and confirms | `Publisher` |

@@ -488,11 +488,6 @@ impl Node {
         self.storage.failure()
     }
 
-    /// Describes the peer links if they are too slow for this node to lead a shard.
-    pub fn network_failure(&self) -> Option<String> {
-        self.cluster.network_failure.read().clone()
-    }
-
     /// Returns the first corruption that a storage read or a comparison with the peers detected, if
     /// any.
     pub fn storage_corruption(&self) -> Option<StorageError> {

@@ -1,50 +1,49 @@
-//! Detects partial failures, which leave a node running and in contact with a majority: a disk that
-//! hangs, a broken or [lossy](detect::lossy_links) link between two nodes, and a shard thread that has stalled
-//! ([`detect::threads`]).
+//! This node's faults, and its reactions to them.
 //!
-//! [`Health`] samples the disk ([`detect::disk`]) and the links ([`detect::links`]) on a timer, and sends the result
-//! to all peers when it changes. The Raft groups act on hung disks through [`NodeHealth`]. This
-//! module moves the metadata leadership, and the placer moves shards away from a broken link.
+//! [`Health`] runs the [detectors](detect) on a timer, and sends the result to all peers when it changes.
+//! It names each finding as a [`Fault`], and the [`policy`] derives the node's stance from
+//! those. This module then moves the metadata leadership, and the placer the shards. The Raft groups act
+//! on hung disks and stalled threads through [`NodeHealth`].
 //!
 //! Invariants:
 //! - Leadership moves only to a node without the fault, so it moves once however long that lasts.
-//! - A node asks for its shards back only after the fault has been absent for a [`HoldDown`].
+//! - A node asks for its shards back only after the fault has been absent for a [`hold_down`].
 //!
 //! Cost: four wake-ups per second, and one small log write every two seconds while the log is idle.
 //! Nothing is sent while nothing changes.
 
 pub(crate) mod detect;
+pub(crate) mod faults;
 mod fitness;
 mod hold_down;
+mod link_findings;
 mod lost_elections;
+mod policy;
 
 use crate::cluster::Cluster;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::wire::{NodeCondition, NodeMessage};
 use detect::disk::{DiskMonitor, DiskReport};
-use detect::links::LinkMonitor;
-use detect::lossy_links::{LossHistory, LossReports};
+use detect::lossy_links::LossReports;
 use detect::threads::ThreadMonitor;
 use detect::timed_storage::TimedStorage;
-use hold_down::HoldDown;
+use faults::Fault;
+use link_findings::{LinkExaminer, LinkFindings};
 use lost_elections::LostElections;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_consensus::{DiskState, HeartbeatSchedule, NodeHealth, RollbackStatus, TransferReason};
-use warren_model::command::QueueLocation;
-use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
+use warren_consensus::{DiskState, HeartbeatSchedule, NodeHealth, TransferReason};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_storage::Storage;
 use warren_transport::ShardThreads;
 
 const TICK: Duration = HeartbeatSchedule::CHECK_INTERVAL;
 /// Minimum interval between two transfers of the metadata leadership.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval between two searches for in-memory queues, each of which scans the routing table.
-const QUEUE_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node's partial failures and recent elections, for operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,33 +82,6 @@ pub struct Health {
     broadcaster: StateBroadcaster<NodeCondition>,
     loss_reports: Mutex<LossReports>,
     loss_broadcaster: StateBroadcaster<Vec<NodeId>>,
-}
-
-/// The result of the last examination of the links.
-#[derive(Default)]
-struct LinkFindings {
-    /// The members to which the link is broken.
-    broken: BTreeSet<NodeId>,
-    /// The peers that are able to lead and reach all running nodes.
-    fully_linked: Vec<NodeId>,
-    /// Whether packet loss makes this node a worse leader than a peer.
-    is_lossy: bool,
-    /// Whether a link is broken or lossy or the disk is full, or was recently.
-    is_held_down: bool,
-    /// Why this node is not ready, if a broken link keeps it from reaching queues.
-    unreachable_queues: Option<String>,
-}
-
-/// The state of the task that examines the node.
-struct Examiner {
-    links: LinkMonitor,
-    hold_down: HoldDown,
-    next_transfer: Instant,
-    loss_history: LossHistory,
-    lossy_since: Option<Instant>,
-    unreachable_since: Option<Instant>,
-    /// When the table was last searched for in-memory queues out of reach, and whether it had any.
-    queue_scan: Option<(Instant, bool)>,
 }
 
 /// The parts of [`Health`] that the storage and the Raft groups need before the node exists.
@@ -189,44 +161,20 @@ impl Health {
         routing.map(|(node, _)| *node).collect()
     }
 
-    /// Describes the disk's failure if it hangs.
-    pub(crate) fn disk_failure(&self) -> Option<String> {
-        let hung_s = self.disk.report().hung_s?;
-        Some(format!(
-            "the disk is not responding: an operation has been pending for {hung_s} s"
-        ))
-    }
-
-    /// Describes the stall of a shard thread, if there is one.
-    pub(crate) fn thread_failure(&self) -> Option<String> {
-        let reason = "a shard thread has not responded for 10 s or more";
-        self.shared.has_stalled_thread().then(|| reason.into())
-    }
-
-    /// Describes the queues that this node cannot reach because of a broken link, if there are any.
-    pub(crate) fn link_failure(&self) -> Option<String> {
-        self.findings.lock().unreachable_queues.clone()
-    }
-
-    /// Whether this node should hand its leaderships to a peer with better links.
-    pub(crate) fn has_broken_link(&self) -> bool {
-        let findings = self.findings.lock();
-        !findings.broken.is_empty() || findings.is_lossy
+    /// Describes the failure of the storage, or of a disk that hangs.
+    pub(crate) fn storage_failure(&self) -> Option<String> {
+        let stance = self.stance();
+        let is_of_storage =
+            |fault: &&Fault| matches!(fault, Fault::FailedStorage(_) | Fault::HungDisk { .. });
+        stance
+            .unhealthy()
+            .filter(is_of_storage)
+            .map(Fault::to_string)
     }
 
     /// Whether this node gives up its leaderships because of packet loss.
     pub fn is_lossy(&self) -> bool {
         self.findings.lock().is_lossy
-    }
-
-    /// Whether the disk, the threads and the links work well enough for this node to ask for shards.
-    pub(crate) fn may_request_leadership(&self) -> bool {
-        // On a saturated disk, a transfer would interrupt its shard for seconds, and probably fail. One
-        // slow write is enough here, because a later request costs nothing.
-        self.disk.recent_sync_time() < NodeHealth::SATURATED_WRITE_TIME
-            && !self.disk.is_held_down()
-            && !self.shared.has_stalled_thread()
-            && !self.findings.lock().is_held_down
     }
 
     /// Returns the shards to ask for now, among the `wanted` ones that another node leads in the given
@@ -334,15 +282,7 @@ impl Health {
         schedule: Arc<HeartbeatSchedule>,
     ) {
         let mut threads = ThreadMonitor::new(threads);
-        let mut examiner = Examiner {
-            links: LinkMonitor::default(),
-            hold_down: HoldDown::default(),
-            next_transfer: Instant::now(),
-            loss_history: LossHistory::default(),
-            lossy_since: None,
-            unreachable_since: None,
-            queue_scan: None,
-        };
+        let (mut examiner, mut next_transfer) = (LinkExaminer::default(), Instant::now());
         loop {
             schedule.sleep_aligned(TICK).await;
             let Some(health) = health.upgrade() else {
@@ -359,139 +299,20 @@ impl Health {
                     health.disk.probe_if_idle(&*health.storage, now);
                 }
             }
-            if now >= examiner.next_transfer && health.transfer_metadata_leadership() {
-                examiner.next_transfer = now + TRANSFER_INTERVAL;
+            if now >= next_transfer && health.transfer_metadata_leadership() {
+                next_transfer = now + TRANSFER_INTERVAL;
             }
         }
     }
 
-    fn examine_links(&self, examiner: &mut Examiner, now: Instant) {
-        if mutant!(BrokenLinkIgnored) {
-            return;
-        }
-        let linked = self.cluster.linked_peers();
-        let members: Vec<NodeId> = {
-            let table = self.cluster.metadata().table().read();
-            let ids = table.nodes().map(|record| record.id);
-            ids.filter(|id| *id != self.cluster.id()).collect()
-        };
-        let mut peers = self.peers.lock().clone();
-        peers.retain(|peer, _| members.contains(peer) && linked.contains(peer));
-        let timing = self.cluster.timing();
-        let view = examiner
-            .links
-            .examine(&members, &linked, &peers, timing, now);
-
-        let is_unreachable = self.has_unreachable_queues(examiner, &view, &peers, now);
-        let since = is_unreachable.then(|| examiner.unreachable_since.unwrap_or(now));
-        examiner.unreachable_since = since;
-        let has_lasted = since.is_some_and(|since| now - since >= timing.unreachable_grace);
-        let is_broken = !view.broken.is_empty();
-        let is_lossy = self.examine_loss(examiner, &Vec::from_iter(peers.into_keys()), now);
-        let has_fault = is_broken || is_lossy || self.shared.is_passive();
-        let findings = LinkFindings {
-            unreachable_queues: has_lasted.then(|| {
-                format!(
-                    "this node cannot reach some queues: it has no link to {}",
-                    self.names(&view.indirect).join(", ")
-                )
-            }),
-            is_lossy,
-            is_held_down: examiner.hold_down.update(has_fault, now),
-            fully_linked: view.fully_linked,
-            broken: view.broken.clone(),
-        };
-        let before = std::mem::replace(&mut *self.findings.lock(), findings);
-        for peer in self.names(view.broken.difference(&before.broken)) {
-            tracing::warn!(
-                peer,
-                "the link to a running node is broken; moving leaders to a node that all can reach; allow UDP traffic in both directions between their cluster ports"
-            );
-        }
-        let ended = before.broken.difference(&view.broken);
-        for peer in self.names(ended.filter(|node| linked.contains(node))) {
-            tracing::info!(peer, "the broken link works again");
-        }
-        self.shared.set_indirect_peers(view.indirect);
-        self.publish_fitness();
-    }
-
-    /// Reports this node's lossy links, and returns whether it should stop leading because of them.
-    fn examine_loss(&self, examiner: &mut Examiner, peers: &[NodeId], now: Instant) -> bool {
-        // Without the peers' reports, each node would blame itself.
-        if self.cluster.level() < FeatureLevel::LOSS_REPORTS {
-            return false;
-        }
-        let me = self.cluster.id();
-        self.loss_broadcaster.update(
-            || self.cluster.packet_loss.read().keys().copied().collect(),
-            |lossy| {
-                self.set_lossy_links(me, lossy.clone());
-                self.cluster
-                    .send_to_linked(&NodeMessage::LossyLinks(lossy.clone()));
-            },
-        );
-        let should_yield =
-            examiner
-                .loss_history
-                .should_yield(me, peers, &self.loss_reports.lock(), now);
-        examiner.lossy_since = should_yield.then(|| examiner.lossy_since.unwrap_or(now));
-        let grace = self.cluster.timing().packet_loss_grace;
-        examiner
-            .lossy_since
-            .is_some_and(|since| now - since >= grace)
-    }
-
-    /// Whether a node that runs, but has no link to this one, may be serving queues.
-    fn has_unreachable_queues(
-        &self,
-        examiner: &mut Examiner,
-        view: &detect::links::LinkView,
-        peers: &BTreeMap<NodeId, NodeCondition>,
-        now: Instant,
-    ) -> bool {
-        if view.indirect.is_empty() {
-            examiner.queue_scan = None;
-            return false;
-        }
-        // The leader directory is of no use here: announcements do not cross a broken link.
-        let mut reachable: BTreeSet<ShardId> = self.led_shards().into_iter().collect();
-        reachable.extend(peers.values().flat_map(|peer| &peer.led_shards));
-        let table = self.cluster.metadata().table().read();
-        let mut shards = (0..table.cluster().map_or(0, |(_, shards)| shards)).map(ShardId);
-        if shards.any(|shard| table.placement(shard).is_some() && !reachable.contains(&shard)) {
-            return true;
-        }
-        // In-memory queues cannot move. Turning clients away for their sake helps only if another
-        // node reaches them all.
-        if view.fully_linked.is_empty() {
-            return false;
-        }
-        examiner
-            .queue_scan
-            .take_if(|(at, _)| now - *at >= QUEUE_SCAN_INTERVAL);
-        let (_, has_queues) = examiner.queue_scan.get_or_insert_with(|| {
-            let records = view.indirect.iter().filter_map(|node| table.node(*node));
-            let mut locations = records.map(|node| QueueLocation::Node(node.id, node.incarnation));
-            (
-                now,
-                locations.any(|at| table.queues_at(at).next().is_some()),
-            )
-        });
-        *has_queues
-    }
-
     fn broadcast(&self) {
+        let stance = self.stance();
         let mut condition = NodeCondition {
             disk: self.disk.state(),
             linked: self.cluster.linked_peers(),
-            has_broken_link: self.has_broken_link(),
+            has_broken_link: stance.shard_transfer(TransferReason::BrokenLink).is_some(),
             led_shards: self.led_shards(),
-            accepts_leadership: !self.shared.has_stalled_thread()
-                && !self.shared.is_passive()
-                && self.storage.corruption().is_none()
-                && !self.cluster.metadata().is_suspended()
-                && self.cluster.metadata().rollback_status() == RollbackStatus::Participating,
+            accepts_leadership: stance.accepts_leadership(),
             may_route: self.cluster.metadata().may_route(),
         };
         self.broadcaster.update(
@@ -514,18 +335,13 @@ impl Health {
         if metadata.leader() != Some(self.cluster.id()) {
             return false;
         }
-        let (reason, cause) = if metadata.should_withdraw() {
-            (TransferReason::HungDisk, "hung disk")
-        } else if self.has_broken_link() {
-            (TransferReason::BrokenLink, "broken or lossy link")
-        } else if self.shared.is_passive() {
-            (TransferReason::Evacuation, "full disk")
-        } else {
+        let stance = self.stance();
+        let Some((reason, cause)) = stance.metadata_transfer() else {
             return false;
         };
         let to = metadata.begin_transfer(reason);
         if let Some(to) = to {
-            tracing::warn!(%to, cause, "transferring the metadata leadership");
+            tracing::warn!(%to, cause = cause.to_string(), "transferring the metadata leadership");
         }
         to.is_some()
     }

@@ -25,15 +25,11 @@ impl Node {
 
     /// Returns why this node is unhealthy, or `None` if it serves clients and runs all its replicas.
     pub fn unhealthy_reason(&self) -> Option<String> {
-        if let Some(failure) = self.storage_failure() {
-            Some(format!("{failure}{}", restart_outlook(&failure)))
-        } else if let Some(failure) = self
-            .health
-            .disk_failure()
-            .or_else(|| self.health.thread_failure())
-            .or_else(|| self.network_failure())
-        {
-            Some(failure)
+        if let Some(fault) = self.health.stance().unhealthy() {
+            let outlook = self
+                .storage_failure()
+                .map(|failure| restart_outlook(&failure));
+            Some(format!("{fault}{}", outlook.unwrap_or_default()))
         } else if !self.metadata().may_route() || self.is_stopping() {
             Some(self.not_serving_reason())
         } else if self.messenger.refuses_sessions() {
@@ -41,9 +37,7 @@ impl Node {
         } else if self.is_importing_definitions() {
             Some("this node is importing definitions.file".into())
         } else {
-            self.health
-                .link_failure()
-                .or_else(|| self.placement.replica_failure())
+            self.placement.replica_failure()
         }
     }
 
@@ -76,12 +70,8 @@ impl Node {
             )
         } else if status.cluster.is_none() {
             "this node has not bootstrapped or joined a cluster yet"
-        } else if let Some(failure) = self
-            .health
-            .thread_failure()
-            .or_else(|| self.health.link_failure())
-        {
-            return failure;
+        } else if let Some(fault) = self.health.stance().not_serving() {
+            return fault.to_string();
         } else if status.leader.is_none() || rollback_status == RollbackStatus::Pending {
             "the metadata group has no known leader: a majority of the nodes is unreachable"
         } else if metadata.table_difference().is_some() {

@@ -39,10 +39,9 @@ pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatS
         let is_behind = !is_hung && node.health().is_behind_peers();
         lag = is_behind.then(|| lag.unwrap_or_else(|| Lag::new(&node)));
         let watch = lag.as_mut().map(|lag| lag.poll(&node));
-        let is_left_behind = watch.is_some_and(LagWatch::is_left_behind);
-        node.placement.inbox.set_left_behind(is_left_behind);
         node.cluster.standing.set(
-            is_left_behind || is_withdrawn,
+            watch.is_some_and(LagWatch::is_left_behind),
+            is_withdrawn,
             watch.is_some_and(LagWatch::is_catching_up),
         );
 

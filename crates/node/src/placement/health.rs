@@ -100,20 +100,6 @@ impl PlacementView {
         unopened.or_else(|| self.shards.shards().into_iter().find_map(stopped))
     }
 
-    /// Returns why this node's data, disk or routing table may fail the queues that it leads, if it may.
-    pub(super) fn reason_not_to_lead(&self) -> Option<&'static str> {
-        let metadata = self.cluster.metadata();
-        if self.storage.corruption().is_some() || metadata.is_suspended() {
-            return Some("local data is corrupt");
-        }
-        if self.health.shared.is_passive() {
-            return Some("the disk is full");
-        }
-        self.inbox
-            .is_table_stale(metadata.table().version())
-            .then_some("the routing table lags behind the cluster")
-    }
-
     /// Returns the local replicas that corrupt data keeps from running.
     pub(crate) fn corrupt_replicas(&self) -> Vec<ShardId> {
         if self.storage.failure().is_some() {

@@ -23,6 +23,7 @@
 
 use crate::cluster::directory::assignment::{preferred_leader, preferred_leader_among};
 use crate::cluster::wire::{LastLogIndex, NodeMessage};
+use crate::health::faults::Fault;
 use crate::placement::PlacementView;
 use crate::placement::hand_over::{self, successor};
 use crate::placement::planner::Planner;
@@ -35,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use warren_consensus::{ChangeError, Fitness, RollbackStatus, ShardStatus, TransferReason};
+use warren_consensus::{ChangeError, Fitness, ShardStatus, TransferReason};
 use warren_model::{NodeId, ShardId, mutant};
 use warren_shard_store::checkpoint::state_keys;
 
@@ -334,7 +335,7 @@ impl Placer {
     /// leadership to the preferred leader.
     async fn reconcile_led_shards(&mut self) {
         self.poll_change().await;
-        let reason_not_to_lead = self.placement.reason_not_to_lead();
+        let stance = self.placement.health.stance();
         for (shard, _) in self
             .placement
             .cluster
@@ -353,8 +354,8 @@ impl Placer {
             if status.leading.is_none() {
                 continue;
             }
-            if let Some(reason) = reason_not_to_lead
-                && self.evacuate(shard, reason).await
+            if let Some(fault) = stance.shard_transfer(TransferReason::Evacuation)
+                && self.evacuate(shard, fault).await
             {
                 continue;
             }
@@ -376,10 +377,10 @@ impl Placer {
                     placed.contains(&node)
                 })
             };
-            if self.placement.health.has_broken_link()
+            if let Some(fault) = stance.shard_transfer(TransferReason::BrokenLink)
                 && let Some(to) = placed_successor(TransferReason::BrokenLink)
             {
-                tracing::info!(shard = shard.0, %to, "a link is broken or lossy; transferring shard leadership to a node that all can reach");
+                tracing::info!(shard = shard.0, %to, "{fault}; transferring shard leadership to a node that all can reach");
                 self.transfer_leadership(shard, to, TransferReason::BrokenLink)
                     .await;
                 continue;
@@ -451,7 +452,7 @@ impl Placer {
 
     /// Transfers a shard away from this node's corrupt data, full disk or stale routing table, which would block
     /// queues. Returns false if no replica is eligible to take over.
-    async fn evacuate(&mut self, shard: ShardId, reason: &str) -> bool {
+    async fn evacuate(&mut self, shard: ShardId, fault: &Fault) -> bool {
         let is_due = |node| {
             let backoff = match self.placement.health.shared.fitness(node) == Fitness::Fit {
                 // Such a node did not hand the shard back, but lost an election.
@@ -464,7 +465,7 @@ impl Placer {
         let Some(to) = successor(&self.placement, shard, TransferReason::Evacuation, is_due) else {
             return false;
         };
-        tracing::warn!(shard = shard.0, %to, "{reason}; transferring shard leadership to another replica");
+        tracing::warn!(shard = shard.0, %to, "{fault}; transferring shard leadership to another replica");
         if self
             .transfer_leadership(shard, to, TransferReason::Evacuation)
             .await
@@ -548,14 +549,9 @@ impl Placer {
     /// Requests leadership of the shards for which this node is the preferred leader.
     ///
     /// Waits until this node is linked to every node that is up, because otherwise it could not
-    /// learn about all unacked messages. No request is made while local data is corrupt or may have
-    /// been rolled back, nor while the routing table is known to lag or the disk is saturated, nor soon
-    /// after a disk stall or a broken link.
+    /// learn about all unacked messages.
     fn request_preferred_shards(&self) {
-        if self.placement.reason_not_to_lead().is_some()
-            || !self.placement.health.may_request_leadership()
-            || self.placement.cluster.metadata().rollback_status() != RollbackStatus::Participating
-        {
+        if !self.placement.health.stance().may_ask_for_shards() {
             return;
         }
         let me = self.placement.cluster.id();

@@ -10,7 +10,6 @@ use crate::placement::stop_turn::StopTurn;
 use crate::worker::LeadershipObserver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_consensus::LogPosition;
@@ -29,10 +28,6 @@ pub(crate) struct PlacerInbox {
     /// storage.
     pub(crate) unopened: Mutex<Option<usize>>,
     pub(super) open_failures: OpenFailures,
-    /// The highest metadata index for which a message's wait has timed out.
-    overdue_index: AtomicU64,
-    /// Whether the other nodes have routed without this one for several seconds.
-    is_left_behind: AtomicBool,
     refills: Mutex<BTreeMap<ShardId, Refill>>,
     /// The replicas that a recovery has detached, each with the end of its log.
     pub(super) superseded: Mutex<BTreeMap<ShardId, Option<LogPosition>>>,
@@ -65,15 +60,6 @@ impl PlacerInbox {
         request.is_some_and(|(requester, at)| {
             requester == node && at.elapsed() <= Timing::LEADERSHIP_REQUEST_TTL
         })
-    }
-
-    pub(crate) fn set_left_behind(&self, is_left_behind: bool) {
-        self.is_left_behind.store(is_left_behind, Relaxed);
-    }
-
-    /// Returns whether a routing table that has applied `index` is known to lag.
-    pub(super) fn is_table_stale(&self, index: u64) -> bool {
-        index < self.overdue_index.load(Relaxed) || self.is_left_behind.load(Relaxed)
     }
 
     pub(crate) fn record_removal(&self, shard: ShardId, last_log: LastLogIndex) {
@@ -111,9 +97,7 @@ impl LeadershipObserver for PlacerInbox {
         self.wake();
     }
 
-    fn table_lags(&self, index: u64) {
-        if self.overdue_index.fetch_max(index, Relaxed) < index {
-            self.wake();
-        }
+    fn table_lags(&self) {
+        self.wake();
     }
 }

@@ -28,8 +28,7 @@ impl SteadyState {
         let is_healthy = are_all_up
             && metadata.may_route()
             && !cluster.local.is_stopping()
-            && !placement.health.has_broken_link()
-            && placement.reason_not_to_lead().is_none();
+            && placement.health.stance().keeps_shards();
         let leader_of = |shard| cluster.leaders().get(ShardId(shard));
         Some(Self {
             table_version,

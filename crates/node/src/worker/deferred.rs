@@ -84,7 +84,9 @@ impl Worker {
                 until = Instant::now() + CATCH_UP_TIMEOUT;
             }
             if Instant::now() >= until {
-                self.handles.leadership.table_lags(index);
+                if self.handles.cluster.standing.record_overdue(index) {
+                    self.handles.leadership.table_lags();
+                }
                 return self.handle(message);
             }
             if self.deferred.messages.is_empty() {

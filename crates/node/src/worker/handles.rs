@@ -22,8 +22,8 @@ use warren_storage::Storage;
 pub(crate) trait LeadershipObserver: Send + Sync {
     fn elected(&self, shard: ShardId);
     fn resigned(&self, shard: ShardId);
-    /// A message's wait for the routing table to apply `index` has timed out.
-    fn table_lags(&self, index: u64);
+    /// A message's wait for the routing table has timed out.
+    fn table_lags(&self);
 }
 
 /// What queue workers use of the rest of the node.

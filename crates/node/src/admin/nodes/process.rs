@@ -300,13 +300,8 @@ impl Admin {
             is_serving: self.cluster.metadata().may_route()
                 && !*self.cluster.local.importing_definitions.borrow()
                 && !self.cluster.local.is_stopping()
-                && health.thread_failure().is_none()
-                && health.link_failure().is_none(),
-            storage_failure: self
-                .storage
-                .failure()
-                .map(|error| error.to_string())
-                .or_else(|| health.disk_failure()),
+                && health.stance().not_serving().is_none(),
+            storage_failure: health.storage_failure(),
             health: health.report(),
             replica_failure: self.placement.replica_failure(),
             replicas: unopened.map(|more| (self.shards.shards().len() + more) as u64),

@@ -1,4 +1,4 @@
-//! The detectors of partial failures. Each only measures.
+//! The detectors of partial failures. Each only measures; the [policy](super::policy) reacts.
 
 pub(crate) mod disk;
 pub(crate) mod lag;
