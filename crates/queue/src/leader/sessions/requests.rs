@@ -510,11 +510,19 @@ impl ServedQueue {
                     .search_step(request, context)
                     .map_or(Disposition::Later, respond);
             }
-            QueueOperation::ReadStore(read) | QueueOperation::ReadInOrder(read) => {
-                let is_ordered = matches!(operation, QueueOperation::ReadInOrder(_));
-                return queue
-                    .read_store(read, is_ordered, context)
-                    .map_or(Disposition::Later, Disposition::Now);
+            QueueOperation::ReadStore(read) => {
+                return match queue.read_store(read, context) {
+                    Some(Ok(found)) => Disposition::Now(QueueResponse::Stored(found.page.into())),
+                    Some(Err(bytes)) => Disposition::Now(QueueResponse::NeedsReservation(bytes)),
+                    None => Disposition::Later,
+                };
+            }
+            QueueOperation::ReadInOrder(read) => {
+                return match queue.read_in_order(read, context) {
+                    Some(Ok(found)) => Disposition::Now(QueueResponse::StoredInOrder(found.into())),
+                    Some(Err(bytes)) => Disposition::Now(QueueResponse::NeedsReservation(bytes)),
+                    None => Disposition::Later,
+                };
             }
             QueueOperation::AwaitRouting(query) => {
                 return Disposition::Now(queue.routing_response(query));

@@ -4,7 +4,6 @@
 //! ends early at a record that is only on disk.
 
 use super::values::StoredValue;
-use crate::protocol::QueueResponse;
 use crate::protocol::store::{OrderedPage, StorePage, StoreRead};
 use crate::queue::records::lookup::{LookupMiss, SizeAccuracy};
 use crate::queue::{Queue, QueueEnv};
@@ -37,63 +36,68 @@ impl Queue {
         self.is_rebuilding() && !is_exact(&read.filter)
     }
 
-    /// Returns the response, or `None` if the page's first value is not in memory yet. A read that
+    /// Returns a page, or `None` if its first value is not in memory yet. A read that
     /// [awaits the rebuild](Self::awaits_rebuild) makes no progress.
+    ///
+    /// # Errors
+    /// The bytes that the reader must reserve first.
     pub(crate) fn read_store(
         &mut self,
         read: &StoreRead,
-        is_ordered: bool,
         context: &mut impl QueueEnv,
-    ) -> Option<QueueResponse> {
-        let respond = |read: OrderedPage| match is_ordered {
-            true => QueueResponse::StoredInOrder(read.into()),
-            false => QueueResponse::Stored(read.page.into()),
-        };
-        let (mut positions, end) = (Vec::new(), self.next);
-        let mut page = StorePage {
-            total: self.value_count(),
-            ..StorePage::default()
-        };
+    ) -> Option<Result<OrderedPage, u32>> {
         if self.awaits_rebuild(read) {
-            page.next = Some(read.after.clone());
-            return Some(respond(OrderedPage {
-                page,
-                positions,
-                end,
-            }));
+            return Some(Ok(self.empty_page(Some(read.after.clone()))));
         }
         if self.is_rebuilding() {
             self.read_out_of_turn(&read.filter, context)?;
         }
-        let mut matches;
-        (matches, page.next) = self.find_matches(read, context.now_ms());
+        let (mut matches, next) = self.find_matches(read, context.now_ms());
         let bytes: u32 = matches.iter().map(|value| value.record_bytes).sum();
         let is_exceeded = |reserved: u32| bytes > reserved.max(UNRESERVED_BYTES_MAX);
         if read.reserved_bytes.is_some_and(is_exceeded) {
-            if !is_ordered || !read.after.is_empty() {
-                return Some(QueueResponse::NeedsReservation(bytes));
-            }
-            // A SUBACK waits for the position of the first page, so that page must not wait for memory.
-            (matches, page.next) = (Vec::new(), Some(BEFORE_TOPICS.to_vec()));
+            return Some(Err(bytes));
         }
+        let mut found = self.empty_page(next);
         for n in 0..matches.len() {
             let cached = matches[n].record.take();
             match cached.or_else(|| self.fetch_value(&matches[n..], context)) {
                 Some(record) => {
-                    page.records.push(record);
-                    positions.push(matches[n].position);
+                    found.page.records.push(record);
+                    found.positions.push(matches[n].position);
                 }
                 None => {
-                    page.next = Some(matches.swap_remove(n.checked_sub(1)?).key);
+                    found.page.next = Some(matches.swap_remove(n.checked_sub(1)?).key);
                     break;
                 }
             }
         }
-        Some(respond(OrderedPage {
-            page,
-            positions,
-            end,
-        }))
+        Some(Ok(found))
+    }
+
+    /// Like [`Self::read_store`], for a subscriber.
+    pub(crate) fn read_in_order(
+        &mut self,
+        read: &StoreRead,
+        context: &mut impl QueueEnv,
+    ) -> Option<Result<OrderedPage, u32>> {
+        Some(match self.read_store(read, context)? {
+            // A SUBACK waits for the position of the first page, so that page must not wait for memory.
+            Err(_) if read.after.is_empty() => Ok(self.empty_page(Some(BEFORE_TOPICS.to_vec()))),
+            result => result,
+        })
+    }
+
+    fn empty_page(&self, next: Option<Vec<u8>>) -> OrderedPage {
+        OrderedPage {
+            page: StorePage {
+                records: Vec::new(),
+                next,
+                total: self.value_count(),
+            },
+            positions: Vec::new(),
+            end: self.next,
+        }
     }
 
     /// Adds one key's value before the rebuild reaches it. Returns `None` if that must wait.
