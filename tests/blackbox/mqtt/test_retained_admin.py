@@ -13,7 +13,7 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
 from backups import create, restore
-from launcher import TIMEOUT_S, Cluster
+from launcher import TIMEOUT_S, Cluster, Node
 from programs import warrenctl
 from targets import HOST, ApiError, eventually
 
@@ -95,6 +95,13 @@ def test_messages_are_listed_by_filter_in_pages(cluster, node, vhost):
     assert "no retained message" in warrenctl(node, "retained", "show", "none", "--vhost", vhost, status=65).stderr
     assert "invalid MQTT filter" in warrenctl(node, "retained", "list", "a/#/b", "--vhost", vhost, status=65).stderr
     assert api.get("queues", vhost) == api.get("definitions", vhost)["queues"] == []
+
+
+def test_listed_message_has_no_internal_header(tmp_path):
+    with Node(tmp_path, {"authorization.queue_write_checks": True}, protocols=True) as node:
+        retain(node, "/", {"lamp": "on"})
+        [row] = page(node.api(), "/")["messages"]
+        assert (row["payload"], row["properties"].get("headers", {})) == ("on", {})
 
 
 def test_deletion_removes_only_the_matches(cluster, node, vhost):

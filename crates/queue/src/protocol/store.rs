@@ -5,6 +5,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::ops::Range;
 use warren_model::QueueId;
 
+/// The internal header in which an ordered publish, and so its stored value, has the verdicts of
+/// `queue_write_checks`.
+pub const WRITE_CHECKS_HEADER: &str = "x-write-checks";
+
 /// Requests one page of the values whose keys match a filter.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct StoreRead {

@@ -17,6 +17,8 @@ use warren_model::mqtt::topic;
 use warren_node::audit;
 use warren_node::browse::QueueOperationError;
 use warren_node::retained::{RetainedMessages, topic_of};
+use warren_protocol::Properties;
+use warren_queue::protocol::store::WRITE_CHECKS_HEADER;
 
 /// The time after which a request reads no further page.
 const WORK_TIME: Duration = Duration::from_secs(4);
@@ -43,7 +45,8 @@ pub(crate) async fn list(
                 cursor.next.clone_from(&cursor.last_topic);
                 break;
             }
-            page.push(record, mqtt_fields(record))?;
+            let published = without_write_checks(record);
+            page.push(published.as_ref().unwrap_or(record), mqtt_fields(record))?;
             cursor.last_topic = Some(topic_of(record).to_vec());
         }
         if !page.has_room() {
@@ -140,6 +143,20 @@ fn valid_filter(filter: &str) -> Result<&str, Error> {
             "invalid MQTT filter: it must have 1 to 255 bytes, each '+' must be a whole level, and '#' the last one",
         )),
     }
+}
+
+/// Returns the record as it was published, if the store has it with an internal header.
+fn without_write_checks(record: &[u8]) -> Option<Vec<u8>> {
+    let message = Message::read(record, 0).ok()?;
+    let stored = Properties::parse(message.properties).ok()?;
+    let properties = &stored.without_header(WRITE_CHECKS_HEADER)?;
+    Some(
+        Message {
+            properties,
+            ..message
+        }
+        .to_record(),
+    )
 }
 
 fn mqtt_fields(record: &[u8]) -> Vec<(&'static str, Value)> {

@@ -22,7 +22,9 @@ use warren_model::mqtt::native::{MqttPart, routed_topic};
 use warren_model::mqtt::topic;
 use warren_model::{QueueRef, Refusal};
 use warren_protocol::Properties;
-use warren_queue::protocol::store::{RoutingFailure, RoutingProgress, RoutingQuery};
+use warren_queue::protocol::store::{
+    RoutingFailure, RoutingProgress, RoutingQuery, WRITE_CHECKS_HEADER,
+};
 use warren_routing::RouteError;
 use write_checks::WriteChecks;
 
@@ -126,7 +128,7 @@ impl Publisher {
         let key = Vec::from_iter(topic::to_key(stored.routing_key));
         let properties = Properties::parse(stored.properties).unwrap_or_default();
         let checks = WriteChecks::of(stored, &properties);
-        let stripped = checks.and_then(|_| properties.without_header(write_checks::HEADER));
+        let stripped = checks.and_then(|_| properties.without_header(WRITE_CHECKS_HEADER));
         let message = OutgoingMessage {
             routing_key: &key,
             properties: stripped.as_deref().unwrap_or(stored.properties),

@@ -4,6 +4,7 @@
 //! A queue may be bound in between, and then has no verdict. An MQTT queue gets a retained message in that
 //! case, because its subscriber would otherwise keep an older value, although it may read the new one from
 //! the store. Nothing else is permitted by default. A header lists the queues whose verdict differs from that.
+//! Its value is a byte array, which no MQTT client can send: the sorted queue ids, big-endian.
 
 use super::routing_query;
 use crate::publish::routing::routes::Hop;
@@ -13,10 +14,8 @@ use warren_model::QueueId;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::queues::QueueKind;
 use warren_protocol::{Properties, TableBuilder, Value};
+use warren_queue::protocol::store::WRITE_CHECKS_HEADER as HEADER;
 use warren_routing::{Route, Table};
-
-/// Its value is a byte array, which no MQTT client can send: the sorted queue ids, big-endian.
-pub(super) const HEADER: &str = "x-write-checks";
 
 #[derive(Clone, Copy)]
 pub(super) struct WriteChecks<'a> {
