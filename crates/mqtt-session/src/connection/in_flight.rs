@@ -9,7 +9,7 @@
 use super::{Connection, channel};
 use crate::codec::{Output, kind};
 use crate::failure::reason;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_host::{Host, HostRequest, LOST_POSITION, queue_position};
 use warren_model::mqtt::Qos;
 use warren_model::{SessionId, Settlement};
@@ -38,6 +38,9 @@ pub(super) struct InFlight {
     /// Whether the host is asked to report when the settlements so far are committed.
     awaits_commit: bool,
     last_spare_id: u16,
+    /// The identifiers of an earlier connection's retained messages at QoS 2. The client may have
+    /// received those, and would take any other message with such an identifier for a repeat.
+    reserved: BTreeSet<u16>,
 }
 
 #[derive(Debug)]
@@ -145,8 +148,41 @@ impl InFlight {
         }
         (0..SPARE_IDS).find_map(|_| {
             self.last_spare_id = self.last_spare_id % SPARE_IDS + 1;
-            Some(POSITION_IDS + self.last_spare_id).filter(|id| !self.sent.contains_key(id))
+            Some(POSITION_IDS + self.last_spare_id)
+                .filter(|id| !self.sent.contains_key(id) && !self.reserved.contains(id))
         })
+    }
+
+    pub(super) fn reserve(&mut self, id: u16) {
+        self.reserved.insert(id);
+    }
+
+    #[inline]
+    pub(super) fn has_reserved(&self) -> bool {
+        !self.reserved.is_empty()
+    }
+
+    /// Ends the reservations that are not `kept`, and sends PUBREL for those that are in no exchange.
+    /// Returns their identifiers.
+    pub(super) fn release_reserved(
+        &mut self,
+        kept: &BTreeSet<u16>,
+        output: &mut Output,
+    ) -> Vec<u16> {
+        let ended = self.reserved.extract_if(.., |id| !kept.contains(id));
+        let unused = Vec::from_iter(ended.filter(|id| !self.sent.contains_key(id)));
+        for id in &unused {
+            self.restore(*id, None);
+            self.release(*id, output);
+        }
+        unused
+    }
+
+    /// Returns the identifiers of the retained messages at QoS 2 that have had no PUBREC.
+    pub(super) fn unreceived_retained(&self) -> impl Iterator<Item = u16> {
+        let spare = self.sent.range(POSITION_IDS + 1..);
+        let unreceived = spare.filter(|(_, sent)| sent.awaits == Awaited::Pubrec);
+        unreceived.map(|(id, _)| id).chain(&self.reserved).copied()
     }
 
     /// Returns whether a retained message may be sent again with an earlier connection's identifier.
@@ -165,6 +201,7 @@ impl InFlight {
         let awaits = if qos == Qos::AtLeastOnce {
             Awaited::Puback
         } else {
+            self.reserved.remove(&id);
             Awaited::Pubrec
         };
         self.sent.insert(
@@ -284,7 +321,9 @@ impl Connection {
         code: u8,
         host: &mut impl Host,
     ) {
-        self.acknowledge_retained(id, kind == kind::PUBCOMP);
+        if kind != kind::PUBCOMP {
+            self.acknowledge_retained(id);
+        }
         let is_rejected = code >= reason::UNSPECIFIED_ERROR;
         let Some(sent) = self.in_flight.sent.get_mut(&id) else {
             if kind == kind::PUBREC && !is_rejected {

@@ -190,6 +190,16 @@ impl PacketIds {
         self.write(OUTBOUND, id, value, (channel::RELEASE, id.into()))
     }
 
+    /// Records that the next connection must send PUBREL for a retained message that is not sent again.
+    pub(super) fn store_abandoned(&mut self, id: u16) {
+        self.write(
+            OUTBOUND,
+            id,
+            vec![RELEASED],
+            (channel::UNAWAITED, id.into()),
+        );
+    }
+
     pub(super) fn delete_release(&mut self, id: u16) {
         self.write(OUTBOUND, id, Vec::new(), (channel::UNAWAITED, id.into()));
     }
@@ -252,7 +262,7 @@ impl Connection {
             .filter_map(|record| Message::read(record, 0).ok())
         {
             if let [UNFINISHED, progress @ ..] = message.body {
-                self.retained.restore(progress);
+                self.restore_read(progress);
                 continue;
             }
             let id = str::from_utf8(message.routing_key)

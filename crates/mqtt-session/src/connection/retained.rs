@@ -106,6 +106,13 @@ impl Page {
         self.bytes -= self.values.remove(topic).map_or(0, |old| old.record.len());
     }
 
+    /// Returns whether this page or a later one may have a topic's value at `position`.
+    fn may_send(&self, topic: &[u8], position: u64) -> bool {
+        matches!(self.stage, Stage::Requested(_))
+            || self.next.as_deref().is_some_and(|last| topic > last)
+            || (self.values.get(topic)).is_some_and(|value| value.position == Some(position))
+    }
+
     /// Replaces a value by the newer one that the client has just got as a delivery.
     fn update(&mut self, order: OrderStamp, message: &Message<'_>) {
         let (topic, position) = (message::topic_of(message), Some(order.number - 1));
@@ -259,6 +266,9 @@ impl Connection {
 
     /// Sends the current page, as far as the backlog and the client's window allow.
     pub(super) fn send_retained(&mut self) {
+        if self.in_flight.has_reserved() {
+            self.release_abandoned();
+        }
         let Some(mut page) = self.retained.page.take() else {
             return;
         };
@@ -330,9 +340,8 @@ impl Connection {
         };
         let part = MqttPart::read(message.native);
         let qos = options.qos.min(message::qos_of(&message, part.as_ref()));
-        let earlier_id = read.progress.id_of(topic, value.position);
-        let earlier_id =
-            earlier_id.filter(|id| qos != Qos::AtMostOnce && self.in_flight.may_reuse(*id));
+        let earlier_id = read.progress.id_of(topic, value.position, qos);
+        let earlier_id = earlier_id.filter(|id| self.in_flight.may_reuse(*id));
         let id = match qos {
             Qos::AtMostOnce => Some(0),
             Qos::AtLeastOnce | Qos::ExactlyOnce => {
@@ -359,25 +368,17 @@ impl Connection {
                 .unacknowledged
                 .insert(id, (filter.to_vec(), topic.to_vec()));
         }
-        read.progress
-            .record_sent(topic, position.map(|position| SentValue { id, position }));
+        read.progress.record_sent(
+            topic,
+            position.map(|position| SentValue { id, position, qos }),
+        );
         true
     }
 
-    /// Handles any PUBACK, PUBREC or PUBCOMP. From PUBREC on, the stored packet identifier is enough.
+    /// Handles any PUBACK or PUBREC. From PUBREC on, the stored packet identifier is enough.
     #[inline]
-    pub(super) fn acknowledge_retained(&mut self, id: u16, is_pubcomp: bool) {
-        if self.retained.reads.is_empty() {
-            return;
-        }
-        if let Some(Page {
-            stage: Stage::Behind(backlog),
-            ..
-        }) = self.retained.page.as_deref_mut()
-        {
-            backlog.record_acknowledgement();
-        }
-        if !is_pubcomp
+    pub(super) fn acknowledge_retained(&mut self, id: u16) {
+        if !self.retained.reads.is_empty()
             && let Some((filter, topic)) = self.retained.unacknowledged.remove(&id)
             && let Some(mut read) = self.retained.reads.remove(&filter)
         {

@@ -8,3 +8,4 @@ mod exercise;
 mod host;
 mod peer;
 mod random;
+mod retained;

@@ -3,7 +3,8 @@
 //!
 //! The store first confirms that it has routed the page's values. That can wait for another client's queue,
 //! so deliveries of other topics continue meanwhile. Each of the session's queues then reports its length,
-//! and at most that many deliveries are sent. Messages may expire instead, so an idle connection asks again.
+//! and at most that many deliveries are sent. Messages may expire or be purged instead, which the connection
+//! is not told, so it asks again while it is idle.
 
 use super::{Connection, Stage, channel};
 use crate::connection::deliver::Outbox;
@@ -11,6 +12,9 @@ use warren_host::{Host, HostReply, HostRequest};
 use warren_model::QueueRef;
 use warren_model::metadata::OrderStamp;
 use warren_model::mqtt::queues::QueueKind;
+
+/// The time between two requests for a queue's length.
+const RECOUNT_INTERVAL_MS: u64 = 250;
 
 #[derive(Debug)]
 pub(super) struct Backlog {
@@ -32,8 +36,8 @@ struct QueueBacklog {
     /// An upper bound on the deliveries that must still be sent, once the queue has responded.
     remaining: Option<u64>,
     request: Option<u64>,
-    /// Whether the client has made any progress since the last request.
-    may_be_shorter: bool,
+    /// The Unix time from which its length may be requested again.
+    recount_ms: u64,
 }
 
 impl Backlog {
@@ -66,17 +70,10 @@ impl Backlog {
     pub(super) fn record_delivery(&mut self, consumer: u32, order: Option<OrderStamp>) {
         let is_last = order.is_some_and(|order| order.number >= self.last_publish());
         for queue in self.queues.iter_mut().flatten() {
-            queue.may_be_shorter = true;
             if queue.consumer == consumer {
                 let remaining = queue.remaining.map(|count| count.saturating_sub(1));
                 queue.remaining = if is_last { Some(0) } else { remaining };
             }
-        }
-    }
-
-    pub(super) fn record_acknowledgement(&mut self) {
-        for queue in self.queues.iter_mut().flatten() {
-            queue.may_be_shorter = true;
         }
     }
 
@@ -108,6 +105,22 @@ impl Backlog {
 }
 
 impl Connection {
+    /// Returns the time after which the connection needs an iteration, even if nothing happens.
+    pub fn wakeup_delay_ms(&self) -> Option<u64> {
+        let Stage::Behind(backlog) = &self.retained.page.as_ref()?.stage else {
+            return None;
+        };
+        let queues = backlog.queues.iter().flatten();
+        let counted = queues.filter(|queue| queue.request.is_none() && self.is_idle());
+        let due_ms = counted.map(|queue| queue.recount_ms).min()?;
+        Some(due_ms.saturating_sub(self.conditions.unix_ms))
+    }
+
+    /// Returns whether a delivery would be sent at once.
+    fn is_idle(&self) -> bool {
+        self.may_send() && self.outbox.is_empty() && self.in_flight.room() > 0
+    }
+
     /// Makes the next requests of a page that waits for the backlog, or ends its wait.
     pub(super) fn await_backlog(&mut self, host: &mut impl Host) {
         let Some(mut page) = self.retained.page.take() else {
@@ -130,14 +143,14 @@ impl Connection {
                 .get_or_insert_with(|| self.request(channel::RETAINED, request, host));
             return false;
         }
-        let is_idle = self.outbox.is_empty() && self.in_flight.room() > 0;
+        let (is_idle, now_ms) = (self.is_idle(), self.conditions.unix_ms);
         let queues = backlog.queues.get_or_insert_with(|| self.own_backlogs());
         queues.retain(|queue| queue.remaining != Some(0));
         for queue in queues.iter_mut().filter(|queue| queue.request.is_none()) {
-            if queue.remaining.is_none() || (is_idle && queue.may_be_shorter) {
+            if queue.remaining.is_none() || (is_idle && now_ms >= queue.recount_ms) {
                 let request = HostRequest::Count(queue.queue);
                 queue.request = Some(self.request(channel::RETAINED, request, host));
-                queue.may_be_shorter = false;
+                queue.recount_ms = now_ms + RECOUNT_INTERVAL_MS;
             }
         }
         queues.is_empty()
@@ -153,7 +166,7 @@ impl Connection {
             queue: consumer.queue,
             remaining: None,
             request: None,
-            may_be_shorter: false,
+            recount_ms: 0,
         })
         .collect()
     }

@@ -4,18 +4,22 @@
 //! next connection sends the unacknowledged ones with their packet identifiers, and then the rest. If the
 //! node fails, it also repeats those that were acknowledged since the last write.
 //!
+//! A message cannot be sent again once its value or its subscription has changed. At QoS 2, the client may
+//! have received it, so its identifier gets a PUBREL instead.
+//!
 //! ```text
 //! progress   name(filter) name(last sent topic) entry*
-//! entry      name(topic) packet identifier (2) position (8)
+//! entry      name(topic) packet identifier (2) position (8) QoS (1)
 //! name       length (1) bytes
 //! ```
 //!
 //! This is a stored format. Integers are big-endian.
 
-use super::{Connection, Read, RetainedReads, channel};
-use std::collections::BTreeMap;
+use super::{Connection, Read, channel};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use warren_host::Host;
+use warren_model::mqtt::Qos;
 
 /// Follows every topic, because UTF-8 has no such byte.
 const END: &[u8] = b"\xff";
@@ -34,6 +38,7 @@ pub(super) struct SentValue {
     pub(super) id: u16,
     /// The value's position in the store.
     pub(super) position: u64,
+    pub(super) qos: Qos,
 }
 
 impl Progress {
@@ -51,9 +56,9 @@ impl Progress {
     }
 
     /// Returns the identifier with which an earlier connection has sent this very value.
-    pub(super) fn id_of(&self, topic: &[u8], position: Option<u64>) -> Option<u16> {
+    pub(super) fn id_of(&self, topic: &[u8], position: Option<u64>, qos: Qos) -> Option<u16> {
         let sent = self.due_again.get(topic)?;
-        (Some(sent.position) == position).then_some(sent.id)
+        (Some(sent.position) == position && sent.qos == qos).then_some(sent.id)
     }
 
     /// Moves the key that a page follows past the topics that are not due.
@@ -96,6 +101,11 @@ impl Progress {
         }
     }
 
+    /// Returns the messages that the next connection would send again.
+    fn unacknowledged(&self) -> impl Iterator<Item = (&Vec<u8>, &SentValue)> {
+        self.due_again.iter().chain(&self.in_flight)
+    }
+
     fn encode(&self, filter: &[u8]) -> Vec<u8> {
         let put_name = |out: &mut Vec<u8>, name: &[u8]| {
             out.push(name.len() as u8);
@@ -104,10 +114,11 @@ impl Progress {
         let mut out = Vec::new();
         put_name(&mut out, filter);
         put_name(&mut out, &self.last_sent);
-        for (topic, sent) in self.due_again.iter().chain(&self.in_flight) {
+        for (topic, sent) in self.unacknowledged() {
             put_name(&mut out, topic);
             out.extend(sent.id.to_be_bytes());
             out.extend(sent.position.to_be_bytes());
+            out.push(sent.qos as u8);
         }
         out
     }
@@ -123,7 +134,8 @@ impl Progress {
         while let Some(topic) = take_name(&mut bytes) {
             let id = u16::from_be_bytes(bytes.split_off(..2)?.try_into().ok()?);
             let position = u64::from_be_bytes(bytes.split_off(..8)?.try_into().ok()?);
-            due_again.insert(topic, SentValue { id, position });
+            let qos = Qos::from_number(*bytes.split_off_first()?)?;
+            due_again.insert(topic, SentValue { id, position, qos });
         }
         let progress = Self {
             last_sent,
@@ -134,22 +146,44 @@ impl Progress {
     }
 }
 
-impl RetainedReads {
+impl Connection {
     /// Continues a read of an earlier connection.
-    pub(in crate::connection) fn restore(&mut self, stored: &[u8]) {
+    pub(in crate::connection) fn restore_read(&mut self, stored: &[u8]) {
         if let Some((filter, progress)) = Progress::decode(stored) {
+            for sent in progress.due_again.values() {
+                if sent.qos == Qos::ExactlyOnce {
+                    self.in_flight.reserve(sent.id);
+                }
+            }
             let read = Read {
                 start: None,
                 progress,
                 is_stored: true,
             };
-            self.waiting.insert(filter.clone());
-            self.reads.insert(filter, read);
+            self.retained.waiting.insert(filter.clone());
+            self.retained.reads.insert(filter, read);
         }
     }
-}
 
-impl Connection {
+    /// Frees the reserved identifiers whose messages will not be sent again. Many clients pass a message
+    /// on at its PUBREL, so that must precede the topic's newer messages.
+    #[cold]
+    pub(super) fn release_abandoned(&mut self) {
+        let mut kept = BTreeSet::new();
+        for (filter, read) in &self.retained.reads {
+            let page = self.retained.page.as_ref();
+            let page = page.filter(|page| page.filter == *filter);
+            for (topic, sent) in &read.progress.due_again {
+                if page.is_none_or(|page| page.may_send(topic, sent.position)) {
+                    kept.insert(sent.id);
+                }
+            }
+        }
+        for id in self.in_flight.release_reserved(&kept, &mut self.output) {
+            self.packet_ids.store_abandoned(id);
+        }
+    }
+
     /// Returns whether the session stores the progress of this filter.
     pub(super) fn save_read(&mut self, filter: &[u8], channel: u16) -> bool {
         let read = self
@@ -171,8 +205,16 @@ impl Connection {
             .reads
             .keys()
             .filter(|filter| !retained.waiting.contains(*filter));
-        let mut has_writes = false;
-        for filter in Vec::from_iter(begun.cloned()) {
+        let begun = Vec::from_iter(begun.cloned());
+        let mut abandoned = BTreeSet::from_iter(self.in_flight.unreceived_retained());
+        for (_, sent) in (retained.reads.values()).flat_map(|read| read.progress.unacknowledged()) {
+            abandoned.remove(&sent.id);
+        }
+        let mut has_writes = !abandoned.is_empty();
+        for id in abandoned {
+            self.packet_ids.store_abandoned(id);
+        }
+        for filter in begun {
             has_writes |= self.save_read(&filter, channel::UNAWAITED);
         }
         // An aborted connection has no further iteration. If this fails, the next one repeats messages.
@@ -186,14 +228,18 @@ impl Connection {
 mod tests {
     use super::*;
 
-    const SENT: SentValue = SentValue { id: 7, position: 9 };
+    const SENT: SentValue = SentValue {
+        id: 7,
+        position: 9,
+        qos: Qos::ExactlyOnce,
+    };
 
     #[test]
     fn stored_format_is_fixed() {
         let mut progress = Progress::default();
         progress.record_sent(b"a/1", Some(SENT));
         progress.record_sent(b"a/2", None);
-        let expected = b"\x03a/#\x03a/2\x03a/1\0\x07\0\0\0\0\0\0\0\x09";
+        let expected = b"\x03a/#\x03a/2\x03a/1\0\x07\0\0\0\0\0\0\0\x09\x02";
         assert_eq!(progress.encode(b"a/#"), expected);
         let (filter, restored) = Progress::decode(expected).unwrap();
         assert_eq!(
@@ -214,7 +260,7 @@ mod tests {
         let due = [b"b1", b"c1", b"d1", b"e1"].map(|topic| restored.is_due(topic));
         assert_eq!(due, [false, true, false, true]);
         assert_eq!(
-            [9, 10].map(|at| restored.id_of(b"c1", Some(at))),
+            [9, 10].map(|at| restored.id_of(b"c1", Some(at), SENT.qos)),
             [Some(7), None]
         );
         assert_eq!(restored.skip_sent(None), Some(b"c".to_vec()));

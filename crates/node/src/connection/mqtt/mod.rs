@@ -108,9 +108,13 @@ impl QueueProtocol for Mqtt {
 
     /// The client id is first checked right after the claim. Later changes wake the connection.
     fn deadline(&self) -> Option<Instant> {
-        (self.connection.has_client_id() && self.checked_version.is_none())
-            .then(Instant::now)
-            .or_else(|| self.takeover.as_ref().map(Takeover::deadline))
+        let delay_ms = match self.connection.has_client_id() && self.checked_version.is_none() {
+            true => Some(0),
+            false => self.connection.wakeup_delay_ms(),
+        };
+        let wakeup = delay_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
+        let takeover = self.takeover.as_ref().map(Takeover::deadline);
+        wakeup.into_iter().chain(takeover).min()
     }
 
     fn heartbeats(&self) -> Heartbeats {
