@@ -203,8 +203,8 @@ def test_full_queue_refuses_a_publish(connect, channel):
         old.read()
 
 
-@pytest.mark.parametrize("version", [4, 5])
-def test_qos_2_message_that_one_queue_refuses_reaches_each_session_once(connect, channel, version):
+@pytest.mark.parametrize(("version", "retain"), [(4, False), (5, False), (5, True)])
+def test_qos_2_message_that_one_queue_refuses_reaches_each_session_once(connect, channel, version, retain):
     channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     channel.queue_bind("full", "amq.topic", "pay")
     channel.basic_publish("", "full", b"filler")
@@ -213,7 +213,7 @@ def test_qos_2_message_that_one_queue_refuses_reaches_each_session_once(connect,
     refusals = []
     for node in 1, 2:
         sender = connect(node, "till", version=version, expiry=60)
-        sender.start_publish("pay", b"first", 2, packet_id=7, dup=node > 1)
+        sender.start_publish("pay", b"first", 2, retain, packet_id=7, dup=node > 1)
         # Whatever the answer is, the client behaves as if it were lost.
         with contextlib.suppress(EOFError):
             first_byte, body = sender.read()
@@ -221,7 +221,7 @@ def test_qos_2_message_that_one_queue_refuses_reaches_each_session_once(connect,
         sender.drop()
     channel.queue_purge("full")
     sender = connect(1, "till", version=version, expiry=60)
-    assert sender.publish("pay", b"first", 2, packet_id=7, dup=True) == 0
+    assert sender.publish("pay", b"first", 2, retain, packet_id=7, dup=True) == 0
     assert channel.basic_get("full", auto_ack=True)[2] == b"first"
     channel.queue_delete("full")
     assert sender.publish("pay", b"second", 2, packet_id=7) == 0

@@ -1,13 +1,15 @@
 """Retained publishes have one order, for the store and for every subscriber, and outlast a lost connection."""
 
+import itertools
 import signal
 import threading
 
 import pytest
 
-from launcher import Cluster
-from mqtt_client import PUBACK, PUBREC, PUBREL, Client
+from launcher import TIMEOUT_S, Cluster
+from mqtt_client import PUBACK, PUBCOMP, PUBREC, PUBREL, Client
 from programs import warrenctl
+from targets import eventually
 
 
 def publish_all(client, messages, qos=1):
@@ -161,6 +163,42 @@ def test_retained_message_at_qos_2_is_released_instead_of_repeated(connect):
     assert (again.topic, again.id, again.dup) == ("valve/b", second.id, True)
 
 
+@pytest.mark.parametrize("change", ["replacement", "deletion", "unsubscribe"])
+def test_identifier_of_a_retained_message_at_qos_2_is_released_if_that_cannot_be_sent_again(connect, change):
+    writer, device = connect(1), connect(1, "pump", expiry=60)
+    writer.publish("valve", b"open", qos=2, retain=True)
+    device.subscribe("valve", qos=2)
+    held = device.receive(acknowledge=False)
+    if change == "unsubscribe":
+        device.unsubscribe("valve")
+    device.disconnect()
+    payload = b"" if change == "deletion" else b"shut"
+    writer.publish("valve", payload, retain=True)
+    device = connect(2, "pump", expiry=60)
+    device.acknowledgement(PUBREL, held.id)
+    # Many clients pass a message on at its PUBREL, so no newer one may precede that.
+    assert device.waiting == []
+    device.send(PUBCOMP, held.id.to_bytes(2))
+    expected = {"replacement": [b"shut", b"shut"], "deletion": [b""], "unsubscribe": []}[change]
+    assert device.payloads(len(expected)) == expected
+
+
+def test_other_retained_messages_avoid_an_identifier_that_the_client_may_hold(connect):
+    writer, device = connect(1), connect(1, "pump", expiry=60)
+    writer.publish("valve", b"open", qos=2, retain=True)
+    device.subscribe("valve", qos=2)
+    held = device.receive(acknowledge=False)
+    # These take more than all identifiers of retained messages, and the next connection sends them first.
+    for batch in range(8):
+        publish_all(writer, [(f"config/{batch}/{n}", b"x", True) for n in range(1000)])
+    device.subscribe("config/#")
+    device.disconnect()
+    device = connect(2, "pump", expiry=60)
+    *others, again = (device.receive() for _ in range(8001))
+    assert held.id not in {message.id for message in others if not message.dup}
+    assert (again.topic, again.id, again.dup) == ("valve", held.id, True)
+
+
 def test_unsubscribing_ends_the_retained_messages_for_good(connect):
     publish_all(connect(1), [(f"config/{n}", b"x", True) for n in range(5)])
     device = connect(1, "pump", expiry=60, receive_max=1)
@@ -213,3 +251,30 @@ def test_refusal_is_reported_although_the_leader_of_the_store_changes(tmp_path):
             if batch > 3 and not stopping.is_alive():
                 break
         assert [n for n, code in enumerate(codes) if code != 0x97] == []
+
+
+def test_queue_without_a_majority_does_not_delay_the_retained_publishes_of_other_topics(tmp_path):
+    with Cluster(tmp_path, 5, shards=5, protocols=True) as cluster:
+        cluster.settle()
+        api = cluster.api(1)
+        Client(cluster.nodes[0].mqtt, "guest").publish("lamp", b"off", retain=True)
+        leader = next(node for node in cluster.nodes if "warren_mqtt_retained_messages 1" in node.metrics().splitlines())
+        placements = api.get("ring")["placements"]
+        needed = [set(shard["replicas"]) for shard in placements if shard["leader"] == leader.name]
+        pairs = (pair for shard in placements for pair in itertools.combinations(shard["replicas"], 2))
+        victims = next(pair for pair in pairs if leader.name not in pair and not any(replicas >= set(pair) for replicas in needed))
+        for name in map(str, itertools.count()):
+            api.put("queues", "/", name, body={"durable": True, "arguments": {"x-queue-type": "quorum"}})
+            if set(victims) <= set(api.get("queues", "/", name)["members"]):
+                break
+        api.post("bindings", "/", "e", "amq.topic", "q", name, body={"routing_key": "camera.#"})
+        cameras, writer, reader = [Client(leader.mqtt, "guest") for _ in range(40)], Client(leader.mqtt, "guest"), Client(leader.mqtt, "guest")
+        reader.subscribe("lamp")
+        cluster.kill(*map(cluster.number_of, victims))
+        assert cameras[0].publish("camera", b"first", retain=True) == 0x83
+        # If each window of these waited for a leader, the writer would time out.
+        ids = [[camera.start_publish(f"camera/{n}/{m}", bytes(10_000), retain=True) for m in range(100)] for n, camera in enumerate(cameras)]
+        eventually(lambda: "warren_mqtt_retained_messages 4002" in leader.metrics().splitlines(), TIMEOUT_S, "the store has them")
+        assert writer.publish("lamp", b"on", retain=True) == 0
+        assert reader.payloads(2) == [b"off", b"on"]
+        assert {camera.acknowledgement(PUBACK, each) for camera, sent in zip(cameras, ids, strict=True) for each in sent} == {0x83}

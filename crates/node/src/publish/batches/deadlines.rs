@@ -78,6 +78,16 @@ impl Publisher {
     /// received an overdue batch: its outcome is then unknown, and the session must end. The same
     /// applies to overdue settlements that the session confirms to its client.
     pub(crate) fn expire_batches(&mut self) -> Result<(), OutcomeUnknown> {
+        self.expire(false)
+    }
+
+    /// Like [`Self::expire_batches`], for a full window that other clients' messages wait for. It also
+    /// refuses the younger batches of a shard that has lacked a leader for a whole wait, or has no majority.
+    pub(crate) fn expire_blocking_batches(&mut self) -> Result<(), OutcomeUnknown> {
+        self.expire(true)
+    }
+
+    fn expire(&mut self, blocks_others: bool) -> Result<(), OutcomeUnknown> {
         let withheld = self.to_shards.iter().filter(|(_, to)| to.is_withheld);
         for shard in Vec::from_iter(withheld.map(|(shard, _)| *shard)) {
             self.resend(shard);
@@ -98,7 +108,9 @@ impl Publisher {
             }
             let leader_wait = leader_wait(cluster, *shard, to, now - first.held_at);
             // The retries of many publishers would otherwise keep the memory alarm raised for all queues.
-            let is_urgent = to.has_timed_out && self.is_memory_scarce && self.excess.bytes() > 0;
+            let holds_memory = self.is_memory_scarce && self.excess.bytes() > 0;
+            let is_urgent = (to.has_timed_out && (holds_memory || blocks_others))
+                || (blocks_others && cluster.is_shard_unavailable(*shard));
             let unsent = to
                 .in_flight
                 .iter()

@@ -6,6 +6,7 @@
 //!   recognizes such a repeat by its [`OrderStamp`].
 //! - The leader's window bounds the publishes that wait, and the session's window those that are sent. Each
 //!   store has its own task, so the slow queue of one virtual host delays no other.
+//! - Publishes to a shard without a majority fail early if they fill the session's window.
 
 use crate::publish::internal::{LINGER, REOPEN_DELAY};
 use crate::publish::outcomes::ItemOutcome;
@@ -144,6 +145,12 @@ impl<O: RouterOwner> RouterTask<O> {
                 self.drains.clear();
                 if self.handles.cluster.local.is_stopping() {
                     break;
+                }
+            }
+            if !self.waiting.is_empty() {
+                session.publisher.flush();
+                if !session.publisher.has_room() {
+                    session.publisher.expire_blocking_batches()?;
                 }
             }
             let must_poll = !self.waiting.is_empty() && session.publisher.has_room();
