@@ -86,6 +86,7 @@ mutants! {
     ParkedDropped "parked-dropped" "a dead letter without a target is dropped",
     BytesUncounted "bytes-uncounted" "a publish's own size does not count towards the byte limit",
     PassedOnRefused "passed-on-refused" "a full queue refuses a dead letter that it forwards, so each retry leaves a copy",
+    DeadLettersNotHeld "dead-letters-not-held" "a leader forwards dead letters until a planned operation replaces it",
     DeadLettersReordered "dead-letters-reordered" "batched dead letters are sent in reverse order",
     UsesForgotten "uses-forgotten" "a get or a declare does not postpone a queue's expiry",
     UnusedKept "unused-kept" "an unused queue does not expire",

@@ -14,7 +14,7 @@ use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
-use warren_model::ShardId;
+use warren_model::{ShardId, mutant};
 use warren_queue::leader::QueueLeader;
 
 /// Decides whether one leader's dead letters are held. The worker shares it with the forwarder.
@@ -25,6 +25,9 @@ pub(in crate::worker) struct DeadLetterHold {
 
 impl DeadLetterHold {
     pub(in crate::worker) fn applies(&self, handles: &WorkerHandles, source: QueueGroup) -> bool {
+        if mutant!(DeadLettersNotHeld) {
+            return false;
+        }
         let keeps_majority = |shard| {
             let status = handles.shards.status(shard);
             let mut voter_sets = status.iter().flat_map(|status| &status.voter_sets);
