@@ -95,6 +95,21 @@ def test_claim_with_a_dot_is_one_mqtt_level(tmp_path):
             client.disconnect()
 
 
+def test_will_does_not_reach_a_forbidden_queue_that_is_bound_after_connect(tmp_path):
+    (tmp_path / "k1.pub").write_bytes(KEY.pem())
+    with Node(tmp_path, OAUTH2 | STATIC_KEY | {"authorization.queue_write_checks": True}, protocols=True) as node, node.connect() as connection:
+        token, channel = KEY.token("warren.configure:*/* warren.write:*/amq.topic/* warren.write:*/open"), connection.channel()
+        queues = ("closed", "open")
+        clients = [MqttClient(node.mqtt, "ignored", queue, password=token, will={"topic": queue, "payload": b"will"}) for queue in queues]
+        for queue, client in zip(queues, clients):
+            channel.queue_declare(queue, durable=True)
+            channel.queue_bind(queue, "amq.topic", queue)
+            client.drop()
+        eventually(lambda: channel.basic_get("open")[2] == b"will", 30, "the permitted will arrives")
+        eventually(lambda: "dropped the will" in node.log or channel.queue_declare("closed", passive=True).method.message_count, 30, "the other will is handled")
+        assert channel.basic_get("closed")[2] is None
+
+
 def test_token_in_the_user_name_is_accepted_and_never_logged(node):
     valid, refused = KEY.token(padding="x" * 200), KEY.token(aud="other")
     assert logs_in(node, valid, valid)

@@ -84,8 +84,8 @@ impl SessionHost {
         self.end_command = Some(ClientAction::Release(fate).of(self.id));
     }
 
-    /// Takes the command that ends the session. An authorization backend is first asked again about
-    /// the will, because the node that publishes it knows only internal users.
+    /// Takes the command that ends the session. An external user's will is first checked
+    /// again, because the node that publishes it knows only internal users.
     pub(super) fn take_end_command(
         &mut self,
     ) -> Option<impl Future<Output = Command> + Send + use<>> {
@@ -93,7 +93,7 @@ impl SessionHost {
         let discard = ClientAction::Release(WillFate::Discard).of(self.id);
         let (handles, session) = (self.handles.clone(), self.id);
         let user = Some(self.identity.principal())
-            .filter(|user| user.asks_backend() && end != discard)
+            .filter(|user| !user.is_internal() && end != discard)
             .map(|user| (user.clone(), self.identity.actor()));
         Some(async move {
             match user {
