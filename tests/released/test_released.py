@@ -18,6 +18,8 @@ from targets import REPOSITORY, eventually
 
 RELEASES = sorted(path.parent.name for path in FOLDER.glob("*/stored.json"))
 BACKUPS = sorted(FOLDER.glob("*/backup.tar.xz"))
+#: What a later release has removed. The changelog gives the upgrade step for each.
+REMOVED = {"metric warren_log_entries_set_aside", "metric warren_messages_set_aside"}
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -54,7 +56,7 @@ def test_what_programs_use_is_there(release: Path, cluster: Cluster) -> None:
     binaries = [Path(os.environ.get(variable, REPOSITORY / "target/release" / name)) for variable, name in
                 (("WARREN_BIN", "warren"), ("WARRENCTL", "warrenctl"), ("WARREN_XTASK", "xtask"))]
     released = set((release / "interface.txt").read_text().splitlines())
-    assert released and sorted(released - interface(cluster, binaries, REPOSITORY)) == []
+    assert released and released - interface(cluster, binaries, REPOSITORY) == released & REMOVED
 
 
 @pytest.mark.parametrize("backup", BACKUPS, ids=lambda path: path.parent.name)

@@ -76,7 +76,6 @@ def test_single_node_starts_without_entries_that_it_has_yet_to_apply(tmp_path):
             damage_entry(cluster, 1, body(number, SMALL))
         cluster.start(1)
         eventually(lambda: metric(cluster, 1, "log_entries_quarantined") == 3, 30, "the loss is reported")
-        assert metric(cluster, 1, "log_entries_set_aside") == 3, "the deprecated name still works"
         assert "quarantined damaged log entries" in findings(cluster, 1)["messages-set-aside"]
         notes = [json.loads(path.read_text()) for path in data_dir(cluster, 1).glob("chunks/set-aside/log-*.json")]
         assert sum(len(note["indexes"]) for note in notes) == 3

@@ -108,7 +108,6 @@ def test_single_node_quarantines_exactly_the_damaged_messages(tmp_path):
         cluster.kill(1)
         cluster.start(1)
         eventually(lambda: metric(cluster, 1, "messages_quarantined") == 2, 30, "the loss is still reported")
-        assert metric(cluster, 1, "messages_set_aside") == 2, "the deprecated name still works"
         assert "1 from queue 'q'" in findings(cluster, 1)["messages-set-aside"]
 
 

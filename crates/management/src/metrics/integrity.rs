@@ -72,16 +72,6 @@ fn write_repairs(out: &mut Exposition, report: &RepairReport) {
         "Unapplied log entries that this node has given up because no replica had an intact copy, while it keeps their evidence",
         report.quarantined_log_entries,
     );
-    out.gauge(
-        "warren_messages_set_aside",
-        "Deprecated; use warren_messages_quarantined",
-        report.quarantined_messages,
-    );
-    out.gauge(
-        "warren_log_entries_set_aside",
-        "Deprecated; use warren_log_entries_quarantined",
-        report.quarantined_log_entries,
-    );
     out.counter(
         "warren_scrub_bytes_total",
         "Bytes that the scrub has verified",
