@@ -214,11 +214,12 @@ async fn serve_connection(
     let Some(stream) = Box::pin(accept_tls(&tls, stream, peer)).await.map(Box::new) else {
         return;
     };
-    let is_user = |name: &str| node.access().admit(name, peer.ip()).is_ok();
-    let tls = tls.peer(&stream, is_user);
+    let tls = tls.peer(&stream);
     let user = tls.user.as_deref();
     if let Some(Err(reason)) = user.map(|user| node.access().admit(user, peer.ip())) {
-        tracing::info!(%peer, reason = reason.to_string(), "client certificate does not map to a user who may log in; not offering EXTERNAL");
+        // The quoted reason doubles backslashes. A subject is printable ASCII, and can be copied as it is.
+        let subject = tls.subject.as_deref().unwrap_or_default();
+        tracing::info!(%peer, reason = reason.to_string(), %subject, "client certificate does not map to a user who may log in; not offering EXTERNAL");
     }
     let tls = Some(tls);
     service

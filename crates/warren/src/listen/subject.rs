@@ -5,10 +5,10 @@
 //! `CN=name,O=organisation`.
 
 use crate::config::{CertificateName, LoginFrom};
+use data_encoding::HEXUPPER;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use x509_parser::asn1_rs::{Any, Tag};
-use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Name};
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::AttributeTypeAndValue;
@@ -36,46 +36,32 @@ pub fn read(certificate: &[u8]) -> Option<CertificateInfo> {
         format_time(validity.not_after),
     );
     Some(CertificateInfo {
-        subject: format_name(certificate.subject(), NameStyle::RabbitMq),
-        issuer: format_name(certificate.issuer(), NameStyle::RabbitMq),
+        subject: format_name(certificate.subject()),
+        issuer: format_name(certificate.issuer()),
         validity: format!("{from} - {to}"),
         not_after: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds),
     })
 }
 
-/// Returns the user names that a certificate may log in as, in order of preference. The first is
-/// the name that RabbitMQ derives. A second one is the spelling of earlier Warren releases, used if
-/// no user has the first name.
-pub fn user_names(certificate: &[u8], login_from: LoginFrom) -> Vec<String> {
-    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
-        return Vec::new();
-    };
+/// Returns the user name that a certificate logs in as, which is the one that RabbitMQ derives.
+pub fn user_name(certificate: &[u8], login_from: LoginFrom) -> Option<String> {
+    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let subject = certificate.subject();
-    let mut users: Vec<String> = match login_from {
-        LoginFrom::DistinguishedName => [NameStyle::RabbitMq, NameStyle::Legacy]
-            .map(|s| format_name(subject, s))
-            .into(),
+    match login_from {
+        LoginFrom::DistinguishedName => Some(format_name(subject)),
         LoginFrom::CommonName => {
-            let all: Vec<String> = subject
-                .iter_common_name()
-                .filter_map(decode_string)
-                .collect();
-            let last = all.last().cloned();
-            let joined = last.is_some().then(|| all.join(","));
-            joined.into_iter().chain(last).collect()
+            let all = Vec::from_iter(subject.iter_common_name().filter_map(decode_string));
+            (!all.is_empty()).then(|| all.join(","))
         }
-    };
-    users.dedup();
-    users
+    }
 }
 
 /// Returns one name of a certificate. The index counts the alternative names of that type.
 pub fn name(certificate: &[u8], (kind, index): (CertificateName, u8)) -> Option<String> {
-    let of_subject = |from| user_names(certificate, from).into_iter().next();
     if kind == CertificateName::DistinguishedName {
-        return of_subject(LoginFrom::DistinguishedName);
+        return user_name(certificate, LoginFrom::DistinguishedName);
     } else if kind == CertificateName::CommonName {
-        return of_subject(LoginFrom::CommonName);
+        return user_name(certificate, LoginFrom::CommonName);
     }
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let alternatives = certificate.subject_alternative_name().ok()??;
@@ -104,16 +90,6 @@ fn other_name(value: &[u8]) -> Option<String> {
     str::from_utf8(text.data).ok().map(str::to_owned)
 }
 
-/// How a distinguished name is formatted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum NameStyle {
-    /// As RabbitMQ formats it.
-    RabbitMq,
-    /// As earlier Warren releases formatted it: some attribute types have other names, and
-    /// non-ASCII characters are not escaped.
-    Legacy,
-}
-
 /// RabbitMQ's names for attribute types, by OID. Other types are written as their OID.
 const ATTRIBUTE_NAMES: [(&str, &str); 16] = [
     ("2.5.4.3", "CN"),
@@ -134,27 +110,15 @@ const ATTRIBUTE_NAMES: [(&str, &str); 16] = [
     ("1.2.840.113549.1.9.1", "EMAILADDRESS"),
 ];
 
-fn format_name(name: &X509Name<'_>, style: NameStyle) -> String {
+fn format_name(name: &X509Name<'_>) -> String {
     let part = |value: &AttributeTypeAndValue<'_>| {
         let oid = value.attr_type().to_id_string();
-        let (kind, text) = match style {
-            NameStyle::RabbitMq => {
-                let known = ATTRIBUTE_NAMES.iter().find(|(of, _)| *of == oid);
-                (known.map(|(_, kind)| *kind), decode_string(value))
-            }
-            NameStyle::Legacy => (
-                oid2abbrev(value.attr_type(), oid_registry()).ok(),
-                value.as_str().ok().map(str::to_owned),
-            ),
+        let known = ATTRIBUTE_NAMES.iter().find(|(of, _)| *of == oid);
+        let kind = known.map_or(oid.as_str(), |(_, kind)| kind);
+        let text = match decode_string(value) {
+            Some(text) => escape(&text),
+            None => format!("#{}", HEXUPPER.encode(value.as_slice())),
         };
-        let kind = kind.unwrap_or(&oid);
-        let text = text.map_or_else(
-            || {
-                let bytes = value.as_slice().iter();
-                bytes.fold("#".to_owned(), |hex, b| format!("{hex}{b:02X}"))
-            },
-            |text| escape(&text, style),
-        );
         format!("{kind}={text}")
     };
     let parts = name.iter().map(|rdn| {
@@ -191,9 +155,9 @@ fn decode_string(value: &AttributeTypeAndValue<'_>) -> Option<String> {
     }
 }
 
-/// Escapes the special characters of RFC 4514 with a backslash. In RabbitMQ's style, `~` and all
+/// Escapes the special characters of RFC 4514 with a backslash. As in RabbitMQ, `~` and all
 /// characters outside printable ASCII are written as hexadecimal bytes.
-fn escape(text: &str, style: NameStyle) -> String {
+fn escape(text: &str) -> String {
     let last = text.chars().count().saturating_sub(1);
     let mut out = String::with_capacity(text.len());
     for (i, c) in text.chars().enumerate() {
@@ -201,7 +165,7 @@ fn escape(text: &str, style: NameStyle) -> String {
         if at_end || matches!(c, ',' | '+' | '"' | '\\' | '<' | '>' | ';') {
             out.push('\\');
             out.push(c);
-        } else if style == NameStyle::RabbitMq && !(' '..'~').contains(&c) {
+        } else if !(' '..'~').contains(&c) {
             let mut bytes = [0; 4];
             let bytes = c.encode_utf8(&mut bytes).bytes();
             out.extend(bytes.map(|byte| format!("\\{byte:02X}")));
@@ -212,13 +176,13 @@ fn escape(text: &str, style: NameStyle) -> String {
     out
 }
 
-/// Formats a time like `2030-01-31T12:00:00Z`.
 /// Formats seconds since the Unix epoch like the times of a validity period.
 pub fn format_unix_time(seconds: u64) -> String {
     ASN1Time::from_timestamp(seconds.cast_signed())
         .map_or_else(|_| seconds.to_string(), format_time)
 }
 
+/// Formats a time like `2030-01-31T12:00:00Z`.
 fn format_time(time: ASN1Time) -> String {
     let time = time.to_datetime();
     let (date, (hour, minute, second)) = (time.date(), time.to_hms());
@@ -264,11 +228,14 @@ mod tests {
         );
         assert!(names.not_after > SystemTime::now(), "{names:?}");
         assert_eq!(
-            user_names(&certificate, LoginFrom::DistinguishedName),
-            [names.subject]
+            user_name(&certificate, LoginFrom::DistinguishedName),
+            Some(names.subject)
         );
         assert_eq!(read(b"no certificate"), None);
-        assert!(user_names(b"no certificate", LoginFrom::DistinguishedName).is_empty());
+        assert_eq!(
+            user_name(b"no certificate", LoginFrom::DistinguishedName),
+            None
+        );
     }
 
     /// The expected name is the output of RabbitMQ's own code for such a certificate.
@@ -289,20 +256,13 @@ mod tests {
             (kind(&[1, 2, 840, 113_549, 1, 9, 1]), "j@example.com".into()),
             (DnType::CommonName, "Jörg Müller ".into()),
         ]);
-        let [now, earlier] = &user_names(&certificate, LoginFrom::DistinguishedName)[..] else {
-            panic!()
-        };
         assert_eq!(
-            now,
+            user_name(&certificate, LoginFrom::DistinguishedName).unwrap(),
             r"CN=J\C3\B6rg M\C3\BCller\ ,EMAILADDRESS=j@example.com,UID=jm,SERIALNUMBER=0815,GIVENNAME=J\7Erg,SN=M\C3\BCller,OU=\#1,2.5.4.9=Hauptstr. 1,L=M\C3\BCnchen"
         );
-        assert!(
-            earlier.starts_with(r"CN=Jörg Müller\ ,Email=j@example.com,uid=jm,serialNumber=0815,"),
-            "{earlier}"
-        );
         assert_eq!(
-            user_names(&certificate, LoginFrom::CommonName),
-            ["Jörg Müller "]
+            user_name(&certificate, LoginFrom::CommonName).unwrap(),
+            "Jörg Müller "
         );
     }
 
@@ -339,7 +299,7 @@ mod tests {
             (r#"a"b\c<d>;e=f"#, r#"a\"b\\c\<d\>\;e=f"#),
             ("a\nb\u{7f}", r"a\0Ab\7F"),
         ] {
-            assert_eq!(escape(text, NameStyle::RabbitMq), expected);
+            assert_eq!(escape(text), expected);
         }
     }
 }

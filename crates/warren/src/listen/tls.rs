@@ -129,13 +129,8 @@ impl ClientTls {
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out"))?
     }
 
-    /// Describes the client of a completed handshake. Its user is the first of the certificate's
-    /// candidate names for which `is_user` is true, or else the first candidate.
-    pub fn peer(
-        &self,
-        stream: &TlsStream<ClientStream>,
-        is_user: impl Fn(&str) -> bool,
-    ) -> TlsPeer {
+    /// Describes the client of a completed handshake.
+    pub fn peer(&self, stream: &TlsStream<ClientStream>) -> TlsPeer {
         let (_, connection) = stream.get_ref();
         let version = connection.protocol_version();
         let protocol = if version == Some(rustls::ProtocolVersion::TLSv1_3) {
@@ -156,9 +151,7 @@ impl ClientTls {
         if let Some(certificate) = presented
             && let Some(names) = subject::read(certificate)
         {
-            let users = subject::user_names(certificate, self.section.login_from);
-            let known = users.iter().find(|user| is_user(user));
-            peer.user = known.or(users.first()).cloned();
+            peer.user = subject::user_name(certificate, self.section.login_from);
             peer.subject = Some(names.subject);
             peer.issuer = Some(names.issuer);
             peer.validity = Some(names.validity);
