@@ -302,16 +302,18 @@ async fn queue_lengths_report_growth_rates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn binding_is_found_by_current_and_legacy_properties_key() {
+async fn binding_is_found_by_rabbitmq_properties_key() {
     let api = ready().await;
     let path = "bindings/%2F/e/amq.headers/e/amq.topic";
-    let binding = json!({"routing_key": "k", "arguments": {"a": "b"}});
-    assert_eq!(api.post(path, binding).await.0, 201);
-    let earlier = warren_routing::properties_key(b"k", b"\x01aS\0\0\0\x01b");
-    for key in ["k~KCO9yA", &earlier] {
-        assert_eq!(
-            api.get(&format!("{path}/{key}")).await["properties_key"],
-            "k~KCO9yA"
-        );
+    for (routing_key, arguments, key) in [
+        ("k", json!({"a": "b"}), "k~KCO9yA"),
+        ("", json!({"a": "b"}), "~KCO9yA"),
+        ("", json!({}), "~"),
+        ("a.b #~", json!({}), "a.b+%23%7E"),
+    ] {
+        let binding = json!({"routing_key": routing_key, "arguments": arguments});
+        assert_eq!(api.post(path, binding).await.0, 201);
+        let found = api.get(&format!("{path}/{key}")).await;
+        assert_eq!(found["properties_key"], key);
     }
 }

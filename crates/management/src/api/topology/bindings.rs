@@ -3,7 +3,7 @@
 //! which tells tools such as Terraform to create them again.
 //!
 //! A binding is identified by its source, destination and properties key (see
-//! `rabbitmq_properties_key`). The key is already escaped, and must be percent-encoded again in a
+//! `properties_key`). The key is already escaped, and must be percent-encoded again in a
 //! path. A key that lacks the second encoding is accepted if it is unambiguous.
 
 use crate::api::propose_if_permitted;
@@ -24,14 +24,16 @@ use axum::http::{HeaderName, StatusCode, header};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{
+    AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode,
+};
 use std::sync::Arc;
 use warren_model::Command;
 use warren_model::command::{Binding, Destination};
 use warren_node::Node;
 use warren_node::traffic::BindingScope;
 use warren_protocol::Table as FieldTable;
-use warren_routing::{BindingCopy, BindingFilter, BindingScan, QueueView, Table, properties_key};
+use warren_routing::{BindingCopy, BindingFilter, BindingScan, QueueView, Table};
 
 /// The characters that are escaped in a properties key and in a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -76,7 +78,7 @@ pub(crate) fn put_binding(binding: &BindingCopy, fields: &mut impl FieldSink) {
     fields.put("vhost", || &*binding.vhost);
     put_destination(binding, fields);
     fields.put("arguments", || arguments::to_json(&binding.arguments));
-    fields.put("properties_key", || rabbitmq_properties_key(binding));
+    fields.put("properties_key", || properties_key(binding));
 }
 
 /// Writes a binding's destination and routing key.
@@ -93,14 +95,17 @@ pub(crate) fn put_destination(binding: &BindingCopy, fields: &mut impl FieldSink
 
 /// Returns the properties key in RabbitMQ's format: the escaped routing key, followed by a hash of
 /// the arguments if there are any.
-fn rabbitmq_properties_key(binding: &BindingCopy) -> String {
-    let key = properties_key(&binding.key, &[]);
+fn properties_key(binding: &BindingCopy) -> String {
+    // Form encoding writes a space as `+`.
+    let key = percent_encode(&binding.key, ESCAPED)
+        .to_string()
+        .replace("%20", "+");
     if binding.arguments.is_empty() {
-        return key;
+        return if key.is_empty() { "~".to_owned() } else { key };
     }
     let hash = phash::hash_table(FieldTable::parse(&binding.arguments).unwrap_or_default());
     let hash = URL_SAFE_NO_PAD.encode(hash.to_be_bytes());
-    format!("{}~{hash}", key.trim_end_matches('~'))
+    format!("{key}~{hash}")
 }
 
 fn binding_response(binding: BindingCopy) -> Response {
@@ -345,10 +350,7 @@ pub(crate) async fn post(
     // The binding may already have been deleted. With an empty key, the location then refers to the
     // list of bindings between the two endpoints.
     let created = node.metadata().table().read().binding(&binding);
-    let properties_key = created
-        .as_ref()
-        .map(rabbitmq_properties_key)
-        .unwrap_or_default();
+    let properties_key = created.as_ref().map(properties_key).unwrap_or_default();
     let (Destination::Queue(name) | Destination::Exchange(name)) = &binding.destination;
     let location = format!(
         "{}/{}",
@@ -418,15 +420,11 @@ fn find_by_properties_key(
     let normalized = requested_key.replace('+', " ");
     let mut candidates = Vec::new();
     for binding in bindings {
-        // Tools may have stored a key in the format of an earlier release.
-        let names = [
-            rabbitmq_properties_key(&binding),
-            properties_key(&binding.key, &binding.arguments),
-        ];
-        if names.iter().any(|name| name == requested_key) {
+        let key = properties_key(&binding);
+        if key == requested_key {
             return Ok(binding);
         }
-        if names.iter().any(|name| unescaped(name) == normalized) {
+        if unescaped(&key) == normalized {
             candidates.push(binding);
         }
     }
