@@ -223,7 +223,86 @@ def test_forbidden_binding_of_an_earlier_connection_bars_only_its_user(node, ten
     assert tenant.amqp().channel().bodies("q") == [b"granted"]
 
 
-@pytest.mark.parametrize("remedy", ["repetition", "new user", "promotion"])
+def forbid_binding_to(tenant, kind, name):
+    """Leaves the user with a forbidden binding of `news.#` to a queue or an exchange."""
+    tenant.node.api(tenant.name, tenant.name).post("bindings", tenant.name, "e", "amq.topic", kind, name, body={"routing_key": "news.#"})
+    tenant.permit_topics("^other")
+
+
+@pytest.mark.parametrize("is_running", [False, True], ids=["before", "while-consuming"])
+@pytest.mark.parametrize("route", ["binding", "alternate", "alternate-policy", "dead-letter", "dead-letter-key", "dead-letter-policy"])
+def test_forbidden_binding_bars_the_queues_behind_every_route(tenant, route, is_running):
+    admin, is_dead_letter = tenant.admin, route.startswith("dead-letter")
+    admin.queue_bind("q", "amq.fanout", "")
+    arguments = {
+        "alternate": {"alternate-exchange": "last"},
+        "dead-letter": {"x-dead-letter-exchange": "last"},
+        "dead-letter-key": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "middle"},
+    }.get(route, {})
+    admin.exchange_declare("last", "fanout")
+    if is_dead_letter:
+        admin.queue_declare("first", arguments=arguments | {"x-message-ttl": 0})
+    else:
+        admin.exchange_declare("first", "direct" if route.startswith("alternate") else "fanout", arguments=arguments)
+    forbid_binding_to(tenant, "q" if is_dead_letter else "e", "first")
+    if route.endswith("policy"):
+        admin.queue_bind("q", "last", "")
+    running = tenant.amqp().channel()
+    if is_running:
+        running.consume("q", "barred")
+
+    if route.endswith("policy"):
+        key = "dead-letter-exchange" if is_dead_letter else "alternate-exchange"
+        tenant.api.put("policies", tenant.name, "p", body={"pattern": "^first$", "definition": {key: "last"}})
+    elif route == "dead-letter-key":
+        admin.queue_declare("middle", arguments={"x-dead-letter-exchange": "amq.fanout", "x-message-ttl": 0})
+    else:
+        admin.queue_bind("q", "first" if route == "binding" else "last", "")
+    if is_running:
+        assert running.wait("basic.cancel").consumer_tag == "barred"
+    assert admin.routed("amq.topic", "news.a", b"secret")
+    tenant.await_ready(1)
+    with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'q'"):
+        running.get("q")
+
+
+def test_dead_letter_key_bars_only_the_queues_that_it_selects(tenant):
+    tenant.admin.queue_declare("first", arguments={"x-dead-letter-exchange": "amq.direct", "x-dead-letter-routing-key": "dead"})
+    tenant.admin.queue_declare("other")
+    tenant.admin.queue_bind("q", "amq.direct", "dead")
+    tenant.admin.queue_bind("other", "amq.direct", "other")
+    forbid_binding_to(tenant, "q", "first")
+    assert tenant.admin.routed("amq.direct", "other", b"granted")
+    assert tenant.amqp().channel().bodies("other") == [b"granted"]
+    with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'q'"):
+        tenant.amqp().channel().get("q")
+
+
+def test_user_cannot_extend_or_adopt_its_forbidden_binding(node, tenant):
+    forbid_binding_to(tenant, "e", "amq.fanout")
+    tenant.set_password(tenant.name, "policymaker")
+    with pytest.raises(ChannelClosed, match="topic 'news.#'.*exchange 'amq.fanout'"):
+        tenant.amqp().channel().queue_bind("q", "amq.fanout", "")
+    tenant.admin.queue_bind("q", "amq.fanout", "")
+    api, own = node.api(tenant.name, tenant.name), {"source": "amq.topic", "destination": "amq.fanout", "destination_type": "exchange", "routing_key": "news.#"}
+    for path in ("definitions", tenant.name), ("routing", "history", "1", "undo"), ("restores", "1", "begin"):
+        with pytest.raises(ApiError, match="HTTP 401"):
+            api.post(*path, body={"bindings": [own]})
+    with pytest.raises(ChannelClosed, match="topic 'news.#'"):
+        tenant.amqp().channel().exchange_bind("amq.fanout", "amq.topic", "news.#")
+    with contextlib.suppress(ApiError):
+        api.post("definitions", tenant.name, "apply", body={"bindings": [own]})
+    with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'q'"):
+        tenant.amqp().channel().get("q")
+
+
+def test_bindings_of_a_super_stream_are_those_of_its_creator(tenant):
+    tenant.node.api(tenant.name, tenant.name).put("stream", "super-streams", tenant.name, "orders", body={"partitions": 1})
+    tenant.permit(read="^orders-0$")
+    assert tenant.stream().subscribe("orders-0") != OK
+
+
+@pytest.mark.parametrize("remedy", ["repetition", "import", "new user", "promotion"])
 def test_administrator_lifts_the_bar_of_a_forbidden_binding(tenant, remedy):
     tenant.amqp().channel().queue_bind("q", "amq.topic", "news.#")
     tenant.permit(configure="^$", write="^$", read="^q$")
@@ -234,6 +313,9 @@ def test_administrator_lifts_the_bar_of_a_forbidden_binding(tenant, remedy):
         channel.get("q")
     if remedy == "repetition":
         tenant.admin.queue_bind("q", "amq.topic", "news.#")
+    elif remedy == "import":
+        binding = {"source": "amq.topic", "destination": "q", "destination_type": "queue", "routing_key": "news.#"}
+        tenant.api.post("definitions", tenant.name, body={"bindings": [binding]})
     elif remedy == "new user":
         tenant.api.delete("users", tenant.name)
         tenant.set_password(tenant.name)

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use warren_auth::BackendError;
 use warren_links::{Denial, Permission, PermissionCheck, PermissionError, Requirement, UserDenial};
 use warren_model::author::{Author, ExternalRights};
+use warren_model::command::Destination;
 use warren_routing::Table;
 
 /// How often an author is looked up in a directory. The backend's cache may answer instead.
@@ -201,12 +202,15 @@ impl AccessControl {
                 return require(!is_restricted, UserDenial::LoopbackUser);
             }
             Permission::ConfigureQueue(name) => on_queue(Access::Configure, name),
-            Permission::ReadQueue(name) => on_queue(Access::Read, name)
-                .and_then(|()| self.check_declared_bindings(table, user, vhost, name)),
+            Permission::ReadQueue(name) => self.check_receiving(table, user, vhost, name),
             Permission::WriteQueue(_) if !self.cluster.settings().queue_write_checks => Ok(()),
             Permission::WriteQueue(name) => on_queue(Access::Write, name),
             Permission::ReadExchange(name, key) => on_exchange(Access::Read, name, key)
-                .and_then(|()| self.check_event_source(table, user, name)),
+                .and_then(|()| self.check_event_source(table, user, name))
+                .and_then(|()| {
+                    let source = Destination::Exchange(name.clone());
+                    self.check_declared_bindings(table, user, vhost, &source)
+                }),
             Permission::WriteExchange(name, key) => on_exchange(Access::Write, name, key),
         };
         checked.map_err(Denial::Resource)

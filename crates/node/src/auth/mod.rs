@@ -30,6 +30,7 @@ pub struct AccessControl {
     pub(crate) login_counts: login::counts::LoginCounts,
     pub(crate) tickets: tickets::Tickets,
     pub(crate) denials: denials::Denials,
+    pub(crate) binding_reviews: permissions::BindingReviews,
     pub(crate) usage: limits::UsageTracker,
     pub(crate) roster: OnceLock<roster::Roster>,
 }
@@ -44,6 +45,7 @@ impl AccessControl {
             login_counts: Default::default(),
             tickets: Default::default(),
             denials: Default::default(),
+            binding_reviews: Default::default(),
             usage: Default::default(),
             roster: OnceLock::new(),
         }

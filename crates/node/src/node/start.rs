@@ -2,7 +2,7 @@
 //! links and background tasks.
 
 use super::first_start::{first_user_commands, first_vhost_commands, load_identity};
-use super::wiring::NodeCallbacks;
+use super::wiring::{NodeCallbacks, follow_forbidden_routes};
 use super::withdrawal::follow_withdrawal;
 use super::{Node, NodeError};
 use crate::admin::Admin;
@@ -266,6 +266,10 @@ impl Node {
         runtime.spawn_boxed(crate::admin::replay::run(node.publish.clone()));
         runtime.spawn_boxed(crate::publish::wills::run(node.publish.clone()));
         runtime.spawn_boxed(broadcast_usage(node.access.clone()));
+        runtime.spawn_boxed(follow_forbidden_routes(
+            Arc::downgrade(&node),
+            node.access.clone(),
+        ));
         runtime.spawn_boxed(watch_vhost_bytes(Arc::downgrade(&node.admin)));
         node.start_recovery_tasks(&runtime);
         runtime.spawn_boxed(node.admin.links.clone().run());

@@ -148,6 +148,13 @@ pub enum TableEvent {
         /// The user's name.
         name: String,
     },
+    /// A user was recorded as the declarer of a binding. Its permission may have ended since the check.
+    BindingDeclared {
+        /// The user's name.
+        user: String,
+        /// The binding's virtual host.
+        vhost: String,
+    },
     /// A user or virtual host limit changed. Nodes may have to start exchanging connection counts.
     LimitsChanged,
     /// Policies, arguments or the feature level changed, so queue settings must be recomputed.

@@ -1,24 +1,21 @@
 //! Records which users have declared a binding, so that a narrowed permission can distinguish their
 //! bindings from those that an administrator has made for them.
 //!
-//! A bind records its user, even if it repeats a binding, and so does an applied topology file. Only
+//! A command that declares a binding records its user, even if the binding exists. Only
 //! internal users are recorded, because the rights of an external login say nothing about those of
-//! the next. An administrator's bind erases the binding's declarers instead. The bindings of exclusive
+//! the next. An administrator's command erases the binding's declarers instead. The bindings of exclusive
 //! queues and MQTT sessions have none, because they all count as their subscriber's.
 //!
 //! Invariant: a declarer's record is deleted with its binding, and with its user.
 //!
-//! Cost: a record and about 16 bytes of memory for each user of a binding. Deleting a user takes
-//! one pass over all of them.
+//! Cost: a record and about 70 bytes of memory for each user of a binding.
 
-use crate::command::apply::ApplyOutput;
+use crate::command::apply::{ApplyOutput, TableEvent, created_definitions};
 use crate::record::restore::reject_duplicate;
 use crate::record::{self, BindingKey};
 use crate::table::Table;
-use crate::table::bindings::BindingList;
 use crate::table::names::Symbol;
-use crate::table::view::BindingView;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_model::change::Origin;
 use warren_model::command::Binding;
@@ -28,70 +25,79 @@ use warren_model::{Command, Definition, FeatureLevel};
 /// The [`Origin::via`] of a node's local socket, whose user is an administrator.
 pub const VIA_LOCAL: &str = "local";
 
-/// Pairs of a binding's slot and a user's interned name. Clones of the table share them until one changes.
+/// The declarations of bindings. Clones of the table share them until one changes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Declarers(Arc<BTreeSet<(u32, u32)>>);
+pub(crate) struct Declarers {
+    /// The serial number of each pair of a binding's slot and a user's interned name.
+    serials: Arc<BTreeMap<(u32, u32), u64>>,
+    /// The same bindings by user, virtual host and serial number.
+    by_user: Arc<BTreeMap<(u32, u32, u64), u32>>,
+    /// Serial numbers grow, and are local to this table.
+    next_serial: u64,
+}
 
 impl Declarers {
     fn of(&self, binding: u32) -> impl Iterator<Item = Symbol> {
-        let pairs = self.0.range((binding, 0)..=(binding, u32::MAX));
-        pairs.map(|(_, user)| Symbol(*user))
+        let pairs = self.serials.range((binding, 0)..=(binding, u32::MAX));
+        pairs.map(|((_, user), _)| Symbol(*user))
     }
 
     fn bindings_of(&self, user: Symbol) -> impl Iterator<Item = u32> {
-        let pairs = self.0.iter().filter(move |(_, other)| *other == user.0);
-        pairs.map(|(binding, _)| *binding)
+        let all = (user.0, 0, 0)..=(user.0, u32::MAX, u64::MAX);
+        self.by_user.range(all).map(|(_, binding)| *binding)
     }
 
-    fn contains(&self, binding: u32, user: Symbol) -> bool {
-        self.0.contains(&(binding, user.0))
+    /// Returns the serial numbers and bindings of a user's declarations in `vhost`, from `first` on.
+    pub(super) fn since(
+        &self,
+        (user, vhost): (Symbol, u32),
+        first: u64,
+    ) -> impl Iterator<Item = (u64, u32)> {
+        let later = (user.0, vhost, first)..=(user.0, vhost, u64::MAX);
+        let later = self.by_user.range(later);
+        later.map(|((.., serial), binding)| (*serial, *binding))
     }
 
-    fn insert(&mut self, binding: u32, user: Symbol) {
-        let is_new = Arc::make_mut(&mut self.0).insert((binding, user.0));
-        debug_assert!(is_new);
+    pub(super) fn next_serial(&self) -> u64 {
+        self.next_serial
     }
 
-    fn remove(&mut self, binding: u32, user: Symbol) {
-        let was_present = Arc::make_mut(&mut self.0).remove(&(binding, user.0));
-        debug_assert!(was_present);
+    pub(super) fn serial(&self, binding: u32, user: Symbol) -> Option<u64> {
+        self.serials.get(&(binding, user.0)).copied()
+    }
+
+    fn insert(&mut self, binding: u32, user: Symbol, vhost: u32) {
+        let serial = self.next_serial;
+        self.next_serial += 1;
+        let before = Arc::make_mut(&mut self.serials).insert((binding, user.0), serial);
+        debug_assert!(before.is_none());
+        Arc::make_mut(&mut self.by_user).insert((user.0, vhost, serial), binding);
+    }
+
+    fn remove(&mut self, binding: u32, user: Symbol, vhost: u32) {
+        let serial = Arc::make_mut(&mut self.serials).remove(&(binding, user.0));
+        let by_user = Arc::make_mut(&mut self.by_user);
+        let removed = serial.and_then(|serial| by_user.remove(&(user.0, vhost, serial)));
+        debug_assert_eq!(removed, Some(binding));
     }
 }
 
 impl Table {
-    /// Returns the bindings that `user` has declared and that lead to `queue`, directly or through
-    /// other exchanges. It visits every binding that leads there.
-    pub fn bindings_declared_by(
-        &self,
-        user: &str,
-        vhost: &str,
-        queue: &str,
-    ) -> Vec<BindingView<'_>> {
-        let user = self.names.find(user.as_bytes());
-        let queue = || self.find_queue(self.find_vhost(vhost)?, queue.as_bytes());
-        let Some((user, queue)) = user.and_then(|user| Some((user, queue()?))) else {
-            return Vec::new();
-        };
-        let (mut declared, mut visited) = (Vec::new(), BTreeSet::new());
-        let mut heads = vec![self.queues[queue].incoming.head];
-        while let Some(head) = heads.pop() {
-            for number in self.bindings.iter(BindingList::Destination, head) {
-                let source = self.bindings.get(number).source;
-                if visited.insert(source) {
-                    heads.push(self.exchanges[source].incoming.head);
-                }
-                if self.declarers.contains(number, user) {
-                    declared.push(self.binding_view(number));
-                }
-            }
-        }
-        declared
+    /// Returns whether `user` is recorded for any binding in `vhost`.
+    pub fn has_declared_bindings(&self, user: &str, vhost: &str) -> bool {
+        self.find_declarer(user, vhost)
+            .is_some_and(|declarer| self.declarers.since(declarer, 0).next().is_some())
     }
 
-    /// Returns whether the internal `user` would change the declarers of a binding by repeating it.
-    pub fn changes_declarers(&self, binding: &Binding, user: &str) -> bool {
+    pub(super) fn find_declarer(&self, user: &str, vhost: &str) -> Option<(Symbol, u32)> {
+        Some((self.names.find(user.as_bytes())?, self.find_vhost(vhost)?))
+    }
+
+    /// Returns whether `user` would change the declarers of a binding by repeating it through the
+    /// protocol `via`.
+    pub fn changes_declarers(&self, binding: &Binding, user: &str, via: &str) -> bool {
         let number = self.find_binding(binding).ok().flatten();
-        number.is_some_and(|number| match self.is_administrator(user) {
+        number.is_some_and(|number| match self.is_administrator(user, via) {
             true => self.declarers.of(number).next().is_some(),
             false => self.lacks_declarer(number, user),
         })
@@ -106,8 +112,8 @@ impl Table {
     ) {
         if let Command::Bind(binding) = command {
             self.update_declarers(binding, origin, applied);
-        } else if let Command::Apply(change) = command {
-            for definition in &change.put {
+        } else if let Some(definitions) = created_definitions(command) {
+            for definition in &*definitions {
                 if let Definition::Binding(binding) = definition {
                     self.update_declarers(binding, origin, applied);
                 }
@@ -119,19 +125,30 @@ impl Table {
         let Ok(Some(number)) = self.find_binding(binding) else {
             return;
         };
-        if origin.via == VIA_LOCAL || self.is_administrator(&origin.user) {
+        if self.is_administrator(&origin.user, &origin.via) {
             self.erase_declarers(number, applied);
         } else if self.lacks_declarer(number, &origin.user) {
             let user = self.names.acquire(origin.user.as_bytes());
-            self.declarers.insert(number, user);
+            self.declarers.insert(number, user, self.vhost_of(number));
             let key = self.declarer_key(number, user);
             self.put(applied, key, record::empty_value());
+            let event = TableEvent::BindingDeclared {
+                user: origin.user.clone(),
+                vhost: binding.vhost.clone(),
+            };
+            if applied.events.last() != Some(&event) {
+                applied.events.push(event);
+            }
         }
     }
 
-    fn is_administrator(&self, user: &str) -> bool {
+    fn vhost_of(&self, binding: u32) -> u32 {
+        self.exchanges[self.bindings.get(binding).source].vhost
+    }
+
+    fn is_administrator(&self, user: &str, via: &str) -> bool {
         let mut tags = self.user(user).into_iter().flat_map(|user| &user.tags);
-        tags.any(|tag| tag == "administrator")
+        via == VIA_LOCAL || tags.any(|tag| tag == "administrator")
     }
 
     /// Returns whether `user` has yet to be recorded for the binding in slot `number`.
@@ -148,7 +165,7 @@ impl Table {
 
     fn has_declarer(&self, number: u32, user: &str) -> bool {
         let user = self.names.find(user.as_bytes());
-        user.is_some_and(|user| self.declarers.contains(number, user))
+        user.is_some_and(|user| self.declarers.serial(number, user).is_some())
     }
 
     /// Erases the declarers of the binding in slot `number`.
@@ -171,7 +188,7 @@ impl Table {
     fn erase_declarer(&mut self, number: u32, user: Symbol, applied: &mut ApplyOutput) {
         let key = self.declarer_key(number, user);
         self.erase(applied, key, &record::empty_value());
-        self.declarers.remove(number, user);
+        self.declarers.remove(number, user, self.vhost_of(number));
         self.names.release(user);
     }
 
@@ -185,15 +202,15 @@ impl Table {
         let number = vhost.and_then(|vhost| self.stored_binding(vhost, binding));
         let number = number.ok_or("its binding is missing")?;
         reject_duplicate(self.has_declarer(number, user))?;
-        self.declarers
-            .insert(number, self.names.acquire(user.as_bytes()));
+        let user = self.names.acquire(user.as_bytes());
+        self.declarers.insert(number, user, self.vhost_of(number));
         Ok(())
     }
 
     /// Returns the records, sorted by key.
     pub(crate) fn declarer_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         // Sorting the bindings again is slow.
-        let bindings = (!self.declarers.0.is_empty()).then(|| self.stored_bindings());
+        let bindings = (!self.declarers.serials.is_empty()).then(|| self.stored_bindings());
         bindings.into_iter().flatten().flat_map(move |number| {
             let keys = self
                 .declarers

@@ -11,6 +11,7 @@ pub(crate) mod bindings;
 pub(crate) mod declarers;
 pub(crate) mod dependencies;
 pub(crate) mod digest;
+pub(crate) mod forbidden_routes;
 pub(crate) mod hash;
 pub(crate) mod links;
 pub(crate) mod members;

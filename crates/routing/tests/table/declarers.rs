@@ -1,9 +1,10 @@
 //! Tests the records of the users who have declared a binding.
 
 use crate::world::{TableFixture, binding, delete_queue, exchange_binding};
-use warren_model::command::{PasswordHashing, User};
+use warren_model::command::{Destination, PasswordHashing, User};
 use warren_model::sweep::SweepCommand;
-use warren_model::{Command, FeatureLevel};
+use warren_model::{Command, Definition, FeatureLevel};
+use warren_routing::ForbiddenRoutes;
 
 fn world_at(level: FeatureLevel) -> TableFixture {
     let mut world = TableFixture::new();
@@ -27,11 +28,64 @@ fn world_at(level: FeatureLevel) -> TableFixture {
     world
 }
 
-fn keys(world: &TableFixture, user: &str) -> Vec<String> {
-    let declared = world.table.bindings_declared_by(user, "/", "q");
-    let mut keys = Vec::from_iter(declared.iter().map(|b| b.key.escape_ascii().to_string()));
-    keys.sort();
-    keys
+/// Returns the keys of the user's bindings that lead to the queue `q`.
+fn keys(world: &TableFixture, user: &str) -> Vec<&'static str> {
+    let all = [
+        "a", "b", "c", "cycle", "given", "indirect", "k", "refused", "shared",
+    ];
+    let leads_to_queue = |key: &&str| {
+        let mut routes = ForbiddenRoutes::default();
+        routes.update(&world.table, (user, "/"), |binding| {
+            binding.key == key.as_bytes()
+        });
+        is_reached(world, &routes)
+    };
+    all.into_iter().filter(leads_to_queue).collect()
+}
+
+fn is_reached(world: &TableFixture, routes: &ForbiddenRoutes) -> bool {
+    let queue = Destination::Queue("q".into());
+    routes.leading_to(&world.table, "/", &queue).is_some()
+}
+
+#[test]
+fn update_judges_each_declaration_once_and_reports_new_routes() {
+    let mut world = world_at(FeatureLevel::SAFE_DEFAULTS);
+    let (mut routes, mut judged) = (ForbiddenRoutes::default(), 0);
+    let mut apply = |user, command| {
+        world.run_as(user, command);
+        let has_grown = routes.update(&world.table, ("ann", "/"), |binding| {
+            judged += 1;
+            binding.key == b"secret"
+        });
+        (has_grown, is_reached(&world, &routes), judged)
+    };
+    let (secret, behind) = (exchange_binding("x", "secret", "y"), binding("y", "", "q"));
+    assert_eq!(
+        apply("ann", Command::Bind(binding("x", "open", "q"))),
+        (false, false, 1)
+    );
+    assert_eq!(
+        apply("ann", Command::Bind(secret.clone())),
+        (true, false, 2)
+    );
+    assert_eq!(apply("bob", Command::Bind(behind)), (true, true, 2));
+    assert_eq!(
+        apply("bob", Command::Bind(binding("x", "k", "q"))),
+        (false, true, 2)
+    );
+    assert_eq!(apply("root", Command::Bind(secret)), (false, false, 2));
+}
+
+#[test]
+fn import_records_its_user_and_an_administrators_import_erases_it() {
+    let mut world = world_at(FeatureLevel::SAFE_DEFAULTS);
+    for (user, expected) in [("ann", &["k"][..]), ("bob", &["k"]), ("root", &[])] {
+        let definitions = vec![Definition::Binding(binding("x", "k", "q"))];
+        world.run_as(user, Command::Import { definitions });
+        assert_eq!(keys(&world, "ann"), expected);
+        world.assert_consistent();
+    }
 }
 
 #[test]
@@ -53,12 +107,12 @@ fn declarers_are_found_through_exchanges_and_go_with_their_binding() {
     assert!(
         world
             .table
-            .changes_declarers(&binding("y", "given", "q"), "ann")
+            .changes_declarers(&binding("y", "given", "q"), "ann", "amqp")
     );
     assert!(
         !world
             .table
-            .changes_declarers(&binding("x", "shared", "q"), "ann")
+            .changes_declarers(&binding("x", "shared", "q"), "ann", "amqp")
     );
     world.assert_consistent();
 
@@ -81,9 +135,9 @@ fn declarers_go_with_their_user_and_yield_to_an_administrator() {
     assert_eq!(keys(&world, "ann"), [""; 0]);
 
     let repeated = binding("x", "a", "q");
-    assert!(world.table.changes_declarers(&repeated, "root"));
+    assert!(world.table.changes_declarers(&repeated, "root", "amqp"));
     world.run_as("root", Command::Bind(repeated.clone()));
-    assert!(!world.table.changes_declarers(&repeated, "root"));
+    assert!(!world.table.changes_declarers(&repeated, "root", "amqp"));
     assert_eq!(keys(&world, "bob"), ["b"]);
     world.assert_consistent();
 }

@@ -235,7 +235,7 @@ async fn commit_definitions(
         // Copying and encoding a large import would hold up the client connections of this thread.
         let proposed = run_blocking(move || {
             let command = Command::Import {
-                definitions: select_and_place(&proposer, &listed, logged)?,
+                definitions: select_and_place(&proposer, &actor, &listed, logged)?,
             };
             Ok::<_, Error>(proposer.propose_for(&|| actor.clone(), command, IMPORT_TIMEOUT))
         });
@@ -267,15 +267,19 @@ async fn commit_definitions(
 /// Returns the definitions to log, with a location for each queue.
 fn select_and_place(
     node: &Node,
+    actor: &Actor,
     all: &[Definition],
     logged: Logged,
 ) -> Result<Vec<Definition>, Error> {
     let (mut filter, mut selected) = (ImportFilter::default(), Vec::new());
     for chunk in all.chunks(CHUNK_SIZE) {
         let table = node.metadata().table().read();
+        let changes_declarers = |new: &Definition| matches!(new, Definition::Binding(new) if table.changes_declarers(new, &actor.user, actor.via));
         for mut definition in chunk
             .iter()
-            .filter(|new| logged == Logged::Everything || filter.keeps(&table, new))
+            .filter(|new| {
+                logged == Logged::Everything || filter.keeps(&table, new) || changes_declarers(new)
+            })
             .cloned()
         {
             if let Definition::Queue(queue) = &mut definition {

@@ -4,14 +4,59 @@
 //! stays, so that the queue's other consumers lose no message. Other users' bindings do not count:
 //! an administrator may bind a queue for a consumer who could not.
 //!
-//! Cost: a check visits the bindings that lead to the queue, so a connection remembers its result.
+//! Cost: a check is a few lookups, because the node keeps each user's [`ForbiddenRoutes`]. Only the
+//! users who have any, or who have just declared a binding, are reviewed after a change of the table.
 
 use super::Access;
 use crate::auth::AccessControl;
 use crate::auth::principal::{Principal, Rights};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::Notify;
 use warren_model::Refusal;
-use warren_model::command::Binding;
-use warren_routing::{BindingView, Table};
+use warren_model::command::{Binding, Destination};
+use warren_routing::{BindingView, ForbiddenRoutes, Table};
+
+/// The names of a user and of a virtual host.
+type Declarer = (String, String);
+
+/// The reviews of the users who have declared bindings.
+#[derive(Default)]
+pub(crate) struct BindingReviews {
+    reviews: Mutex<BTreeMap<Declarer, Arc<Mutex<Review>>>>,
+    /// The reviews that the next change of the table must repeat.
+    watched: Mutex<BTreeSet<Declarer>>,
+    changed: Notify,
+}
+
+struct Review {
+    /// Has its own compiled patterns, which no client id affects.
+    user: Principal,
+    routes: ForbiddenRoutes,
+    /// Whether the routes have grown since the user's sessions were last notified.
+    has_grown: bool,
+}
+
+impl BindingReviews {
+    /// Has a user reviewed after the next call of [`Self::notify_changed`].
+    pub(crate) fn watch(&self, user: &str, vhost: &str) {
+        self.watched.lock().insert((user.into(), vhost.into()));
+    }
+
+    /// Reports a change of the table.
+    pub(crate) fn notify_changed(&self) {
+        if !self.watched.lock().is_empty() {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Frees the reviews of deleted users and virtual hosts.
+    pub(crate) fn forget_unused(&self, table: &Table) {
+        let mut reviews = self.reviews.lock();
+        reviews.retain(|(user, vhost), _| table.has_declared_bindings(user, vhost));
+    }
+}
 
 impl AccessControl {
     /// Authorizes (403) receiving the messages of `queue`.
@@ -23,32 +68,107 @@ impl AccessControl {
         queue: &str,
     ) -> Result<(), Refusal> {
         user.check(table, vhost, Access::Read, "queue", queue)?;
-        self.check_declared_bindings(table, user, vhost, queue)
+        self.check_declared_bindings(table, user, vhost, &Destination::Queue(queue.to_owned()))
     }
 
-    /// Returns a 403 refusal if an internal user has declared a binding that leads to `queue`, and may
+    /// Authorizes (403) a bind or an unbind.
+    pub(crate) fn check_binding(
+        &self,
+        table: &Table,
+        user: &Principal,
+        vhost: &str,
+        binding: &Binding,
+    ) -> Result<(), Refusal> {
+        user.check_binding(table, vhost, binding)?;
+        self.check_event_source(table, user, &binding.source)?;
+        if table.binding(binding).is_some() {
+            return Ok(());
+        }
+        // Otherwise the user could collect forbidden messages in a queue, unbind it, and read them.
+        let source = Destination::Exchange(binding.source.clone());
+        self.check_declared_bindings(table, user, vhost, &source)
+    }
+
+    /// Returns a 403 refusal if an internal user has declared a binding that leads to `end`, and may
     /// no longer receive its messages. Administrators can grant themselves any permission.
     pub(crate) fn check_declared_bindings(
         &self,
         table: &Table,
         user: &Principal,
         vhost: &str,
-        queue: &str,
+        end: &Destination,
     ) -> Result<(), Refusal> {
         if let Rights::Link(link) = &user.rights {
             let mut authors = link.restricting(table);
-            return authors.try_for_each(|a| self.check_declared_bindings(table, a, vhost, queue));
+            return authors.try_for_each(|a| self.check_declared_bindings(table, a, vhost, end));
         }
         if !user.is_internal() || user.is_administrator(table) {
             return Ok(());
         }
-        let declared = table.bindings_declared_by(user.name(), vhost, queue);
-        let check = |binding| self.check_existing_binding(table, user, binding);
-        declared.iter().try_for_each(check).map_err(|Refusal { text, .. }| {
-            Refusal::access_refused(format!(
-                "{text}; the user's binding of it leads to queue '{queue}', and an administrator must remove or repeat it"
-            ))
-        })
+        let checked = self.with_review(table, user.name(), vhost, |review| {
+            let binding = review.routes.leading_to(table, vhost, end)?;
+            self.check_existing_binding(table, &review.user, &binding)
+                .err()
+        });
+        let Some(Refusal { text, .. }) = checked.flatten() else {
+            return Ok(());
+        };
+        let (kind, name) = match end {
+            Destination::Queue(name) => ("queue", name),
+            Destination::Exchange(name) => ("exchange", name),
+        };
+        Err(Refusal::access_refused(format!(
+            "{text}; the user's binding of it leads to {kind} '{name}', and an administrator must remove or repeat it"
+        )))
+    }
+
+    /// Waits for a change of the table, and returns the users whose forbidden bindings now lead further.
+    pub(crate) async fn next_barred_users(&self) -> BTreeSet<String> {
+        self.binding_reviews.changed.notified().await;
+        let watched = std::mem::take(&mut *self.binding_reviews.watched.lock());
+        let mut barred = BTreeSet::new();
+        for (user, vhost) in watched {
+            tokio::task::consume_budget().await;
+            let table = self.cluster.metadata().table().read();
+            let take_growth = |review: &mut Review| std::mem::take(&mut review.has_grown);
+            if self.with_review(&table, &user, &vhost, take_growth) == Some(true) {
+                barred.insert(user);
+            }
+        }
+        barred
+    }
+
+    /// Calls `read` with a user's current review, unless the user has declared no binding.
+    fn with_review<T>(
+        &self,
+        table: &Table,
+        name: &str,
+        vhost: &str,
+        read: impl FnOnce(&mut Review) -> T,
+    ) -> Option<T> {
+        if !table.has_declared_bindings(name, vhost) {
+            return None;
+        }
+        let new = || {
+            Arc::new(Mutex::new(Review {
+                user: Principal::internal(name),
+                routes: ForbiddenRoutes::default(),
+                has_grown: false,
+            }))
+        };
+        let (all, key) = (&self.binding_reviews, (name.into(), vhost.into()));
+        let review = all.reviews.lock().entry(key).or_insert_with(new).clone();
+        let review = &mut *review.lock();
+        let user = &review.user;
+        review.has_grown |= review.routes.update(table, (name, vhost), |binding| {
+            !user.is_administrator(table)
+                && self.check_existing_binding(table, user, binding).is_err()
+        });
+        // The caller has locked the table, so no change can precede this.
+        if !review.routes.is_empty() {
+            all.watch(name, vhost);
+        }
+        Some(read(review))
     }
 
     /// Authorizes (403) receiving the messages that a binding in the table selects.

@@ -21,6 +21,7 @@ mod topology;
 
 use crate::auth::decisions::Verdict;
 use crate::auth::principal::{Principal, Rights};
+pub(super) use declared_bindings::BindingReviews;
 pub(super) use patterns::PatternCache;
 pub(crate) use warren_auth::Access;
 use warren_auth::Question;

@@ -131,12 +131,12 @@ impl AccessControl {
                 let checks = self.cluster.settings().queue_write_checks;
                 user.check_queue(&table, &declare.vhost, declare, checks)
             } else if let Command::UpdateArguments(update) = command {
-                user.check_update(&table, update, self.cluster.settings().queue_write_checks)
+                user.check_update(&table, update, self.cluster.settings().queue_write_checks)?;
+                self.check_declared_bindings(&table, user, &update.vhost, &update.target)
             } else if let Command::DeleteQueue { vhost, name, .. } = command {
                 user.check(&table, vhost, Access::Configure, "queue", name)
             } else if let Command::Bind(binding) | Command::Unbind(binding) = command {
-                user.check_binding(&table, &binding.vhost, binding)?;
-                self.check_event_source(&table, user, &binding.source)
+                self.check_binding(&table, user, &binding.vhost, binding)
             } else {
                 Err(Refusal::access_refused(
                     "permissions do not cover this operation",

@@ -12,14 +12,11 @@ use super::ConnectionHandles;
 use super::topology::own_bindings::OwnBindings;
 use crate::auth::audit::{self, Actor};
 use crate::auth::limits::{ApiSession, ConnectionLimits, CountedConnection};
-use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
 use crate::stats::churn::ChurnEvent;
 use crate::stats::protocol::ClientProtocol;
 use futures::FutureExt as _;
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -28,9 +25,6 @@ use warren_host::{AdmissionError, AdmissionErrorKind, SessionView, Stage};
 use warren_model::command::UserLimit;
 use warren_model::{FeatureLevel, Refusal, SessionId};
 use warren_routing::Table;
-
-/// Maximum size of [`ClientIdentity::readable_queues`].
-const READABLE_QUEUES_MAX: usize = 256;
 
 /// The identity of one connection.
 pub(crate) struct ClientIdentity {
@@ -52,8 +46,6 @@ pub(crate) struct ClientIdentity {
     /// Whether the permissions may have changed since the consumers were last reviewed.
     is_review_due: bool,
     pub(super) own_bindings: OwnBindings,
-    /// The queues whose declared bindings have passed their check since the user last changed.
-    readable_queues: Mutex<BTreeSet<Box<str>>>,
     /// Empty until the connection is open.
     vhost: String,
     /// The existing virtual host that the client was not allowed to open, for the log.
@@ -94,7 +86,6 @@ impl ClientIdentity {
             answer_generation: 0,
             is_review_due: false,
             own_bindings: OwnBindings::default(),
-            readable_queues: Mutex::default(),
             vhost: String::new(),
             refused_vhost: None,
             usage: None,
@@ -154,26 +145,12 @@ impl ClientIdentity {
 
     pub(super) fn request_review(&mut self) {
         self.is_review_due = true;
-        self.readable_queues.get_mut().clear();
     }
 
-    /// Like [`crate::auth::AccessControl::check_receiving`], but cheap to repeat.
+    /// Authorizes (403) receiving the messages of `queue`.
     pub(super) fn check_receiving(&self, table: &Table, queue: &str) -> Result<(), Refusal> {
-        let (user, vhost, access) = (&self.principal, &self.vhost, &self.handles.access);
-        user.check(table, vhost, Access::Read, "queue", queue)?;
-        let mut readable = self.readable_queues.lock();
-        if readable.contains(queue) {
-            return Ok(());
-        }
-        access.check_declared_bindings(table, user, vhost, queue)?;
-        if readable.len() == READABLE_QUEUES_MAX {
-            readable.clear();
-        }
-        // A link's session is not notified when its authors change.
-        if user.is_internal() {
-            readable.insert(queue.into());
-        }
-        Ok(())
+        let access = &self.handles.access;
+        access.check_receiving(table, &self.principal, &self.vhost, queue)
     }
 
     /// Returns whether the connection's consumers must be reviewed now. A link's permissions are

@@ -251,7 +251,7 @@ impl Topology for ClientIdentity {
             // A repeated bind also waits until the binding has its exchange's history, and
             // goes through the log if it changes who has declared it.
             |table| match table.awaits_replay(command)
-                || is_internal && table.changes_declarers(command, self.user())
+                || is_internal && table.changes_declarers(command, self.user(), self.via)
             {
                 true => CheckResult::New,
                 false => table.check_bind(command),
@@ -335,11 +335,8 @@ impl ClientIdentity {
 
     fn may_bind(&self, command: &Binding) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
-        self.principal()
-            .check_binding(&table, self.vhost(), command)?;
-        self.handles
-            .access
-            .check_event_source(&table, self.principal(), &command.source)
+        let access = &self.handles.access;
+        access.check_binding(&table, self.principal(), self.vhost(), command)
     }
 
     /// Predicts the effect of a command on one record from the local routing table.

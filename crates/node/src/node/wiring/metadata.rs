@@ -1,6 +1,7 @@
 //! Turns the routing table's events and snapshots into messages for workers and sessions.
 
 use super::NodeCallbacks;
+use crate::auth::AccessControl;
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::registry::{ConnectionInfo, Registry};
 use crate::events::Report;
@@ -10,7 +11,7 @@ use crate::stats::connection_filter::ConnectionFilter;
 use crate::stats::losses::Loss;
 use crate::worker::{QueueChange, WorkerMessage};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 use warren_consensus::MetadataHooks;
 use warren_model::command::QueueLocation;
@@ -37,6 +38,7 @@ impl MetadataHooks for NodeCallbacks {
         let (mut members_changed, mut settings_changed) = (false, false);
         let (mut created, mut led) = (0, BTreeMap::<u8, Vec<QueueId>>::new());
         let mut changed_users = BTreeSet::new();
+        let (reviews, mut has_lost_declarers) = (&node.access.binding_reviews, false);
         for event in events {
             match event {
                 TableEvent::QueueDeleted { id, .. } => deleted.push(*id),
@@ -55,12 +57,14 @@ impl MetadataHooks for NodeCallbacks {
                     node.counters.traffic.remove(vhost, name)
                 }
                 TableEvent::UserDeleted { name } => {
+                    has_lost_declarers = true;
                     node.access.tickets.end_all_of(name);
                     let mut filter = ConnectionFilter::of_user(name);
                     filter.is_external_user = Some(false);
                     node.revoke(&filter, || InboxMessage::UserDeleted(name.clone()));
                 }
                 TableEvent::VhostDeleted { name } => {
+                    has_lost_declarers = true;
                     node.counters.vhost_outcomes.remove(name);
                     let filter = ConnectionFilter::of_vhost(name);
                     node.revoke(&filter, || InboxMessage::VhostDeleted(name.clone()));
@@ -103,8 +107,13 @@ impl MetadataHooks for NodeCallbacks {
                 TableEvent::UserChanged { name } => {
                     changed_users.insert(name.as_str());
                 }
+                TableEvent::BindingDeclared { user, vhost } => reviews.watch(user, vhost),
                 TableEvent::ExchangeLost { .. } => {}
             }
+        }
+        reviews.notify_changed();
+        if has_lost_declarers {
+            reviews.forget_unused(&node.metadata().table().read());
         }
         if !changed_users.is_empty() {
             node.access.end_outdated_tickets();
@@ -195,6 +204,18 @@ impl MetadataHooks for NodeCallbacks {
                 .broadcast_to_sessions(|| InboxMessage::TableReplaced);
             node.workers.broadcast(|| WorkerMessage::Reconcile);
             node.on_members_changed();
+        }
+    }
+}
+
+/// Has the sessions of a user review their consumers when a forbidden binding gains a route.
+pub(in crate::node) async fn follow_forbidden_routes(node: Weak<Node>, access: Arc<AccessControl>) {
+    loop {
+        let users = access.next_barred_users().await;
+        let Some(node) = node.upgrade() else { return };
+        if !users.is_empty() {
+            let is_barred = |info: &ConnectionInfo| users.contains(info.user.as_str());
+            node.notify_sessions(is_barred, || InboxMessage::PermissionsChanged);
         }
     }
 }
