@@ -86,7 +86,7 @@ pub use table::binding_scan::{BindingCopy, BindingFilter, BindingScan};
 pub use table::declarers::VIA_LOCAL;
 pub use table::dependencies::Dependencies;
 pub use table::forbidden_routes::ForbiddenRoutes;
-pub use table::view::{BindingView, ExchangeView, QueueView, properties_key};
+pub use table::view::{BindingView, ExchangeView, QueueView};
 pub use update::changed_arguments;
 pub use vhost::limits::Limits;
 pub use vhost::link_progress::LinkProgress;

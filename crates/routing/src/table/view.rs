@@ -8,7 +8,6 @@ use crate::policy::queue_arguments;
 use crate::table::Table;
 use crate::table::accounts::Account;
 use crate::table::bindings::{BindingList, DestinationSlot};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -513,38 +512,5 @@ impl Table {
         } else {
             Destination::Exchange(name)
         }
-    }
-}
-
-/// Returns the URL segment that distinguishes bindings with the same source and destination.
-///
-/// It consists of the percent-encoded key, followed by `~` and a hash of the canonical arguments if
-/// there are any. With neither key nor arguments it is `~`. RabbitMQ's HTTP API uses this format
-/// with a different hash.
-pub fn properties_key(key: &[u8], arguments: &[u8]) -> String {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-    // Form encoding writes a space as `+`.
-    let mut out = percent_encode(key, ESCAPED).to_string().replace("%20", "+");
-    if arguments.is_empty() && key.is_empty() {
-        return "~".to_owned();
-    }
-    if !arguments.is_empty() {
-        let hash = blake3::hash(arguments);
-        out.push('~');
-        out.push_str(&hash.to_hex()[..16]);
-    }
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::properties_key;
-
-    #[test]
-    fn properties_key_follows_rabbitmq_format() {
-        assert_eq!(properties_key(b"", b""), "~");
-        assert_eq!(properties_key(b"a.b #~", b""), "a.b+%23%7E");
-        let with = properties_key(b"", b"x");
-        assert!(with.starts_with('~') && with.len() == 17, "{with}");
     }
 }
