@@ -151,6 +151,22 @@ def test_old_key_stops_collecting_although_the_shovel_does_not_run(site, state):
     assert site.channel.bodies("partner") == [b"public"]
 
 
+@pytest.mark.parametrize("change", ["login", "author"])
+def test_edit_of_key_and_rights_swaps_the_keys_of_a_paused_shovel(site, maker, change):
+    old, new = (site.uri, site.uri_with(EVERYTHING)) if change == "login" else (site.local_uri, site.local_uri)
+    site.api.put("topic-permissions", site.vhost, "maker", body={"exchange": "amq.topic", "write": "", "read": "^order"})
+    (site.api if change == "login" else maker).put("parameters", "shovel", site.vhost, "s", body={"value": from_topic(old, site.local_uri, "order.*")})
+    site.await_shovel(state="running")
+    site.api.put("shovels", site.vhost, "s", "pause")
+    site.api.put("shovels", "vhost", site.vhost, "s", body={"value": from_topic(new, site.local_uri, "*.public")})
+    until(lambda: "order.*" not in shovel_keys(site))
+    site.await_shovel(state="paused")
+    assert not site.channel.routed("amq.topic", "order.secret", b"secret")
+    assert site.channel.routed("amq.topic", "order.public", b"public")
+    site.api.put("shovels", site.vhost, "s", "resume")
+    assert site.take_bodies("q", 1) == [b"public"]
+
+
 def test_imported_edit_is_not_bound_with_the_rights_of_the_former_author(site):
     site.api.put("users", "maker", body={"password": "maker", "tags": "policymaker"})
     site.put("shovel", "s", from_topic(site.local_uri, site.local_uri, "public.#"))

@@ -16,25 +16,29 @@ use crate::host::Host;
 use crate::plan::shovel_queue::{inherits_queue, queue_name, reaches_queue, shares_source_address};
 use crate::plan::{Definition, LinkId, Plan};
 use crate::status::{End, Failure};
-use std::collections::BTreeMap;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_client::CHANNEL;
-use warren_model::author::Author;
 use warren_protocol::{Method, QueueBind};
 
 /// Lets the shovel stop first. The delay doubles after each attempt, to 17 minutes in total.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
 const ATTEMPTS: u32 = 11;
-/// If only the shovel can bind its new queue, the old one stays bound for this many attempts, or 7.5 s.
+/// If the new definition has further hosts and is not started, the old queue stays bound for this
+/// many attempts, or 7.5 s.
 const ATTEMPTS_BEFORE_GAP: u32 = 4;
 /// Limits the memory for sources that cannot be reached.
 const DELETIONS_MAX: usize = 1024;
 
+/// The queues of the current definitions, by name. A deletion looks up its queue's successor there.
+type Queues = Arc<Mutex<BTreeMap<String, ShovelQueue>>>;
+
 pub(crate) struct QueueCleanup {
-    queues: BTreeMap<String, ShovelQueue>,
+    queues: Queues,
     deletions: JoinSet<()>,
     former_queues: FormerQueues,
 }
@@ -42,7 +46,7 @@ pub(crate) struct QueueCleanup {
 impl QueueCleanup {
     pub(crate) fn new(former_queues: FormerQueues) -> Self {
         Self {
-            queues: BTreeMap::new(),
+            queues: Queues::default(),
             deletions: JoinSet::new(),
             former_queues,
         }
@@ -52,7 +56,8 @@ impl QueueCleanup {
     pub(crate) fn update(&mut self, host: &Arc<dyn Host>, plan: &Plan) {
         self.former_queues
             .retain_shovels(|id| plan.links.contains_key(id));
-        if plan.links.is_empty() && self.queues.is_empty() {
+        let (mut queues, mut planned) = (self.queues.lock(), BTreeSet::new());
+        if plan.links.is_empty() && queues.is_empty() {
             return;
         }
         let (_, cluster_id) = host.announced_identity();
@@ -63,6 +68,7 @@ impl QueueCleanup {
             {
                 // An edit may have returned to an earlier source.
                 self.former_queues.forget(id, &name);
+                planned.insert(name.clone());
                 let queue = ShovelQueue {
                     host: host.clone(),
                     name: name.clone(),
@@ -70,7 +76,7 @@ impl QueueCleanup {
                     shovel: shovel.clone(),
                     authority: link.authority.clone(),
                 };
-                if let Some(old) = self.queues.insert(name, queue)
+                if let Some(old) = queues.insert(name, queue)
                     && !shares_source_address(&old.shovel, shovel)
                 {
                     old.warn(
@@ -80,18 +86,21 @@ impl QueueCleanup {
             }
         }
         while self.deletions.try_join_next().is_some() {}
-        for (_, queue) in Vec::from_iter(self.queues.extract_if(.., |_, queue| !queue.is_needed()))
-        {
+        // An outdated plan lacks the successor, and the next plan follows.
+        let is_obsolete =
+            |name: &String, queue: &mut ShovelQueue| !planned.contains(name) && !queue.is_needed();
+        for (_, queue) in Vec::from_iter(queues.extract_if(.., is_obsolete)) {
             if queue.is_inherited() {
                 self.former_queues.add(&queue.id, queue.as_former());
             }
             // That queue is about to exist, even if its definition is never started.
-            if let Some(next) = queue.successor().filter(|next| queue.shares_login(next)) {
-                self.queues.entry(next.name.clone()).or_insert(next);
+            if let Some(next) = queue.successor_in(plan) {
+                queues.entry(next.name.clone()).or_insert(next);
             }
             if self.deletions.len() < DELETIONS_MAX {
                 let is_edited = queue.has_shovel();
-                self.deletions.spawn(queue.delete(is_edited));
+                self.deletions
+                    .spawn(queue.delete(is_edited, self.queues.clone()));
             } else {
                 queue.warn("too many deletions are pending");
             }
@@ -126,27 +135,33 @@ impl ShovelQueue {
             .is_some_and(|name| name == self.name)
     }
 
-    /// Returns the queue that replaces this one at the same source.
-    fn successor(&self) -> Option<Self> {
-        let new = self
-            .current_shovel()
-            .filter(|new| reaches_queue(&self.shovel, new))?;
-        Some(Self {
-            name: queue_name(&self.host.announced_identity().1, &self.id, &new)?,
-            shovel: Arc::new(new),
-            ..self.clone()
-        })
+    /// Returns the name of the queue that replaces this one at the same source.
+    fn successor_name(&self, new: &Shovel) -> Option<String> {
+        queue_name(&self.host.announced_identity().1, &self.id, new)
+            .filter(|_| reaches_queue(&self.shovel, new))
     }
 
-    /// A URI without a host has the rights of its author, which an edit may have replaced.
-    fn shares_login(&self, other: &Self) -> bool {
-        let uris = &self.shovel.source_uris;
-        let may_use_rights = || match self.host.table().parameter_author(&self.id.parameter()) {
-            None | Some(Author::Administrator) => true,
-            Some(user) => self.authority.authors.contains(user),
+    /// Returns that queue, with the rights of its own definition. It may not have been started, so it
+    /// must name no new host.
+    fn successor_in(&self, plan: &Plan) -> Option<Self> {
+        let link = plan.links.get(&self.id)?;
+        let Ok(Definition::Shovel(new)) = &link.definition else {
+            return None;
         };
-        *uris == other.shovel.source_uris
-            && (uris.iter().all(|uri| uri.address.is_some()) || may_use_rights())
+        let is_known = |uri: &Uri| {
+            self.shovel
+                .source_uris
+                .iter()
+                .any(|old| old.address == uri.address)
+        };
+        Some(Self {
+            name: self
+                .successor_name(new)
+                .filter(|_| new.source_uris.iter().all(is_known))?,
+            shovel: new.clone(),
+            authority: link.authority.clone(),
+            ..self.clone()
+        })
     }
 
     fn is_inherited(&self) -> bool {
@@ -166,13 +181,15 @@ impl ShovelQueue {
     }
 
     /// Visits every URI, because they may lead to independent brokers.
-    async fn delete(self, is_edited: bool) {
+    async fn delete(self, is_edited: bool, queues: Queues) {
         let mut remaining: Vec<&Uri> = self.shovel.source_uris.iter().collect();
         // An edit has an additional attempt without a delay, which only unbinds.
         for attempt in u32::from(!is_edited)..=ATTEMPTS {
             sleep(FIRST_DELAY * (2_u32.pow(attempt) / 2)).await;
             for uri in std::mem::take(&mut remaining) {
-                match Box::pin(self.connect_and_delete(uri, is_edited, attempt)).await {
+                match Box::pin(self.connect_and_delete(uri, is_edited.then_some(&queues), attempt))
+                    .await
+                {
                     Ok(()) => {}
                     Err(failure) if attempt == ATTEMPTS => self.warn(&failure.reason),
                     Err(_) => remaining.push(uri),
@@ -184,28 +201,33 @@ impl ShovelQueue {
         }
     }
 
+    /// After an edit, `successors` has the queue that replaces this one.
     async fn connect_and_delete(
         &self,
         uri: &Uri,
-        is_edited: bool,
+        successors: Option<&Queues>,
         attempt: u32,
     ) -> Result<(), Failure> {
-        let host = &*self.host;
-        let (vhost, name) = (uri.vhost_or("/"), format!("Shovel {}", self.id.name));
-        if uri.address.is_none() && !host.table().vhost_exists(vhost) {
+        if uri.address.is_none() && !self.host.table().vhost_exists(uri.vhost_or("/")) {
             return Ok(());
         }
-        let mut source =
-            Connection::open(host, &self.authority, End::Source, (uri, vhost), &name).await?;
-        let deleted = self.delete_at(&mut source, is_edited, attempt).await;
+        let mut source = self.connect(uri).await?;
+        let deleted = self
+            .delete_at((&mut source, uri), successors, attempt)
+            .await;
         source.close().await;
         deleted
     }
 
+    async fn connect(&self, uri: &Uri) -> Result<Connection, Failure> {
+        let (target, name) = ((uri, uri.vhost_or("/")), format!("Shovel {}", self.id.name));
+        Connection::open(&*self.host, &self.authority, End::Source, target, &name).await
+    }
+
     async fn delete_at(
         &self,
-        source: &mut Connection,
-        is_edited: bool,
+        (source, uri): (&mut Connection, &Uri),
+        successors: Option<&Queues>,
         attempt: u32,
     ) -> Result<(), Failure> {
         let counts = source.queue_counts(short(&self.name)).await?;
@@ -218,7 +240,11 @@ impl ShovelQueue {
             Some(_) if !source.describes_queues() => {
                 Err(source.failure("the broker accepts no requests"))
             }
-            Some(_) if is_edited && self.has_shovel() => self.retire(source, attempt).await,
+            Some(_) if let Some(queues) = successors.filter(|_| self.has_shovel()) => {
+                // Until then, a message that matches both keys would reach neither queue.
+                self.bind_successor((source, uri), queues, attempt).await?;
+                self.retire(source, attempt).await
+            }
             Some(counts) if counts.consumers > 0 => Err(source.failure("the queue has a consumer")),
             Some(_) => source
                 .call(CHANNEL, deletion(short(&self.name)))
@@ -228,10 +254,6 @@ impl ShovelQueue {
     }
 
     async fn retire(&self, source: &mut Connection, attempt: u32) -> Result<(), Failure> {
-        // Until then, a message that matches both keys would reach neither queue.
-        if !self.bind_successor(source).await? && attempt < ATTEMPTS_BEFORE_GAP {
-            return Err(source.failure("the shovel has not declared its new queue"));
-        }
         // Another edit may have returned to this source meanwhile.
         if self.is_needed() {
             return Ok(());
@@ -253,37 +275,70 @@ impl ShovelQueue {
         Ok(())
     }
 
-    /// Binds the new queue, because its shovel may be paused or unable to connect. Returns false if
-    /// that is left to the shovel.
-    async fn bind_successor(&self, source: &mut Connection) -> Result<bool, Failure> {
-        let Some(next) = self.successor() else {
-            return Ok(true);
+    /// Binds the new queue with the rights of its own definition, because its shovel may be paused or
+    /// unable to connect. A definition that has no such right collects nothing.
+    async fn bind_successor(
+        &self,
+        (source, uri): (&mut Connection, &Uri),
+        queues: &Queues,
+        attempt: u32,
+    ) -> Result<(), Failure> {
+        let Some(name) = self
+            .current_shovel()
+            .and_then(|new| self.successor_name(&new))
+        else {
+            return Ok(());
         };
-        let queue = short(&next.name);
-        let (name, key) = match &next.shovel.source {
-            Source::Exchange { name, key } if self.shares_login(&next) => (name, key),
-            // The editor has no claim to the rights of the old login.
-            Source::Exchange { .. } | Source::Queue { .. } => {
-                return Ok(source.queue_counts(queue).await?.is_some());
+        let Some(next) = queues.lock().get(&name).cloned() else {
+            return match attempt < ATTEMPTS_BEFORE_GAP {
+                true => Err(source.failure("the new definition has not been started")),
+                false => Ok(()),
+            };
+        };
+        // The login may be limited to one connection.
+        if uri.address.is_some() && next.shovel.source_uris.iter().any(|new| new == uri) {
+            return match next.bind(source).await {
+                Err(failure) if is_refusal(&failure) && source.is_open() => {
+                    source.call(CHANNEL, Method::ChannelOpen).await.map(drop)
+                }
+                bound => bound,
+            };
+        }
+        let mut uris = Vec::from_iter(next.shovel.source_uris.iter());
+        uris.sort_by_key(|new| {
+            (
+                new.address != uri.address,
+                new.vhost_or("/") != uri.vhost_or("/"),
+            )
+        });
+        for new in uris {
+            if let Ok(mut connection) = next.connect(new).await {
+                let bound = next.bind(&mut connection).await;
+                connection.close().await;
+                return bound.or_else(|failure| {
+                    if is_refusal(&failure) {
+                        Ok(())
+                    } else {
+                        Err(failure)
+                    }
+                });
             }
+        }
+        Ok(())
+    }
+
+    async fn bind(&self, source: &mut Connection) -> Result<(), Failure> {
+        let Source::Exchange { name, key } = &self.shovel.source else {
+            return Ok(());
         };
         let binding = QueueBind {
-            queue,
+            queue: short(&self.name),
             exchange: short(name),
             routing_key: short(key),
             ..QueueBind::default()
         };
-        let bound = async {
-            declare_if_missing(source, &next.name).await?;
-            source.call(CHANNEL, binding).await
-        };
-        match bound.await {
-            Err(failure) if is_refusal(&failure) && source.is_open() => source
-                .call(CHANNEL, Method::ChannelOpen)
-                .await
-                .map(|_| false),
-            bound => bound.map(|_| true),
-        }
+        declare_if_missing(source, &self.name).await?;
+        source.call(CHANNEL, binding).await.map(drop)
     }
 
     fn warn(&self, reason: &str) {
