@@ -203,7 +203,7 @@ impl Service {
         password: Option<&[u8]>,
     ) -> Result<Vec<String>, BackendError> {
         let fetch = self.ask(&self.login_client, &self.user, form, password);
-        self.cache.get(&[form.as_bytes()], fetch).await
+        self.cache.get(&[form.as_str().as_bytes()], fetch).await
     }
 
     /// Returns how long the permission holds.
@@ -214,7 +214,7 @@ impl Service {
         reuse: Reuse,
     ) -> Result<Duration, BackendError> {
         let fetch = self.ask(&self.permission_client, url, form, None);
-        let request = [form.as_bytes()];
+        let request = [form.as_str().as_bytes()];
         let (_, lifetime) = self.cache.get_with_lifetime(&request, reuse, fetch).await?;
         Ok(lifetime)
     }

@@ -88,7 +88,7 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn parse(url: &str) -> Option<Self> {
-        let uri: ureq_proto::http::Uri = url.parse().ok()?;
+        let uri: hyper::Uri = url.parse().ok()?;
         let (is_ldaps, port) = match uri.scheme_str()? {
             "ldap" => (false, 389),
             "ldaps" => (true, 636),

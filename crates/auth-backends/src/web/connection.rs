@@ -3,22 +3,22 @@
 use super::{Form, Url};
 use crate::tcp::{self, Stream};
 use futures::FutureExt as _;
+use futures::future::Fuse;
+use http_body_util::BodyExt as _;
+use hyper::client::conn::http1;
+use hyper::header;
+use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use std::error::Error as _;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
-use ureq_proto::client::state::{RecvBody, RecvResponse};
-use ureq_proto::client::{Call, RecvBodyResult, RecvResponseResult, SendRequestResult};
-use ureq_proto::http::{self, header};
 
-/// Maximum size of a response, with its headers.
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of the headers, which are parsed again after each read.
+const BODY_BYTES_MAX: usize = 1 << 20;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-const READ_BYTES: usize = 4096;
 
 /// The reason why a request has no response. It never shows the query, which may hold a password.
 #[derive(Debug, thiserror::Error)]
@@ -45,6 +45,24 @@ pub(super) enum WebError {
     TooManyRedirects,
 }
 
+impl From<hyper::Error> for WebError {
+    fn from(error: hyper::Error) -> Self {
+        match error
+            .source()
+            .and_then(|cause| cause.downcast_ref::<io::Error>())
+        {
+            _ if error.is_parse_too_large() => Self::TooLarge,
+            _ if error.is_parse() => Self::Malformed,
+            Some(cause)
+                if ![UnexpectedEof, ConnectionReset, BrokenPipe].contains(&cause.kind()) =>
+            {
+                Self::Io(io::Error::new(cause.kind(), cause.to_string()))
+            }
+            Some(_) | None => Self::Closed,
+        }
+    }
+}
+
 /// A POST if it has a form, and otherwise a GET.
 pub(super) struct Request<'a> {
     pub(super) url: Url,
@@ -68,49 +86,35 @@ impl Request<'_> {
         }
     }
 
-    /// Returns the request's bytes, and the parser for its response.
-    fn encode(&self) -> Option<(Vec<u8>, Call<RecvResponse>)> {
-        let (url, body) = (&self.url.0, self.form.map(Form::as_bytes));
-        let mut request = match body {
-            Some(body) => http::Request::post(url)
+    fn encode(&self) -> Option<hyper::Request<String>> {
+        let body = self.form.map_or("", Form::as_str);
+        let mut request = hyper::Request::builder()
+            .uri(self.url.0.path_and_query()?.to_string())
+            .header(header::HOST, self.url.host_header())
+            .header(header::ACCEPT, "*/*")
+            .header(header::USER_AGENT, "Warren");
+        if self.form.is_some() {
+            request = request
+                .method(hyper::Method::POST)
                 .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
-                .header(header::CONTENT_LENGTH, body.len()),
-            None => http::Request::get(url),
-        };
+                .header(header::CONTENT_LENGTH, body.len());
+        }
         if let Some((name, value)) = &self.header {
             request = request.header(*name, value);
         }
-        let request = request.header(header::ACCEPT, "*/*");
-        let request = request.header(header::USER_AGENT, "Warren").body(()).ok()?;
-        let mut call = Call::new(request).ok()?.proceed();
-        // Credentials in the URL are sent in base64.
-        let header_bytes = self.header.as_ref().map_or(0, |(_, value)| value.len());
-        let mut bytes = vec![0; 512 + 2 * url.to_string().len() + header_bytes];
-        let length = call.write(&mut bytes).ok()?;
-        bytes.truncate(length);
-        let call = match call.proceed().ok()?? {
-            SendRequestResult::RecvResponse(call) => call,
-            SendRequestResult::SendBody(mut call) => {
-                bytes.extend_from_slice(body?);
-                call.consume_direct_write(body?.len()).ok()?;
-                call.proceed()?
-            }
-            SendRequestResult::Await100(_) => return None,
-        };
-        Some((bytes, call))
+        if let Some(login) = self.url.authorization()
+            && !request.headers_ref()?.contains_key(header::AUTHORIZATION)
+        {
+            request = request.header(header::AUTHORIZATION, login);
+        }
+        request.body(body.to_owned()).ok()
     }
 }
 
 pub(super) struct Connection {
-    stream: Box<dyn Stream>,
-    must_close: bool,
-}
-
-/// The bytes of one response.
-#[derive(Default)]
-struct Input {
-    unparsed: Vec<u8>,
-    received: usize,
+    sender: http1::SendRequest<String>,
+    /// Does the I/O. It has no task of its own, so that dropping it closes the socket at once.
+    driver: Fuse<http1::Connection<TokioIo<Box<dyn Stream>>, String>>,
 }
 
 impl Connection {
@@ -124,110 +128,61 @@ impl Connection {
                     .await?,
             );
         }
-        Ok(Self {
-            stream,
-            must_close: false,
-        })
+        Self::over(stream).await
+    }
+
+    async fn over(stream: Box<dyn Stream>) -> Result<Self, WebError> {
+        let (sender, driver) = http1::Builder::new()
+            .max_buf_size(HEAD_BYTES_MAX)
+            .handshake(TokioIo::new(stream))
+            .await?;
+        let driver = driver.fuse();
+        Ok(Self { sender, driver })
     }
 
     /// Returns false if the service has closed the connection, or has sent anything unrequested.
     pub(super) fn is_reusable(&mut self) -> bool {
-        !self.must_close && self.stream.read(&mut [0]).now_or_never().is_none()
+        (&mut self.driver).now_or_never().is_none() && self.sender.is_ready()
     }
 
     /// Sends a request and reads its response. After an error, the connection must be dropped.
     pub(super) async fn exchange(&mut self, request: &Request<'_>) -> Result<Response, WebError> {
-        let (bytes, mut call) = request.encode().ok_or(WebError::InvalidRequest)?;
-        if self.stream.write_all(&bytes).await.is_err() || self.stream.flush().await.is_err() {
-            return Err(WebError::Closed);
-        }
-        let mut input = Input::default();
-        let head = self.read_head(&mut call, &mut input).await?;
-        let mut body = Vec::new();
-        let end = match call.proceed().ok_or(WebError::Malformed)? {
-            RecvResponseResult::RecvBody(call) => {
-                self.read_body(call, &mut input, &mut body).await?
-            }
-            RecvResponseResult::Redirect(call) => RecvBodyResult::Redirect(call),
-            RecvResponseResult::Cleanup(call) => RecvBodyResult::Cleanup(call),
-        };
-        // Surplus bytes must not pass for the response to another user's request.
-        self.must_close = !input.unparsed.is_empty()
-            || match end {
-                RecvBodyResult::Redirect(call) => call.must_close_connection(),
-                RecvBodyResult::Cleanup(call) => call.must_close_connection(),
-            };
-        let location = head.headers().get(header::LOCATION);
-        Ok(Response {
-            status: head.status().as_u16(),
-            body,
-            location: location.and_then(|value| Some(value.to_str().ok()?.to_owned())),
-        })
-    }
-
-    async fn read_head(
-        &mut self,
-        call: &mut Call<RecvResponse>,
-        input: &mut Input,
-    ) -> Result<http::Response<()>, WebError> {
-        loop {
-            let parsed = call.try_response(&input.unparsed, false);
-            let (used, head) = parsed.map_err(|_| WebError::Malformed)?;
-            input.unparsed.drain(..used);
-            if let Some(head) = head {
-                return Ok(head);
-            }
-            if input.received > HEAD_BYTES_MAX {
-                return Err(WebError::TooLarge);
-            }
-            if used == 0 && !self.fill(input).await? {
-                return Err(match input.received {
-                    0 => WebError::Closed,
-                    _ => WebError::Malformed,
-                });
-            }
+        let request = request.encode().ok_or(WebError::InvalidRequest)?;
+        let head = self.sender.send_request(request);
+        let mut response = std::pin::pin!(async { read_response(head.await?).await });
+        tokio::select! {
+            biased;
+            result = &mut response => result,
+            // The driver has passed its last bytes, or its error, on to the response.
+            _ = &mut self.driver => response.await,
         }
     }
+}
 
-    async fn read_body(
-        &mut self,
-        mut call: Call<RecvBody>,
-        input: &mut Input,
-        body: &mut Vec<u8>,
-    ) -> Result<RecvBodyResult, WebError> {
-        let ends_at_close = call.body_mode() == ureq_proto::BodyMode::CloseDelimited;
-        while ends_at_close || !call.can_proceed() {
-            let mut decoded = vec![0; READ_BYTES];
-            let read = call.read(&input.unparsed, &mut decoded);
-            let (used, length) = read.map_err(|_| WebError::Malformed)?;
-            input.unparsed.drain(..used);
-            body.extend_from_slice(&decoded[..length]);
-            if input.unparsed.len() > HEAD_BYTES_MAX {
-                return Err(WebError::TooLarge);
-            }
-            if used == 0 && !self.fill(input).await? {
-                break;
-            }
+async fn read_response(
+    response: hyper::Response<hyper::body::Incoming>,
+) -> Result<Response, WebError> {
+    let (head, mut frames) = response.into_parts();
+    let framing = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
+    let ends_at_close = !framing.iter().any(|name| head.headers.contains_key(name));
+    let mut body = Vec::new();
+    while let Some(frame) = frames.frame().await {
+        match frame.map_err(WebError::from) {
+            Ok(frame) => body.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            // Many servers end TLS without a closing alert, which appears as an unexpected end.
+            Err(WebError::Closed) if ends_at_close => break,
+            Err(_) => return Err(WebError::Malformed),
         }
-        call.proceed().ok_or(WebError::Malformed)
-    }
-
-    /// Reads more of the response. Returns false if the service has closed the connection.
-    async fn fill(&mut self, input: &mut Input) -> Result<bool, WebError> {
-        // Many servers end TLS without a closing alert, which appears as an unexpected end.
-        const CLOSED: [io::ErrorKind; 2] =
-            [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset];
-        input.unparsed.reserve(READ_BYTES);
-        let length = match self.stream.read_buf(&mut input.unparsed).await {
-            Err(error) if CLOSED.contains(&error.kind()) => 0,
-            result => result?,
-        };
-        input.received += length;
-        if input.received > RESPONSE_BYTES_MAX {
+        if body.len() > BODY_BYTES_MAX {
             return Err(WebError::TooLarge);
         }
-        Ok(length > 0)
     }
+    let location = head.headers.get(header::LOCATION);
+    Ok(Response {
+        status: head.status.as_u16(),
+        body,
+        location: location.and_then(|value| Some(value.to_str().ok()?.to_owned())),
+    })
 }
 
 impl fmt::Debug for Connection {
@@ -239,59 +194,123 @@ impl fmt::Debug for Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+    use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 
     const CHUNKED: &str =
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nal\r\n3\r\nlow\r\n0\r\n\r\n";
     const SIZED: &str = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nallow";
+    const UNTIL_CLOSE: &str = "HTTP/1.0 200 OK\r\n\r\nallow";
 
-    /// Returns the body of a response that arrives in pieces, and whether the connection must close.
-    async fn receive(response: &[u8], piece: usize) -> Result<(Vec<u8>, bool), WebError> {
+    /// What a read finds after the response.
+    #[derive(Clone, Copy)]
+    enum End {
+        Open,
+        Closed,
+        /// TLS ends without a closing alert.
+        Cut,
+    }
+
+    impl AsyncRead for End {
+        fn poll_read(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            _: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
+            match *self {
+                Self::Open => Poll::Pending,
+                Self::Closed => Poll::Ready(Ok(())),
+                Self::Cut => Poll::Ready(Err(UnexpectedEof.into())),
+            }
+        }
+    }
+
+    /// Returns the body of a response that arrives in pieces, and whether the connection is reusable.
+    async fn receive(response: &[u8], piece: usize, end: End) -> Result<(Vec<u8>, bool), WebError> {
         let (reader, mut writer) = tokio::io::duplex(piece);
+        let (mut requests, request_writer) = tokio::io::duplex(1000);
         let response = response.to_vec();
-        tokio::spawn(async move { writer.write_all(&response).await });
-        let mut connection = Connection {
-            stream: Box::new(tokio::io::join(reader, tokio::io::sink())),
-            must_close: false,
-        };
+        tokio::spawn(async move {
+            requests.read_u8().await?;
+            writer.write_all(&response).await
+        });
+        let stream = tokio::io::join(reader.chain(end), request_writer);
+        let mut connection = Connection::over(Box::new(stream)).await?;
         let request = Request::get(Url::parse("http://service.test/").unwrap());
         let response = connection.exchange(&request).await?;
-        Ok((response.body, connection.must_close))
+        Ok((response.body, connection.is_reusable()))
+    }
+
+    #[test]
+    fn credentials_move_from_url_to_header() {
+        let own = Some(("authorization", "Bearer t".to_owned()));
+        for (url, header, target, host, logins) in [
+            ("http://a?q", None, "/?q", "a", &[][..]),
+            (
+                "https://u:p%40@a:443/x",
+                None,
+                "/x",
+                "a",
+                &["Basic dTpwQA=="],
+            ),
+            ("http://u@[::1]:81", None, "/", "[::1]:81", &["Basic dTo="]),
+            ("http://u:p@a/", own, "/", "a", &["Bearer t"]),
+        ] {
+            let request = Request {
+                header,
+                ..Request::get(Url::parse(url).unwrap())
+            };
+            let request = request.encode().unwrap();
+            assert_eq!(request.uri().to_string(), target);
+            assert_eq!(request.headers()[header::HOST], host);
+            let sent = Vec::from_iter(request.headers().get_all(header::AUTHORIZATION));
+            assert_eq!(sent, logins, "{url}");
+        }
     }
 
     #[tokio::test]
     async fn body_is_read_in_every_framing() {
         let after_hints = format!("HTTP/1.1 103 Early Hints\r\n\r\n{SIZED}");
-        for (response, must_close) in [
-            (SIZED, false),
-            (CHUNKED, false),
-            (&after_hints, false),
-            ("HTTP/1.0 200 OK\r\n\r\nallow", true),
+        let last = SIZED.replace("OK", "OK\r\nconnection: close");
+        for (response, end, is_reusable) in [
+            (SIZED, End::Open, true),
+            (SIZED, End::Cut, false),
+            (CHUNKED, End::Open, true),
+            (&after_hints, End::Open, true),
+            (&last, End::Open, false),
+            (UNTIL_CLOSE, End::Closed, false),
+            (UNTIL_CLOSE, End::Cut, false),
         ] {
             for piece in [1, 7, 1000] {
-                let received = receive(response.as_bytes(), piece).await.unwrap();
-                assert_eq!(received, (b"allow".to_vec(), must_close), "{response}");
+                let received = receive(response.as_bytes(), piece, end).await.unwrap();
+                assert_eq!(received, (b"allow".to_vec(), is_reusable), "{response}");
             }
         }
-        let (_, must_close) = receive(SIZED.repeat(2).as_bytes(), 1000).await.unwrap();
-        assert!(must_close, "a second response was not requested");
+        let (_, is_reusable) = receive(SIZED.repeat(2).as_bytes(), 1000, End::Open)
+            .await
+            .unwrap();
+        assert!(!is_reusable, "a second response was not requested");
     }
 
     #[tokio::test]
     async fn damaged_response_is_an_error_and_never_a_panic() {
         for response in [SIZED, CHUNKED].map(str::as_bytes) {
             for at in 0..response.len() {
-                assert!(receive(&response[..at], 1000).await.is_err());
+                for end in [End::Closed, End::Cut] {
+                    assert!(receive(&response[..at], 1000, end).await.is_err());
+                }
                 for byte in [0, b'\n', b'\r', b'0', b'f', b';', 0xff] {
                     let mut damaged = response.to_vec();
                     damaged[at] = byte;
-                    let received = receive(&damaged, 1000).await;
+                    let received = receive(&damaged, 1000, End::Closed).await;
                     assert!(received.map_or(0, |(body, _)| body.len()) < response.len());
                 }
             }
         }
         for head in ["HTTP/1.0 200 OK\r\n\r\n", "HTTP/1.0 200 OK\r\nx: "] {
-            let endless = head.to_owned() + &"a".repeat(RESPONSE_BYTES_MAX);
-            let received = receive(endless.as_bytes(), 1 << 16).await;
+            let endless = head.to_owned() + &"a".repeat(BODY_BYTES_MAX + 1);
+            let received = receive(endless.as_bytes(), 1 << 16, End::Closed).await;
             assert!(matches!(received, Err(WebError::TooLarge)));
         }
     }

@@ -1,9 +1,10 @@
 //! The URLs of services, and the parameters of requests.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use hyper::Uri;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::fmt;
 use std::net::IpAddr;
-use ureq_proto::http::Uri;
 
 /// All characters except the unreserved ones of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
@@ -55,8 +56,28 @@ impl Url {
     }
 
     pub(super) fn port(&self) -> u16 {
-        let default = if self.is_https() { 443 } else { 80 };
-        self.0.port_u16().unwrap_or(default)
+        self.0.port_u16().unwrap_or(self.default_port())
+    }
+
+    fn default_port(&self) -> u16 {
+        if self.is_https() { 443 } else { 80 }
+    }
+
+    /// Returns the value of the `Host` header.
+    pub(super) fn host_header(&self) -> String {
+        let host = self.0.host().unwrap_or_default();
+        match self.port() {
+            port if port == self.default_port() => host.to_owned(),
+            port => format!("{host}:{port}"),
+        }
+    }
+
+    /// Returns the value of the `Authorization` header, if the URL has credentials.
+    pub(super) fn authorization(&self) -> Option<String> {
+        let (login, _) = self.0.authority()?.as_str().rsplit_once('@')?;
+        let separator = if login.contains(':') { "" } else { ":" };
+        let login = Vec::from_iter(percent_decode_str(login).chain(separator.bytes()));
+        Some(format!("Basic {}", BASE64_STANDARD.encode(login)))
     }
 
     /// Resolves the `Location` of a redirect. Returns `None` if it is invalid, or if its responses
@@ -127,8 +148,8 @@ impl Form {
         self
     }
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        self.0.as_bytes()
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
     }
 }
 
