@@ -1,7 +1,7 @@
 //! Reads the text that people edit, for the server and `warrenctl`: configuration, definitions,
 //! messages, secrets and PEM files.
 //!
-//! Text may be in UTF-8 or, as PowerShell writes it, in UTF-16, with or without a byte order mark.
+//! Text may be in UTF-8 or, as PowerShell writes it, in UTF-16 with a byte order mark.
 //! An error names the line but never quotes it, because it may hold a secret.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::{Error, ErrorKind, Read, Result};
 use std::path::Path;
 
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::UTF_8;
 
 pub use lines::{first_line, lines};
 
@@ -53,7 +53,7 @@ pub fn read_stdin() -> Result<String> {
 /// If the file is unreadable or too large.
 pub fn read_file_lossy(path: &Path, bytes_max: u64) -> Result<String> {
     let bytes = read_bytes(File::open(path)?, bytes_max)?;
-    Ok(detect(&bytes).decode(&bytes).0.into_owned())
+    Ok(UTF_8.decode(&bytes).0.into_owned())
 }
 
 /// Reads a file of certificates or keys, in the form that PEM parsers expect.
@@ -67,11 +67,11 @@ pub fn read_pem(path: &Path) -> Result<String> {
 /// Decodes text, and drops its byte order mark.
 ///
 /// # Errors
-/// If the bytes are not text.
+/// If the bytes are malformed or contain NUL, which would silently become part of a secret.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>> {
-    let (text, _, is_malformed) = detect(bytes).decode(bytes);
-    if is_malformed {
-        let valid = text.split(char::REPLACEMENT_CHARACTER).next();
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed || text.contains('\0') {
+        let valid = text.split([char::REPLACEMENT_CHARACTER, '\0']).next();
         return Err(malformed(valid.unwrap_or_default().split('\n').count()));
     }
     Ok(text)
@@ -101,17 +101,8 @@ fn read_bytes(input: impl Read, bytes_max: u64) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Recognizes UTF-16 by its byte order mark, or by the zero byte in a first character from ASCII.
-fn detect(start: &[u8]) -> &'static Encoding {
-    match start {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => UTF_16LE,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => UTF_16BE,
-        _ => UTF_8,
-    }
-}
-
 fn malformed(line: usize) -> Error {
-    let reason = format!("not valid UTF-8 or UTF-16 text at line {line}");
+    let reason = format!("not valid UTF-8, or UTF-16 with a byte order mark, at line {line}");
     Error::new(ErrorKind::InvalidData, reason)
 }
 
@@ -124,36 +115,51 @@ mod tests {
         // In UTF-16, these characters contain the bytes of a newline at an odd offset.
         let second = "\u{100}\u{a05}\u{100}\u{1f407}";
         let text = format!("s\u{e4}\r\n\n{second}");
-        for marked in [text.clone(), format!("\u{feff}{text}")] {
-            let utf16 = |order: fn(u16) -> [u8; 2]| -> Vec<u8> {
-                marked.encode_utf16().flat_map(order).collect()
-            };
-            for bytes in [
-                marked.as_bytes().to_vec(),
-                utf16(u16::to_le_bytes),
-                utf16(u16::to_be_bytes),
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |order: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            marked.encode_utf16().flat_map(order).collect()
+        };
+        for bytes in [
+            text.as_bytes().to_vec(),
+            marked.as_bytes().to_vec(),
+            utf16(u16::to_le_bytes),
+            utf16(u16::to_be_bytes),
+        ] {
+            assert_eq!(decode(&bytes).unwrap(), text);
+            let all: Result<Vec<_>> = lines(&bytes[..]).collect();
+            assert_eq!(all.unwrap(), ["s\u{e4}", "", second]);
+        }
+    }
+
+    #[test]
+    fn utf16_without_byte_order_mark_is_refused() {
+        for bytes in [b"p\0w\0\n\0", b"\0p\0w\0\n"] {
+            for error in [
+                decode(bytes).unwrap_err(),
+                first_line(&bytes[..]).unwrap_err(),
             ] {
-                assert_eq!(decode(&bytes).unwrap(), text);
-                let all: Result<Vec<_>> = lines(&bytes[..]).unwrap().collect();
-                assert_eq!(all.unwrap(), ["s\u{e4}", "", second]);
+                assert!(error.to_string().ends_with("byte order mark, at line 1"));
             }
         }
     }
 
     #[test]
     fn invalid_or_truncated_character_names_its_line() {
-        for bytes in [b"a\n\xe4\nb".as_slice(), b"a\n\xc3", b"\xff\xfe\n\0a"] {
+        for bytes in [b"a\n\xe4\nb".as_slice(), b"a\n\xc3", b"\xef\xbb\xbf\n\xe4"] {
             assert!(decode(bytes).unwrap_err().to_string().ends_with("line 2"));
-            let error = lines(bytes).unwrap().find_map(Result::err).unwrap();
+            let error = lines(bytes).find_map(Result::err).unwrap();
             assert!(error.to_string().ends_with("line 2"));
         }
+        assert!(decode(b"\xff\xfe\n\0a").is_err());
     }
 
     #[test]
-    fn first_line_reads_no_further() {
-        let mut input = b"\xef\xbb\xbfs\r\nt".as_slice();
-        assert_eq!(first_line(&mut input).unwrap().unwrap(), "s");
-        assert_eq!(input, b"t");
+    fn first_line_does_not_wait_for_more_input() {
+        for start in [b"\xef\xbb\xbfs\r\n".as_slice(), b"\xff\xfes\0\n\0"] {
+            let mut later = b"t".as_slice();
+            assert_eq!(first_line(start.chain(&mut later)).unwrap().unwrap(), "s");
+            assert_eq!(later, b"t");
+        }
         assert_eq!(first_line(std::io::empty()).unwrap(), None);
     }
 

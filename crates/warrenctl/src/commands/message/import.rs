@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -137,7 +137,7 @@ fn import_lines(
     let name = options.file.display();
     let unreadable = |error| Failure::Input(format!("failed to read {name}: {error}"));
     let lines = open(&options.file)
-        .and_then(warren_text::lines)
+        .map(warren_text::lines)
         .map_err(unreadable)?;
     let mut lines = lines.zip(1usize..).skip(options.skip);
     let mut batch = Batch::default();
@@ -163,11 +163,11 @@ fn import_lines(
     send(context, &options.consent, batch, imported)
 }
 
-fn open(file: &Path) -> io::Result<Box<dyn BufRead>> {
+fn open(file: &Path) -> io::Result<Box<dyn Read>> {
     if file == Path::new("-") {
         return Ok(Box::new(io::stdin().lock()));
     }
-    Ok(Box::new(BufReader::new(File::open(file)?)))
+    Ok(Box::new(File::open(file)?))
 }
 
 /// Returns the text of the next message and the number of its first line. A message has one line,
