@@ -195,7 +195,7 @@ pub fn export(
     }
     let text = match format {
         ExportFormat::Json | ExportFormat::RabbitMq => format!("{response:#}\n"),
-        ExportFormat::Yaml => yaml::format(&response),
+        ExportFormat::Yaml => yaml::format(&response)?,
     };
     let Some(file) = file_path(file) else {
         return output::write(&text);

@@ -1,12 +1,15 @@
 //! `warrenctl routing record`: writes real traffic as routing tests.
 
+use std::collections::BTreeMap;
+
 use serde_json::json;
-use warren_api_types::traffic::{RecordedRouting, RecordedTest};
+use serde_saphyr::FlowMap;
+use warren_api_types::traffic::RecordedRouting;
 use warren_definitions::routing_tests::LIST;
 
 use super::Context;
 use crate::client::segment;
-use crate::commands::definitions::yaml::quote;
+use crate::commands::definitions::yaml;
 use crate::failure::Failure;
 use crate::output::{self, cell_of};
 
@@ -27,21 +30,11 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let query = Vec::from_iter(options.exchange.as_deref().map(|name| ("exchange", name)));
     let recorded = context.client.get_typed::<RecordedRouting>(&path, &query)?;
     let tests = &recorded.routing_tests;
-    context.print_text(&json!({LIST: tests}), || to_yaml(tests))?;
+    let one_per_line = Vec::from_iter(tests.iter().map(FlowMap));
+    let text = yaml::format(&BTreeMap::from([(LIST, one_per_line)]))?;
+    context.print_text(&json!({LIST: tests}), || text)?;
     for note in &recorded.not_judged {
         output::write_status(&format!("not recorded: {}", cell_of(note)));
     }
     Ok(())
-}
-
-fn to_yaml(tests: &[RecordedTest]) -> String {
-    let lines = tests.iter().map(|test| {
-        let queues = Vec::from_iter(test.queues.iter().map(|name| quote(name))).join(", ");
-        let (exchange, key) = (quote(&test.exchange), quote(&test.routing_key));
-        format!("  - {{exchange: {exchange}, routing_key: {key}, queues: [{queues}]}}\n")
-    });
-    match tests {
-        [] => format!("{LIST}: []\n"),
-        _ => format!("{LIST}:\n{}", lines.collect::<String>()),
-    }
 }
