@@ -5,6 +5,8 @@
 
 use std::io;
 
+use twox_hash::XxHash32;
+
 const MAGIC: u32 = 0x184d_2204;
 /// Introduces the legacy format: independent blocks of 8 MiB, without a header or checksums.
 const LEGACY_MAGIC: u32 = 0x184c_2102;
@@ -85,7 +87,8 @@ impl Header {
         }
         let content_size = (flags & CONTENT_SIZE != 0).then(|| fixed(data));
         let content_size = content_size.transpose()?.map(u64::from_le_bytes);
-        let expected = xxh32(&descriptor[..descriptor.len() - data.len()]).to_le_bytes()[1];
+        let expected =
+            XxHash32::oneshot(0, &descriptor[..descriptor.len() - data.len()]).to_le_bytes()[1];
         if fixed(data)? != [expected] {
             return Err(io::Error::other("header checksum mismatch"));
         }
@@ -111,52 +114,8 @@ fn fixed<const N: usize>(data: &mut &[u8]) -> io::Result<[u8; N]> {
 
 /// Compares the checksum of `contents` with the one at the start of `data`.
 fn verify(contents: &[u8], data: &mut &[u8]) -> io::Result<()> {
-    if fixed(data)? != xxh32(contents).to_le_bytes() {
+    if fixed(data)? != XxHash32::oneshot(0, contents).to_le_bytes() {
         return Err(io::Error::other("checksum mismatch"));
     }
     Ok(())
-}
-
-/// Returns the 32-bit xxHash of `data`, with seed 0.
-fn xxh32(data: &[u8]) -> u32 {
-    const PRIMES: [u32; 5] = [
-        0x9e37_79b1,
-        0x85eb_ca77,
-        0xc2b2_ae3d,
-        0x27d4_eb2f,
-        0x1656_67b1,
-    ];
-    let [p1, p2, p3, p4, p5] = PRIMES;
-    let mix = |state: u32, input: u32, (before, bits, after): (u32, u32, u32)| {
-        state
-            .wrapping_add(input.wrapping_mul(before))
-            .rotate_left(bits)
-            .wrapping_mul(after)
-    };
-    let (stripes, rest) = data.as_chunks::<16>();
-    let mut hash = p5;
-    if !stripes.is_empty() {
-        let mut lanes = [p1.wrapping_add(p2), p2, 0, p1.wrapping_neg()];
-        for stripe in stripes {
-            for (lane, word) in lanes.iter_mut().zip(stripe.as_chunks().0) {
-                *lane = mix(*lane, u32::from_le_bytes(*word), (p2, 13, p1));
-            }
-        }
-        let rotated = lanes
-            .iter()
-            .zip([1, 7, 12, 18])
-            .map(|(lane, bits)| lane.rotate_left(bits));
-        hash = rotated.fold(0, u32::wrapping_add);
-    }
-    hash = hash.wrapping_add(data.len() as u32);
-    let (words, bytes) = rest.as_chunks();
-    for word in words {
-        hash = mix(hash, u32::from_le_bytes(*word), (p3, 17, p4));
-    }
-    for byte in bytes {
-        hash = mix(hash, (*byte).into(), (p5, 11, p1));
-    }
-    hash = (hash ^ (hash >> 15)).wrapping_mul(p2);
-    hash = (hash ^ (hash >> 13)).wrapping_mul(p3);
-    hash ^ (hash >> 16)
 }
