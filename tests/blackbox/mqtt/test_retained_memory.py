@@ -86,18 +86,20 @@ def test_frozen_subscribers_with_waiting_deliveries_stop_no_other_client(tmp_pat
         jobs = worker.consume("jobs", inactivity_timeout=TIMEOUT_S)
         job = next(jobs)[0]
 
-        def freeze(count):
-            for _ in range(count):
-                client = Client(node.mqtt, "guest", receive_max=1)
-                stack.callback(client.drop)
-                client.subscribe("state/#")
+        def freeze(_):
+            client = Client(node.mqtt, "guest", receive_max=1)
+            stack.callback(client.drop)
+            client.subscribe("state/#")
 
-        freeze(clients)
+        # One after another, they could take longer than the 30 s after which the first is closed.
+        with ThreadPoolExecutor(32) as pool:
+            list(pool.map(freeze, range(clients)))
         eventually(lambda: unread_bytes(node) > WATERMARK * 0.6, TIMEOUT_S, "the pages fill the pool")
         sender.publish("state/live", b"x")
         logged(node, "delivery alarm raised")
         # These take the bypass of the most recently active clients.
-        freeze(3)
+        for number in range(3):
+            freeze(number)
         for _ in range(3):
             worker.basic_ack(job.delivery_tag)
             job = next(jobs)[0]
