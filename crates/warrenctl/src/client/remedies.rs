@@ -50,12 +50,9 @@ pub(super) fn permission_set_command(user: &str, vhost: &str) -> String {
 
 /// Quotes `name` for a POSIX shell if necessary.
 pub fn shell_quote(name: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-._/:@%+,".contains(c);
-    if !name.is_empty() && name.chars().all(plain) {
-        name.to_owned()
-    } else {
-        format!("'{}'", name.replace('\'', "'\\''"))
-    }
+    // Only a refused NUL could make this fail.
+    let quoted = shlex::Quoter::new().allow_nul(true).quote(name);
+    quoted.unwrap_or_default().into_owned()
 }
 
 #[cfg(test)]

@@ -48,11 +48,9 @@ pub(in crate::api) fn duration(seconds: u64) -> String {
 
 /// Quotes a name for a POSIX shell. Clients choose the names, and operators paste the commands.
 pub(super) fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    // Only a refused NUL could make this fail.
+    let quoted = shlex::Quoter::new().allow_nul(true).quote(word);
+    quoted.unwrap_or_default().into_owned()
 }
 
 /// Formats a `warrenctl` command that applies to objects in a virtual host.
@@ -83,7 +81,7 @@ mod tests {
         let show = |vhost, name| command("queue show", vhost, &[name]);
         assert_eq!(show("/", "a.b"), "`warrenctl queue show a.b`");
         assert_eq!(show("v", ""), "`warrenctl queue show -p v ''`");
-        assert_eq!(show("/", "a'; $b"), r"`warrenctl queue show 'a'\''; $b'`");
+        assert_eq!(show("/", "a'; $b"), r#"`warrenctl queue show "a'; "'$b'`"#);
         assert_eq!(
             show("-v", "--url"),
             "`warrenctl queue show --vhost=-v -- --url`"
