@@ -187,7 +187,7 @@ pub(crate) fn node_config(
             links: file.links.settings(file.sources.dir()),
             metrics_objects_max: file.http.metrics_objects_max,
             metrics_require_login: file.metrics.require_login,
-            host_name: config::host_name().unwrap_or_default(),
+            host_name: config::host_name(),
             http_path_prefix: file.http.path_prefix.as_str().to_owned(),
             stuck_consumer_after: Duration::from_secs(file.log.stuck_consumer_s.into()),
             ring: RingConfig {

@@ -644,7 +644,7 @@ impl ConfigFile {
         let (mut file, sources) = Sources::read::<Self>(path, environment)?;
         file.sources = sources;
         file.node.data_dir = data_dir.unwrap_or(file.node.data_dir);
-        file.resolve_node_name(host_name)?;
+        file.resolve_node_name(&host_name());
         file.validate()?;
         let mut warnings = file.rabbitmq_data_warnings();
         warnings.extend(file.first_user_warning());

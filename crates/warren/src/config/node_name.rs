@@ -1,10 +1,9 @@
 //! Chooses the name of a node whose configuration has none, so that all nodes can share one file.
 
+use super::ConfigFile;
 use super::addresses::first_label;
-use super::{ConfigError, ConfigFile};
 use crate::data_dir::name_file;
 use std::path::PathBuf;
-use std::process::Command;
 
 /// The default name in releases that did not record the name in the data directory.
 pub(super) const FORMER_DEFAULT: &str = "node1";
@@ -13,15 +12,9 @@ const PLACEHOLDER: &str = "{node}";
 
 impl ConfigFile {
     /// Sets `node.name` if it is not configured, and substitutes it into the certificate paths.
-    pub(super) fn resolve_node_name(
-        &mut self,
-        host_name: impl FnOnce() -> std::io::Result<String>,
-    ) -> Result<(), ConfigError> {
+    pub(super) fn resolve_node_name(&mut self, host_name: &str) {
         if !self.sources.is_set("node.name") {
-            self.node.name = self.default_name(host_name).map_err(|error| {
-                let problem = format!("failed to choose a default: {error}; set the key");
-                self.sources.key_error("node.name", problem)
-            })?;
+            self.node.name = self.default_name(host_name);
         }
         let name = self.node.name.clone();
         for path in self.certificate_paths() {
@@ -29,33 +22,28 @@ impl ConfigFile {
                 *path = text.replace(PLACEHOLDER, &name).into();
             }
         }
-        Ok(())
     }
 
-    fn default_name(
-        &mut self,
-        host_name: impl FnOnce() -> std::io::Result<String>,
-    ) -> std::io::Result<String> {
+    fn default_name(&mut self, host_name: &str) -> String {
         // The name stays with the data, because a new container gets a new host name.
         if let Some(recorded) = name_file::read(&self.node.data_dir) {
-            return Ok(recorded);
+            return recorded;
         }
         let was_valid_before = self.is_valid_with_former_default();
         if was_valid_before && name_file::has_storage(&self.node.data_dir) {
-            return Ok(FORMER_DEFAULT.to_owned());
+            return FORMER_DEFAULT.to_owned();
         }
-        let host = host_name()?;
-        let short = first_label(&host);
+        let short = first_label(host_name);
         let names = || self.cluster.peers.iter().map(|peer| peer.name.as_str());
         let listed = names()
-            .find(|name| name.eq_ignore_ascii_case(&host))
+            .find(|name| name.eq_ignore_ascii_case(host_name))
             .or_else(|| names().find(|name| first_label(name).eq_ignore_ascii_case(short)));
         let name = match listed {
             Some(listed) => listed,
             None if was_valid_before && !self.cluster.peers.is_empty() => FORMER_DEFAULT,
             None => short,
         };
-        Ok(name.to_owned())
+        name.to_owned()
     }
 
     /// Whether a release whose default name was [`FORMER_DEFAULT`] could run with this configuration.
@@ -79,14 +67,11 @@ impl ConfigFile {
 }
 
 /// Returns this machine's host name.
-pub fn host_name() -> std::io::Result<String> {
-    let name = std::fs::read("/proc/sys/kernel/hostname").or_else(|_| {
-        Command::new("uname")
-            .arg("-n")
-            .output()
-            .map(|run| run.stdout)
-    })?;
-    Ok(String::from_utf8_lossy(&name).trim().to_owned())
+pub fn host_name() -> String {
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }
 
 #[cfg(test)]
@@ -105,7 +90,7 @@ mod tests {
         }
         let mut file: ConfigFile = toml::from_str(text).unwrap();
         file.node.data_dir = dir.path().to_owned();
-        file.resolve_node_name(|| Ok(host.to_owned())).unwrap();
+        file.resolve_node_name(host);
         file
     }
 

@@ -1,6 +1,7 @@
 //! Reads what the operating system reports about this process.
 
 use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -27,9 +28,11 @@ impl ProcessUsage {
             processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
             memory: memory_used().unwrap_or(0),
             descriptors: descriptors().unwrap_or(0),
-            descriptors_max: resource_limit("Max open files").unwrap_or(0),
+            descriptors_max: getrlimit(Resource::Nofile).current.unwrap_or(0),
             threads: threads().unwrap_or(0),
-            threads_max: resource_limit("Max processes").or_else(host_thread_limit),
+            threads_max: getrlimit(Resource::Nproc)
+                .current
+                .or_else(host_thread_limit),
         }
     }
 }
@@ -75,15 +78,6 @@ fn host_thread_limit() -> Option<u64> {
     most.trim().parse().ok()
 }
 
-/// Returns this process's soft limit on a resource, or `None` if it is unlimited.
-fn resource_limit(resource: &str) -> Option<u64> {
-    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
-    let line = limits
-        .lines()
-        .find_map(|line| line.strip_prefix(resource))?;
-    line.split_whitespace().next()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,10 +85,9 @@ mod tests {
     #[test]
     fn process_usage_is_read_from_procfs() {
         assert!(memory_used().unwrap() > 1 << 20);
-        assert!(resource_limit("Max open files").unwrap() >= 64);
+        assert!(ProcessUsage::read().descriptors_max >= 64);
         assert!(descriptors().unwrap() >= 3 && listed_descriptors().unwrap() >= 3);
         assert!(threads().unwrap() >= 1);
         assert!(host_thread_limit().unwrap() > 1);
-        assert_eq!(resource_limit("Max moons"), None);
     }
 }
