@@ -185,6 +185,18 @@ fn pages_have_bounded_size_and_work() {
 }
 
 #[test]
+fn wildcard_examines_only_a_few_keys_for_each_name_in_its_place() {
+    let mut rig = store(10_000, 1 << 30);
+    for site in 0..5 {
+        fill(&mut rig, &format!("site/{site}/device/"), 1000, 1);
+    }
+    for (filter, matches) in [("site/+/device/0007", 5), ("+/+/alarm/#", 0), ("site/+", 0)] {
+        let steps = steps_of(|| assert_eq!(read(&mut rig, filter).len(), matches));
+        assert!(steps < 25, "{filter} took {steps} steps");
+    }
+}
+
+#[test]
 fn only_a_small_page_exceeds_its_reservation() {
     let mut rig = store(100, 1 << 20);
     fill(&mut rig, "big/", 3, 10_000);

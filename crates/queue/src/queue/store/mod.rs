@@ -14,6 +14,7 @@
 mod ordered;
 mod orphans;
 mod read;
+mod seek;
 mod values;
 
 pub use ordered::RoutedPublish;

@@ -1,6 +1,6 @@
 //! Reads one page of a store's values.
 //!
-//! Cost: a page examines a bounded number of keys, all of which begin with the filter's literal prefix. It
+//! Cost: a page examines a bounded number of keys, and [skips](super::seek) most that do not match. It
 //! ends early at a record that is only on disk.
 
 use super::values::StoredValue;

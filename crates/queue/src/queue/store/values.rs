@@ -2,6 +2,7 @@
 //!
 //! Cost: O(log values) per change. A value takes about 200 bytes, its key, and perhaps its record.
 
+use super::seek::{Seek, seek};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -92,31 +93,22 @@ impl SortedValues {
         self.deadlines.pop_first().map(|(_, position)| position)
     }
 
-    /// Returns the values after the key `after` that begin with the literal part of a filter, in order.
+    /// Returns the values after the key `after`, in order, but [skips](seek) most that do not match a filter.
     pub(super) fn candidates<'a>(
         &'a self,
         filter: &'a [u8],
         after: &'a [u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a StoredValue)> {
-        let wildcard = filter.iter().position(|byte| b"+#".contains(byte));
-        let prefix = &filter[..wildcard.unwrap_or(filter.len())];
-        // `a/#` matches `a`, but not the keys between `a` and `a/`.
-        let exact = match wildcard {
-            Some(_) => prefix.strip_suffix(b"/"),
-            None => Some(filter),
-        };
-        let exact = exact
-            .filter(|key| *key > after)
-            .and_then(|key| self.by_key.get_key_value(key));
-        let start = match prefix > after {
-            true => Bound::Included(prefix),
-            false => Bound::Excluded(after),
-        };
-        let has_range = wildcard.is_some() || filter.is_empty();
-        let range = self.by_key.range::<[u8], _>((start, Bound::Unbounded));
-        let range = range.take_while(move |(key, _)| has_range && key.starts_with(prefix));
-        let all = exact.into_iter().chain(range);
-        all.map(|(key, value)| (&**key, value))
+        let from = |start: Bound<&[u8]>| self.by_key.range::<[u8], _>((start, Bound::Unbounded));
+        let (mut range, mut step) = (from(Bound::Excluded(after)), seek(filter, after));
+        std::iter::from_fn(move || {
+            if let Seek::To(start) = &step {
+                range = from(Bound::Included(start));
+            }
+            let (key, value) = range.next()?;
+            step = seek(filter, key);
+            (step != Seek::End).then_some((&**key, value))
+        })
     }
 }
 
