@@ -106,11 +106,13 @@ pub enum Case {
     UnreadableMessage,
     /// A publish waited for seconds on the path to a slow leader.
     SlowLeader,
+    /// The deletion of an expired queue waited for a slow entry of the metadata log.
+    SlowExpiry,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 38] = [
+    const ALL: [(Self, &'static str, &'static str); 39] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -201,6 +203,7 @@ impl Case {
             "keeps an unreadable message",
         ),
         (Self::SlowLeader, "slow-leader", "path to a slow leader"),
+        (Self::SlowExpiry, "slow-expiry", "waits for a slow entry"),
     ];
 
     /// Returns the case that a timeline event shows, if any.

@@ -17,7 +17,7 @@ use crate::faults::Conditions;
 use crate::invariants::{
     Availability, BareMessages, Breach, CommittedEntries, Declares, Deletions, Digests, Exclusives,
     ForcedRecovery, HashRing, Homes, Inspections, Messages, Moves, Overload, RetryLoops,
-    SettingsChecker, SteadyState, UnackedTracker,
+    SettingsChecker, SlowEntries, SteadyState, UnackedTracker,
 };
 use crate::timeline::Timeline;
 use crate::workloads::traffic;
@@ -91,6 +91,7 @@ pub(crate) struct OracleState {
     pub(crate) holds: UnackedTracker,
     pub(crate) inspections: Inspections,
     pub(crate) steady_state: SteadyState,
+    pub(crate) slow_entries: SlowEntries,
     pub(crate) moves: Moves,
     pub(crate) overload: Overload,
     pub(crate) retry_loops: RetryLoops,
@@ -174,6 +175,7 @@ impl Oracle {
             holds: UnackedTracker::default(),
             inspections: Inspections::default(),
             steady_state: SteadyState::default(),
+            slow_entries: SlowEntries::default(),
             moves: Moves::default(),
             overload: Overload::default(),
             retry_loops: RetryLoops::default(),

@@ -36,6 +36,9 @@ impl Oracle {
         {
             let mut state = self.state();
             let state = &mut *state;
+            let is_large = node.metadata().table().is_applying_large_entry();
+            let index = is_large.then_some(table.index());
+            state.slow_entries.observe(number, index, now);
             let seen = &mut state.nodes[number];
             seen.observations += 1;
             starts_in_sweep = seen.index.is_none() && table.has_hidden_objects();

@@ -49,6 +49,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: late_deletion,
     },
     Scenario {
+        name: "slow-expiry",
+        description: "queues expire while a node takes longer than a lease for a large entry",
+        reaches: &[Subject::Case(Case::SlowExpiry)],
+        seconds: 20,
+        script: slow_expiry,
+    },
+    Scenario {
         name: "lost-consumer",
         description: "a consumer's node is killed, and its message waits for a timeout",
         reaches: &[Subject::Case(Case::Silent)],
@@ -177,6 +184,18 @@ fn late_deletion(options: &mut Options) {
     options.faults.clear();
     // The partition ends before the isolated leader's proposals time out.
     add_fault(options, FaultKind::Partition, 0, 3..6);
+}
+
+/// Every deletion is a large entry, and each node is slow for about one in 61 of them.
+fn slow_expiry(options: &mut Options) {
+    options.nodes = 3;
+    queue_rules(options, &[Rule::Unused]);
+    options.workloads = vec![Workload::Rules; 16];
+    options.tuning.entry_records_max = 1;
+    options.habits.disconnect_probability = 0.0;
+    options.faults.clear();
+    // A case counts only after a fault, and this one is harmless.
+    add_fault(options, FaultKind::Move, 0, 0..1);
 }
 
 /// The timeout is checked only if the node stays down, and another one leads the queue.

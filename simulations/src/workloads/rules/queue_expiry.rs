@@ -1,5 +1,5 @@
 //! The scenario for `x-expires`. An unused queue must never be deleted early, and in steady state
-//! it must not be deleted late.
+//! it must not be deleted late, unless the deletion waits for a slow entry of the metadata log.
 //!
 //! A mandatory publish does not count as using the queue, so its return shows that the queue has
 //! been deleted.
@@ -53,7 +53,13 @@ pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> Scena
             scenario.report(deadline.check_not_early(EVENT, oracle.now()));
             return client.close().await;
         }
-        scenario.report(deadline.check_not_late(EVENT, requested_at));
+        let verdict = deadline.check_not_late(EVENT, requested_at);
+        if verdict.is_err() && oracle.state().slow_entries.explains_delay(requested_at) {
+            let event = format_args!("the expiry of '{queue}' waits for a slow entry");
+            oracle.record(&ctx.host, event);
+        } else {
+            scenario.report(verdict);
+        }
     }
 }
 
