@@ -367,6 +367,25 @@ impl Metadata {
             .is_ok()
     }
 
+    /// Waits until the routing table satisfies `is_met`, which runs after each applied entry and must be
+    /// cheap. Returns false on timeout.
+    pub async fn wait_until(
+        &self,
+        timeout: Duration,
+        is_met: impl Fn(&warren_routing::Table) -> bool,
+    ) -> bool {
+        let awaited_index = || {
+            let table = self.table().read();
+            (!is_met(&table)).then(|| table.index() + 1)
+        };
+        let met = async {
+            while let Some(index) = awaited_index() {
+                self.core.wait_applied(index).await;
+            }
+        };
+        tokio::time::timeout(timeout, met).await.is_ok()
+    }
+
     /// The group's leader, as far as this node knows.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {

@@ -12,18 +12,8 @@ impl Metadata {
     /// Waits until `command` would no longer remove a large deleted object whose name it declares, or for
     /// `timeout`. A command that is proposed earlier has the same effect, but delays all other changes.
     pub async fn wait_swept(&self, command: &Command, timeout: Duration) {
-        let awaited_index = || {
-            let table = self.table().read();
-            table.awaits_sweep(command).then(|| table.index() + 1)
-        };
-        let swept = async {
-            while let Some(index) = awaited_index() {
-                self.core.wait_applied(index).await;
-            }
-        };
-        tokio::time::timeout(timeout, swept)
-            .await
-            .unwrap_or_default();
+        self.wait_until(timeout, |table| !table.awaits_sweep(command))
+            .await;
     }
 }
 

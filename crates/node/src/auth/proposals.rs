@@ -15,8 +15,6 @@ use warren_routing::created_definitions;
 
 /// How long to wait for a routing table change to commit.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a bind checks whether its exchange has replayed its history.
-const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Proposes changes to the metadata group, and audits and counts them.
 #[derive(Clone)]
@@ -134,11 +132,13 @@ async fn wait_until_live(
     // The time of the proposal does not count, because it may have waited for a large entry.
     let since = Instant::now();
     for binding in bindings {
-        while cluster.metadata().table().read().awaits_replay(&binding) {
-            if since.elapsed() >= timeout {
-                return Err(ProposeError::TimedOut { waited: timeout });
-            }
-            tokio::time::sleep(REPLAY_POLL_INTERVAL).await;
+        let left = timeout.saturating_sub(since.elapsed());
+        if !cluster
+            .metadata()
+            .wait_until(left, |table| !table.awaits_replay(&binding))
+            .await
+        {
+            return Err(ProposeError::TimedOut { waited: timeout });
         }
     }
     Ok(())

@@ -160,14 +160,16 @@ pub(crate) async fn transfer_leader(
 
 /// Waits until a shard has replicas. A new shard accepts queues a moment before that.
 async fn wait_for_placement(node: &Node, shard: ShardId, deadline: Instant) -> Result<(), Error> {
-    while node.metadata().table().read().placement(shard).is_none() {
-        if Instant::now() >= deadline {
-            return Err(Error::unavailable(format!(
-                "shard {} has no replicas yet; retry later",
-                shard.0
-            )));
-        }
-        tokio::time::sleep(membership::POLL_INTERVAL).await;
+    let left = deadline.saturating_duration_since(Instant::now());
+    if !node
+        .metadata()
+        .wait_until(left, |table| table.placement(shard).is_some())
+        .await
+    {
+        return Err(Error::unavailable(format!(
+            "shard {} has no replicas yet; retry later",
+            shard.0
+        )));
     }
     Ok(())
 }
