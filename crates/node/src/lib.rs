@@ -17,7 +17,7 @@
 //! | `cluster` | the leader directory, the cluster's time, and messages to nodes and tasks | `Cluster`, `Messenger` |
 //! | `health` | this node's faults, and its reactions to them | [`Health`], `Stance` |
 //! | `auth` | logins, permissions, limits and auditing | [`AccessControl`], `Proposer` |
-//! | `alarms` | memory and disk alarms | [`Alarms`] |
+//! | `alarms` | memory and disk alarms, and the verdict on each write | [`Alarms`] |
 //! | `publish` | routing, batching and confirms | `Publisher` |
 //! | `streams` | appending to and reading streams | [`streams::Streams`] |
 //! | `connection` | client connections of all protocols | `Protocol`, `SessionHost` |
@@ -89,9 +89,9 @@ pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
 pub use admin::traffic;
 pub use admin::undo::{UndoError, UndoReport};
 pub use admin::vhosts::VhostTotals;
-pub use alarms::majorities::DiskAlarmScope;
+pub use alarms::status::{DiskAlarmScope, LowResources};
 pub use alarms::vhosts::VhostUsage;
-pub use alarms::{Alarms, LowResources};
+pub use alarms::Alarms;
 pub use auth::limits::ApiSession;
 pub use auth::login::backends::{LoginError, LoginReport, RenewalError};
 pub use auth::login::counts::{LoginCount, LoginProtocol};

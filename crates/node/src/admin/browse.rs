@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use warren_model::command::QueueLocation;
+use warren_admission::Writer;
 use warren_model::metadata::{RecordMetadata, forbid_displacement};
 use warren_model::queue_settings::Overflow;
 use warren_model::{FeatureLevel, QueueRef, Refusal};
@@ -339,11 +339,11 @@ impl QueueBrowser {
         let targets: BTreeSet<QueueRef> = messages.iter().map(|(.., target)| *target).collect();
         for target in targets {
             check_keeps_moved_messages(&self.handles, target)?;
-            if let QueueLocation::Shard(shard) = target.location
-                && self.handles.alarms.is_disk_exhausted_in(shard)
-            {
-                return Err(QueueOperationError::TargetRefused);
-            }
+            let verdict = self
+                .handles
+                .alarms
+                .decide(Writer::FORWARD, || [target.location]);
+            verdict.map_err(|_| QueueOperationError::TargetRefused)?;
             if let Some(overflow) = displacement.checked_overflow(&self.handles, target) {
                 checked.insert(target, overflow);
             }

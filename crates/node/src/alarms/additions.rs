@@ -5,16 +5,15 @@
 //! those with large arguments, and those beyond their virtual host's [allowance](super::allowances).
 
 use super::Alarms;
-use super::allowances::Shortage;
-use super::majorities::BlockedShards;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use warren_admission::{Reason, TableShortage, Writer};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{Command, Definition, Refusal};
 use warren_protocol::RESOURCE_ERROR;
 use warren_routing::{CheckResult, Table};
 
-/// How often a change that was held back asks again.
+/// How often a change that was held back asks again, because its allowance refills with time.
 pub(crate) const ADMISSION_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of the encoded arguments above which a change is large.
 const SMALL_ARGUMENTS_BYTES_MAX: usize = 4 << 10;
@@ -63,17 +62,9 @@ impl Alarms {
     }
 
     /// Takes the space of `additions` from their virtual host's allowance, during a disk alarm.
-    fn charge(&self, additions: &[Addition<'_>]) -> bool {
+    fn charge(&self, additions: &[Addition<'_>], shortage: TableShortage) -> bool {
         let Some(first) = additions.first() else {
             return true;
-        };
-        let exhausted = self.exhausted_nodes();
-        let shortage = if exhausted.is_empty() {
-            Shortage::Alarm
-        } else if self.shards_blocked_by(&exhausted) == BlockedShards::None {
-            Shortage::Exhausted
-        } else {
-            Shortage::Critical
         };
         let bytes = additions.iter().map(|addition| addition.bytes()).sum();
         let mut allowances = self.allowances.lock();
@@ -86,9 +77,9 @@ impl Admission<'_> {
     pub(crate) fn admit(&mut self, command: &Command) -> Result<(), Refusal> {
         let alarms = self.alarms;
         let is_table_current = std::mem::take(&mut self.is_table_current);
-        if !alarms.raised.state.lock().has_full_disk() {
+        let Err(Reason::Table(shortage)) = alarms.decide(Writer::Declare, || []) else {
             return Ok(());
-        }
+        };
         let additions = Addition::all_in(command);
         let is_repeated = |addition: &Addition<'_>| {
             is_table_current && addition.exists_in(&alarms.cluster.metadata().table().read())
@@ -102,7 +93,7 @@ impl Admission<'_> {
             Some(bytes) => {
                 format!("arguments may have at most {SMALL_ARGUMENTS_BYTES_MAX} bytes, not {bytes}")
             }
-            None if alarms.charge(&additions) => return Ok(()),
+            None if alarms.charge(&additions, shortage) => return Ok(()),
             None => "this virtual host may add no more queues, exchanges or bindings".to_owned(),
         };
         let text = format!("a node is low on disk space, so {reason}; the change was not applied");

@@ -6,23 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_admission::TableShortage;
 
 /// An allowance is at least this fraction of its full size, however many virtual hosts are active.
 const SHARES_MAX: usize = 16;
 /// Unless a disk is exhausted, a virtual host that has added nothing for this long is no longer active.
 const IDLE_TIME: Duration = Duration::from_secs(1);
-
-/// How badly the cluster lacks disk space, which decides how fast an allowance refills.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shortage {
-    /// A disk has an alarm. A flood must be slow enough to stop in time once that disk is exhausted.
-    Alarm,
-    /// A disk is [exhausted](super::exhaustion), but every shard has a majority without it. It must not
-    /// stop the clients of the other nodes for as long as it is full.
-    Exhausted,
-    /// A disk that a shard needs is exhausted, and must last.
-    Critical,
-}
 
 #[derive(Debug)]
 pub(super) struct Allowances {
@@ -35,25 +24,23 @@ struct Allowance {
     /// Negative after a change that was larger than a full allowance.
     bytes: f64,
     /// The time of the last refill, and the shortage that decides the next one.
-    refilled: (Instant, Shortage),
+    refilled: (Instant, TableShortage),
     has_warned: bool,
 }
 
-impl Shortage {
-    fn refill_bytes_per_second(self, sharing: usize) -> f64 {
-        match self {
-            Self::Alarm => f64::from(1 << 20) / sharing as f64,
-            // This suffices for about ten temporary queues per second.
-            Self::Exhausted => f64::from(4 << 10),
-            Self::Critical => 0.0,
-        }
+fn refill_bytes_per_second(shortage: TableShortage, sharing: usize) -> f64 {
+    match shortage {
+        TableShortage::Alarm => f64::from(1 << 20) / sharing as f64,
+        // This suffices for about ten temporary queues per second.
+        TableShortage::Exhausted => f64::from(4 << 10),
+        TableShortage::Critical => 0.0,
     }
 }
 
 impl Allowance {
     fn is_idle(&self, now: Instant) -> bool {
         let (used_at, shortage) = self.refilled;
-        shortage == Shortage::Alarm && now - used_at >= IDLE_TIME
+        shortage == TableShortage::Alarm && now - used_at >= IDLE_TIME
     }
 }
 
@@ -75,7 +62,7 @@ impl Allowances {
         &mut self,
         vhost: &str,
         bytes: usize,
-        shortage: Shortage,
+        shortage: TableShortage,
         now: Instant,
     ) -> bool {
         if !self.used.contains_key(vhost) {
@@ -89,12 +76,13 @@ impl Allowances {
             has_warned: false,
         });
         let (refilled_at, before) = std::mem::replace(&mut allowance.refilled, (now, shortage));
-        let earned = (now - refilled_at).as_secs_f64() * before.refill_bytes_per_second(sharing);
+        let earned = (now - refilled_at).as_secs_f64() * refill_bytes_per_second(before, sharing);
         allowance.bytes = (allowance.bytes + earned).min(full_bytes);
         let fits = allowance.bytes >= full_bytes.min(bytes as f64);
         if fits {
             allowance.bytes -= bytes as f64;
-        } else if shortage != Shortage::Alarm && !std::mem::replace(&mut allowance.has_warned, true)
+        } else if shortage != TableShortage::Alarm
+            && !std::mem::replace(&mut allowance.has_warned, true)
         {
             tracing::warn!(
                 vhost,
@@ -107,7 +95,7 @@ impl Allowances {
 
 #[cfg(test)]
 mod tests {
-    use super::Shortage::{Alarm, Critical, Exhausted};
+    use super::TableShortage::{Alarm, Critical, Exhausted};
     use super::*;
 
     const FULL: usize = 16 << 10;

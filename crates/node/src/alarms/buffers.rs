@@ -7,6 +7,7 @@
 use super::Alarms;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_admission::{Reason, Writer};
 use warren_memory::Pool;
 use warren_model::SessionId;
 
@@ -40,6 +41,11 @@ impl Turn {
 }
 
 impl Alarms {
+    /// Returns whether alarms block all publishes apart from those that have begun.
+    pub(crate) fn lets_begun_publishes_finish(&self) -> bool {
+        self.decide(Writer::ANY_PUBLISH, || []) == Err(Reason::Buffers)
+    }
+
     /// Returns whether a session may buffer another frame of a publish during a buffer alarm.
     pub(crate) fn take_turn(&self, session: SessionId) -> bool {
         !self.has_too_many_unfinished()
@@ -63,7 +69,7 @@ impl Alarms {
     pub(crate) fn is_backlog_exhausted(&self) -> bool {
         let limit = self.memory.limit(Pool::BlockedPublishes);
         self.memory.used(Pool::BlockedPublishes) >= limit
-            || (self.is_active() && self.memory.used(Pool::Publishes) >= limit)
+            || (self.memory.used(Pool::Publishes) >= limit && self.is_active())
     }
 }
 
@@ -102,7 +108,7 @@ mod tests {
         let node = crate::testing::start().await;
         let alarms = &node.alarms;
         let set_watermark = |bytes| alarms.memory.set_watermark(Amount::Bytes(bytes));
-        let state = || (alarms.is_active(), alarms.is_buffer_alarm());
+        let state = || (alarms.is_active(), alarms.lets_begun_publishes_finish());
         set_watermark(100 * MIB);
         let mut charge = alarms.memory.charge(Pool::Publishes);
         charge.set(90 * MIB);

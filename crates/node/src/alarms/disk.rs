@@ -4,16 +4,20 @@
 //! less a released reserve, the space that is reserved for growth, the messages in flight, and the
 //! bytes that shards have yet to move out of their logs. It is also raised when few inodes are free.
 //!
-//! A [passive](super::majorities) node frees its pending bytes at once, although its replicas fall
+//! A passive node frees its pending bytes at once, although its replicas fall
 //! behind. It therefore *holds* its alarm for a while, and for as long as one of them has no room to
 //! catch up. The alarm would otherwise flap.
+//!
+//! There are two more thresholds. Streams stop growing within a margin above the watermark. Below it, a disk is
+//! *exhausted* once only the minimum is left that the node needs to keep running. The messages that the broker
+//! itself publishes then stop too, because they can multiply data.
 
 use super::Alarms;
-use crate::cluster::wire::DiskRoom;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_admission::{BlockedShards, DiskRoom, NodeResources};
 use warren_model::ShardId;
 use warren_storage::{BudgetLimits, BudgetStatus};
 
@@ -21,6 +25,9 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The assumed maximum write rate. The disk is checked before it could reach the watermark.
 const BYTES_PER_MS: u64 = 1 << 20;
+/// The margin of streams equals the watermark, within these bounds.
+const STREAM_MARGIN_BYTES_MIN: u64 = 32 << 20;
+const STREAM_MARGIN_BYTES_MAX: u64 = 1 << 30;
 /// How long an alarm is held. A leader repeats a refused snapshot well within this time.
 const HOLD_TIME: Duration = Duration::from_secs(8);
 
@@ -79,6 +86,18 @@ impl Alarms {
         (configured != self.disk_free_limit()).then_some(configured)
     }
 
+    /// Returns whether every shard does without this node's full disk.
+    pub(crate) fn is_own_disk_unneeded(&self) -> bool {
+        let needing = self.resources.borrow().shards_needing_own_disk();
+        needing.is_some_and(|shards| shards.is_empty())
+    }
+
+    /// Returns the free bytes above the disk watermark that streams leave to queues.
+    fn stream_margin(&self) -> u64 {
+        self.disk_free_limit()
+            .clamp(STREAM_MARGIN_BYTES_MIN, STREAM_MARGIN_BYTES_MAX)
+    }
+
     /// Passes the current watermark on to the disk budget.
     pub(super) fn update_budget_limits(&self) {
         self.storage.budget().set_limits(BudgetLimits {
@@ -124,32 +143,72 @@ pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
     let status = alarms.disk_status();
     let headroom = status.map_or(Some(u64::MAX), |status| status.publisher_headroom());
     let for_streams = status.map_or(Some(u64::MAX), |status| status.stream_headroom());
-    // This precedes the alarm, whose effect depends on it.
-    alarms.broadcast_room(DiskRoom {
-        is_full: headroom.is_none(),
-        is_overridden,
-        shards_without_room: shortages.refused_at.keys().copied().collect(),
-    });
-    let is_low = headroom.is_none() || shortages.held_at.is_some();
-    alarms.set_low(|low| {
-        let was_low = std::mem::replace(&mut low.disk, is_low);
-        match (was_low, is_low, status) {
-            (false, true, Some(status)) => log_alarm(alarms, &status),
-            (true, false, _) => tracing::info!(
-                node = alarms.cluster.local.config.name,
-                free_bytes = status.map(|status| status.volume.free.bytes),
-                limit_bytes = alarms.disk_free_limit(),
-                "disk alarm cleared"
-            ),
-            (false, false, _) | (true, true, _) | (false, true, None) => {}
-        }
+    let (before, budget) = (alarms.own(), alarms.storage.budget());
+    let is_exhausted =
+        status.is_some_and(|status| budget.check_exhaustion(&status, before.is_exhausted));
+    let after = NodeResources {
+        is_short_for_streams: for_streams.is_none(),
+        has_disk_alarm: headroom.is_none() || shortages.held_at.is_some(),
+        room: DiskRoom {
+            is_full: headroom.is_none(),
+            is_overridden,
+            shards_without_room: shortages.refused_at.keys().copied().collect(),
+        },
+        is_exhausted,
+        ..before
+    };
+    match (before.has_disk_alarm, after.has_disk_alarm, status) {
+        (false, true, Some(status)) => log_alarm(alarms, &status),
+        (true, false, _) => tracing::info!(
+            node = alarms.cluster.local.config.name,
+            free_bytes = status.map(|status| status.volume.free.bytes),
+            limit_bytes = alarms.disk_free_limit(),
+            "disk alarm cleared"
+        ),
+        (false, false, _) | (true, true, _) | (false, true, None) => {}
+    }
+    // The memory alarm may have changed since `before`.
+    alarms.update_own(|own| {
+        *own = NodeResources {
+            memory: own.memory,
+            is_memory_forced: own.is_memory_forced,
+            ..after
+        };
     });
     if headroom.is_none() && alarms.is_own_disk_unneeded() {
         shortages.held_at = Some(now);
     }
-    alarms.check_stream_space(for_streams.is_none());
-    let until_exhausted = alarms.update_exhaustion(status.as_ref());
+    if for_streams.is_none() != before.is_short_for_streams {
+        log_stream_space(alarms, for_streams.is_none());
+    }
+    match (before.is_exhausted, is_exhausted) {
+        (false, true) => tracing::warn!(
+            "dead letters for durable queues wait for disk space unless a majority of replicas has room; free up disk space, or consume or purge queued messages"
+        ),
+        (true, false) => tracing::info!("dead letters have enough disk space again"),
+        (false, false) | (true, true) => {}
+    }
+    let until_exhausted = status
+        .filter(|_| !is_exhausted)
+        .map(|status| status.bytes_until_exhausted());
     for_streams.or(headroom).or(until_exhausted)
+}
+
+fn log_stream_space(alarms: &Alarms, is_short: bool) {
+    let margin_bytes = alarms.stream_margin();
+    if !is_short {
+        tracing::info!("streams have enough disk space again");
+    } else if *alarms.resources().without_stream_space() == BlockedShards::None {
+        tracing::warn!(
+            margin_bytes,
+            "free disk space is close to limits.disk_free_bytes_min; streams continue while a majority of their replicas has room"
+        );
+    } else {
+        tracing::warn!(
+            margin_bytes,
+            "refusing publishes to streams: free disk space is close to limits.disk_free_bytes_min; free up disk space, or shorten the streams' retention"
+        );
+    }
 }
 
 fn log_alarm(alarms: &Alarms, status: &BudgetStatus) {

@@ -1,17 +1,10 @@
 //! Blocks the publishers of a virtual host that has reached its `max-bytes`, and no others.
 //!
 //! Every node decides this by itself, from the [counts](crate::admin::vhost_bytes) that it collects.
-//!
-//! Cost: one atomic load for each check while no virtual host is blocked, and otherwise a lookup.
 
 use super::Alarms;
-use crate::cluster::inbox::InboxMessage;
-use parking_lot::RwLock;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-/// The reason that blocked clients are given.
-pub(super) const BLOCKED_REASON: &str = "the virtual host has reached its max-bytes limit";
+use std::sync::Arc;
 
 /// The state of a virtual host that has a byte limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,12 +15,6 @@ pub struct VhostUsage {
     pub limit: u64,
     /// Whether publishers are blocked.
     pub is_blocked: bool,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct VhostAlarms {
-    is_any_blocked: AtomicBool,
-    usage: RwLock<BTreeMap<String, VhostUsage>>,
 }
 
 impl VhostUsage {
@@ -43,23 +30,14 @@ impl VhostUsage {
 }
 
 impl Alarms {
-    /// Returns whether a virtual host's byte limit blocks its publishers.
-    #[inline]
-    pub fn is_vhost_blocked(&self, vhost: &str) -> bool {
-        self.vhosts.is_any_blocked.load(Ordering::Relaxed)
-            && self
-                .vhost_usage(vhost)
-                .is_some_and(|usage| usage.is_blocked)
-    }
-
     /// Returns the state of a virtual host, once its byte limit is in force.
     pub fn vhost_usage(&self, vhost: &str) -> Option<VhostUsage> {
-        self.vhosts.usage.read().get(vhost).copied()
+        self.vhosts.read().get(vhost).copied()
     }
 
     /// Returns the state of every virtual host that has a byte limit.
     pub fn all_vhost_usage(&self) -> BTreeMap<String, VhostUsage> {
-        self.vhosts.usage.read().clone()
+        self.vhosts.read().clone()
     }
 
     /// Replaces the limited virtual hosts. Each is given with its bytes and its limit.
@@ -90,15 +68,16 @@ impl Alarms {
                 tracing::info!(vhost, "unblocking the publishers of a virtual host");
             }
         }
-        let is_any_blocked = after.values().any(|usage| usage.is_blocked);
-        *self.vhosts.usage.write() = after;
-        self.vhosts
-            .is_any_blocked
-            .store(is_any_blocked, Ordering::Relaxed);
+        let blocked = after
+            .keys()
+            .filter(|vhost| is_blocked(&after, vhost))
+            .cloned()
+            .collect();
+        // Whoever sees a block in the API must find it in force.
         if has_changed {
-            self.messenger
-                .broadcast_to_sessions(|| InboxMessage::AlarmsChanged);
+            self.update(|resources| Arc::make_mut(resources).set_blocked_vhosts(blocked));
         }
+        *self.vhosts.write() = after;
     }
 }
 

@@ -7,6 +7,7 @@ use crate::cluster::rpc::{AdminRequest, WatermarkUpdate};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_admission::MemoryLevel;
 use warren_memory::{Ledger, MemoryAlarm, Observer, Pool, low_mark};
 use warren_model::NodeId;
 
@@ -41,6 +42,8 @@ impl Alarms {
 pub(crate) fn set(alarms: &Alarms, new: WatermarkUpdate) {
     if let Some(watermark) = new.memory {
         alarms.memory.set_watermark(watermark);
+        // An alarm that was raised already may now be forced.
+        alarms.alarm_is_outdated();
     }
     if let Some(limit) = new.disk_free {
         alarms
@@ -59,11 +62,16 @@ impl Observer for Alarms {
     }
 
     fn alarm_is_outdated(&self) {
-        self.set_low(|low| {
-            let alarm = self.memory.update_alarm();
-            low.is_buffer_alarm = alarm == MemoryAlarm::Buffers;
-            if std::mem::replace(&mut low.memory, alarm != MemoryAlarm::Clear) != low.memory {
-                log_memory_alarm(low.memory, &self.memory);
+        self.update_own(|own| {
+            let had_alarm = own.memory != MemoryLevel::Free;
+            own.memory = match self.memory.update_alarm() {
+                MemoryAlarm::Clear => MemoryLevel::Free,
+                MemoryAlarm::Buffers => MemoryLevel::Buffers,
+                MemoryAlarm::Queues => MemoryLevel::Full,
+            };
+            own.is_memory_forced = self.memory.alarm_threshold() == 0;
+            if had_alarm != (own.memory != MemoryLevel::Free) {
+                log_memory_alarm(!had_alarm, &self.memory);
             }
         });
     }

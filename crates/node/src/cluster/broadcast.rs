@@ -15,10 +15,15 @@ impl<T: Default + PartialEq> StateBroadcaster<T> {
     /// Reads the state with `current` and broadcasts it if it has changed. `to_all` must look up
     /// the linked peers itself, so that this happens under the lock.
     pub(crate) fn update(&self, current: impl FnOnce() -> T, to_all: impl FnOnce(&T)) {
+        self.update_from(current, |_, state| to_all(state));
+    }
+
+    /// Like [`Self::update`], but `to_all` gets the previous state before the new one.
+    pub(crate) fn update_from(&self, current: impl FnOnce() -> T, to_all: impl FnOnce(&T, &T)) {
         let mut last_sent = self.0.lock();
         let state = current();
         if state != *last_sent {
-            to_all(&state);
+            to_all(&last_sent, &state);
             *last_sent = state;
         }
     }

@@ -79,14 +79,11 @@ pub(crate) enum NodeMessage {
     RepliesLost(Vec<u8>),
 }
 
-/// The details from which a node's peers derive the [blocked shards](crate::alarms::majorities).
+/// The wire format of [`warren_admission::DiskRoom`].
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct DiskRoom {
-    /// Whether the available space is below the limit. The alarm may last longer.
     pub(crate) is_full: bool,
-    /// Whether an operator has changed the limit at run time.
     pub(crate) is_overridden: bool,
-    /// The shards whose replicas have no room to catch up.
     pub(crate) shards_without_room: Vec<ShardId>,
 }
 

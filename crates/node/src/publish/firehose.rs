@@ -10,6 +10,7 @@ use super::{Hops, OutgoingMessage, Publisher, PublishingUser};
 use crate::events::encode_within_frame;
 use crate::stats::protocol::ClientProtocol;
 use crate::stats::routing::internal::{InternalRoute, InternalTraffic};
+use warren_admission::Writer;
 use warren_model::QueueId;
 use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordFlags;
@@ -148,10 +149,12 @@ impl Publisher {
 
     fn publish_copy(&mut self, vhost: &str, key: &[u8], headers: &OwnedTable, body: &[u8]) {
         let cluster = &self.handles.cluster;
-        // While publishers are blocked, consuming must free memory and disk space.
         if self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX
-            || self.handles.alarms.is_active()
-            || self.handles.alarms.is_vhost_blocked(vhost)
+            || self
+                .handles
+                .alarms
+                .decide(Writer::Trace { vhost }, || [])
+                .is_err()
             || !cluster.metadata().may_route()
         {
             return cluster.events.count_dropped();

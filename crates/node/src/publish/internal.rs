@@ -9,8 +9,9 @@
 //!   queues on shards only slow down during a disk alarm, and wait while a disk is exhausted.
 //! - The caller bounds the number of messages that await a result.
 
-use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
+use super::standalone::{SessionInterrupted, StandalonePublisher};
 use super::{PublishTag, Publisher};
+use crate::alarms::RECHECK_INTERVAL;
 use crate::publish::PublishHandles;
 use crate::tasks;
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
+use warren_admission::Writer;
 use warren_host::PublishOutcome;
 use warren_model::QueueRef;
 use warren_model::command::QueueLocation;
@@ -28,9 +30,6 @@ pub(super) const LINGER: Duration = Duration::from_secs(2);
 /// Delay before reopening an interrupted session, so that a node waiting for its sessions to end
 /// sees none.
 pub(super) const REOPEN_DELAY: Duration = Duration::from_millis(100);
-/// The window during a disk alarm. The windows of all publishers must fit into the space that is left
-/// when a disk becomes exhausted.
-const DISK_ALARM_WINDOW_BYTES: usize = 256 << 10;
 
 /// A message for the internal publisher, addressed to one queue.
 #[derive(Clone, Debug)]
@@ -133,7 +132,7 @@ impl<T> PublisherTask<T> {
 
     /// Publishes messages until the session has been idle for [`LINGER`], or is idle on a stopping node.
     async fn serve(&mut self, mut session: StandalonePublisher) -> Result<(), SessionInterrupted> {
-        let mut has_sender = true;
+        let (mut has_sender, mut changes) = (true, self.handles.alarms.changes());
         loop {
             self.dispatch(&mut session.publisher);
             self.report();
@@ -142,7 +141,6 @@ impl<T> PublisherTask<T> {
                 return Ok(());
             }
             let awaits_lease = self.has_waiting() && self.unroutable_since.is_some();
-            let must_poll = awaits_lease || !self.held.is_empty();
             tokio::select! {
                 biased;
                 step = session.drive() => {
@@ -153,7 +151,8 @@ impl<T> PublisherTask<T> {
                     has_sender = message.is_some();
                     self.waiting.extend(message);
                 }
-                () = sleep(LEASE_POLL_INTERVAL), if must_poll => {}
+                _ = self.handles.cluster.metadata().wait_routable(RECHECK_INTERVAL), if awaits_lease => {}
+                () = changes.next(), if !self.held.is_empty() => {}
                 () = sleep(LINGER), if is_idle => return Ok(()),
             }
         }
@@ -196,11 +195,13 @@ impl<T> PublisherTask<T> {
     /// Returns the oldest message for which the disks have room.
     fn next_message(&mut self, publisher: &Publisher) -> Option<InternalMessage<T>> {
         let alarms = &self.handles.alarms;
-        let is_paced = || {
-            publisher.in_flight_bytes >= DISK_ALARM_WINDOW_BYTES && alarms.low_on_any_node().disk
+        let in_flight_bytes = publisher.in_flight_bytes;
+        let must_wait = |shard| {
+            let to = || [QueueLocation::Shard(shard)];
+            alarms
+                .decide(Writer::Forward { in_flight_bytes }, to)
+                .is_err()
         };
-        let is_paced = alarms.is_active() && is_paced();
-        let must_wait = |shard| is_paced || alarms.is_disk_exhausted_in(shard);
         let mut held = self.held.iter_mut();
         if let Some((&shard, messages)) = held.find(|(shard, _)| !must_wait(**shard)) {
             let message = messages.pop_front();

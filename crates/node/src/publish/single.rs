@@ -13,7 +13,8 @@ use crate::stats::protocol::ClientProtocol;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
+use warren_admission::{Reason, Writer};
 use warren_host::{CombinedOutcome, MessageCounts, PublishOutcome, RejectReason};
 use warren_model::{QueueId, Refusal};
 use warren_routing::{RouteError, Table};
@@ -55,6 +56,15 @@ pub enum PublishError {
     Unknown(String),
 }
 
+impl From<Reason> for PublishError {
+    fn from(reason: Reason) -> Self {
+        match reason == Reason::Vhost {
+            true => Self::VhostBlocked,
+            false => Self::Blocked,
+        }
+    }
+}
+
 /// Publishes a message for an authenticated user and waits up to `timeout` for its queues to accept
 /// it, or as long as an AMQP publish if they are replicated. Returns false if the message was unroutable.
 ///
@@ -69,22 +79,16 @@ pub(crate) async fn publish(
     timeout: Duration,
 ) -> Result<bool, PublishError> {
     let until = Instant::now() + timeout;
-    if handles.alarms.is_vhost_blocked(vhost) {
-        return Err(PublishError::VhostBlocked);
-    }
-    while !handles.cluster.metadata().may_route() {
-        if Instant::now() >= until {
-            return Err(PublishError::NoLease);
-        }
-        sleep(LEASE_POLL_INTERVAL).await;
+    if !handles.cluster.metadata().wait_routable(timeout).await {
+        return Err(PublishError::NoLease);
     }
     let checked = principal.decide(|| check(handles, principal, actor, vhost, message));
     checked.await.map_err(PublishError::Refused)?;
     let mut session = StandalonePublisher::open(handles);
     let destinations = || session.publisher.destinations(vhost, message);
-    if handles.alarms.blocks_publish(destinations) {
-        return Err(PublishError::Blocked);
-    }
+    handles
+        .alarms
+        .decide(Writer::publish(vhost), destinations)?;
     let (outcomes, routed) = loop {
         let started =
             principal.decide(|| start_publish(&mut session, principal, actor, vhost, message));

@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
-use warren_model::command::QueueLocation;
+use warren_admission::Writer;
 use warren_model::{QueueId, QueueRef, SessionId};
 use warren_routing::STREAM;
 
@@ -93,10 +93,10 @@ impl Streams {
     /// Returns whether a stream's shard has enough free disk space. If not, appends are refused unless
     /// they are deduplicated. The caller must hold those back.
     pub fn has_disk_space(&self, stream: QueueRef) -> bool {
-        match stream.location {
-            QueueLocation::Shard(shard) => self.handles.alarms.streams_may_grow_in(shard),
-            QueueLocation::Node(..) => self.handles.alarms.streams_may_grow(),
-        }
+        self.handles
+            .alarms
+            .decide(Writer::StreamGrowth, || [stream.location])
+            .is_ok()
     }
 
     /// Opens a session. It ends when all its handles and subscriptions are dropped.

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
+use warren_admission::Writer;
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
@@ -218,10 +219,11 @@ fn limiting_node(
     let QueueLocation::Node(node, _) = target else {
         return None;
     };
-    let is_low = |node| handles.alarms.is_low_on_memory(node);
-    // Messages that may have caused this node's alarm must be able to reach a consumer.
-    (is_low(node) && !(source == QueueGroup::Memory && is_low(handles.cluster.id())))
-        .then_some(node)
+    let is_from_memory = source == QueueGroup::Memory;
+    let verdict = handles
+        .alarms
+        .decide(Writer::DeadLetter { is_from_memory }, || [target]);
+    verdict.is_err().then_some(node)
 }
 
 /// Returns the record bytes that each of a node's in-memory queues may receive during its memory

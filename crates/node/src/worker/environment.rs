@@ -7,7 +7,9 @@ use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
+use warren_admission::Writer;
 use warren_memory::Pool;
+use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
 use warren_queue::leader::{LeaderEnv, QueueDefinition};
 use warren_queue::stream_read::RecentEntries;
@@ -74,10 +76,11 @@ impl LeaderEnv for WorkerEnvironment<'_> {
     }
 
     fn streams_may_grow(&self) -> bool {
-        match self.group {
-            QueueGroup::Shard(shard) => self.handles.alarms.streams_may_grow_in(shard),
-            QueueGroup::Memory => self.handles.alarms.streams_may_grow(),
-        }
+        let shard = || self.group.shard().map(QueueLocation::Shard);
+        self.handles
+            .alarms
+            .decide(Writer::StreamGrowth, shard)
+            .is_ok()
     }
 
     fn claim_log_space(&self, bytes: u64) -> bool {

@@ -4,10 +4,11 @@
 //! The check is a text search, which the rules step calls. It leaves out `warren-protocol`, whose
 //! properties and reply codes are also those of stored messages and of refusals.
 
-use std::fs;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+
+use super::layers::rust_files;
 
 const CONNECTION: &str = "crates/node/src/connection";
 
@@ -27,24 +28,14 @@ const CODECS: [(&str, &str); 1] = [("amqp10", "warren_amqp10")];
 pub fn violations(root: &Path) -> Result<Vec<String>> {
     let source = root.join(CONNECTION);
     let mut violations = Vec::new();
-    let mut paths = vec![source.clone()];
-    while let Some(path) = paths.pop() {
-        let read_error = || format!("failed to read {}", path.display());
-        if path.is_dir() {
-            for entry in fs::read_dir(&path).with_context(read_error)? {
-                paths.push(entry.with_context(read_error)?.path());
-            }
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let text = fs::read_to_string(&path).with_context(read_error)?;
-            for name in forbidden_imports(path.strip_prefix(&source)?, &text) {
-                violations.push(format!(
-                    "{}: imports {name}, which only that protocol's adapter may; use the traits of warren-host",
-                    path.display()
-                ));
-            }
+    for (path, text) in rust_files(&source)? {
+        for name in forbidden_imports(path.strip_prefix(&source)?, &text) {
+            violations.push(format!(
+                "{}: imports {name}, which only that protocol's adapter may; use the traits of warren-host",
+                path.display()
+            ));
         }
     }
-    violations.sort();
     Ok(violations)
 }
 
@@ -83,6 +74,7 @@ fn forbidden_imports(file: &Path, text: &str) -> Vec<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn only_an_adapter_imports_its_protocol() -> Result<()> {

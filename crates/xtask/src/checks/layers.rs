@@ -4,7 +4,7 @@
 //! into the library. Unit tests are not, and may start a whole node.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
@@ -101,7 +101,18 @@ pub fn violations(root: &Path) -> Result<Vec<String>> {
 /// belongs to no layer.
 fn check_crate(source: &Path, layers: &[&str]) -> Result<Vec<String>> {
     let mut violations = Vec::new();
-    let mut paths = vec![source.to_owned()];
+    for (path, text) in rust_files(source)? {
+        let file = path.strip_prefix(source)?.with_extension("");
+        let module: Vec<&str> = file.iter().filter_map(|part| part.to_str()).collect();
+        let found = check_module(layers, &module, &text).into_iter();
+        violations.extend(found.map(|message| format!("{}: {message}", path.display())));
+    }
+    Ok(violations)
+}
+
+/// Returns the path and the text of each Rust file under `directory`, sorted by path.
+pub(super) fn rust_files(directory: &Path) -> Result<Vec<(PathBuf, String)>> {
+    let (mut files, mut paths) = (Vec::new(), vec![directory.to_owned()]);
     while let Some(path) = paths.pop() {
         let read_error = || format!("failed to read {}", path.display());
         if path.is_dir() {
@@ -110,14 +121,11 @@ fn check_crate(source: &Path, layers: &[&str]) -> Result<Vec<String>> {
             }
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(&path).with_context(read_error)?;
-            let file = path.strip_prefix(source)?.with_extension("");
-            let module: Vec<&str> = file.iter().filter_map(|part| part.to_str()).collect();
-            let found = check_module(layers, &module, &text).into_iter();
-            violations.extend(found.map(|message| format!("{}: {message}", path.display())));
+            files.push((path, text));
         }
     }
-    violations.sort();
-    Ok(violations)
+    files.sort();
+    Ok(files)
 }
 
 /// Checks one file, given the components of its path without the extension.
@@ -157,7 +165,7 @@ fn check_module(layers: &[&str], file: &[&str], text: &str) -> Vec<String> {
 }
 
 /// Returns the lines of code that are compiled outside tests.
-fn library_lines(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn library_lines(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.lines().map(str::trim_start);
     let previous = std::iter::once("").chain(lines.clone());
     lines

@@ -7,6 +7,7 @@
 //! and the tests that it skipped for a missing prerequisite.
 
 mod adapters;
+mod alarms;
 mod background;
 mod bench;
 mod blackbox;

@@ -45,6 +45,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("warren-placement", &["warren-model"]),
+    ("warren-admission", &["warren-model"]),
     ("warren-version", &["warren-model"]),
     ("warren-passwords", &["warren-model"]),
     ("warren-rabbitmq-conf", &["warren-model", "warren-text"]),
@@ -69,6 +70,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "warren-node",
         &[
+            "warren-admission",
             "warren-session",
             "warren-mqtt-session",
             "warren-amqp10-session",
@@ -165,6 +167,7 @@ const PURE: &[&str] = &[
     "warren-routing",
     "warren-queue",
     "warren-placement",
+    "warren-admission",
 ];
 
 /// Third-party crates that a pure crate may use. None of them reads a clock, uses randomness or
@@ -226,6 +229,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     violations.extend(check_clippy_links(repository)?);
     violations.extend(super::layers::violations(&repository.root)?);
     violations.extend(super::adapters::violations(&repository.root)?);
+    violations.extend(super::alarms::violations(&repository.root)?);
     if !violations.is_empty() {
         bail!("dependency rules violated:\n  {}", violations.join("\n  "));
     }

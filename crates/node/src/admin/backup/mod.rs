@@ -35,6 +35,7 @@ use std::sync::Arc;
 use table_copy::TableCopy;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use transfer::Transfer;
+use warren_admission::Writer;
 use warren_backup::{BackupHeader, Frame, Scope};
 use warren_model::FeatureLevel;
 use warren_routing::Table;
@@ -159,10 +160,8 @@ impl Backup {
 }
 
 fn check_disks(admin: &Admin) -> Result<(), BackupError> {
-    match admin.alarms.low_on_any_node().disk {
-        true => Err(BackupError::DiskAlarm),
-        false => Ok(()),
-    }
+    let verdict = admin.alarms.decide(Writer::Backup, || []);
+    verdict.map_err(|_| BackupError::DiskAlarm)
 }
 
 async fn run_blocking<T: Send + 'static>(

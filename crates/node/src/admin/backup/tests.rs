@@ -145,7 +145,8 @@ async fn disk_alarm_releases_copies_and_ends_backups() {
     let (backup, (client, _parts)) = (begin(&node).await.unwrap(), mpsc::channel(100));
     pin_and_seal(&node).await;
     // Nothing yields before the last line, so the periodic check cannot clear this alarm.
-    node.alarms().set_low(|low| low.disk = true);
+    node.alarms()
+        .update_own(|own| (own.has_disk_alarm, own.room.is_full) = (true, true));
     source::review(node.admin(), &(warren_model::ShardId(0), "b".into()));
     assert_eq!(begin(&node).await.err(), Some(BackupError::DiskAlarm));
     assert_eq!(

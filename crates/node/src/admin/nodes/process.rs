@@ -5,7 +5,7 @@ use super::identity::IdentityReport;
 use super::integrity::IntegrityReport;
 use super::process_usage::ProcessUsage;
 use crate::admin::Admin;
-use crate::alarms::majorities::DiskAlarmScope;
+use crate::alarms::status::DiskAlarmScope;
 use crate::cluster::clock::ClockStatus;
 use crate::config::ProcessFiles;
 use crate::health::HealthReport;

@@ -6,7 +6,7 @@ use crate::publish::OutgoingMessage;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use crate::publish::single::{PublishError, check_sizes};
 use tokio::sync::mpsc;
-use warren_model::command::QueueLocation;
+use warren_admission::Writer;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata, forbid_displacement};
 use warren_model::{FeatureLevel, QueueRef, Refusal};
@@ -25,18 +25,13 @@ impl Admin {
         messages: &[(OutgoingMessage<'_>, u64)],
         displacement: Displacement,
     ) -> Result<Vec<usize>, PublishError> {
-        let would_wait = matches!(to.location, QueueLocation::Shard(shard) if self.alarms.is_disk_exhausted_in(shard));
-        if would_wait || self.alarms.blocks_publish(|| [to.location]) {
-            return Err(PublishError::Blocked);
-        }
-        let is_over_limit = {
+        let vhost = {
             let table = self.cluster.metadata().table().read();
-            let queue = table.queue_by_id(to.id);
-            queue.is_some_and(|queue| self.alarms.is_vhost_blocked(queue.vhost))
+            table.queue_by_id(to.id).map(|queue| queue.vhost.to_owned())
         };
-        if is_over_limit {
-            return Err(PublishError::VhostBlocked);
-        }
+        let vhost = vhost.as_deref();
+        self.alarms
+            .decide(Writer::Load { vhost }, || [to.location])?;
         crate::admin::browse::check_keeps_moved_messages(&self.publish, to).map_err(|error| {
             PublishError::Refused(Refusal::precondition_failed(error.to_string()))
         })?;

@@ -9,13 +9,14 @@
 //! All rounds run on the metadata leader. Its [`RoomLedger`] keeps concurrent rounds from counting
 //! on the same room.
 
-use crate::alarms::{Alarms, LowResources};
+use crate::alarms::Alarms;
 use crate::cluster::rpc::AdminRequest;
 use crate::publish::PublishHandles;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_admission::Writer;
 use warren_memory::pools::low_mark;
 use warren_model::FeatureLevel;
 use warren_model::command::QueueLocation;
@@ -78,10 +79,14 @@ impl Amount {
         }
     }
 
-    /// Returns whether a replay with this cost must pause while these alarms are raised.
-    pub(super) fn is_blocked_by(self, low: LowResources) -> bool {
-        let is_affected = (low.disk && self.disk > 0) || (low.memory && self.memory > 0);
-        is_affected && !SMALL.covers(self)
+    /// Returns a replay with this cost, to which the limit of `vhost` applies.
+    pub(super) fn writer(self, vhost: Option<&str>) -> Writer<'_> {
+        let is_large = !SMALL.covers(self);
+        Writer::Replay {
+            vhost: vhost.filter(|_| self != Self::default()),
+            takes_disk: is_large && self.disk > 0,
+            takes_memory: is_large && self.memory > 0,
+        }
     }
 
     fn covers(self, other: Self) -> bool {
@@ -139,9 +144,6 @@ impl Room {
                 room.small = room.small.combine(other.small, u64::min);
             }
         }
-        let low = handles.alarms.low_on_any_node();
-        room.large.disk *= u64::from(!low.disk);
-        room.large.memory *= u64::from(!low.memory);
         room
     }
 }
@@ -162,7 +164,11 @@ impl<'a> Admissions<'a> {
         vhost: &str,
         cost: Amount,
     ) -> bool {
-        if cost != Amount::default() && handles.alarms.is_vhost_blocked(vhost) {
+        if handles
+            .alarms
+            .decide(cost.writer(Some(vhost)), || [])
+            .is_err()
+        {
             return false;
         }
         if self.measured.is_none() && cost != Amount::default() {
@@ -236,13 +242,12 @@ mod tests {
         let mut round = round(&ledger, disk(0), disk(2));
         let admitted = [2, 1, 1, 1].map(|mib| round.admit_measured(disk(mib)));
         assert_eq!(admitted, [false, true, true, false]);
-        let low = |memory, disk| LowResources {
-            memory,
-            disk,
-            is_buffer_alarm: false,
+        let replay = |takes_disk| Writer::Replay {
+            vhost: Some("/"),
+            takes_disk,
+            takes_memory: false,
         };
-        assert!(disk(2).is_blocked_by(low(false, true)));
-        assert!(!disk(2).is_blocked_by(low(true, false)));
-        assert!(!disk(1).is_blocked_by(low(true, true)));
+        assert_eq!(disk(2).writer(Some("/")), replay(true));
+        assert_eq!(disk(1).writer(Some("/")), replay(false));
     }
 }

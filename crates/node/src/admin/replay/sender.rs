@@ -10,9 +10,7 @@ use crate::publish::PublishHandles;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
 use warren_model::command::Destination;
 use warren_model::message::Message;
 use warren_model::metadata::{DELIVERY_DELAY, RecordFlags, RecordMetadata, delay_ms};
@@ -23,7 +21,6 @@ use warren_routing::{Publish, ReplayBinding, ReplayRound, Route};
 
 /// The record bytes without a result at which a round waits for them.
 const UNCONFIRMED_MAX: usize = 2 << 20;
-const ALARM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The index of a binding in its round, a queue that the binding leads to, and a record's size.
 type ReplayTag = (usize, QueueId, usize);
@@ -159,15 +156,11 @@ impl<'a> ReplaySender<'a> {
     /// Waits while publishers have taken the room for which the replay was admitted.
     async fn wait_for_alarms(&self, cost: Amount) -> Option<()> {
         let alarms = &self.handles.alarms;
-        if !alarms.is_active() {
+        let decide = || alarms.decide(cost.writer(None), || []);
+        if decide().is_ok() {
             return Some(());
         }
-        let cleared = async {
-            while cost.is_blocked_by(alarms.low_on_any_node()) {
-                sleep(ALARM_POLL_INTERVAL).await;
-            }
-        };
-        timeout(COMMAND_TIMEOUT, cleared).await.ok()
+        alarms.wait_for(COMMAND_TIMEOUT, decide).await.ok()
     }
 
     /// Returns the queues that a binding leads a message to, and whether `x-delay` applies in each.

@@ -14,7 +14,10 @@ pub enum RestoreError {
     /// A shard's leader did not complete the step, which may have been applied.
     #[error("{0} is unavailable; check its shard with `warrenctl doctor`")]
     Unavailable(String),
-    /// A node is short of memory or disk space.
+    /// The node has yet to count the bytes of a virtual host under its current limit.
+    #[error("the bytes of a virtual host are being counted; retry in a moment")]
+    Counting,
+    /// A node is short of memory or disk space, or a virtual host has reached its `max-bytes`.
     #[error("waiting for an alarm to clear: {0}")]
     Alarm(&'static str),
     /// The upload does not fit on a node's disk, or could raise its alarm.
@@ -44,6 +47,7 @@ impl RestoreError {
         match self {
             Self::NoLease
             | Self::Unavailable(_)
+            | Self::Counting
             | Self::Alarm(_)
             | Self::NoSpace
             | Self::Replaying(_) => true,

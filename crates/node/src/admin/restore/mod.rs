@@ -12,6 +12,8 @@
 mod error;
 mod pacing;
 mod targets;
+#[cfg(test)]
+mod tests;
 mod upload;
 
 pub use error::RestoreError;
@@ -30,9 +32,10 @@ use std::time::Duration;
 use targets::{Target, Targets, describe};
 use tokio::time::{Instant, sleep};
 use upload::Upload;
+use warren_admission::Writer;
 use warren_backup::{Frame, QueueInfo, QueueKind};
 use warren_memory::Pool;
-use warren_model::command::QueueLocation;
+use warren_model::command::{QueueLocation, VhostLimit};
 use warren_model::mqtt::Store;
 use warren_model::{FeatureLevel, QueueId, QueueRef};
 use warren_queue::load::{LoadItem, LoadRequest, LoadResponse, LoadStep, LoadTarget};
@@ -50,6 +53,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Restore {
     handles: Arc<PublishHandles>,
     options: RestoreOptions,
+    obeys_byte_limits: bool,
 }
 
 impl Restore {
@@ -58,7 +62,13 @@ impl Restore {
         Self {
             handles: admin.publish.clone(),
             options,
+            obeys_byte_limits: true,
         }
+    }
+
+    /// Lets loads continue into a virtual host that has reached its `max-bytes`.
+    pub fn ignore_byte_limits(&mut self) {
+        self.obeys_byte_limits = false;
     }
 
     /// Returns the state of each queue, and changes nothing.
@@ -66,8 +76,9 @@ impl Restore {
     /// # Errors
     /// See [`RestoreError`].
     pub async fn check(&self, queues: &[QueueInfo]) -> Result<Vec<TargetState>, RestoreError> {
-        self.run(&self.resolve(queues)?, LoadStep::Check, |_| true)
-            .await
+        let targets = self.resolve(queues)?;
+        self.check_usage_is_known(queues)?;
+        self.run(&targets, LoadStep::Check, |_| true).await
     }
 
     /// Claims the queues, and returns their states. Claims none if any has a conflict or is loaded.
@@ -78,6 +89,7 @@ impl Restore {
         let stops = |state: &TargetState| {
             matches!(state, TargetState::Conflict(_) | TargetState::Loaded { .. })
         };
+        self.check_table()?;
         self.create_stores(queues).await?;
         let targets = self.resolve(queues)?;
         let before = self.run(&targets, LoadStep::Check, |_| true).await?;
@@ -108,7 +120,11 @@ impl Restore {
         let queues = upload::queues_of(&frames);
         let targets = self.resolve(&queues)?;
         targets.require_all()?;
-        self.wait_until_ready(&targets).await?;
+        let has_messages = frames
+            .iter()
+            .any(|frame| matches!(frame, Frame::Message(_)));
+        self.wait_until_ready(&targets, self.obeys_byte_limits && has_messages)
+            .await?;
         let stepped_ms = self.handles.cluster.clock.stepped_ms();
         frames
             .iter_mut()
@@ -166,10 +182,6 @@ impl Restore {
             .iter()
             .filter(|info| info.kind == QueueKind::Retained)
         {
-            // The table of a node that has just joined has neither the level nor the virtual host.
-            if !cluster.metadata().may_route() {
-                return Err(RestoreError::NoLease);
-            }
             if cluster.level() < FeatureLevel::MQTT_AND_STOMP {
                 return Err(RestoreError::Unsupported);
             }
@@ -183,16 +195,32 @@ impl Restore {
     }
 
     fn resolve<'a>(&self, queues: &'a [QueueInfo]) -> Result<Targets<'a>, RestoreError> {
-        let metadata = self.handles.cluster.metadata();
-        // A stale table would report a queue as missing, and the restore would skip it.
-        if !metadata.may_route() {
+        self.check_table()?;
+        Targets::resolve(&self.handles.cluster.metadata().table().read(), queues)
+    }
+
+    /// Fails until the node has counted the bytes under each of the limits, as it does soon after a change.
+    fn check_usage_is_known(&self, queues: &[QueueInfo]) -> Result<(), RestoreError> {
+        let table = self.handles.cluster.metadata().table().read();
+        let is_known = |queue: &QueueInfo| {
+            let usage = self.handles.alarms.vhost_usage(&queue.vhost);
+            usage.map(|usage| usage.limit)
+                == table.effective_vhost_limit(&queue.vhost, VhostLimit::MaxBytes)
+        };
+        let is_known = queues.iter().all(is_known);
+        is_known.then_some(()).ok_or(RestoreError::Counting)
+    }
+
+    fn check_table(&self) -> Result<(), RestoreError> {
+        let cluster = &self.handles.cluster;
+        // A stale table would lack the level, or report a queue as missing so that the restore skips it.
+        if !cluster.metadata().may_route() {
             return Err(RestoreError::NoLease);
         }
-        let table = metadata.table().read();
-        if table.level() < FeatureLevel::BACKUPS {
+        if cluster.level() < FeatureLevel::BACKUPS {
             return Err(RestoreError::Unsupported);
         }
-        Targets::resolve(&table, queues)
+        Ok(())
     }
 
     /// Runs a step on the selected targets. Returns a state for every queue of the call, which is
@@ -277,9 +305,21 @@ impl Restore {
         }
     }
 
-    async fn wait_until_ready(&self, targets: &Targets<'_>) -> Result<(), RestoreError> {
-        let deadline = Instant::now() + WAIT_MAX;
-        while let Some(error) = self.obstacle(targets).await {
+    async fn wait_until_ready(
+        &self,
+        targets: &Targets<'_>,
+        is_limited: bool,
+    ) -> Result<(), RestoreError> {
+        let (alarms, deadline) = (&self.handles.alarms, Instant::now() + WAIT_MAX);
+        let decide = || {
+            targets.found.values().try_for_each(|target| {
+                let vhost = is_limited.then_some(&*target.info.vhost);
+                alarms.decide(Writer::Load { vhost }, || [target.queue().location])
+            })
+        };
+        let verdict = alarms.wait_for(WAIT_MAX, decide).await;
+        verdict.map_err(|reason| RestoreError::Alarm(reason.text()))?;
+        while let Some(error) = self.find_replay(targets).await {
             if Instant::now() >= deadline {
                 return Err(error);
             }
@@ -288,10 +328,7 @@ impl Restore {
         Ok(())
     }
 
-    async fn obstacle(&self, targets: &Targets<'_>) -> Option<RestoreError> {
-        if let Some(reason) = self.handles.alarms.alarm_reason() {
-            return Some(RestoreError::Alarm(reason));
-        }
+    async fn find_replay(&self, targets: &Targets<'_>) -> Option<RestoreError> {
         // The restored bindings must not receive the history, since their queues already did. The
         // replays of a history that has messages are for the bindings of clients.
         let replaying: Vec<_> = {

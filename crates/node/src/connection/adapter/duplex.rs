@@ -9,6 +9,7 @@ use crate::connection::driver::socket::ClientSocket;
 use crate::connection::queues::SessionHost;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_admission::Reason;
 use warren_host::{DuplexSession, Pressure, Stage};
 use warren_memory::{Charge, Pool};
 
@@ -90,11 +91,12 @@ impl Duplex {
     fn measure_pressure(&mut self, host: &SessionHost) -> Pressure {
         let alarms = &host.identity.handles.alarms;
         self.awaits_room = !host.has_room();
-        let is_alarm = host.is_blocked_by_alarm();
-        self.alarm_since = (is_alarm && !alarms.is_buffer_alarm())
+        let verdict = host.verdict();
+        self.alarm_since = verdict
+            .is_err_and(|reason| reason != Reason::Buffers)
             .then(|| self.alarm_since.unwrap_or_else(Instant::now));
         Pressure {
-            is_alarm,
+            is_alarm: verdict.is_err(),
             is_alarm_prolonged: self
                 .alarm_since
                 .is_some_and(|at| at.elapsed() >= ALARM_STALL_MAX),

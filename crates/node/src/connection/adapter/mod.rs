@@ -21,6 +21,7 @@ use std::task::Context;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use warren_admission::Reason;
 use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
 use warren_model::Refusal;
 
@@ -57,7 +58,7 @@ impl<P: QueueProtocol> Adapter<P> {
                 vhost = session.vhost,
                 client = session.client,
                 publishes,
-                blocked_by = self.host.blocked_reason(),
+                blocked_by = self.host.verdict().err().map(Reason::text),
                 "dropped the waiting publishes of a closed connection"
             );
         }

@@ -160,9 +160,9 @@ impl Intake<Session> for BlockingIntake {
         socket.consume(done);
         // If complete frames remain, the session is waiting for the timer or for an inbox message.
         if host.record_backlog(|| before > done || session.has_backlog())
-            && let Some(reason) = host.blocked_reason()
+            && let Err(reason) = host.verdict()
         {
-            session.set_blocked(Some(reason));
+            session.set_blocked(Some(reason.text()));
         }
     }
 }
@@ -206,7 +206,7 @@ impl QueueProtocol for Amqp091 {
     }
 
     fn observe_message(&mut self, message: &InboxMessage, host: &mut SessionHost) {
-        if matches!(message, InboxMessage::AlarmsChanged) && !host.is_blocked_by_alarm() {
+        if matches!(message, InboxMessage::AlarmsChanged) && host.verdict().is_ok() {
             self.session.set_blocked(None);
         }
     }

@@ -146,7 +146,7 @@ impl QueueProtocol for Amqp10 {
         status.stats = meter::stats(&connection.counts(), &connection.recent_counts(), period);
         let (publishers, _) = connection.link_counts();
         // A sender that obeys the closed window leaves no backlog.
-        let is_blocked = publishers > 0 && host.is_blocked_by_alarm();
+        let is_blocked = publishers > 0 && host.verdict().is_err();
         if is_blocked && connection.view().stage == Stage::Running {
             "blocked".clone_into(&mut status.state);
         }

@@ -54,7 +54,8 @@ impl ConnectionMemory {
     /// Returns the limit on unprocessed input, which is normally `input_max`. A blocked connection
     /// reads only to notice a disconnect, and nothing but the end of the block frees that input.
     pub(crate) fn input_max(&self, input_max: usize, is_blocked: bool) -> usize {
-        let may_finish = || self.unfinished.bytes() > 0 && self.alarms.is_buffer_alarm();
+        let may_finish =
+            || self.unfinished.bytes() > 0 && self.alarms.lets_begun_publishes_finish();
         if is_blocked && self.alarms.memory.is_scarce() && !may_finish() {
             input_max.min(BLOCKED_INPUT_BYTES_MAX)
         } else {

@@ -51,10 +51,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_host::{LoginError, ProtocolSession as _, Stage};
 
-/// Delay before input that the node could not accept is retried.
+/// Delay before input is retried that waits for the lease, a replay or its turn.
 pub(super) const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
-/// The same while a virtual host's byte limit blocks it, which can last for days.
-pub(super) const OVER_LIMIT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A connection whose input no protocol has consumed yet.
 pub(crate) struct Accepted<S> {

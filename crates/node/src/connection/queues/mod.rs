@@ -9,6 +9,7 @@
 //! Memory is bounded by the flow control windows, and counts towards the memory alarm. A consumer
 //! gets an additional window only when its shard's leader changes.
 
+mod admission;
 mod attachment;
 mod client_id;
 mod consumers;

@@ -6,12 +6,11 @@ use super::transactions::COMMITS;
 use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_host::{NoLease, Publish, PublishStatus, Publishing, QueueSession, Stage};
+use warren_host::{Publish, PublishStatus, Publishing, QueueSession, Stage};
 use warren_links::LocalRouting;
-use warren_model::command::QueueLocation;
 use warren_model::mqtt::Store;
-use warren_model::{FeatureLevel, ShardId, mutant};
-use warren_routing::{RouteError, STREAM};
+use warren_model::{FeatureLevel, mutant};
+use warren_routing::RouteError;
 
 /// How long a connection may hold more than [`UNFINISHED_BYTES_MAX`] of incomplete publishes while
 /// a resource alarm blocks it.
@@ -42,21 +41,7 @@ pub(super) fn outgoing<'a>(publish: &Publish<'a>) -> OutgoingMessage<'a> {
 
 impl Publishing for SessionHost {
     fn can_buffer_content(&mut self, has_begun: bool) -> bool {
-        if !self.passes_byte_limit(has_begun) {
-            return false;
-        }
-        let alarms = &self.handles.alarms;
-        if !self.is_blocked_by_node_alarm() {
-            return true;
-        }
-        if !alarms.is_buffer_alarm() || !has_begun {
-            return false;
-        }
-        let has_turn = alarms.take_turn(self.id);
-        if !has_turn {
-            self.wait.wait_for_turn();
-        }
-        has_turn
+        self.admit_content(has_begun)
     }
 
     fn may_impersonate(&self) -> bool {
@@ -98,35 +83,6 @@ impl Publishing for SessionHost {
 }
 
 impl SessionHost {
-    /// Returns the status of a publish that must wait for the lease or for the end of an alarm.
-    #[inline]
-    pub(super) fn check_admission(&mut self, publish: &Publish<'_>) -> Option<PublishStatus> {
-        match self.lease.check() {
-            Ok(true) => {}
-            Ok(false) => return Some(PublishStatus::Busy),
-            Err(NoLease) => return Some(PublishStatus::Unavailable(NO_LEASE.into())),
-        }
-        if !self.passes_byte_limit(publish.was_buffered) {
-            return Some(PublishStatus::Busy);
-        }
-        let alarms = &self.handles.alarms;
-        if alarms.blocks_only_some_shards() {
-            if self.wait.wait_for_shard(self.find_blocked_shard(publish)) {
-                return Some(PublishStatus::Busy);
-            }
-        } else if alarms.is_active() {
-            let may_finish = alarms.is_buffer_alarm() && publish.was_buffered;
-            if !may_finish && (self.is_blocked_by_node_alarm() || self.multiplies_memory(publish)) {
-                if self.drained_node.get().is_some() {
-                    self.wait.wait_for_turn();
-                }
-                return Some(PublishStatus::Busy);
-            }
-            alarms.end_turn(self.id);
-        }
-        None
-    }
-
     /// Passes a publish to the publisher, unless it must wait.
     #[inline]
     fn submit_publish(&mut self, publish: &Publish<'_>, timing: PublishTiming) -> PublishStatus {
@@ -174,7 +130,7 @@ impl SessionHost {
             }
         };
         // A link that relieves the alarm may publish forever, and must not keep dead clients open.
-        if publish.was_buffered && receivers.is_ok() && self.is_blocked_by_node_alarm() {
+        if publish.was_buffered && receivers.is_ok() && self.shortage().is_err() {
             *self.handles.alarms.publish_finished_at.lock() = Some(Instant::now());
         }
         let histories = self.publisher.take_history_count();
@@ -200,99 +156,6 @@ impl SessionHost {
         }
     }
 
-    /// Returns whether an alarm, or its virtual host's byte limit, keeps this session from beginning
-    /// publishes.
-    #[inline]
-    pub(crate) fn is_blocked_by_alarm(&self) -> bool {
-        self.is_blocked_by_node_alarm() || self.is_over_byte_limit()
-    }
-
-    /// Returns the reason to give the client, if it [is blocked](Self::is_blocked_by_alarm).
-    pub(crate) fn blocked_reason(&self) -> Option<&'static str> {
-        let reason = || self.handles.alarms.blocked_reason(self.identity.vhost());
-        self.is_blocked_by_alarm().then(reason).flatten()
-    }
-
-    #[inline]
-    fn is_blocked_by_node_alarm(&self) -> bool {
-        self.handles.alarms.is_active() && !self.avoids_blocked_shards() && !self.relieves_alarm()
-    }
-
-    /// Returns whether the alarms block only shards for which this session has no publish waiting.
-    fn avoids_blocked_shards(&self) -> bool {
-        let alarms = &self.handles.alarms;
-        alarms.blocks_only_some_shards()
-            && !self
-                .wait
-                .blocked_shard()
-                .is_some_and(|shard| alarms.is_shard_blocked(shard))
-    }
-
-    #[inline]
-    fn is_over_byte_limit(&self) -> bool {
-        self.handles.alarms.is_vhost_blocked(self.identity.vhost()) && !self.moves_within_vhost()
-    }
-
-    /// Returns whether the byte limit lets a publish proceed. One that has begun may finish, because it
-    /// would otherwise take the memory of all tenants for as long as its own is blocked.
-    #[inline]
-    pub(super) fn passes_byte_limit(&mut self, has_begun: bool) -> bool {
-        let is_within_limit = !self.is_over_byte_limit();
-        self.has_published_within_limit |= is_within_limit;
-        is_within_limit || (has_begun && self.has_published_within_limit)
-    }
-
-    /// Returns whether each publish of this session takes a message out of its virtual host.
-    #[cold]
-    fn moves_within_vhost(&self) -> bool {
-        self.moves_from.as_ref().is_some_and(|source| {
-            let table = self.handles.cluster.metadata().table().read();
-            let source = table.queue(self.identity.vhost(), source);
-            source.is_some_and(|queue| queue.kind != STREAM)
-        })
-    }
-
-    /// Returns whether this session's publishes take messages out of the memory of a node with an alarm.
-    fn relieves_alarm(&self) -> bool {
-        let alarms = &self.handles.alarms;
-        self.drained_node
-            .get()
-            .is_some_and(|node| alarms.is_low_on_memory(*node))
-            && !alarms.low_on_any_node().disk
-            && alarms.memory.alarm_threshold() > 0
-    }
-
-    /// Returns whether a link's publish could add more to the nodes with an alarm than it takes from them.
-    #[cold]
-    fn multiplies_memory(&self, publish: &Publish<'_>) -> bool {
-        let alarms = &self.handles.alarms;
-        let is_low = |place: &QueueLocation| matches!(place, QueueLocation::Node(node, _) if alarms.is_low_on_memory(*node));
-        let places = self.destinations(publish);
-        places.into_iter().filter(is_low).count() > 1
-    }
-
-    /// Returns a shard that a publish would reach, and that disk alarms block.
-    #[cold]
-    fn find_blocked_shard(&self, publish: &Publish<'_>) -> Option<ShardId> {
-        self.destinations(publish)
-            .into_iter()
-            .find_map(|place| match place {
-                QueueLocation::Shard(shard) => {
-                    self.handles.alarms.is_shard_blocked(shard).then_some(shard)
-                }
-                QueueLocation::Node(..) => None,
-            })
-    }
-
-    fn destinations(&self, publish: &Publish<'_>) -> Vec<QueueLocation> {
-        let vhost = self.identity.vhost();
-        let Some(LocalRouting::Into(queue)) = &self.link_routing else {
-            return self.publisher.destinations(vhost, &outgoing(publish));
-        };
-        let table = self.handles.cluster.metadata().table().read();
-        Vec::from_iter(table.queue(vhost, queue).map(|queue| queue.place))
-    }
-
     /// Returns whether the publisher's window has room for more input.
     pub(crate) fn has_room(&self) -> bool {
         !self.wait.awaits_window() && self.publisher.has_room()
@@ -305,10 +168,8 @@ impl SessionHost {
 
     /// Returns when a publish that had to wait must be retried.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
-        self.wait.retry_at(
-            || self.is_over_byte_limit(),
-            || self.publisher.has_room_for_items(),
-        )
+        self.wait
+            .retry_at(self.lease.is_held(), || self.publisher.has_room_for_items())
     }
 
     /// Returns whether a publish has had to wait since the last call, and must be retried.
@@ -319,7 +180,7 @@ impl SessionHost {
     /// Records whether the session has left input unprocessed. Returns whether that input is
     /// blocked, because publishes are not accepted.
     pub(crate) fn record_backlog(&mut self, has_backlog: impl FnOnce() -> bool) -> bool {
-        let node_accepts = self.lease.is_held() && !self.is_blocked_by_alarm();
+        let node_accepts = self.lease.is_held() && self.verdict().is_ok();
         self.wait.record_backlog(node_accepts, has_backlog)
     }
 
@@ -343,7 +204,7 @@ impl SessionHost {
         let since = self
             .wait
             .blocked_since()
-            .filter(|_| self.handles.alarms.is_active())?;
+            .filter(|_| self.shortage().is_err())?;
         // While other publishes finish, this one only waits for its turn.
         let finished_at = *self.handles.alarms.publish_finished_at.lock();
         let since = since.max(finished_at.unwrap_or(since));

@@ -10,6 +10,7 @@ use crate::auth::permissions::Access;
 use crate::cluster::wire::{QueueOperation, QueueRequestKind};
 use crate::connection::unread::Recipient;
 use crate::publish::{PublishTag, stores};
+use warren_admission::Writer;
 use warren_host::{
     HostReply, NoLease, PageOrder, Publish, PublishStatus, Publishing as _, StoredPage,
 };
@@ -89,19 +90,14 @@ impl SessionHost {
         shard: ShardId,
         retained: Option<&Publish<'_>>,
     ) -> bool {
-        if retained.is_some_and(|publish| !self.passes_byte_limit(publish.was_buffered)) {
-            return true;
-        }
-        let alarms = &self.handles.alarms;
-        let is_blocked = match retained {
-            None => alarms.is_disk_exhausted_in(shard),
-            Some(_) if alarms.blocks_only_some_shards() => alarms.is_shard_blocked(shard),
-            Some(publish) => {
-                alarms.is_active() && !(alarms.is_buffer_alarm() && publish.was_buffered)
-            }
+        let to = || [QueueLocation::Shard(shard)];
+        let verdict = match retained {
+            Some(publish) => self.decide_publish(publish.was_buffered, |_| to()),
+            None => self.handles.alarms.decide(Writer::FORWARD, to),
         };
-        if is_blocked {
-            return self.wait.wait_for_shard(Some(shard));
+        if let Err(reason) = verdict {
+            self.wait.wait_for_resources(reason);
+            return true;
         }
         let is_full = !self.publisher.has_room_for_items();
         if is_full {

@@ -1,8 +1,10 @@
 //! The reasons why a session's publish waits, and the time of its retry.
 
-use crate::connection::driver::{BLOCKED_RETRY_DELAY, OVER_LIMIT_RETRY_DELAY};
+use crate::alarms::RECHECK_INTERVAL;
+use crate::connection::driver::BLOCKED_RETRY_DELAY;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_admission::Reason;
 use warren_model::ShardId;
 
 /// How long a publish waits for an exchange to finish replaying its history.
@@ -12,7 +14,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(15);
 /// must still wait records them again.
 #[derive(Debug, Default)]
 pub(super) struct PublishWait {
-    /// When input became blocked by the lease, a replay or an alarm. It is retried periodically.
+    /// When input became blocked by the lease, a replay or an alarm.
     blocked_since: Option<Instant>,
     /// The shard whose lack of disk space has held back the last publish.
     blocked_shard: Option<ShardId>,
@@ -21,6 +23,8 @@ pub(super) struct PublishWait {
     awaits_replay: bool,
     awaits_window: bool,
     awaits_turn: bool,
+    /// Whether a verdict has held back a publish. The inbox announces the next change of the resources.
+    awaits_resources: bool,
     /// Whether a publish waits for the session's earlier ones, and whether any of those has finished.
     awaits_order: bool,
     has_order_advanced: bool,
@@ -46,17 +50,22 @@ impl PublishWait {
         self.awaits_order
     }
 
-    /// Records a wait during an alarm that lets some publishes continue.
+    /// Records a wait for a turn during a buffer alarm.
     pub(super) fn wait_for_turn(&mut self) {
         self.awaits_turn = true;
     }
 
-    /// Records the blocked shard that a publish would reach. Returns whether there is one.
-    pub(super) fn wait_for_shard(&mut self, shard: Option<ShardId>) -> bool {
-        self.blocked_shard = shard;
-        // The shard may be unblocked before the driver asks whether the session is blocked.
-        self.awaits_turn |= shard.is_some();
-        shard.is_some()
+    /// Records a wait for memory, disk space or the virtual host's limit.
+    pub(super) fn wait_for_resources(&mut self, reason: Reason) {
+        self.awaits_resources = true;
+        if let Reason::Shard(shard) = reason {
+            self.blocked_shard = Some(shard);
+        }
+    }
+
+    /// Records that a publish has passed a shortage.
+    pub(super) fn forget_blocked_shard(&mut self) {
+        self.blocked_shard = None;
     }
 
     /// Records a wait for an exchange to replay its history. Returns false if it has timed out.
@@ -82,16 +91,17 @@ impl PublishWait {
     /// Returns when the publish must be retried.
     pub(super) fn retry_at(
         &self,
-        is_over_byte_limit: impl FnOnce() -> bool,
+        has_lease: bool,
         window_has_room: impl FnOnce() -> bool,
     ) -> Option<Instant> {
         if let Some(since) = self.blocked_since
+            && has_lease
             && !self.awaits_turn
-            && is_over_byte_limit()
+            && !self.awaits_replay
         {
             // Other wake-ups must not postpone the retry, because its timer also sends the heartbeats.
-            let retries = since.elapsed().div_duration_f64(OVER_LIMIT_RETRY_DELAY) as u32;
-            return Some(since + OVER_LIMIT_RETRY_DELAY * (retries + 1));
+            let retries = since.elapsed().div_duration_f64(RECHECK_INTERVAL) as u32;
+            return Some(since + RECHECK_INTERVAL * (retries + 1));
         }
         if self.blocked_since.is_some() || self.awaits_replay {
             return Some(Instant::now() + BLOCKED_RETRY_DELAY);
@@ -112,6 +122,7 @@ impl PublishWait {
         std::mem::take(&mut self.awaits_replay)
             | std::mem::take(&mut self.awaits_window)
             | std::mem::take(&mut self.awaits_turn)
+            | std::mem::take(&mut self.awaits_resources)
             | std::mem::take(&mut self.awaits_order)
             | self.blocked_since.is_some()
     }
@@ -123,13 +134,10 @@ impl PublishWait {
         node_accepts: bool,
         has_backlog: impl FnOnce() -> bool,
     ) -> bool {
-        let can_publish = node_accepts && !self.awaits_replay && !self.awaits_turn;
+        let can_publish =
+            node_accepts && !self.awaits_replay && !self.awaits_turn && !self.awaits_resources;
         let is_blocked = !can_publish && has_backlog();
         self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or_else(Instant::now));
-        debug_assert!(
-            !is_blocked || self.retry_at(|| false, || false).is_some(),
-            "no event announces the end of a block, so it needs a timer"
-        );
         is_blocked
     }
 }
@@ -145,5 +153,18 @@ mod tests {
         tokio::time::advance(REPLAY_TIMEOUT).await;
         assert!(!wait.wait_for_replay() && !wait.take_retry());
         assert!(wait.wait_for_replay());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_waits_without_an_event_are_polled() {
+        let (mut wait, now) = (PublishWait::default(), Instant::now());
+        wait.wait_for_resources(Reason::Memory);
+        assert!(wait.record_backlog(true, || true));
+        let delay =
+            |wait: &PublishWait, has_lease| wait.retry_at(has_lease, || false).map(|at| at - now);
+        assert_eq!(delay(&wait, true), Some(RECHECK_INTERVAL));
+        assert_eq!(delay(&wait, false), Some(BLOCKED_RETRY_DELAY));
+        wait.wait_for_turn();
+        assert_eq!(delay(&wait, true), Some(BLOCKED_RETRY_DELAY));
     }
 }

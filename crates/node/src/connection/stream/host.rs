@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::Instant;
+use warren_admission::Writer;
 use warren_host::{Identity, NoLease};
 use warren_model::stream::{Amqp10Entry, StreamFilter, StreamStart, SubBatch};
 use warren_model::{Refusal, SessionId};
@@ -68,8 +69,8 @@ pub(super) struct StreamHost {
 }
 
 impl StreamHost {
-    pub(super) fn is_over_byte_limit(&self) -> bool {
-        self.handles.alarms.is_vhost_blocked(self.identity.vhost())
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease.is_held()
     }
 
     pub(super) fn new(identity: ClientIdentity) -> Self {
@@ -398,8 +399,11 @@ impl Host for StreamHost {
     }
 
     fn may_publish(&self, stream: StreamKey, is_deduplicated: bool) -> bool {
-        !self.handles.alarms.blocks_publish(|| [stream.location])
-            && !self.is_over_byte_limit()
+        let writer = Writer::publish(self.identity.vhost());
+        self.handles
+            .alarms
+            .decide(writer, || [stream.location])
+            .is_ok()
             && (!is_deduplicated || self.handles.streams.has_disk_space(stream))
     }
 

@@ -21,11 +21,12 @@ mod status;
 use super::ConnectionHandles;
 use super::driver::output::WRITE_HIGH;
 use super::driver::socket::{ClientSocket, READ_MAX};
-use super::driver::{self, BLOCKED_RETRY_DELAY, OVER_LIMIT_RETRY_DELAY, Profile, Protocol, Wakeup};
+use super::driver::{self, BLOCKED_RETRY_DELAY, Profile, Protocol, Wakeup};
 use super::events::ConnectionEvents;
 use super::identity::ClientIdentity;
 use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin, ListedObjects};
 use super::unread::UnreadAccount;
+use crate::alarms::RECHECK_INTERVAL;
 use crate::auth::login::counts::LoginProtocol;
 use crate::auth::permissions::Access;
 use crate::cluster::inbox::InboxMessage;
@@ -181,8 +182,8 @@ impl Protocol for StreamProtocol {
 
     fn deadline(&self) -> Option<Instant> {
         let until = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(self.host.now_ms()));
-        let retry_delay = || match self.host.is_over_byte_limit() {
-            true => OVER_LIMIT_RETRY_DELAY,
+        let retry_delay = || match self.host.has_lease() {
+            true => RECHECK_INTERVAL,
             false => BLOCKED_RETRY_DELAY,
         };
         let delays = [

@@ -3,7 +3,6 @@
 use super::NodeCallbacks;
 use crate::admin::observe;
 use crate::admin::queues::counts;
-use crate::alarms::LowResources;
 use crate::auth::audit;
 use crate::cluster::Loopback;
 use crate::cluster::batch_group::BatchGroup;
@@ -182,7 +181,7 @@ impl Handler for NodeCallbacks {
                     .send_to_node(peer.node, NodeMessage::LeaderElected { shard, term });
             }
             node.cluster.clock.compare_if_unsettled();
-            node.alarms.send_alarms_to(peer.node);
+            node.alarms.send_report_to(peer.node);
             node.access.send_usage_to(peer.node);
             node.health.send_condition_to(peer.node);
             if node.events().is_wanted() {
@@ -199,9 +198,7 @@ impl Handler for NodeCallbacks {
         node.metadata().table().note_pending_change();
         node.cluster.linked_peers.write().remove(&peer.node);
         node.cluster.queue_hosts.link_down(peer.node);
-        node.alarms.set_peer_alarms(peer.node, None);
-        node.alarms.set_stream_space(peer.node, false);
-        node.alarms.set_exhausted(peer.node, false);
+        node.alarms.remove_peer(peer.node);
         node.access.usage.set_peer_usage(peer.node, None);
         node.health.set_peer_condition(peer.node, None);
         node.messenger.retained.of(peer.node).lock().link_down();
@@ -321,22 +318,11 @@ impl Node {
             NodeMessage::Resubscribed => self
                 .workers
                 .broadcast(|| WorkerMessage::PeerResubscribed(from)),
-            NodeMessage::Alarms { memory, disk } => self.alarms.set_peer_alarms(
-                from,
-                Some(LowResources {
-                    memory,
-                    disk,
-                    is_buffer_alarm: false,
-                }),
-            ),
-            NodeMessage::BufferAlarm => self.alarms.set_peer_alarms(
-                from,
-                Some(LowResources {
-                    memory: true,
-                    disk: false,
-                    is_buffer_alarm: true,
-                }),
-            ),
+            report @ (NodeMessage::Alarms { .. }
+            | NodeMessage::BufferAlarm
+            | NodeMessage::StreamSpace { .. }
+            | NodeMessage::DiskRoom(_)
+            | NodeMessage::DiskExhausted { .. }) => self.alarms.handle_report(from, report),
             NodeMessage::LeadershipRequest { shard } => {
                 self.placement.inbox.record_leadership_request(shard, from)
             }
@@ -349,18 +335,11 @@ impl Node {
             NodeMessage::ReplicaRemoved { shard, last_log } => {
                 self.placement.inbox.record_removal(shard, last_log)
             }
-            NodeMessage::StreamSpace { is_short } => {
-                self.alarms.set_stream_space(from, is_short);
-            }
             NodeMessage::PendingChange => self.metadata().table().note_pending_change(),
             NodeMessage::ReplyCounts(sent) => replies::compare_counts(&self.publish, from, &sent),
             NodeMessage::RepliesLost(slots) => {
                 let slots = BTreeSet::from_iter(slots).into_iter().map(usize::from);
                 replies::cancel_callers(&self.publish, from, &Vec::from_iter(slots));
-            }
-            NodeMessage::DiskRoom(room) => self.alarms.set_room(from, *room),
-            NodeMessage::DiskExhausted { is_exhausted } => {
-                self.alarms.set_exhausted(from, is_exhausted)
             }
             NodeMessage::Condition(condition) => {
                 self.health.set_peer_condition(from, Some(*condition))

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_admission::Writer;
 use warren_host::{PublishOutcome, RejectReason};
 use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordMetadata;
@@ -180,11 +181,17 @@ fn advance(
         ..message.into()
     };
     let retained = retained_topic(client).zip(ticket);
-    let is_blocked = handles.alarms.is_vhost_blocked(vhost)
-        || (retained.is_some() && handles.alarms.is_active())
-        || handles
-            .alarms
-            .blocks_publish(|| publisher.destinations(vhost, &message));
+    let destinations = || {
+        let store = retained
+            .as_ref()
+            .and_then(|_| stores::find(&handles.cluster, vhost, Store::Retained));
+        let queues = publisher.destinations(vhost, &message).into_iter();
+        queues.chain(store.map(|store| store.location))
+    };
+    let is_blocked = handles
+        .alarms
+        .decide(Writer::publish(vhost), destinations)
+        .is_err();
     if is_blocked || !handles.cluster.metadata().may_route() {
         return Started::MustWait;
     }

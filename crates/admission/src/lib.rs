@@ -1,0 +1,24 @@
+//! Decides whether a write may proceed, given the memory and the disk space of all nodes.
+//!
+//! Each node keeps one [`ClusterResources`], which has its own [`NodeResources`] and the last report of each
+//! linked peer. Every [`Writer`] asks [`ClusterResources::decide`]. It then waits for the next change of the
+//! resources, or refuses the write if its caller cannot wait. No other code interprets an alarm.
+//!
+//! | module | job |
+//! |---|---|
+//! | `node` | one node's resources |
+//! | `majorities` | the shards that a set of full disks blocks |
+//! | `cluster` | the resources of all nodes, and the effects that follow from them |
+//! | `decide` | the rule for each writer |
+//!
+//! Cost: a change takes a few passes over the shards. A decision takes at most one over its destinations.
+
+mod cluster;
+mod decide;
+mod majorities;
+mod node;
+
+pub use cluster::{Blocking, ClusterResources};
+pub use decide::{Reason, TableShortage, Verdict, Writer};
+pub use majorities::BlockedShards;
+pub use node::{DiskRoom, MemoryLevel, NodeResources};
