@@ -46,6 +46,17 @@ pub struct RestoreTarget {
     /// Whether a restore has created it under another name.
     #[serde(default)]
     pub is_copy: bool,
+    /// The usage of its virtual host, if that has a `max-bytes`.
+    pub vhost_bytes: Option<VhostBytes>,
+}
+
+/// The usage of a virtual host that has a `max-bytes`.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct VhostBytes {
+    /// The bytes that count towards the limit.
+    pub bytes: u64,
+    /// The limit.
+    pub limit: u64,
 }
 
 /// The progress of one restore with one queue.

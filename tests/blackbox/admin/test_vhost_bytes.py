@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
+import subprocess
 
 import pytest
 
 from amqp import Connection, Deadline
 from amqp10_client import Client
 from incidents import await_finding, findings
-from launcher import TIMEOUT_S, Cluster
-from programs import warrenctl
+from launcher import HOST, TIMEOUT_S, Cluster
+from programs import WARRENCTL, isolated, warrenctl
 from targets import ApiError, eventually
 
 KIB = 1 << 10
@@ -245,3 +247,65 @@ def test_replay_of_a_history_waits_for_the_limit(cluster, messages):
         channel.queue_purge("q")
         eventually(lambda: length(cluster, "copy") == messages, TIMEOUT_S, "the replay continues")
         binder.drop()
+
+
+def back_up_and_delete(cluster, directory, messages):
+    """Returns the command that restores a deleted queue of that many messages."""
+    node = cluster.nodes[0]
+    warrenctl(node, "limit", "set", "max-bytes", "10MiB", "--vhost", "team")
+    eventually(lambda: usage(cluster, 1).get("blocked") is False, TIMEOUT_S, "the limit is raised")
+    fill(cluster, 1, "saved", messages)
+    warrenctl(node, "backup", "create", directory, "--vhost", "team")
+    cluster.api(1).delete("queues", "team", "saved")
+    warrenctl(node, "limit", "set", "max-bytes", "1000KiB", "--vhost", "team")
+    await_state(cluster, is_blocked=False, messages=0)
+    return "backup", "restore", directory, "--vhost", "team", "--queue", "saved"
+
+
+def start(cluster, restore):
+    address = {"WARREN_URL": f"http://{HOST}:{cluster.nodes[0].http}"}
+    return subprocess.Popen([WARRENCTL, *restore, "--yes"], env=isolated(address), stderr=subprocess.PIPE, text=True)
+
+
+def interrupt_after_claim(cluster, restore):
+    node = cluster.nodes[0]
+    warrenctl(node, "set_vm_memory_high_watermark", "0")
+    with start(cluster, restore) as command:
+        is_waiting = any("low on memory" in line for line in command.stderr)
+        command.kill()
+    warrenctl(node, "set_vm_memory_high_watermark", "0.4")
+    assert is_waiting
+
+
+def test_restore_that_does_not_fit_is_refused(cluster, tmp_path):
+    restore = back_up_and_delete(cluster, tmp_path / "backup", 8)
+    fill(cluster, 1, "live", 4)
+    await_state(cluster, is_blocked=False, messages=4)
+    for option in "--dry-run", "--yes":
+        refusal = warrenctl(cluster.nodes[0], *restore, option, status=65).stderr
+        assert re.search(r"holds 400.* KiB and would get 800.* KiB, but has a max-bytes of 1000.* KiB", refusal), refusal
+    assert [queue["name"] for queue in cluster.api(1).get("queues", "team")] == ["live"]
+
+
+def test_restore_waits_while_the_virtual_host_is_blocked(cluster, tmp_path):
+    restore = back_up_and_delete(cluster, tmp_path / "backup", 2)
+    fill(cluster, 1, "live", 1)
+    await_state(cluster, is_blocked=False, messages=1)
+    interrupt_after_claim(cluster, restore)
+    fill(cluster, 1, "live", 9)
+    await_state(cluster, is_blocked=True, messages=10)
+    with start(cluster, restore) as command:
+        is_waiting = any("max-bytes" in line for line in command.stderr)
+        cluster.api(1).delete("queues", "team", "live", "contents")
+        assert is_waiting and command.wait(TIMEOUT_S) == 0
+    assert length(cluster, "saved") == 2
+
+
+def test_restore_into_an_empty_virtual_host_completes_even_if_repeated(cluster, tmp_path):
+    restore = back_up_and_delete(cluster, tmp_path / "backup", 15)
+    assert "will block its publishers" in warrenctl(cluster.nodes[0], *restore, "--dry-run").stderr
+    interrupt_after_claim(cluster, restore)
+    fill(cluster, 1, "live", 10)
+    await_state(cluster, is_blocked=True, messages=10)
+    warrenctl(cluster.nodes[0], *restore, "--yes")
+    assert length(cluster, "saved") == 15

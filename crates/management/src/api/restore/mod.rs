@@ -61,9 +61,13 @@ async fn begin(
 async fn load(
     State(node): NodeState,
     Options(options): Options,
+    parameters: QueryParams,
     Frames(frames): Frames,
 ) -> Result<StatusCode, Error> {
-    let restore = Restore::new(node.admin(), options);
+    let mut restore = Restore::new(node.admin(), options);
+    if parameters.is_true("ignore_max_bytes") {
+        restore.ignore_byte_limits();
+    }
     paced(node.admin(), |pace| restore.load(frames, pace)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

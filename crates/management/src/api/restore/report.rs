@@ -1,6 +1,6 @@
 //! Describes the targets of a restore: their progress, and the settings under which they keep messages.
 
-use warren_api_types::restore::{RestoreState, RestoreTarget, RestoreTargets};
+use warren_api_types::restore::{RestoreState, RestoreTarget, RestoreTargets, VhostBytes};
 use warren_backup::{QueueInfo, QueueKind};
 use warren_node::Node;
 use warren_node::restore::{LoadConflict, TargetState, upload_budget};
@@ -39,6 +39,13 @@ pub(super) fn build(
             needs_explicit_type: defaults.any(|kind| kind != "classic"),
             is_claimed_by_other: *state == TargetState::Conflict(LoadConflict::OtherRestore),
             is_copy: find(&table, queue).is_some_and(|view| is_restored_copy(view.arguments)),
+            vhost_bytes: node
+                .alarms()
+                .vhost_usage(&queue.vhost)
+                .map(|usage| VhostBytes {
+                    bytes: usage.bytes,
+                    limit: usage.limit,
+                }),
             ..progress_of(*state)
         }
     };

@@ -9,7 +9,7 @@ use crate::route::schema::typed;
 use crate::route::{Budget, Route, post};
 use warren_api_types::restore::RestoreTargets;
 
-const OPTIONS: [Query; 3] = [
+const OPTIONS: [Query; 4] = [
     Query::flag(
         "isolated",
         "In a check, derive the settings from the given definitions alone",
@@ -19,6 +19,10 @@ const OPTIONS: [Query; 3] = [
         "Add to queues that have messages, and keep them in service",
     ),
     Query::flag("restart_ttl", "Count TTLs and retention from the restore"),
+    Query::flag(
+        "ignore_max_bytes",
+        "Load messages into blocked virtual hosts",
+    ),
 ];
 
 #[rustfmt::skip]

@@ -5,6 +5,7 @@
 
 pub(super) mod abort;
 mod api;
+mod byte_limits;
 mod claims;
 mod conflicts;
 mod definitions;
@@ -78,7 +79,8 @@ pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         .filter(|flag| flag.1)
         .map(|flag| (flag.0, "true"))
         .collect();
-    let api = RestoreApi::new(context, source.restore_id(&flags), flags);
+    let open = |flags: Vec<_>| RestoreApi::new(context, source.restore_id(&flags), flags);
+    let api = byte_limits::select_api(&source, flags, open)?;
     let make_plan = |source: &mut Source| {
         context.with_progress("checking the cluster", || Plan::new(source, &api, options))
     };

@@ -10,6 +10,7 @@ use warren_model::FeatureLevel;
 
 use super::Options;
 use super::api::RestoreApi;
+use super::byte_limits;
 use super::claims::{Claims, is_claimed};
 use super::conflicts;
 use super::definitions::{Importer, Stage};
@@ -65,6 +66,9 @@ impl Plan {
         let mut found = conflicts::destructive(source, &importer, Stage::Parameters, &definitions)?;
         if !is_loaded {
             found.extend(loads.conflicts());
+            found.extend(byte_limits::conflicts(
+                &loads.filter(|_, target| target.conflict.is_none()),
+            ));
             found.extend(conflicts::differing(source, &definitions)?);
             found.extend(conflicts::destructive(
                 source,

@@ -1,0 +1,85 @@
+//! Applies the `max-bytes` of the cluster's virtual hosts to a restore.
+//!
+//! A restore must fit beside the messages that a virtual host has, and its loads wait while that is blocked.
+//! A virtual host without messages is exempt, so that a disaster recovery completes. The exemption is a part
+//! of the restore's id, so a repeated command finds it in the queues' progress.
+
+use std::collections::BTreeMap;
+
+use warren_api_types::restore::{RestoreTarget, VhostBytes};
+use warren_backup::StoredQueue;
+
+use super::api::RestoreApi;
+use super::claims::{Claims, is_claimed};
+use super::source::{Skip, Source};
+use crate::failure::Failure;
+use crate::output::{cell_of, format_size, write_status};
+
+const EXEMPT: (&str, &str) = ("ignore_max_bytes", "true");
+
+/// Returns the requests of the restore with `flags`, to which it adds the exemption if that applies.
+pub(super) fn select_api<'a>(
+    source: &Source,
+    mut flags: Vec<(&'a str, &'a str)>,
+    open: impl Fn(Vec<(&'a str, &'a str)>) -> RestoreApi<'a>,
+) -> Result<RestoreApi<'a>, Failure> {
+    let limited = open(flags.clone());
+    let targets = limited.check_all(&source.queues)?.queues;
+    if targets.iter().any(is_claimed) {
+        return Ok(limited);
+    }
+    flags.push(EXEMPT);
+    let exempt = open(flags);
+    let additions = additions(source.queues.iter().zip(&targets));
+    let is_exempt = additions.values().any(|(usage, _)| usage.bytes == 0)
+        || (targets.iter().any(|target| target.is_claimed_by_other)
+            && exempt
+                .check_all(&source.queues)?
+                .queues
+                .iter()
+                .any(is_claimed));
+    Ok(if is_exempt { exempt } else { limited })
+}
+
+/// Returns the queues of the virtual hosts in which a new restore does not fit. Warns of those that are exempt.
+pub(super) fn conflicts(loads: &Claims) -> Vec<Skip> {
+    if loads.iter().any(|(_, target)| is_claimed(target)) {
+        return Vec::new();
+    }
+    let mut reasons = BTreeMap::new();
+    for (vhost, (VhostBytes { bytes, limit }, added)) in additions(loads.iter()) {
+        if bytes.saturating_add(added) < limit {
+            continue;
+        }
+        let [held, added, limit] = [bytes, added, limit].map(format_size);
+        if bytes == 0 {
+            write_status(&format!(
+                "warning: vhost '{}' gets {added}, so its max-bytes of {limit} will block its publishers",
+                cell_of(&vhost)
+            ));
+        } else {
+            let reason = format!(
+                "its vhost holds {held} and would get {added}, but has a max-bytes of {limit}; raise that limit"
+            );
+            reasons.insert(vhost, reason);
+        }
+    }
+    let skip = |(queue, _): (&StoredQueue, _)| {
+        let reason = reasons.get(queue.info.vhost.as_str())?;
+        Some(Skip::of_queue(&queue.info, reason))
+    };
+    loads.iter().filter_map(skip).collect()
+}
+
+/// Returns the usage of each limited virtual host that gets messages, and their size.
+fn additions<'a>(
+    queues: impl Iterator<Item = (&'a StoredQueue, &'a RestoreTarget)>,
+) -> BTreeMap<&'a str, (VhostBytes, u64)> {
+    let mut vhosts = BTreeMap::new();
+    for (queue, target) in queues.filter(|(queue, _)| queue.bytes > 0) {
+        if let Some(usage) = target.vhost_bytes {
+            vhosts.entry(&*queue.info.vhost).or_insert((usage, 0)).1 += queue.bytes;
+        }
+    }
+    vhosts
+}
