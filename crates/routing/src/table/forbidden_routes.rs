@@ -4,7 +4,7 @@
 //! exchanges and dead-letter routes. A message may have any key, unless a dead-letter route fixes it.
 //!
 //! Cost: each of the user's bindings is judged once, and again after the user changes. While any is
-//! forbidden, each new version of the table repeats the walk.
+//! forbidden, each new version of the table repeats the walk, for at most [`ROUTES_MAX`] routes.
 
 use crate::route::{Publish, Route};
 use crate::table::Table;
@@ -13,6 +13,10 @@ use crate::table::view::BindingView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_model::command::Destination;
+
+/// The walk holds the table's lock. Beyond this many routes it therefore ends, and counts every object of the
+/// virtual host as reached.
+const ROUTES_MAX: usize = 10_000;
 
 /// The forbidden bindings of one user in one virtual host, as of one version of the table.
 #[derive(Debug, Default)]
@@ -34,6 +38,8 @@ struct Reach {
     ends: BTreeMap<DestinationSlot, u32>,
     /// Set if messages enter the default exchange with their own keys, which can name any queue.
     every_queue: Option<u32>,
+    /// Set if the walk has ended at [`ROUTES_MAX`].
+    everything: Option<u32>,
 }
 
 impl ForbiddenRoutes {
@@ -92,7 +98,13 @@ impl ForbiddenRoutes {
     ) -> Option<BindingView<'a>> {
         debug_assert_eq!(self.index, table.index());
         let vhost = table.find_vhost(vhost)?;
-        let reached = |slot| self.reach.ends.get(&slot).copied();
+        let reached = |slot| {
+            self.reach
+                .ends
+                .get(&slot)
+                .copied()
+                .or(self.reach.everything)
+        };
         let number = match end {
             Destination::Queue(name) => {
                 let slot = table.find_queue(vhost, name.as_bytes())?;
@@ -109,9 +121,15 @@ impl ForbiddenRoutes {
 impl Reach {
     fn of(table: &Table, bindings: impl Iterator<Item = u32>) -> Self {
         let (mut reach, mut visited) = (Self::default(), BTreeSet::new());
+        let mut routes = 0;
         for origin in bindings {
             let mut pending = vec![table.bindings.get(origin).destination];
             while let Some(end) = pending.pop() {
+                routes += 1;
+                if routes + pending.len() > ROUTES_MAX {
+                    reach.everything = Some(origin);
+                    return reach;
+                }
                 if !visited.insert(end) {
                     continue;
                 }
@@ -126,6 +144,7 @@ impl Reach {
                     let bound = table
                         .bindings
                         .iter(BindingList::Source, exchange.outgoing.head);
+                    let bound = bound.take(ROUTES_MAX);
                     pending.extend(bound.map(|number| table.bindings.get(number).destination));
                     pending.extend(table.alternate(slot).map(DestinationSlot::exchange));
                 }
@@ -182,7 +201,9 @@ impl Reach {
     }
 
     fn exceeds(&self, other: &Self) -> bool {
-        self.every_queue.is_some() && other.every_queue.is_none()
-            || self.ends.keys().any(|end| !other.ends.contains_key(end))
+        other.everything.is_none()
+            && (self.everything.is_some()
+                || self.every_queue.is_some() && other.every_queue.is_none()
+                || self.ends.keys().any(|end| !other.ends.contains_key(end)))
     }
 }

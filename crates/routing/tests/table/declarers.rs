@@ -78,6 +78,19 @@ fn update_judges_each_declaration_once_and_reports_new_routes() {
 }
 
 #[test]
+fn walk_of_too_many_routes_reaches_everything() {
+    let mut world = world_at(FeatureLevel::SAFE_DEFAULTS);
+    world.queue("other");
+    world.run_as("ann", Command::Bind(exchange_binding("x", "k", "y")));
+    let bind = |n: u32| Definition::Binding(binding("y", &n.to_string(), "other"));
+    for (numbers, expected) in [(0..9_999, &[][..]), (9_999..10_000, &["k"])] {
+        let definitions = numbers.map(bind).collect();
+        world.run_as("root", Command::Import { definitions });
+        assert_eq!(keys(&world, "ann"), expected);
+    }
+}
+
+#[test]
 fn import_records_its_user_and_an_administrators_import_erases_it() {
     let mut world = world_at(FeatureLevel::SAFE_DEFAULTS);
     for (user, expected) in [("ann", &["k"][..]), ("bob", &["k"]), ("root", &[])] {
