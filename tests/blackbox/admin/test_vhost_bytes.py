@@ -309,3 +309,30 @@ def test_restore_into_an_empty_virtual_host_completes_even_if_repeated(cluster, 
     await_state(cluster, is_blocked=True, messages=10)
     warrenctl(cluster.nodes[0], *restore, "--yes")
     assert length(cluster, "saved") == 15
+
+
+def test_repeated_restore_still_skips_a_virtual_host_that_it_does_not_fit(cluster, tmp_path):
+    fill(cluster, 1, "saved", 8)
+    with connect(cluster, 1, "/") as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.queue_declare("unlimited")
+        assert channel.routed("", "unlimited", b"m")
+    warrenctl(cluster.nodes[0], "backup", "create", tmp_path / "backup")
+    cluster.api(1).delete("queues", "/", "unlimited")
+    cluster.api(1).delete("queues", "team", "saved")
+    fill(cluster, 1, "live", 4)
+    await_state(cluster, is_blocked=False, messages=4)
+    restore = "backup", "restore", tmp_path / "backup", "--skip-conflicts"
+    interrupt_after_claim(cluster, restore)
+    assert "has a max-bytes of" in warrenctl(cluster.nodes[0], *restore, "--yes").stdout
+    assert length(cluster, "saved") == 0
+
+
+def test_restored_stream_with_a_size_limit_does_not_count(cluster, tmp_path):
+    fill(cluster, 1, "bounded", 12, arguments={"x-queue-type": "stream", "x-max-length-bytes": 1 << 30})
+    warrenctl(cluster.nodes[0], "backup", "create", tmp_path / "backup", "--vhost", "team")
+    cluster.api(1).delete("queues", "team", "bounded")
+    fill(cluster, 1, "live", 1)
+    await_state(cluster, is_blocked=False, messages=1)
+    assert "restored 12 messages" in warrenctl(cluster.nodes[0], "backup", "restore", tmp_path / "backup", "--yes").stdout

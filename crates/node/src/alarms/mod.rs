@@ -44,8 +44,8 @@ use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_storage::Storage;
 
 /// How often a write that waits for resources asks again without an event, because its destinations may
-/// have changed. A blocked connection also sends its heartbeats then.
-pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// have changed.
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's alarms and watermarks.
 pub struct Alarms {

@@ -10,7 +10,7 @@ use crate::connection::queues::SessionHost;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_admission::Reason;
-use warren_host::{DuplexSession, Pressure, Stage};
+use warren_host::{DuplexSession, Pressure};
 use warren_memory::{Charge, Pool};
 
 /// How long an alarm may stop the input of a connection with consumers.
@@ -51,12 +51,6 @@ impl<S: DuplexSession> Intake<S> for Duplex {
 
     fn has_yielded(&self, session: &S, host: &SessionHost) -> bool {
         session.can_resume() || (self.awaits_room && host.has_room())
-    }
-
-    /// The consumers of an open connection keep postponing the retry, which must not postpone the
-    /// other deadlines.
-    fn is_retry_urgent(&self, session: &S) -> bool {
-        session.view().stage != Stage::Running
     }
 
     fn process<T>(

@@ -97,8 +97,8 @@ impl<P: QueueProtocol> Protocol for Adapter<P> {
 
     fn retry_at(&self) -> Option<Instant> {
         let at = self.host.retry_at()?;
-        let is_urgent = self.intake.is_retry_urgent(self.protocol.session());
-        is_urgent.then_some(at)
+        // An open connection has the retry among its other deadlines, such as its heartbeats.
+        (self.protocol.session().view().stage != Stage::Running).then_some(at)
     }
 
     fn deadline(&self) -> Option<Instant> {

@@ -109,8 +109,6 @@ pub(in crate::connection) trait Intake<S> {
     fn has_yielded(&self, _: &S, _: &SessionHost) -> bool {
         false
     }
-    /// Returns whether the host's retry replaces all other deadlines.
-    fn is_retry_urgent(&self, session: &S) -> bool;
     /// Retries waiting work, and passes the socket's input to the session.
     fn process<T>(
         &mut self,

@@ -130,10 +130,6 @@ impl Intake<Session> for BlockingIntake {
         host.is_blocked()
     }
 
-    fn is_retry_urgent(&self, _: &Session) -> bool {
-        true
-    }
-
     fn process<T>(
         &mut self,
         session: &mut Session,

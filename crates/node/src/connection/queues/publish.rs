@@ -168,8 +168,10 @@ impl SessionHost {
 
     /// Returns when a publish that had to wait must be retried.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
+        // No event announces the lease, which may have returned since the last attempt.
+        let awaits_event = self.lease.is_held() && self.verdict().is_err();
         self.wait
-            .retry_at(self.lease.is_held(), || self.publisher.has_room_for_items())
+            .retry_at(awaits_event, || self.publisher.has_room_for_items())
     }
 
     /// Returns whether a publish has had to wait since the last call, and must be retried.

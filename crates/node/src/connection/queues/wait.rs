@@ -88,18 +88,18 @@ impl PublishWait {
         self.awaits_window
     }
 
-    /// Returns when the publish must be retried.
+    /// Returns when the publish must be retried. `awaits_event` is whether only a verdict blocks the session.
     pub(super) fn retry_at(
         &self,
-        has_lease: bool,
+        awaits_event: bool,
         window_has_room: impl FnOnce() -> bool,
     ) -> Option<Instant> {
         if let Some(since) = self.blocked_since
-            && has_lease
+            && awaits_event
             && !self.awaits_turn
             && !self.awaits_replay
         {
-            // Other wake-ups must not postpone the retry, because its timer also sends the heartbeats.
+            // Other wake-ups must not postpone the retry.
             let retries = since.elapsed().div_duration_f64(RECHECK_INTERVAL) as u32;
             return Some(since + RECHECK_INTERVAL * (retries + 1));
         }
@@ -161,7 +161,7 @@ mod tests {
         wait.wait_for_resources(Reason::Memory);
         assert!(wait.record_backlog(true, || true));
         let delay =
-            |wait: &PublishWait, has_lease| wait.retry_at(has_lease, || false).map(|at| at - now);
+            |wait: &PublishWait, has_event| wait.retry_at(has_event, || false).map(|at| at - now);
         assert_eq!(delay(&wait, true), Some(RECHECK_INTERVAL));
         assert_eq!(delay(&wait, false), Some(BLOCKED_RETRY_DELAY));
         wait.wait_for_turn();

@@ -4,13 +4,15 @@
 //! A virtual host without messages is exempt, so that a disaster recovery completes. The exemption is a part
 //! of the restore's id, so a repeated command finds it in the queues' progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use warren_api_types::restore::{RestoreTarget, VhostBytes};
-use warren_backup::StoredQueue;
+use warren_backup::{QueueKind, QueueNumber, StoredQueue};
 
 use super::api::RestoreApi;
 use super::claims::{Claims, is_claimed};
+use super::definitions::{Stage, rows_by_vhost};
+use super::settings;
 use super::source::{Skip, Source};
 use crate::failure::Failure;
 use crate::output::{cell_of, format_size, write_status};
@@ -42,13 +44,20 @@ pub(super) fn select_api<'a>(
 }
 
 /// Returns the queues of the virtual hosts in which a new restore does not fit. Warns of those that are exempt.
-pub(super) fn conflicts(loads: &Claims) -> Vec<Skip> {
-    if loads.iter().any(|(_, target)| is_claimed(target)) {
-        return Vec::new();
-    }
+pub(super) fn conflicts(
+    source: &Source,
+    api: &RestoreApi<'_>,
+    loads: &Claims,
+) -> Result<Vec<Skip>, Failure> {
+    // An earlier attempt has admitted these. It may have skipped the others because they did not fit.
+    let claimed = loads.iter().filter(|(_, target)| is_claimed(target));
+    let admitted = BTreeSet::from_iter(claimed.map(|(queue, _)| &*queue.info.vhost));
+    let bounded = bounded_logs(source, api, loads)?;
+    let loads = loads
+        .filter(|queue, target| target.conflict.is_none() && !bounded.contains(&queue.info.number));
     let mut reasons = BTreeMap::new();
     for (vhost, (VhostBytes { bytes, limit }, added)) in additions(loads.iter()) {
-        if bytes.saturating_add(added) < limit {
+        if admitted.contains(vhost) || bytes.saturating_add(added) < limit {
             continue;
         }
         let [held, added, limit] = [bytes, added, limit].map(format_size);
@@ -68,7 +77,28 @@ pub(super) fn conflicts(loads: &Claims) -> Vec<Skip> {
         let reason = reasons.get(queue.info.vhost.as_str())?;
         Some(Skip::of_queue(&queue.info, reason))
     };
-    loads.iter().filter_map(skip).collect()
+    Ok(loads.iter().filter_map(skip).collect())
+}
+
+/// Returns the streams and histories that will have a size limit of their own, and so do not count.
+fn bounded_logs(
+    source: &Source,
+    api: &RestoreApi<'_>,
+    loads: &Claims,
+) -> Result<BTreeSet<QueueNumber>, Failure> {
+    let logs = loads.filter(|queue, target| {
+        target.vhost_bytes.is_some()
+            && matches!(queue.info.kind, QueueKind::Stream(_) | QueueKind::History)
+    });
+    if logs.queues.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let policies = rows_by_vhost(source, &[Stage::Vhosts, Stage::Policies])?;
+    let checked = settings::check(api, &logs.queues, &policies, |visit| {
+        source.read_definitions(visit)
+    })?;
+    let bounded = checked.iter().filter(|log| log.target.bytes_max.is_some());
+    Ok(bounded.map(|log| log.queue.info.number).collect())
 }
 
 /// Returns the usage of each limited virtual host that gets messages, and their size.

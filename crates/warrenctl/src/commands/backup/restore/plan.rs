@@ -66,9 +66,7 @@ impl Plan {
         let mut found = conflicts::destructive(source, &importer, Stage::Parameters, &definitions)?;
         if !is_loaded {
             found.extend(loads.conflicts());
-            found.extend(byte_limits::conflicts(
-                &loads.filter(|_, target| target.conflict.is_none()),
-            ));
+            found.extend(byte_limits::conflicts(source, api, &loads)?);
             found.extend(conflicts::differing(source, &definitions)?);
             found.extend(conflicts::destructive(
                 source,
