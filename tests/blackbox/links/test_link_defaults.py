@@ -2,6 +2,7 @@
 
 import json
 import socket
+import time
 
 import pytest
 
@@ -165,6 +166,25 @@ def test_edit_of_key_and_rights_swaps_the_keys_of_a_paused_shovel(site, maker, c
     assert site.channel.routed("amq.topic", "order.public", b"public")
     site.api.put("shovels", site.vhost, "s", "resume")
     assert site.take_bodies("q", 1) == [b"public"]
+
+
+@pytest.mark.parametrize("password", ["rotated", "mistyped"])
+def test_edit_of_key_and_password_loses_no_message_of_both_keys(site, password):
+    old = site.uri_with(EVERYTHING)
+    site.put("shovel", "s", from_topic(old, site.local_uri, "order.*"))
+    site.await_shovel(state="running")
+    site.api.put("shovels", site.vhost, "s", "pause")
+    site.await_shovel(state="paused")
+    if password == "rotated":
+        site.api.put("users", "limited", body={"password": "new", "tags": ""})
+    new = from_topic(old.replace(":p@", ":new@"), site.local_uri, "*.eu")
+    site.api.put("shovels", "vhost", site.vhost, "s", body={"value": new})
+    if password == "rotated":
+        until(lambda: shovel_keys(site) == ["*.eu"])
+    else:
+        # The old key would be unbound at once, and again after half a second.
+        time.sleep(1.5)
+    assert site.channel.routed("amq.topic", "order.eu", b"both")
 
 
 def test_imported_edit_is_not_bound_with_the_rights_of_the_former_author(site):

@@ -211,12 +211,30 @@ impl ShovelQueue {
         if uri.address.is_none() && !self.host.table().vhost_exists(uri.vhost_or("/")) {
             return Ok(());
         }
-        let mut source = self.connect(uri).await?;
+        let next = successors.and_then(|queues| self.successor(queues));
+        let (mut source, uri) = match self.connect(uri).await {
+            Ok(source) => (source, uri),
+            // The edit may be due to a changed password.
+            Err(failure) => {
+                let uris = next.iter().flat_map(|next| next.shovel.source_uris.iter());
+                let mut uris = uris.filter(|new| new.address.is_some());
+                let new = uris.find(|new| {
+                    new.address == uri.address && new.vhost_or("/") == uri.vhost_or("/")
+                });
+                let (next, new) = next.as_ref().zip(new).ok_or(failure)?;
+                (next.connect(new).await?, new)
+            }
+        };
         let deleted = self
             .delete_at((&mut source, uri), successors, attempt)
             .await;
         source.close().await;
         deleted
+    }
+
+    fn successor(&self, queues: &Queues) -> Option<Self> {
+        let name = self.successor_name(&self.current_shovel()?)?;
+        queues.lock().get(&name).cloned()
     }
 
     async fn connect(&self, uri: &Uri) -> Result<Connection, Failure> {
@@ -296,7 +314,11 @@ impl ShovelQueue {
             };
         };
         // The login may be limited to one connection.
-        if uri.address.is_some() && next.shovel.source_uris.iter().any(|new| new == uri) {
+        let has_same_login = |new: &Uri| {
+            (&new.address, &new.vhost, &new.user, &new.password)
+                == (&uri.address, &uri.vhost, &uri.user, &uri.password)
+        };
+        if uri.address.is_some() && next.shovel.source_uris.iter().any(has_same_login) {
             return match next.bind(source).await {
                 Err(failure) if is_refusal(&failure) && source.is_open() => {
                     source.call(CHANNEL, Method::ChannelOpen).await.map(drop)
@@ -324,7 +346,11 @@ impl ShovelQueue {
                 });
             }
         }
-        Ok(())
+        // A mistyped password says nothing about the rights, so the old queue keeps collecting.
+        match uri.address {
+            Some(_) => Err(source.failure("the new definition cannot log in")),
+            None => Ok(()),
+        }
     }
 
     async fn bind(&self, source: &mut Connection) -> Result<(), Failure> {
