@@ -296,6 +296,26 @@ def test_user_cannot_extend_or_adopt_its_forbidden_binding(node, tenant):
         tenant.amqp().channel().get("q")
 
 
+@pytest.mark.parametrize("removal", ["binding", "exchange", "queue", "policy", "overriding policy"])
+def test_user_cannot_remove_a_route_to_read_what_it_has_collected(node, tenant, removal):
+    tenant.admin.exchange_declare("last", "fanout")
+    tenant.admin.queue_bind("q", "last", "")
+    tenant.admin.queue_declare("first", arguments={"x-message-ttl": 0})
+    tenant.api.put("policies", tenant.name, "p", body={"pattern": "^first$", "definition": {"dead-letter-exchange": "last"}})
+    forbid_binding_to(tenant, "q", "first")
+    tenant.set_password(tenant.name, "policymaker")
+    api = node.api(tenant.name, tenant.name)
+    remove = {
+        "binding": lambda: tenant.amqp().channel().queue_unbind("q", "last", ""),
+        "exchange": lambda: tenant.amqp().channel().exchange_delete("last"),
+        "queue": lambda: tenant.amqp().channel().queue_delete("first"),
+        "policy": lambda: api.delete("policies", tenant.name, "p"),
+        "overriding policy": lambda: api.put("policies", tenant.name, "o", body={"pattern": "", "priority": 9, "definition": {"max-length": 9}}),
+    }
+    with pytest.raises((ChannelClosed, ApiError), match="an administrator must remove or repeat it"):
+        remove[removal]()
+
+
 def test_bindings_of_a_super_stream_are_those_of_its_creator(tenant):
     tenant.node.api(tenant.name, tenant.name).put("stream", "super-streams", tenant.name, "orders", body={"partitions": 1})
     tenant.permit(read="^orders-0$")

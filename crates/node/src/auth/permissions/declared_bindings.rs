@@ -4,6 +4,8 @@
 //! stays, so that the queue's other consumers lose no message. Other users' bindings do not count:
 //! an administrator may bind a queue for a consumer who could not.
 //!
+//! The queues keep the messages when a route to them ends, so the user may not remove those routes either.
+//!
 //! Cost: a check is a few lookups, because the node keeps each user's [`ForbiddenRoutes`]. Only the
 //! users who have any, or who have just declared a binding, are reviewed after a change of the table.
 
@@ -71,7 +73,7 @@ impl AccessControl {
         self.check_declared_bindings(table, user, vhost, &Destination::Queue(queue.to_owned()))
     }
 
-    /// Authorizes (403) a bind or an unbind.
+    /// Authorizes (403) a bind.
     pub(crate) fn check_binding(
         &self,
         table: &Table,
@@ -87,6 +89,69 @@ impl AccessControl {
         // Otherwise the user could collect forbidden messages in a queue, unbind it, and read them.
         let source = Destination::Exchange(binding.source.clone());
         self.check_declared_bindings(table, user, vhost, &source)
+    }
+
+    /// Authorizes (403) an unbind.
+    pub(crate) fn check_unbinding(
+        &self,
+        table: &Table,
+        user: &Principal,
+        vhost: &str,
+        binding: &Binding,
+    ) -> Result<(), Refusal> {
+        self.check_binding(table, user, vhost, binding)?;
+        let check = |end| self.check_declared_bindings(table, user, vhost, end);
+        let source = Destination::Exchange(binding.source.clone());
+        check(&source).or_else(|_| check(&binding.destination))
+    }
+
+    /// Authorizes (403) the deletion of an exchange.
+    pub(crate) fn check_exchange_deletion(
+        &self,
+        table: &Table,
+        user: &Principal,
+        vhost: &str,
+        name: &str,
+    ) -> Result<(), Refusal> {
+        user.check_exchange_deletion(table, vhost, name)?;
+        self.check_no_forbidden_binding(table, user, vhost)
+    }
+
+    /// Authorizes (403) the deletion of a queue. Unless it dead-letters, that leaves no forbidden message behind.
+    pub(crate) fn check_queue_deletion(
+        &self,
+        table: &Table,
+        user: &Principal,
+        vhost: &str,
+        name: &str,
+    ) -> Result<(), Refusal> {
+        user.check(table, vhost, Access::Configure, "queue", name)?;
+        let checked =
+            self.check_declared_bindings(table, user, vhost, &Destination::Queue(name.to_owned()));
+        let dead_letters = |queue| table.queue_settings(&queue).dead_letters.is_some();
+        match checked.is_err() && table.queue(vhost, name).is_some_and(dead_letters) {
+            true => checked,
+            false => Ok(()),
+        }
+    }
+
+    /// Returns a 403 refusal if an internal user has any forbidden binding in `vhost`. It guards the changes
+    /// that could end any route, such as those of policies.
+    pub fn check_no_forbidden_binding(
+        &self,
+        table: &Table,
+        user: &Principal,
+        vhost: &str,
+    ) -> Result<(), Refusal> {
+        let has_any = |review: &mut Review| !review.routes.is_empty();
+        if !user.is_internal() || self.with_review(table, user.name(), vhost, has_any) != Some(true)
+        {
+            return Ok(());
+        }
+        Err(Refusal::access_refused(format!(
+            "user '{}' has a binding in vhost '{vhost}' that it may no longer create; an administrator must remove or repeat it",
+            user.name()
+        )))
     }
 
     /// Returns a 403 refusal if an internal user has declared a binding that leads to `end`, and may
@@ -118,7 +183,7 @@ impl AccessControl {
             Destination::Exchange(name) => ("exchange", name),
         };
         Err(Refusal::access_refused(format!(
-            "{text}; the user's binding of it leads to {kind} '{name}', and an administrator must remove or repeat it"
+            "{text}; the user's binding of it may lead to {kind} '{name}', and an administrator must remove or repeat it"
         )))
     }
 

@@ -148,7 +148,8 @@ impl AccessControl {
             if user.is_administrator(&table) {
                 return Ok(());
             }
-            user.check_policy(&table, policy)
+            user.check_policy(&table, policy)?;
+            self.check_no_forbidden_binding(&table, user, &policy.vhost)
         };
         user.decide(check).await
     }

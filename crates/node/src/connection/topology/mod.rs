@@ -60,8 +60,9 @@ impl Topology for ClientIdentity {
 
     fn check_exchange_deletion(&self, name: &str) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
-        self.principal()
-            .check_exchange_deletion(&table, self.vhost(), name)
+        self.handles
+            .access
+            .check_exchange_deletion(&table, self.principal(), self.vhost(), name)
             .map_err(|refusal| self.audit_refusal("exchange.delete", name, refusal))
     }
 
@@ -148,7 +149,10 @@ impl Topology for ClientIdentity {
     }
 
     fn check_configure_permission(&self, queue: &str) -> Result<(), Refusal> {
-        self.may(Access::Configure, "queue", queue)
+        let table = self.handles.cluster.metadata().table().read();
+        self.handles
+            .access
+            .check_queue_deletion(&table, self.principal(), self.vhost(), queue)
             .map_err(|refusal| self.audit_refusal("queue.delete", queue, refusal))
     }
 
@@ -260,7 +264,13 @@ impl Topology for ClientIdentity {
     }
 
     fn check_unbind(&self, command: &Binding) -> DeclareCheck {
-        if let Err(refusal) = self.may_bind(command) {
+        let (access, table) = (
+            &self.handles.access,
+            self.handles.cluster.metadata().table(),
+        );
+        let checked =
+            access.check_unbinding(&table.read(), self.principal(), self.vhost(), command);
+        if let Err(refusal) = checked {
             return DeclareCheck::Refused(self.audit_refusal(
                 "binding.delete",
                 &command.source,
