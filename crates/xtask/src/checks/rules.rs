@@ -193,6 +193,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "smallvec",
     "snap",
     "thiserror",
+    "twox-hash",
 ];
 
 /// The clippy configuration that forbids impure calls.
