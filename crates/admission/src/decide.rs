@@ -89,7 +89,7 @@ pub enum Reason {
     Memory,
     /// The only alarms are [buffer alarms](MemoryLevel::Buffers), which a publish that has begun passes.
     Buffers,
-    /// Disks are full, whatever the destination is.
+    /// Disks are full for every destination.
     Disk,
     /// This destination lacks disk space.
     Shard(ShardId),

@@ -25,7 +25,7 @@ pub struct DiskRoom {
     pub shards_without_room: Vec<ShardId>,
 }
 
-/// What a node is short of. By default, that is nothing.
+/// The shortages of a node. The default has none.
 ///
 /// The disk's thresholds are separate flags, because each has its own hysteresis and its own message.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

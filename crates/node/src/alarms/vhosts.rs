@@ -73,7 +73,7 @@ impl Alarms {
             .filter(|vhost| is_blocked(&after, vhost))
             .cloned()
             .collect();
-        // Whoever sees a block in the API must find it in force.
+        // A block must be in force before the API shows it.
         if has_changed {
             self.update(|resources| Arc::make_mut(resources).set_blocked_vhosts(blocked));
         }
