@@ -4,7 +4,7 @@
 //! stays, so that the queue's other consumers lose no message. Other users' bindings do not count:
 //! an administrator may bind a queue for a consumer who could not.
 //!
-//! The queues keep the messages when a route to them ends, so the user may not remove those routes either.
+//! The queues keep the messages when a route to them ends, so the user may not unbind or delete those routes either.
 //!
 //! Cost: a check is a few lookups, because the node keeps each user's [`ForbiddenRoutes`]. Only the
 //! users who have any, or who have just declared a binding, are reviewed after a change of the table.
@@ -117,7 +117,7 @@ impl AccessControl {
         self.check_no_forbidden_binding(table, user, vhost)
     }
 
-    /// Authorizes (403) the deletion of a queue. Unless it dead-letters, that leaves no forbidden message behind.
+    /// Authorizes (403) the deletion of a queue. One that dead-letters is a route to other queues.
     pub(crate) fn check_queue_deletion(
         &self,
         table: &Table,
