@@ -203,7 +203,7 @@ mod tests {
     const SIZED: &str = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nallow";
     const UNTIL_CLOSE: &str = "HTTP/1.0 200 OK\r\n\r\nallow";
 
-    /// What a read finds after the response.
+    /// The state of the stream after the response.
     #[derive(Clone, Copy)]
     enum End {
         Open,

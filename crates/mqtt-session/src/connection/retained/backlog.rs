@@ -3,8 +3,8 @@
 //!
 //! The store first confirms that it has routed the page's values. That can wait for another client's queue,
 //! so deliveries of other topics continue meanwhile. Each of the session's queues then reports its length,
-//! and at most that many deliveries are sent. Messages may expire or be purged instead, which the connection
-//! is not told, so it asks again while it is idle.
+//! and at most that many deliveries are sent. Messages may expire or be purged instead, without notice
+//! to the connection, so it asks again while it is idle.
 
 use super::{Connection, Stage, channel};
 use crate::connection::deliver::Outbox;

@@ -49,7 +49,7 @@ const IN_FLIGHT_BYTES: usize = 16 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One restore. The value itself has no state.
+/// One restore. The value holds only its options.
 pub struct Restore {
     handles: Arc<PublishHandles>,
     options: RestoreOptions,
