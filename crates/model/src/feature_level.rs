@@ -45,6 +45,8 @@ pub struct FeatureLevel(pub u8);
 impl FeatureLevel {
     /// The level that every release supports.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
+    /// The lowest level at which a node serves, and that a peer must support. It is that of 1.1.0.
+    pub const OLDEST_SERVED: FeatureLevel = FeatureLevel(11);
     /// The highest level that this release supports.
     pub const NEWEST: FeatureLevel = FeatureLevel(12);
     /// Enables [`Command::Import`].
