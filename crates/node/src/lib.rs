@@ -17,6 +17,7 @@
 //! | `cluster` | the leader directory, the cluster's time, and messages to nodes and tasks | `Cluster`, `Messenger` |
 //! | `health` | this node's faults, and its reactions to them | [`Health`], `Stance` |
 //! | `auth` | logins, permissions, limits and auditing | [`AccessControl`], `Proposer` |
+//! | `reclaim` | caches and buffers that give memory back | `Evictable` |
 //! | `alarms` | memory and disk alarms, and the verdict on each write | [`Alarms`] |
 //! | `publish` | routing, batching and confirms | `Publisher` |
 //! | `streams` | appending to and reading streams | [`streams::Streams`] |
@@ -57,6 +58,7 @@ mod local;
 mod node;
 mod placement;
 mod publish;
+mod reclaim;
 mod recovery;
 pub mod spans;
 mod stats;

@@ -2,8 +2,8 @@
 //! results with its peers ([`reports`]), and keeps them in a [`ClusterResources`]. The rules for each
 //! [`Writer`] are in [`warren_admission`], and every write asks [`Alarms::decide`].
 //!
-//! The [`Ledger`] decides the memory alarm. Before it is raised, the node drops [`evictable`] values, and
-//! connections release [`spare`] memory. A virtual host can have a [byte limit](vhosts), which blocks only
+//! The [`Ledger`] decides the memory alarm. Before it is raised, the node [reclaims](crate::reclaim)
+//! memory. A virtual host can have a [byte limit](vhosts), which blocks only
 //! its own publishers.
 //!
 //! Two kinds of writes keep state behind their verdict: partly received publishes [take turns](buffers),
@@ -15,12 +15,9 @@
 
 pub(crate) mod additions;
 mod allowances;
-pub(crate) mod body_cache;
 pub(crate) mod buffers;
 pub(crate) mod disk;
-pub(crate) mod evictable;
 mod reports;
-pub(crate) mod spare;
 pub(crate) mod status;
 pub(crate) mod vhosts;
 pub(crate) mod watermarks;
@@ -29,6 +26,7 @@ use crate::cluster::Cluster;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
+use crate::reclaim::evictable::IdleValues;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,7 +61,7 @@ pub struct Alarms {
     is_withdrawn: AtomicBool,
     allowances: Mutex<allowances::Allowances>,
     vhosts: RwLock<BTreeMap<String, vhosts::VhostUsage>>,
-    idle_values: Mutex<evictable::IdleValues>,
+    pub(crate) idle_values: Arc<IdleValues>,
     turn: Mutex<Option<buffers::Turn>>,
     /// When a begun publish last finished during a buffer alarm.
     pub(crate) publish_finished_at: Mutex<Option<Instant>>,
@@ -96,7 +94,10 @@ impl Alarms {
             allowances: allowances::Allowances::new(cluster.settings().table_allowance_bytes)
                 .into(),
             vhosts: RwLock::default(),
-            idle_values: Mutex::default(),
+            idle_values: IdleValues::new(
+                cluster.local.memory.clone(),
+                cluster.settings().evictable_bytes_max,
+            ),
             turn: Mutex::default(),
             publish_finished_at: Mutex::default(),
             cluster,

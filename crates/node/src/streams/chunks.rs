@@ -19,8 +19,8 @@
 use super::StreamBatch;
 use super::timestamps::InClusterTime;
 use crate::alarms::Alarms;
-use crate::alarms::evictable::Evictable;
 use crate::cluster::clock::steps::ClockSteps;
+use crate::reclaim::evictable::Evictable;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -119,7 +119,7 @@ impl SharedChunks {
             batches.remove(at);
             return None;
         };
-        batch.chunks.set_idle(&self.alarms, Bytes::len);
+        batch.chunks.set_idle(&self.alarms.idle_values, Bytes::len);
         Some(read.respond_with(batch.next, chunks))
     }
 
@@ -145,7 +145,7 @@ impl SharedChunks {
             total -= oldest.bytes;
         }
         let mut chunks = Evictable::new(chunks.clone());
-        chunks.set_idle(&self.alarms, Bytes::len);
+        chunks.set_idle(&self.alarms.idle_values, Bytes::len);
         stream.batches.push_back(SharedBatch {
             key: (version, key),
             next: batch.next,
@@ -158,7 +158,7 @@ impl SharedChunks {
     /// reader's share, because a batch's last entry and an unpacked sub-batch come on top.
     pub(super) fn batch_bytes_max(&self) -> u64 {
         let batches = 2 * self.readers.load(Relaxed).max(1);
-        BATCH_BYTES_MIN.max(self.alarms.idle_bytes_max() / batches)
+        BATCH_BYTES_MIN.max(self.alarms.idle_values.bytes_max() / batches)
     }
 
     pub(super) fn add_reader(&self, stream: QueueId) {

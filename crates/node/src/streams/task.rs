@@ -5,7 +5,6 @@
 //! has no timer.
 
 use super::{StreamAppend, StreamError, StreamProgress, StreamSession, Streams};
-use crate::alarms::spare::{SpareReview, SpareUse};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::RECOVERED_REASON;
@@ -13,6 +12,7 @@ use crate::cluster::wire::{
     QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
 };
 use crate::publish::{PublishTag, Publisher};
+use crate::reclaim::spare::{SpareReview, SpareUse};
 use crate::tasks::SpawnBoxed as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -53,6 +53,7 @@ const CRATES: &[LayeredCrate] = &[
             "cluster",
             "health",
             "auth",
+            "reclaim",
             "alarms",
             "publish",
             "streams",
@@ -128,6 +129,27 @@ pub(super) fn rust_files(directory: &Path) -> Result<Vec<(PathBuf, String)>> {
     Ok(files)
 }
 
+/// Returns the source files of all crates other than those of tests, with their paths below `crates`.
+pub(super) fn shipped_files(root: &Path) -> Result<Vec<(PathBuf, String)>> {
+    let (crates, mut shipped) = (root.join("crates"), Vec::new());
+    for (path, text) in rust_files(&crates)? {
+        let path = path.strip_prefix(&crates)?;
+        let is_test = path.with_extension("").iter().any(|part| {
+            let part = part.to_string_lossy();
+            part == "testing" || part == "tests" || part.ends_with("_tests")
+        });
+        if !is_test && path.iter().nth(1).is_some_and(|part| part == "src") {
+            shipped.push((path.to_owned(), text));
+        }
+    }
+    Ok(shipped)
+}
+
+/// Returns whether a line opens the unit tests, which end a file.
+pub(super) fn is_start_of_tests(line: &str) -> bool {
+    line.ends_with("mod tests {")
+}
+
 /// Checks one file, given the components of its path without the extension.
 fn check_module(layers: &[&str], file: &[&str], text: &str) -> Vec<String> {
     let layer = match file {
@@ -170,7 +192,7 @@ pub(super) fn library_lines(text: &str) -> impl Iterator<Item = &str> {
     let previous = std::iter::once("").chain(lines.clone());
     lines
         .zip(previous)
-        .take_while(|(line, _)| !line.ends_with("mod tests {"))
+        .take_while(|(line, _)| !is_start_of_tests(line))
         .filter(|(line, previous)| !line.starts_with("//") && *previous != "#[cfg(test)]")
         .map(|(line, _)| line)
 }

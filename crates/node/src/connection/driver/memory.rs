@@ -1,7 +1,7 @@
 //! Counts a connection's memory, and decides when the connection releases its spare buffers.
 
 use crate::alarms::Alarms;
-use crate::alarms::spare::{BYTES_TOLERATED, SpareReview, SpareUse};
+use crate::reclaim::spare::{BYTES_TOLERATED, SpareReview, SpareUse};
 use std::sync::Arc;
 use tokio::time::Instant;
 use warren_memory::{Charge, Pool, round_down};

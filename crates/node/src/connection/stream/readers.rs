@@ -4,8 +4,8 @@
 //! dropped reads it again once it has credit. Readers take turns, one chunk at a time.
 
 use crate::alarms::Alarms;
-use crate::alarms::evictable::Evictable;
 use crate::connection::unread::Allowance;
+use crate::reclaim::evictable::Evictable;
 use crate::streams::{StreamBatch, StreamError, StreamSubscription, into_chunks};
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
@@ -182,7 +182,7 @@ impl Readers {
             }
         }
         for ready in &mut self.ready {
-            ready.batch.set_idle(alarms, Chunks::bytes);
+            ready.batch.set_idle(&alarms.idle_values, Chunks::bytes);
             if allowance.bytes > 0
                 && ready.waiting_bytes > allowance.entry_bytes_max
                 && may_receive(ready.key)

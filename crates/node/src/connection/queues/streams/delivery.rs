@@ -44,7 +44,7 @@ impl SessionHost {
         for (number, _permit) in self.streams.arrived.drain(..) {
             let consumer = self.streams.consumers.get_mut(&number);
             if let Some(batch) = consumer.and_then(|consumer| consumer.batch.as_mut()) {
-                batch.set_idle(&self.handles.alarms, BatchMessages::bytes);
+                batch.set_idle(&self.handles.alarms.idle_values, BatchMessages::bytes);
             }
         }
         waiting_bytes
@@ -173,7 +173,7 @@ impl SessionHost {
                 messages: delivered,
             });
             if finished_at.is_none() {
-                batch.set_idle(&self.handles.alarms, BatchMessages::bytes);
+                batch.set_idle(&self.handles.alarms.idle_values, BatchMessages::bytes);
                 consumer.batch = Some(batch);
                 return;
             }

@@ -12,9 +12,9 @@ mod link;
 mod task;
 
 use super::SessionHost;
-use crate::alarms::evictable::Evictable;
 use crate::cluster::inbox::{ReadPermit, StreamEvent};
 use crate::connection::registry::QueueUse;
+use crate::reclaim::evictable::Evictable;
 use crate::stats::connection::ConsumerInfo;
 use crate::streams::convert::{BatchMessages, Condition, Converter, Selection};
 use crate::streams::{ReaderLabel, StreamSession};

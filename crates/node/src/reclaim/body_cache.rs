@@ -1,15 +1,14 @@
 //! Counts the node's [`BodyCache`] in its pool, sizes it and lets it expire.
 
-use super::Alarms;
 use std::sync::Arc;
 use warren_consensus::BodyCache;
-use warren_memory::Pool;
+use warren_memory::{Ledger, Pool};
 
 /// Runs until the node stops. It does not wake while the cache is empty.
-pub(crate) async fn maintain_body_cache(alarms: Arc<Alarms>, cache: Arc<BodyCache>) {
-    let mut charge = alarms.memory.charge(Pool::SharedBodies);
+pub(crate) async fn maintain_body_cache(memory: Arc<Ledger>, cache: Arc<BodyCache>) {
+    let mut charge = memory.charge(Pool::SharedBodies);
     loop {
-        cache.set_limit(size_limit(&alarms));
+        cache.set_limit(size_limit(&memory));
         let bytes = cache.bytes();
         charge.set(bytes as u64);
         if bytes == 0 {
@@ -25,12 +24,12 @@ pub(crate) async fn maintain_body_cache(alarms: Arc<Alarms>, cache: Arc<BodyCach
 
 /// Returns the size of the largest body that a publisher may share. It does not depend on the cache's
 /// own limit, which is lifted while the cache is empty.
-pub(crate) fn body_bytes_max(alarms: &Alarms) -> usize {
-    BodyCache::body_bytes_max(size_limit(alarms))
+pub(crate) fn body_bytes_max(memory: &Ledger) -> usize {
+    BodyCache::body_bytes_max(size_limit(memory))
 }
 
-fn size_limit(alarms: &Alarms) -> usize {
-    usize::try_from(alarms.memory.limit(Pool::SharedBodies)).unwrap_or(usize::MAX)
+fn size_limit(memory: &Ledger) -> usize {
+    usize::try_from(memory.limit(Pool::SharedBodies)).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -44,7 +43,7 @@ mod tests {
         let node = start().await;
         for (watermark, expected) in [(64 << 20, 1 << 20), (4 << 30, 8 << 20)] {
             node.alarms.memory.set_watermark(Amount::Bytes(watermark));
-            assert_eq!(body_bytes_max(&node.alarms), expected);
+            assert_eq!(body_bytes_max(&node.alarms.memory), expected);
         }
     }
 }

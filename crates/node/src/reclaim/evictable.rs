@@ -6,22 +6,28 @@
 //!
 //! Cost: becoming idle and resuming each take one lock and O(log idle values).
 
-use super::Alarms;
+use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use warren_memory::{Charge, Pool};
+use warren_memory::{Charge, Ledger, Pool};
 
 /// A value that may be dropped between [`Self::set_idle`] and the next [`Self::get`].
 pub(crate) struct Evictable<T> {
     in_use: Option<T>,
-    /// The node that has the value while it is idle, and the value's key there.
-    idle: Option<(Arc<Alarms>, u64)>,
+    /// The pool that has the value while it is idle, and the value's key there.
+    idle: Option<(Arc<IdleValues>, u64)>,
 }
 
 /// A node's idle values.
+pub(crate) struct IdleValues {
+    memory: Arc<Ledger>,
+    configured_bytes_max: u64,
+    list: Mutex<IdleList>,
+}
+
 #[derive(Default)]
-pub(super) struct IdleValues {
+struct IdleList {
     /// Oldest first.
     values: BTreeMap<u64, (Box<dyn Any + Send>, Charge)>,
     last_key: u64,
@@ -45,30 +51,30 @@ impl<T: Send + 'static> Evictable<T> {
     }
 
     /// Lets the node count and drop the value. Does nothing unless it is in use.
-    pub(crate) fn set_idle(&mut self, alarms: &Arc<Alarms>, bytes_of: impl FnOnce(&T) -> usize) {
+    pub(crate) fn set_idle(&mut self, pool: &Arc<IdleValues>, bytes_of: impl FnOnce(&T) -> usize) {
         let Some(value) = self.in_use.take() else {
             return;
         };
         let bytes = bytes_of(&value) as u64;
         // A value that does not fit must not displace the others.
-        if bytes <= alarms.idle_bytes_max() {
-            let mut charge = alarms.memory.charge(Pool::StreamBatches);
+        if bytes <= pool.bytes_max() {
+            let mut charge = pool.memory.charge(Pool::StreamBatches);
             charge.set(bytes);
-            let mut idle = alarms.idle_values.lock();
+            let mut idle = pool.list.lock();
             idle.last_key += 1;
             let key = idle.last_key;
             idle.values.insert(key, (Box::new(value), charge));
             drop(idle);
-            alarms.evict_idle_values();
-            self.idle = Some((alarms.clone(), key));
+            pool.evict();
+            self.idle = Some((pool.clone(), key));
         }
     }
 }
 
 impl<T> Evictable<T> {
     fn take_idle(&mut self) -> Option<Box<dyn Any + Send>> {
-        let (alarms, key) = self.idle.take()?;
-        Some(alarms.idle_values.lock().values.remove(&key)?.0)
+        let (pool, key) = self.idle.take()?;
+        Some(pool.list.lock().values.remove(&key)?.0)
     }
 }
 
@@ -78,19 +84,27 @@ impl<T> Drop for Evictable<T> {
     }
 }
 
-impl Alarms {
+impl IdleValues {
+    pub(crate) fn new(memory: Arc<Ledger>, configured_bytes_max: u64) -> Arc<Self> {
+        Arc::new(Self {
+            memory,
+            configured_bytes_max,
+            list: Mutex::default(),
+        })
+    }
+
     /// Returns the memory that idle values may take at present.
-    pub(crate) fn idle_bytes_max(&self) -> u64 {
+    pub(crate) fn bytes_max(&self) -> u64 {
         self.memory
             .limit(Pool::StreamBatches)
-            .min(self.cluster.settings().evictable_bytes_max)
+            .min(self.configured_bytes_max)
     }
 
     /// Drops the oldest idle values until the others fit.
-    pub(crate) fn evict_idle_values(&self) {
+    pub(crate) fn evict(&self) {
         // Each value is freed after the lock is released.
-        let take_oldest = || self.idle_values.lock().values.pop_first();
-        let bytes_max = self.idle_bytes_max();
+        let take_oldest = || self.list.lock().values.pop_first();
+        let bytes_max = self.bytes_max();
         while self.memory.used(Pool::StreamBatches) > bytes_max && take_oldest().is_some() {}
     }
 }
@@ -104,10 +118,10 @@ mod tests {
     async fn oldest_idle_values_are_dropped_and_never_block_publishers() {
         let node = start().await;
         let (alarms, token) = (&node.alarms, Arc::new(()));
-        let third = alarms.idle_bytes_max() as usize / 3;
+        let third = alarms.idle_values.bytes_max() as usize / 3;
         let idle = |bytes| {
             let mut value = Evictable::new(token.clone());
-            value.set_idle(alarms, |_| bytes);
+            value.set_idle(&alarms.idle_values, |_| bytes);
             value
         };
         let mut values: Vec<_> = (0..3).map(|_| idle(third)).collect();
@@ -119,7 +133,7 @@ mod tests {
         );
         let kept = values.iter_mut().map(|value| value.get().is_some());
         assert!(kept.eq([true, false, true, true, true, false]));
-        values[0].set_idle(alarms, |_| third);
+        values[0].set_idle(&alarms.idle_values, |_| third);
         drop(values);
         assert_eq!(Arc::strong_count(&token), 1);
         assert_eq!(alarms.memory.used(Pool::StreamBatches), 0);
