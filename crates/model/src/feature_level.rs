@@ -354,6 +354,7 @@ impl Command {
             Command::ChangeLink(change) => change.action.level(),
             Command::Attributed(attributed) => attributed.level(),
             Command::Sweep(_) => FeatureLevel::SWEEPS,
+            Command::RecordExposures(_) => FeatureLevel::SAFE_DEFAULTS,
             Command::Undo(_) => FeatureLevel::ROUTING_HISTORY,
             Command::Apply(_) => FeatureLevel::TOPOLOGY_CHANGES,
             Command::Authored(_) => FeatureLevel::LINK_AUTHORS,

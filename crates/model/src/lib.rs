@@ -44,6 +44,6 @@ pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 pub use outcome::{CommandOutcome, Refusal};
 pub use queue_settings::QueueSettings;
 pub use table::{
-    author, change, command, consumer_group, definition, link, mqtt_client, outcome, ring, sweep,
-    topology, update,
+    author, change, command, consumer_group, definition, exposure, link, mqtt_client, outcome,
+    ring, sweep, topology, update,
 };

@@ -10,7 +10,7 @@ pub fn is_binding_record(key: &[u8]) -> bool {
 
 /// Whether a record belongs to a table that has only the exchanges, queues and bindings of `vhost`. With
 /// `queue`, it has only that queue and its bindings. Consumer groups, MQTT clients and the
-/// declarers of bindings are omitted.
+/// declarers and exposures of bindings are omitted.
 ///
 /// A corrupt record is selected, so that [`Table::restore`](crate::Table::restore) reports it.
 pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&str>) -> bool {
@@ -31,7 +31,12 @@ pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&
             binding.vhost == vhost
                 && queue.is_none_or(|queue| !binding.to_exchange && binding.destination == queue)
         }
-        Ok(Record::ConsumerGroup(_) | Record::MqttClient(..) | Record::Declarer(..)) => false,
+        Ok(
+            Record::ConsumerGroup(_)
+            | Record::MqttClient(..)
+            | Record::Declarer(..)
+            | Record::Exposure(_),
+        ) => false,
         Ok(_) | Err(_) => true,
     }
 }

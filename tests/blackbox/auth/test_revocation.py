@@ -296,24 +296,126 @@ def test_user_cannot_extend_or_adopt_its_forbidden_binding(node, tenant):
         tenant.amqp().channel().get("q")
 
 
-@pytest.mark.parametrize("removal", ["binding", "exchange", "queue", "policy", "overriding policy"])
-def test_user_cannot_remove_a_route_to_read_what_it_has_collected(node, tenant, removal):
+def is_barred(tenant, queue="q"):
+    try:
+        tenant.amqp().channel().get(queue, no_ack=False)
+    except ChannelClosed as closed:
+        assert "topic 'news.#'" in str(closed)
+        return True
+    return False
+
+
+def collect_through_dead_letters(tenant):
+    """Leaves a forbidden message in `q`, which has passed the queue `first` and the exchange `last`."""
     tenant.admin.exchange_declare("last", "fanout")
     tenant.admin.queue_bind("q", "last", "")
     tenant.admin.queue_declare("first", arguments={"x-message-ttl": 0})
     tenant.api.put("policies", tenant.name, "p", body={"pattern": "^first$", "definition": {"dead-letter-exchange": "last"}})
     forbid_binding_to(tenant, "q", "first")
+    assert tenant.admin.routed("amq.topic", "news.a", b"secret")
+    tenant.await_ready(1)
+
+
+@pytest.mark.parametrize("removal", ["binding", "exchange", "queue", "expiry", "policy", "overriding policy", "prune"])
+def test_bar_outlives_the_route(node, tenant, removal):
     tenant.set_password(tenant.name, "policymaker")
+    collect_through_dead_letters(tenant)
     api = node.api(tenant.name, tenant.name)
+
+    def expire():
+        tenant.api.put("operator-policies", tenant.name, "e", body={"pattern": "^first$", "definition": {"expires": 100}, "apply-to": "queues"})
+        eventually(lambda: "first" not in [queue["name"] for queue in tenant.api.get("queues", tenant.name)], TIMEOUT_S, "the queue expires")
+
     remove = {
         "binding": lambda: tenant.amqp().channel().queue_unbind("q", "last", ""),
         "exchange": lambda: tenant.amqp().channel().exchange_delete("last"),
         "queue": lambda: tenant.amqp().channel().queue_delete("first"),
+        "expiry": expire,
         "policy": lambda: api.delete("policies", tenant.name, "p"),
-        "overriding policy": lambda: api.put("policies", tenant.name, "o", body={"pattern": "", "priority": 9, "definition": {"max-length": 9}}),
+        "overriding policy": lambda: api.put("policies", tenant.name, "o", body={"pattern": "^first$", "priority": 9, "definition": {"max-length": 9}}),
+        "prune": lambda: api.request("POST", "definitions", tenant.name, "apply", body={"policies": []}, query="prune=true&match=%5Ep$&allow_loss=true"),
     }
-    with pytest.raises((ChannelClosed, ApiError), match="an administrator must remove or repeat it"):
-        remove[removal]()
+    remove[removal]()
+    assert is_barred(tenant)
+    assert tenant.admin.bodies("q") == [b"secret"]
+
+
+@pytest.mark.parametrize("remedy", ["permission", "binding", "new queue"])
+def test_bar_without_a_route_can_be_lifted(tenant, remedy):
+    collect_through_dead_letters(tenant)
+    tenant.admin.queue_delete("first")
+    assert is_barred(tenant)
+    if remedy == "permission":
+        tenant.permit_topics("^news")
+    elif remedy == "binding":
+        tenant.admin.queue_bind("q", "amq.topic", "news.#")
+    else:
+        tenant.admin.queue_delete("q")
+        tenant.admin.queue_declare("q")
+    assert not is_barred(tenant)
+
+
+def test_bar_without_a_route_follows_the_backlog(tenant):
+    collect_through_dead_letters(tenant)
+    tenant.admin.queue_delete("first")
+    tenant.admin.queue_declare("next")
+    assert not is_barred(tenant, "next")
+    tenant.api.put("policies", tenant.name, "n", body={"pattern": "^q$", "definition": {"dead-letter-exchange": "", "dead-letter-routing-key": "next"}})
+    assert is_barred(tenant, "next")
+
+
+def test_bar_outlives_its_source_exchange(tenant):
+    channel = tenant.amqp().channel()
+    channel.exchange_declare("own", "topic")
+    channel.queue_bind("q", "own", "news.#")
+    tenant.api.put("topic-permissions", tenant.name, tenant.name, body={"exchange": "own", "write": ".*", "read": "^other"})
+    assert tenant.admin.routed("own", "news.a", b"secret")
+    channel.exchange_delete("own")
+    assert is_barred(tenant)
+
+
+def test_bar_survives_a_restart_and_grows_without_a_session(tmp_path):
+    with Node(tmp_path) as node, Tenant(node) as tenant:
+        collect_through_dead_letters(tenant)
+        tenant.admin.queue_unbind("q", "last", "")
+        node.stop()
+        node.start()
+        node.wait_ready()
+        admin = tenant.amqp("guest").channel()
+        admin.confirm_select()
+        admin.queue_declare("later")
+        admin.queue_bind("later", "last", "")
+        assert admin.routed("amq.topic", "news.a", b"secret")
+        eventually(lambda: admin.exists("later").message_count == 1, TIMEOUT_S, "the dead letter arrives")
+        admin.queue_delete("first")
+        assert is_barred(tenant) and is_barred(tenant, "later")
+
+
+def test_dead_letters_of_a_forbidden_exclusive_queue_are_barred(tenant):
+    connection = tenant.amqp()
+    channel = connection.channel()
+    channel.queue_declare("own", exclusive=True, durable=False, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"})
+    channel.queue_bind("own", "amq.topic", "news.#")
+    tenant.permit_topics("^other")
+    assert is_barred(tenant)
+    connection.drop()
+    eventually(lambda: "own" not in [queue["name"] for queue in tenant.api.get("queues", tenant.name)], TIMEOUT_S, "the queue is deleted")
+    assert is_barred(tenant)
+
+
+@pytest.mark.parametrize("key", [None, "news.#", "other"])
+def test_retry_through_the_source_bars_other_queues_only_with_another_key(tenant, key):
+    channel = tenant.amqp().channel()
+    channel.queue_declare("work", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "wait"} if key else {"x-dead-letter-exchange": "amq.fanout"})
+    channel.queue_declare("wait", arguments={"x-dead-letter-exchange": "amq.topic"} | ({"x-dead-letter-routing-key": key} if key else {}))
+    channel.queue_bind("wait", "amq.fanout", "")
+    channel.queue_bind("work", "amq.topic", "news.#")
+    channel.queue_bind("q", "amq.topic", "other")
+    tenant.permit_topics("^other")
+    assert is_barred(tenant, "wait")
+    assert is_barred(tenant) == (key == "other")
+    if key != "other":
+        channel.queue_bind("q", "amq.topic", "other.new")
 
 
 def test_bindings_of_a_super_stream_are_those_of_its_creator(tenant):

@@ -212,6 +212,7 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::Barrier
             | Self::CreateStore(_)
+            | Self::RecordExposures(_)
             | Self::Replay(_)
             | Self::Sweep(_)
             | Self::ChangeConsumerGroup(_)

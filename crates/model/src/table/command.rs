@@ -230,6 +230,8 @@ pub enum Command {
     CreateStore(Box<crate::mqtt::CreateStore>),
     /// Changes the record of an MQTT connection.
     ChangeMqttClient(Box<crate::mqtt_client::ClientChange>),
+    /// Records the queues that may hold the messages of forbidden bindings.
+    RecordExposures(Vec<crate::exposure::Exposure>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by

@@ -148,6 +148,7 @@ impl TryFrom<Command> for Definition {
             | Command::Import { .. }
             | Command::Barrier
             | Command::CreateStore(_)
+            | Command::RecordExposures(_)
             | Command::ChangeMqttClient(_)
             | Command::Replay(_)
             | Command::Sweep(_)

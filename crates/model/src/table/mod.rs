@@ -5,6 +5,7 @@ pub mod change;
 pub mod command;
 pub mod consumer_group;
 pub mod definition;
+pub mod exposure;
 pub mod link;
 pub mod mqtt_client;
 pub mod outcome;

@@ -286,6 +286,7 @@ impl Table {
             if let Command::DeleteUser { name } = command {
                 self.mark_deleted_author(name, applied);
                 self.erase_deleted_declarer(name, applied);
+                self.erase_exposures_if(|binding| binding.user == *name, applied);
             }
             applied
                 .changes_by_command
@@ -396,6 +397,10 @@ impl Table {
             }
             Command::Sweep(command) => {
                 self.apply_sweep(command, applied);
+                Ok(())
+            }
+            Command::RecordExposures(exposures) => {
+                self.record_exposures(exposures, applied);
                 Ok(())
             }
             Command::ChangeMqttClient(change) => self.change_mqtt_client(change, applied),

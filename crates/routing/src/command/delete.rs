@@ -107,6 +107,7 @@ impl Table {
         let Some(vhost) = self.find_vhost(name) else {
             return Ok(());
         };
+        self.erase_exposures_if(|binding| binding.vhost == name, applied);
         self.delete_stores(vhost, applied);
         let hides = self.hidden.has_ends_in(vhost)
             || self.hidden.exceeds_step(self.stored_records_in(vhost));
@@ -197,6 +198,7 @@ impl Table {
             queue.name.to_string(),
         );
         self.erase_consumer_groups(id, applied);
+        self.erase_exposures_of_queue(id, applied);
         self.unindex_queue(slot);
         if !self.previous_arguments.is_empty() {
             self.set_previous_arguments(&record::queue_key(&vhost, &name), None, applied);
@@ -280,6 +282,9 @@ impl Table {
 
     /// Like [`Self::retire_queue`], for an exchange.
     pub(crate) fn retire_exchange(&mut self, slot: u32, applied: &mut ApplyOutput) {
+        if let Some(history) = &self.exchanges[slot].history {
+            self.erase_exposures_of_queue(history.id, applied);
+        }
         self.delete_history(slot, applied);
         self.unindex_exchange(slot);
         let exchange = &self.exchanges[slot];

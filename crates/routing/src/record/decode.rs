@@ -6,6 +6,7 @@ use warren_model::command::{
     ApplyTo, DeclareExchange, Destination, ParameterKey, PasswordHashing, Permission, Policy,
     QueueLocation, TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
 };
+use warren_model::exposure::{Exposure, Holder, UserBinding};
 use warren_model::link::{Halt, RequeueCause, SourceFailures, StreamPosition};
 use warren_model::mqtt::Store;
 use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
@@ -149,6 +150,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
         },
         kind::REPLAY => Record::Replay(read_binding(k)?, v.u64()?),
         kind::DECLARER => Record::Declarer(read_binding(k)?, k.text()?),
+        kind::EXPOSURE => Record::Exposure(read_exposure(k)?),
         kind::LINK_PROGRESS => Record::LinkProgress(read_parameter_key(k)?, read_link_progress(v)?),
         kind::MQTT_CLIENT => read_mqtt_client(k, v)?,
         kind::CONSUMER_GROUP => Record::ConsumerGroup(read_consumer_group(k, v)?),
@@ -237,6 +239,26 @@ fn read_binding<'a>(k: &mut Reader<'a>) -> Option<BindingKey<'a>> {
         key: k.name()?,
         arguments: k.name()?,
     })
+}
+
+fn read_exposure(k: &mut Reader<'_>) -> Option<Exposure> {
+    let mut text = || k.text().map(Cow::into_owned);
+    let (user, vhost, source, name) = (text()?, text()?, text()?, text()?);
+    let binding = UserBinding {
+        user,
+        vhost,
+        source,
+        key: k.name()?.into_owned(),
+        destination: match k.bool()? {
+            true => Destination::Exchange(name),
+            false => Destination::Queue(name),
+        },
+    };
+    let holder = Holder {
+        queue: QueueId(k.u64()?),
+        is_rekeyed: k.bool()?,
+    };
+    Some(Exposure { binding, holder })
 }
 
 fn read_node(id: NodeId, v: &mut Reader<'_>) -> Option<NodeRecord> {

@@ -3,6 +3,7 @@
 
 use crate::record::{QueueValue, Record, RoutingRecordError};
 use warren_model::command::{Destination, QueueLocation};
+use warren_model::exposure::Exposure;
 use warren_model::{NodeId, redact};
 
 /// A human-readable description of a record.
@@ -203,6 +204,19 @@ fn describe(record: Record<'_>) -> RecordDescription {
             binding.fields.push(("user", user.into_owned()));
             arguments = binding.arguments;
             ("declarer", binding.fields)
+        }
+        Record::Exposure(Exposure { binding, holder }) => {
+            let (Destination::Queue(name) | Destination::Exchange(name)) = binding.destination;
+            let fields = vec![
+                ("vhost", binding.vhost),
+                ("source", binding.source),
+                ("destination", name),
+                ("key", binding.key.escape_ascii().to_string()),
+                ("user", binding.user),
+                ("queue_id", holder.queue.0.to_string()),
+                ("rekeyed", holder.is_rekeyed.to_string()),
+            ];
+            ("exposure", fields)
         }
         Record::Replay(binding, round) => {
             let mut binding = describe(Record::Binding(binding));

@@ -4,9 +4,10 @@
 use crate::vhost::authors::Authorship;
 use warren_model::author::{Author, ExternalRights};
 use warren_model::command::{
-    ApplyTo, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation, TopicPermission,
-    User, UserLimit, VhostDetails, VhostLimit,
+    ApplyTo, Destination, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation,
+    TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
 };
+use warren_model::exposure::Exposure;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 
 use super::{BindingKey, QueueValue, VERSION, kind};
@@ -231,6 +232,19 @@ pub(crate) fn declarer_key(mut binding_key: Vec<u8>, user: &[u8]) -> Vec<u8> {
     binding_key[0] = kind::DECLARER;
     put_name(&mut binding_key, user);
     binding_key
+}
+
+pub(crate) fn exposure_key(Exposure { binding, holder }: &Exposure) -> Vec<u8> {
+    let (Destination::Queue(name) | Destination::Exchange(name)) = &binding.destination;
+    let mut out = key(
+        kind::EXPOSURE,
+        &[&binding.user, &binding.vhost, &binding.source, name],
+    );
+    put_name(&mut out, &binding.key);
+    out.push(matches!(binding.destination, Destination::Exchange(_)).into());
+    out.extend(holder.queue.0.to_be_bytes());
+    out.push(holder.is_rekeyed.into());
+    out
 }
 
 pub(crate) fn policy_key(vhost: &str, operator: bool, name: &str) -> Vec<u8> {

@@ -75,6 +75,7 @@ pub(crate) mod kind {
     pub const SWEEP_STEP: u8 = 48;
     pub const MQTT_CLIENT: u8 = 49;
     pub const DECLARER: u8 = 50;
+    pub const EXPOSURE: u8 = 51;
 }
 
 /// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer
@@ -168,6 +169,7 @@ pub(crate) enum Record<'a> {
     Replay(BindingKey<'a>, u64),
     /// A binding, and a user who has declared it.
     Declarer(BindingKey<'a>, Cow<'a, str>),
+    Exposure(warren_model::exposure::Exposure),
     ConsumerGroup(crate::ConsumerGroup),
     /// The mark of a deleted virtual host, or of a deleted queue or exchange in it.
     Hidden(String, Option<Destination>),

@@ -141,6 +141,7 @@ impl Table {
             .chain(self.sweep_records())
             .chain(self.mqtt_clients.records())
             .chain(self.declarer_records())
+            .chain(self.exposure_records())
     }
 
     fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -264,6 +265,7 @@ impl Table {
             }
             Record::Binding(binding) => self.load_binding(&binding, is_new_key),
             Record::Declarer(binding, user) => self.load_declarer(&binding, &user),
+            Record::Exposure(exposure) => self.load_exposure(exposure),
             Record::History {
                 vhost,
                 exchange,

@@ -3,8 +3,8 @@
 //!
 //! A command that declares a binding records its user, even if the binding exists. Only
 //! internal users are recorded, because the rights of an external login say nothing about those of
-//! the next. An administrator's command erases the binding's declarers instead. The bindings of exclusive
-//! queues and MQTT sessions have none, because they all count as their subscriber's.
+//! the next. An administrator's command erases the binding's declarers and [exposures](super::exposures)
+//! instead. The bindings of MQTT sessions have none, because they all count as their subscriber's.
 //!
 //! Invariant: a declarer's record is deleted with its binding, and with its user.
 //!
@@ -83,10 +83,20 @@ impl Declarers {
 }
 
 impl Table {
-    /// Returns whether `user` is recorded for any binding in `vhost`.
+    /// Returns whether `user` is recorded for any binding in `vhost`, or for the messages of one.
     pub fn has_declared_bindings(&self, user: &str, vhost: &str) -> bool {
         self.find_declarer(user, vhost)
             .is_some_and(|declarer| self.declarers.since(declarer, 0).next().is_some())
+            || self.exposures.in_vhost(user, vhost).next().is_some()
+    }
+
+    /// Returns the virtual hosts in which `user` may have [declared bindings](Self::has_declared_bindings).
+    pub fn vhosts_of_declarer(&self, user: &str) -> BTreeSet<&str> {
+        let symbol = self.names.find(user.as_bytes()).into_iter();
+        let declared = symbol.flat_map(|user| self.declarers.bindings_of(user));
+        let declared = declared.map(|number| &*self.vhosts[self.vhost_of(number)].name);
+        let exposed = self.exposures.of_user(user).map(|binding| &*binding.vhost);
+        declared.chain(exposed).collect()
     }
 
     pub(super) fn find_declarer(&self, user: &str, vhost: &str) -> Option<(Symbol, u32)> {
@@ -98,18 +108,30 @@ impl Table {
     pub fn changes_declarers(&self, binding: &Binding, user: &str, via: &str) -> bool {
         let number = self.find_binding(binding).ok().flatten();
         number.is_some_and(|number| match self.is_administrator(user, via) {
-            true => self.declarers.of(number).next().is_some(),
+            true => {
+                self.declarers.of(number).next().is_some()
+                    || !self.exposures_lifted_by(binding).is_empty()
+            }
             false => self.lacks_declarer(number, user),
         })
     }
 
-    /// Updates the declarers of the bindings that a successful command has declared.
+    /// Updates the declarers of the bindings that a successful command has declared or removed.
     pub(crate) fn record_declarer(
         &mut self,
         command: &Command,
         origin: &Origin,
         applied: &mut ApplyOutput,
     ) {
+        if let Command::Unbind(binding) = command {
+            self.lift_exposures(binding, origin, applied);
+        } else if let Command::Apply(change) = command {
+            for definition in &change.remove {
+                if let Definition::Binding(binding) = definition {
+                    self.lift_exposures(binding, origin, applied);
+                }
+            }
+        }
         if let Command::Bind(binding) = command {
             self.update_declarers(binding, origin, applied);
         } else if let Some(definitions) = created_definitions(command) {
@@ -121,7 +143,14 @@ impl Table {
         }
     }
 
+    fn lift_exposures(&mut self, binding: &Binding, origin: &Origin, applied: &mut ApplyOutput) {
+        if self.is_administrator(&origin.user, &origin.via) {
+            self.erase_exposures(self.exposures_lifted_by(binding), applied);
+        }
+    }
+
     fn update_declarers(&mut self, binding: &Binding, origin: &Origin, applied: &mut ApplyOutput) {
+        self.lift_exposures(binding, origin, applied);
         let Ok(Some(number)) = self.find_binding(binding) else {
             return;
         };
@@ -154,12 +183,10 @@ impl Table {
     /// Returns whether `user` has yet to be recorded for the binding in slot `number`.
     fn lacks_declarer(&self, number: u32, user: &str) -> bool {
         let queue = self.bindings.get(number).destination.as_queue();
-        let is_subscription = queue
-            .map(|slot| &self.queues[slot])
-            .is_some_and(|queue| queue.exclusive.is_some() || QueueKind::of(&queue.name).is_some());
+        let is_mqtt = queue.is_some_and(|slot| QueueKind::of(&self.queues[slot].name).is_some());
         self.level() >= FeatureLevel::SAFE_DEFAULTS
             && self.user(user).is_some()
-            && !is_subscription
+            && !is_mqtt
             && !self.has_declarer(number, user)
     }
 

@@ -11,6 +11,7 @@ pub(crate) mod bindings;
 pub(crate) mod declarers;
 pub(crate) mod dependencies;
 pub(crate) mod digest;
+pub(crate) mod exposures;
 pub(crate) mod forbidden_routes;
 pub(crate) mod hash;
 pub(crate) mod links;
@@ -98,6 +99,7 @@ pub struct Table {
     pub(crate) names: Interner,
     pub(crate) bindings: Bindings,
     pub(crate) declarers: declarers::Declarers,
+    pub(crate) exposures: exposures::Exposures,
     pub(crate) hidden: HiddenObjects,
 }
 

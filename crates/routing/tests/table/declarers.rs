@@ -35,7 +35,7 @@ fn keys(world: &TableFixture, user: &str) -> Vec<&'static str> {
     ];
     let leads_to_queue = |key: &&str| {
         let mut routes = ForbiddenRoutes::default();
-        routes.update(&world.table, (user, "/"), |binding| {
+        routes.update(&world.table, (user, "/"), |binding, _| {
             binding.key == key.as_bytes()
         });
         is_reached(world, &routes)
@@ -54,7 +54,7 @@ fn update_judges_each_declaration_once_and_reports_new_routes() {
     let (mut routes, mut judged) = (ForbiddenRoutes::default(), 0);
     let mut apply = |user, command| {
         world.run_as(user, command);
-        let has_grown = routes.update(&world.table, ("ann", "/"), |binding| {
+        let has_grown = routes.update(&world.table, ("ann", "/"), |binding, _| {
             judged += 1;
             binding.key == b"secret"
         });
@@ -169,9 +169,63 @@ fn declarers_of_hidden_bindings_are_restored() {
     }
 }
 
+/// Returns a table in which `q` holds messages of `ann`'s binding with the key `k`, whose route has ended.
+fn world_with_exposure() -> TableFixture {
+    let mut world = world_at(FeatureLevel::SAFE_DEFAULTS);
+    world.bind("y", "a", "q").bind("y", "b", "q");
+    world.run_as("ann", Command::Bind(exchange_binding("x", "k", "y")));
+    let mut routes = ForbiddenRoutes::default();
+    routes.update(&world.table, ("ann", "/"), |_, _| true);
+    for _ in 0..2 {
+        world.run_ok(Command::RecordExposures(routes.unrecorded().to_vec()));
+    }
+    routes.update(&world.table, ("ann", "/"), |_, _| true);
+    assert_eq!(routes.unrecorded(), []);
+    world.run_as("ann", Command::Unbind(exchange_binding("x", "k", "y")));
+    world.assert_consistent();
+    world
+}
+
+fn exposure_keys(world: &TableFixture) -> Vec<Vec<u8>> {
+    let keys = world.table.records().map(|(key, _)| key);
+    keys.filter(|key| key[0] == 51).collect()
+}
+
+#[test]
+fn exposure_outlives_its_route_and_has_a_fixed_format() {
+    let mut world = world_with_exposure();
+    world.run_as("root", Command::Bind(exchange_binding("x", "other", "y")));
+    world.queue("other");
+    world.run_as("root", Command::Bind(binding("x", "k", "other")));
+    assert_eq!(keys(&world, "ann"), ["k"]);
+    let id = world.table.queue("/", "q").unwrap().id.0.to_be_bytes();
+    let expected = [&b"\x33ann\0\0/\0\0x\0\0y\0\0k\0\0\x01"[..], &id, &[0]].concat();
+    assert_eq!(exposure_keys(&world), [expected]);
+}
+
+#[test]
+fn exposure_goes_with_its_objects_and_yields_to_an_administrator() {
+    for step in [1, 1000] {
+        for command in [
+            delete_queue("q"),
+            Command::DeleteUser { name: "ann".into() },
+            Command::DeleteVhost { name: "/".into() },
+            Command::Bind(exchange_binding("x", "k", "y")),
+            Command::Unbind(exchange_binding("x", "k", "y")),
+            Command::Bind(binding("x", "k", "q")),
+        ] {
+            let mut world = world_with_exposure();
+            world.run_ok(Command::Sweep(SweepCommand::SetStep(step).into()));
+            world.run_as("root", command.clone());
+            assert!(exposure_keys(&world).is_empty(), "{command:?}");
+            world.assert_consistent();
+        }
+    }
+}
+
 #[test]
 fn declarers_need_their_feature_level() {
-    let mut world = world_at(FeatureLevel::MQTT_AND_STOMP);
+    let mut world = world_at(FeatureLevel::OLDEST_SERVED);
     world.run_as("ann", Command::Bind(binding("x", "k", "q")));
     assert_eq!(keys(&world, "ann"), [""; 0]);
 }

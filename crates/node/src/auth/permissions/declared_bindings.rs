@@ -4,21 +4,26 @@
 //! stays, so that the queue's other consumers lose no message. Other users' bindings do not count:
 //! an administrator may bind a queue for a consumer who could not.
 //!
-//! The queues keep the messages when a route to them ends, so the user may not unbind or delete those routes either.
+//! The queues keep the messages when a route to them ends, so the table records them as exposures.
 //!
 //! Cost: a check is a few lookups, because the node keeps each user's [`ForbiddenRoutes`]. Only the
-//! users who have any, or who have just declared a binding, are reviewed after a change of the table.
+//! users who have any, who have changed, or who have just declared a binding, are reviewed after a change of the table.
 
 use super::Access;
 use crate::auth::AccessControl;
 use crate::auth::principal::{Principal, Rights};
+use crate::auth::proposals::COMMAND_TIMEOUT;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
-use warren_model::Refusal;
 use warren_model::command::{Binding, Destination};
+use warren_model::exposure::{Exposure, UserBinding};
+use warren_model::{Command, Refusal};
 use warren_routing::{BindingView, ForbiddenRoutes, Table};
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The names of a user and of a virtual host.
 type Declarer = (String, String);
@@ -44,6 +49,21 @@ impl BindingReviews {
     /// Has a user reviewed after the next call of [`Self::notify_changed`].
     pub(crate) fn watch(&self, user: &str, vhost: &str) {
         self.watched.lock().insert((user.into(), vhost.into()));
+    }
+
+    /// Like [`Self::watch`], in all virtual hosts. Queues collect messages even if their user has no session.
+    pub(crate) fn watch_user(&self, table: &Table, user: &str) {
+        for vhost in table.vhosts_of_declarer(user) {
+            self.watch(user, vhost);
+        }
+    }
+
+    /// Has all users of a table reviewed, which was loaded without events.
+    pub(crate) fn review_all(&self, table: &Table) {
+        for user in table.users() {
+            self.watch_user(table, &user.name);
+        }
+        self.notify_changed();
     }
 
     /// Reports a change of the table.
@@ -73,7 +93,7 @@ impl AccessControl {
         self.check_declared_bindings(table, user, vhost, &Destination::Queue(queue.to_owned()))
     }
 
-    /// Authorizes (403) a bind.
+    /// Authorizes (403) a bind or an unbind.
     pub(crate) fn check_binding(
         &self,
         table: &Table,
@@ -86,72 +106,9 @@ impl AccessControl {
         if table.binding(binding).is_some() {
             return Ok(());
         }
-        // Otherwise the user could collect forbidden messages in a queue, unbind it, and read them.
+        // Otherwise the user could read from the new route until the next review.
         let source = Destination::Exchange(binding.source.clone());
         self.check_declared_bindings(table, user, vhost, &source)
-    }
-
-    /// Authorizes (403) an unbind.
-    pub(crate) fn check_unbinding(
-        &self,
-        table: &Table,
-        user: &Principal,
-        vhost: &str,
-        binding: &Binding,
-    ) -> Result<(), Refusal> {
-        self.check_binding(table, user, vhost, binding)?;
-        let check = |end| self.check_declared_bindings(table, user, vhost, end);
-        let source = Destination::Exchange(binding.source.clone());
-        check(&source).or_else(|_| check(&binding.destination))
-    }
-
-    /// Authorizes (403) the deletion of an exchange.
-    pub(crate) fn check_exchange_deletion(
-        &self,
-        table: &Table,
-        user: &Principal,
-        vhost: &str,
-        name: &str,
-    ) -> Result<(), Refusal> {
-        user.check_exchange_deletion(table, vhost, name)?;
-        self.check_no_forbidden_binding(table, user, vhost)
-    }
-
-    /// Authorizes (403) the deletion of a queue. One that dead-letters is a route to other queues.
-    pub(crate) fn check_queue_deletion(
-        &self,
-        table: &Table,
-        user: &Principal,
-        vhost: &str,
-        name: &str,
-    ) -> Result<(), Refusal> {
-        user.check(table, vhost, Access::Configure, "queue", name)?;
-        let checked =
-            self.check_declared_bindings(table, user, vhost, &Destination::Queue(name.to_owned()));
-        let dead_letters = |queue| table.queue_settings(&queue).dead_letters.is_some();
-        match checked.is_err() && table.queue(vhost, name).is_some_and(dead_letters) {
-            true => checked,
-            false => Ok(()),
-        }
-    }
-
-    /// Returns a 403 refusal if an internal user has any forbidden binding in `vhost`. It guards the changes
-    /// that could end any route, such as those of policies.
-    pub fn check_no_forbidden_binding(
-        &self,
-        table: &Table,
-        user: &Principal,
-        vhost: &str,
-    ) -> Result<(), Refusal> {
-        let has_any = |review: &mut Review| !review.routes.is_empty();
-        if !user.is_internal() || self.with_review(table, user.name(), vhost, has_any) != Some(true)
-        {
-            return Ok(());
-        }
-        Err(Refusal::access_refused(format!(
-            "user '{}' has a binding in vhost '{vhost}' that it may no longer create; an administrator must remove or repeat it",
-            user.name()
-        )))
     }
 
     /// Returns a 403 refusal if an internal user has declared a binding that leads to `end`, and may
@@ -172,8 +129,7 @@ impl AccessControl {
         }
         let checked = self.with_review(table, user.name(), vhost, |review| {
             let binding = review.routes.leading_to(table, vhost, end)?;
-            self.check_existing_binding(table, &review.user, &binding)
-                .err()
+            self.check_source(table, &review.user, binding, true).err()
         });
         let Some(Refusal { text, .. }) = checked.flatten() else {
             return Ok(());
@@ -183,24 +139,51 @@ impl AccessControl {
             Destination::Exchange(name) => ("exchange", name),
         };
         Err(Refusal::access_refused(format!(
-            "{text}; the user's binding of it may lead to {kind} '{name}', and an administrator must remove or repeat it"
+            "{text}; messages of the user's binding of it may be in {kind} '{name}', until an administrator removes or repeats that binding"
         )))
     }
 
-    /// Waits for a change of the table, and returns the users whose forbidden bindings now lead further.
-    pub(crate) async fn next_barred_users(&self) -> BTreeSet<String> {
+    /// Waits for a change of the table. Returns the users whose forbidden bindings now lead further, and
+    /// the exposures that the table lacks.
+    pub(crate) async fn next_review(&self) -> (BTreeSet<String>, Vec<Vec<Exposure>>) {
         self.binding_reviews.changed.notified().await;
         let watched = std::mem::take(&mut *self.binding_reviews.watched.lock());
-        let mut barred = BTreeSet::new();
+        let (mut barred, mut unrecorded) = (BTreeSet::new(), Vec::new());
         for (user, vhost) in watched {
             tokio::task::consume_budget().await;
             let table = self.cluster.metadata().table().read();
-            let take_growth = |review: &mut Review| std::mem::take(&mut review.has_grown);
-            if self.with_review(&table, &user, &vhost, take_growth) == Some(true) {
+            let has_grown = self.with_review(&table, &user, &vhost, |review| {
+                let exposures = review.routes.unrecorded();
+                unrecorded.extend((!exposures.is_empty()).then(|| exposures.to_vec()));
+                std::mem::take(&mut review.has_grown)
+            });
+            if has_grown == Some(true) {
                 barred.insert(user);
             }
         }
-        barred
+        (barred, unrecorded)
+    }
+
+    /// Stores the exposures of a review, or has it repeated. Every node does this, because any may fail.
+    pub(crate) async fn record_exposures(&self, unrecorded: Vec<Vec<Exposure>>) {
+        if unrecorded.is_empty() {
+            return;
+        }
+        let metadata = self.cluster.metadata();
+        // The table of a node without a lease may show a binding that an administrator has since removed.
+        if metadata.may_route() {
+            let commands = unrecorded.into_iter().map(Command::RecordExposures);
+            if let Err(error) = metadata
+                .propose_all(commands.collect(), COMMAND_TIMEOUT)
+                .await
+            {
+                tracing::debug!(%error, "failed to record the queues behind a forbidden binding");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        } else {
+            metadata.wait_routable(RETRY_DELAY).await;
+        }
+        self.binding_reviews.notify_changed();
     }
 
     /// Calls `read` with a user's current review, unless the user has declared no binding.
@@ -225,15 +208,40 @@ impl AccessControl {
         let review = all.reviews.lock().entry(key).or_insert_with(new).clone();
         let review = &mut *review.lock();
         let user = &review.user;
-        review.has_grown |= review.routes.update(table, (name, vhost), |binding| {
-            !user.is_administrator(table)
-                && self.check_existing_binding(table, user, binding).is_err()
-        });
+        review.has_grown |= review
+            .routes
+            .update(table, (name, vhost), |binding, is_exposure| {
+                !user.is_administrator(table)
+                    && self
+                        .check_source(table, user, binding, is_exposure)
+                        .is_err()
+            });
         // The caller has locked the table, so no change can precede this.
         if !review.routes.is_empty() {
             all.watch(name, vhost);
         }
         Some(read(review))
+    }
+
+    /// Authorizes (403) reading the source and the key of a binding. The source of an exposure counts as a
+    /// topic exchange, because the user may have deleted or replaced it.
+    fn check_source(
+        &self,
+        table: &Table,
+        user: &Principal,
+        binding: &UserBinding,
+        is_exposure: bool,
+    ) -> Result<(), Refusal> {
+        let (vhost, source) = (&binding.vhost, &binding.source);
+        let is_topic = || {
+            is_exposure
+                || table
+                    .exchange(vhost, source)
+                    .is_some_and(|x| x.kind == "topic")
+        };
+        user.check(table, vhost, Access::Read, "exchange", source)?;
+        user.check_topic_if(&is_topic, table, vhost, Access::Read, source, &binding.key)?;
+        self.check_event_source(table, user, source)
     }
 
     /// Authorizes (403) receiving the messages that a binding in the table selects.

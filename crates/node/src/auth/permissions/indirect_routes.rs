@@ -148,8 +148,7 @@ impl AccessControl {
             if user.is_administrator(&table) {
                 return Ok(());
             }
-            user.check_policy(&table, policy)?;
-            self.check_no_forbidden_binding(&table, user, &policy.vhost)
+            user.check_policy(&table, policy)
         };
         user.decide(check).await
     }

@@ -126,7 +126,7 @@ impl AccessControl {
             if let Command::DeclareExchange(declare) = command {
                 user.check_exchange(&table, &declare.vhost, declare)
             } else if let Command::DeleteExchange { vhost, name, .. } = command {
-                self.check_exchange_deletion(&table, user, vhost, name)
+                user.check_exchange_deletion(&table, vhost, name)
             } else if let Command::DeclareQueue(declare) = command {
                 let checks = self.cluster.settings().queue_write_checks;
                 user.check_queue(&table, &declare.vhost, declare, checks)
@@ -134,10 +134,8 @@ impl AccessControl {
                 user.check_update(&table, update, self.cluster.settings().queue_write_checks)?;
                 self.check_declared_bindings(&table, user, &update.vhost, &update.target)
             } else if let Command::DeleteQueue { vhost, name, .. } = command {
-                self.check_queue_deletion(&table, user, vhost, name)
-            } else if let Command::Unbind(binding) = command {
-                self.check_unbinding(&table, user, &binding.vhost, binding)
-            } else if let Command::Bind(binding) = command {
+                user.check(&table, vhost, Access::Configure, "queue", name)
+            } else if let Command::Bind(binding) | Command::Unbind(binding) = command {
                 self.check_binding(&table, user, &binding.vhost, binding)
             } else {
                 Err(Refusal::access_refused(

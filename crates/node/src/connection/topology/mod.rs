@@ -60,9 +60,8 @@ impl Topology for ClientIdentity {
 
     fn check_exchange_deletion(&self, name: &str) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
-        self.handles
-            .access
-            .check_exchange_deletion(&table, self.principal(), self.vhost(), name)
+        self.principal()
+            .check_exchange_deletion(&table, self.vhost(), name)
             .map_err(|refusal| self.audit_refusal("exchange.delete", name, refusal))
     }
 
@@ -149,10 +148,7 @@ impl Topology for ClientIdentity {
     }
 
     fn check_configure_permission(&self, queue: &str) -> Result<(), Refusal> {
-        let table = self.handles.cluster.metadata().table().read();
-        self.handles
-            .access
-            .check_queue_deletion(&table, self.principal(), self.vhost(), queue)
+        self.may(Access::Configure, "queue", queue)
             .map_err(|refusal| self.audit_refusal("queue.delete", queue, refusal))
     }
 
@@ -264,13 +260,7 @@ impl Topology for ClientIdentity {
     }
 
     fn check_unbind(&self, command: &Binding) -> DeclareCheck {
-        let (access, table) = (
-            &self.handles.access,
-            self.handles.cluster.metadata().table(),
-        );
-        let checked =
-            access.check_unbinding(&table.read(), self.principal(), self.vhost(), command);
-        if let Err(refusal) = checked {
+        if let Err(refusal) = self.may_bind(command) {
             return DeclareCheck::Refused(self.audit_refusal(
                 "binding.delete",
                 &command.source,
@@ -313,7 +303,7 @@ impl Topology for ClientIdentity {
     fn choose_queue_location(&mut self, queue: &DeclareQueue) -> QueueLocation {
         let own = QueueLocation::Node(self.handles.cluster.id(), self.id.incarnation);
         let table = self.handles.cluster.metadata().table().read();
-        if queue.exclusive && !table.needs_disk(queue) {
+        if queue.exclusive && !warren_routing::needs_disk(queue) {
             return own;
         }
         match self.handles.cluster.locate_new_queue(&table, queue) {

@@ -105,7 +105,9 @@ impl MetadataHooks for NodeCallbacks {
                     .notify_local_session(*active, InboxMessage::ConsumerGroupChanged),
                 TableEvent::QueueSettingsChanged => settings_changed = true,
                 TableEvent::UserChanged { name } => {
-                    changed_users.insert(name.as_str());
+                    if changed_users.insert(name.as_str()) {
+                        reviews.watch_user(&node.metadata().table().read(), name);
+                    }
                 }
                 TableEvent::BindingDeclared { user, vhost } => reviews.watch(user, vhost),
                 TableEvent::ExchangeLost { .. } => {}
@@ -187,6 +189,7 @@ impl MetadataHooks for NodeCallbacks {
                 let table = node.cluster.metadata().table().read();
                 let exists = |vhost: &str, name: &str| table.exchange(vhost, name).is_some();
                 node.counters.traffic.retain(exists);
+                node.access.binding_reviews.review_all(&table);
                 Registry::abort_after_grace(&node.registry.scan(|info| {
                     let is_deleted = !info.is_external_user && table.user(&info.user).is_none();
                     is_deleted || !table.vhost_exists(&info.vhost)
@@ -208,15 +211,25 @@ impl MetadataHooks for NodeCallbacks {
     }
 }
 
-/// Has the sessions of a user review their consumers when a forbidden binding gains a route.
+/// When a forbidden binding gains a route, has its user's sessions review their consumers, and records
+/// the queues behind it.
 pub(in crate::node) async fn follow_forbidden_routes(node: Weak<Node>, access: Arc<AccessControl>) {
+    if let Some(node) = node.upgrade() {
+        access
+            .binding_reviews
+            .review_all(&node.metadata().table().read());
+    }
     loop {
-        let users = access.next_barred_users().await;
-        let Some(node) = node.upgrade() else { return };
-        if !users.is_empty() {
-            let is_barred = |info: &ConnectionInfo| users.contains(info.user.as_str());
-            node.notify_sessions(is_barred, || InboxMessage::PermissionsChanged);
+        let (users, unrecorded) = access.next_review().await;
+        match node.upgrade() {
+            None => return,
+            Some(_) if users.is_empty() => {}
+            Some(node) => {
+                let is_barred = |info: &ConnectionInfo| users.contains(info.user.as_str());
+                node.notify_sessions(is_barred, || InboxMessage::PermissionsChanged);
+            }
         }
+        access.record_exposures(unrecorded).await;
     }
 }
 
