@@ -10,7 +10,7 @@ from amqp10_types import Message
 from launcher import Node
 from links import EVERYTHING, Site, amqp10_end, numbered, shovel, until
 from programs import warrenctl
-from targets import HOST, ApiError
+from targets import HOST, ApiError, eventually
 
 MASK = "••••••"
 
@@ -185,6 +185,37 @@ def test_edit_of_key_and_password_loses_no_message_of_both_keys(site, password):
         # The old key would be unbound at once, and again after half a second.
         time.sleep(1.5)
     assert site.channel.routed("amq.topic", "order.eu", b"both")
+
+
+def test_corrected_password_swaps_the_keys_at_once(site):
+    uri = site.uri_with(EVERYTHING)
+    site.put("shovel", "s", from_topic(uri, site.local_uri, "order.*"))
+    site.await_shovel(state="running")
+    site.api.put("shovels", site.vhost, "s", "pause")
+    site.await_shovel(state="paused")
+    site.api.put("shovels", "vhost", site.vhost, "s", body={"value": from_topic(uri.replace(":p@", ":typo@"), site.local_uri, "*.eu")})
+    # The attempts back off: after the one at 7.5 s, the next is at 15.5 s.
+    time.sleep(9)
+    site.api.put("shovels", "vhost", site.vhost, "s", body={"value": from_topic(uri, site.local_uri, "*.eu")})
+    eventually(lambda: shovel_keys(site) == ["*.eu"], 5, "the keys are swapped")
+
+
+@pytest.mark.parametrize("source", ["local", "remote"])
+def test_old_key_keeps_collecting_while_the_new_exchange_is_missing(site, source):
+    uri = site.local_uri if source == "local" else site.uri
+    site.put("shovel", "s", from_topic(uri, site.local_uri, "order.*"))
+    site.await_shovel(state="running")
+    site.api.put("shovels", site.vhost, "s", "pause")
+    site.await_shovel(state="paused")
+    edited = from_topic(uri, site.local_uri, "*.eu")
+    site.api.put("shovels", "vhost", site.vhost, "s", body={"value": edited | {"src-exchange": "amq.topik"}})
+    # The old key would be unbound at once, and again after half a second.
+    time.sleep(1.5)
+    assert site.channel.routed("amq.topic", "order.eu", b"kept")
+    site.api.put("shovels", "vhost", site.vhost, "s", body={"value": edited})
+    until(lambda: shovel_keys(site) == ["*.eu"])
+    site.api.put("shovels", site.vhost, "s", "resume")
+    assert site.take_bodies("q", 1) == [b"kept"]
 
 
 def test_imported_edit_is_not_bound_with_the_rights_of_the_former_author(site):

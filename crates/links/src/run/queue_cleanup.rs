@@ -5,7 +5,7 @@
 //! Every node's supervisor does this, because a paused shovel has no task, and the node of a running
 //! one may have failed. Cost: a few short connections from each node to each URI of the source.
 
-use super::exchange_source::{declare_if_missing, is_refusal};
+use super::exchange_source::declare_if_missing;
 use super::former_queues::{FormerQueue, FormerQueues, Remains};
 use super::upstream_queues::deletion;
 use crate::authority::Authority;
@@ -16,16 +16,17 @@ use crate::host::Host;
 use crate::plan::shovel_queue::{inherits_queue, queue_name, reaches_queue, shares_source_address};
 use crate::plan::{Definition, LinkId, Plan};
 use crate::status::{End, Failure};
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::timeout;
 use warren_client::CHANNEL;
-use warren_protocol::{Method, QueueBind};
+use warren_protocol::{ACCESS_REFUSED, Method, QueueBind};
 
 /// Lets the shovel stop first. The delay doubles after each attempt, to 17 minutes in total.
+/// A change of the shovel starts the attempts again.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
 const ATTEMPTS: u32 = 11;
 /// If the new definition has further hosts and is not started, the old queue stays bound for this
@@ -35,10 +36,10 @@ const ATTEMPTS_BEFORE_GAP: u32 = 4;
 const DELETIONS_MAX: usize = 1024;
 
 /// The queues of the current definitions, by name. A deletion looks up its queue's successor there.
-type Queues = Arc<Mutex<BTreeMap<String, ShovelQueue>>>;
+type Queues = BTreeMap<String, ShovelQueue>;
 
 pub(crate) struct QueueCleanup {
-    queues: Queues,
+    queues: watch::Sender<Queues>,
     deletions: JoinSet<()>,
     former_queues: FormerQueues,
 }
@@ -46,7 +47,7 @@ pub(crate) struct QueueCleanup {
 impl QueueCleanup {
     pub(crate) fn new(former_queues: FormerQueues) -> Self {
         Self {
-            queues: Queues::default(),
+            queues: watch::Sender::default(),
             deletions: JoinSet::new(),
             former_queues,
         }
@@ -56,10 +57,15 @@ impl QueueCleanup {
     pub(crate) fn update(&mut self, host: &Arc<dyn Host>, plan: &Plan) {
         self.former_queues
             .retain_shovels(|id| plan.links.contains_key(id));
-        let (mut queues, mut planned) = (self.queues.lock(), BTreeSet::new());
+        let sender = self.queues.clone();
+        sender.send_modify(|queues| self.update_queues(host, plan, queues));
+    }
+
+    fn update_queues(&mut self, host: &Arc<dyn Host>, plan: &Plan, queues: &mut Queues) {
         if plan.links.is_empty() && queues.is_empty() {
             return;
         }
+        let mut planned = BTreeSet::new();
         let (_, cluster_id) = host.announced_identity();
         // Nobody has authorized the connections of a definition that was never started.
         for (id, link) in plan.links.iter().filter(|(_, link)| link.revision > 0) {
@@ -98,14 +104,27 @@ impl QueueCleanup {
                 queues.entry(next.name.clone()).or_insert(next);
             }
             if self.deletions.len() < DELETIONS_MAX {
-                let is_edited = queue.has_shovel();
+                let is_edited = queue.definition().is_some();
                 self.deletions
-                    .spawn(queue.delete(is_edited, self.queues.clone()));
+                    .spawn(queue.delete(is_edited, self.queues.subscribe()));
             } else {
                 queue.warn("too many deletions are pending");
             }
         }
     }
+}
+
+/// The queue that replaces an edited shovel's queue at the same source.
+enum Successor {
+    None,
+    /// Its definition names further hosts, and nobody has authorized them yet.
+    Unstarted,
+    Known(ShovelQueue),
+}
+
+/// Returns whether two URIs differ in their address, and in their virtual host.
+fn differences(a: &Uri, b: &Uri) -> (bool, bool) {
+    (a.address != b.address, a.vhost_or("/") != b.vhost_or("/"))
 }
 
 #[derive(Clone)]
@@ -119,13 +138,13 @@ struct ShovelQueue {
 
 impl ShovelQueue {
     /// Reads the table, because a plan can be outdated, and leaves out the links beyond a limit.
+    fn definition(&self) -> Option<String> {
+        let table = self.host.table();
+        table.parameter(&self.id.parameter()).map(str::to_owned)
+    }
+
     fn current_shovel(&self) -> Option<Shovel> {
-        let text = self
-            .host
-            .table()
-            .parameter(&self.id.parameter())
-            .map(str::to_owned)?;
-        Shovel::parse(&serde_json::from_str(&text).ok()?).ok()
+        Shovel::parse(&serde_json::from_str(&self.definition()?).ok()?).ok()
     }
 
     fn is_needed(&self) -> bool {
@@ -176,65 +195,81 @@ impl ShovelQueue {
         }
     }
 
-    fn has_shovel(&self) -> bool {
-        self.host.table().parameter(&self.id.parameter()).is_some()
-    }
-
-    /// Visits every URI, because they may lead to independent brokers.
-    async fn delete(self, is_edited: bool, queues: Queues) {
+    /// Makes attempts until the queue is gone, and starts them again whenever the shovel changes.
+    async fn delete(self, is_edited: bool, mut queues: watch::Receiver<Queues>) {
+        // The URIs may lead to independent brokers.
         let mut remaining: Vec<&Uri> = self.shovel.source_uris.iter().collect();
         // An edit has an additional attempt without a delay, which only unbinds.
-        for attempt in u32::from(!is_edited)..=ATTEMPTS {
-            sleep(FIRST_DELAY * (2_u32.pow(attempt) / 2)).await;
+        let first = u32::from(!is_edited);
+        let (mut attempt, mut definition) = (first, self.definition());
+        while !remaining.is_empty() && (attempt <= ATTEMPTS || is_edited && definition.is_some()) {
+            let changed = queues.wait_for(|_| self.definition() != definition);
+            let delay = match attempt {
+                ..=ATTEMPTS => FIRST_DELAY * (2_u32.pow(attempt) / 2),
+                _ => Duration::MAX,
+            };
+            match timeout(delay, changed).await.map(|woken| woken.is_ok()) {
+                Ok(true) => {
+                    (attempt, definition) = (first, self.definition());
+                    continue;
+                }
+                Ok(false) => return,
+                Err(_) => {}
+            }
             for uri in std::mem::take(&mut remaining) {
-                match Box::pin(self.connect_and_delete(uri, is_edited.then_some(&queues), attempt))
-                    .await
+                let successor = is_edited.then(|| self.successor(&queues));
+                if let Err(failure) =
+                    Box::pin(self.connect_and_delete(uri, successor.as_ref(), attempt)).await
                 {
-                    Ok(()) => {}
-                    Err(failure) if attempt == ATTEMPTS => self.warn(&failure.reason),
-                    Err(_) => remaining.push(uri),
+                    if attempt == ATTEMPTS {
+                        self.warn(&failure.reason);
+                    }
+                    remaining.push(uri);
                 }
             }
-            if remaining.is_empty() {
-                return;
-            }
+            attempt += 1;
         }
     }
 
-    /// After an edit, `successors` has the queue that replaces this one.
+    fn successor(&self, queues: &watch::Receiver<Queues>) -> Successor {
+        match self
+            .current_shovel()
+            .and_then(|new| self.successor_name(&new))
+        {
+            Some(name) => {
+                (queues.borrow().get(&name).cloned()).map_or(Successor::Unstarted, Successor::Known)
+            }
+            None => Successor::None,
+        }
+    }
+
+    /// Without a `successor`, the shovel was deleted rather than edited.
     async fn connect_and_delete(
         &self,
         uri: &Uri,
-        successors: Option<&Queues>,
+        successor: Option<&Successor>,
         attempt: u32,
     ) -> Result<(), Failure> {
         if uri.address.is_none() && !self.host.table().vhost_exists(uri.vhost_or("/")) {
             return Ok(());
         }
-        let next = successors.and_then(|queues| self.successor(queues));
-        let (mut source, uri) = match self.connect(uri).await {
-            Ok(source) => (source, uri),
+        let (mut source, uri) = match (self.connect(uri).await, successor) {
             // The edit may be due to a changed password.
-            Err(failure) => {
-                let uris = next.iter().flat_map(|next| next.shovel.source_uris.iter());
-                let mut uris = uris.filter(|new| new.address.is_some());
-                let new = uris.find(|new| {
-                    new.address == uri.address && new.vhost_or("/") == uri.vhost_or("/")
-                });
-                let (next, new) = next.as_ref().zip(new).ok_or(failure)?;
+            (Err(failure), Some(Successor::Known(next))) => {
+                let new = next.remote_uris_like(uri).next().ok_or(failure)?;
                 (next.connect(new).await?, new)
             }
+            (connected, _) => (connected?, uri),
         };
-        let deleted = self
-            .delete_at((&mut source, uri), successors, attempt)
-            .await;
+        let deleted = self.delete_at((&mut source, uri), successor, attempt).await;
         source.close().await;
         deleted
     }
 
-    fn successor(&self, queues: &Queues) -> Option<Self> {
-        let name = self.successor_name(&self.current_shovel()?)?;
-        queues.lock().get(&name).cloned()
+    /// Returns the source's URIs that have the host and the virtual host of `uri`.
+    fn remote_uris_like<'a>(&'a self, uri: &'a Uri) -> impl Iterator<Item = &'a Uri> {
+        let own = self.shovel.source_uris.iter();
+        own.filter(move |own| own.address.is_some() && differences(own, uri) == (false, false))
     }
 
     async fn connect(&self, uri: &Uri) -> Result<Connection, Failure> {
@@ -245,7 +280,7 @@ impl ShovelQueue {
     async fn delete_at(
         &self,
         (source, uri): (&mut Connection, &Uri),
-        successors: Option<&Queues>,
+        successor: Option<&Successor>,
         attempt: u32,
     ) -> Result<(), Failure> {
         let counts = source.queue_counts(short(&self.name)).await?;
@@ -258,9 +293,9 @@ impl ShovelQueue {
             Some(_) if !source.describes_queues() => {
                 Err(source.failure("the broker accepts no requests"))
             }
-            Some(_) if let Some(queues) = successors.filter(|_| self.has_shovel()) => {
+            Some(_) if let Some(next) = successor.filter(|_| self.definition().is_some()) => {
                 // Until then, a message that matches both keys would reach neither queue.
-                self.bind_successor((source, uri), queues, attempt).await?;
+                self.bind_successor((source, uri), next, attempt).await?;
                 self.retire(source, attempt).await
             }
             Some(counts) if counts.consumers > 0 => Err(source.failure("the queue has a consumer")),
@@ -294,59 +329,44 @@ impl ShovelQueue {
     }
 
     /// Binds the new queue with the rights of its own definition, because its shovel may be paused or
-    /// unable to connect. A definition that has no such right collects nothing.
+    /// unable to connect. A definition that has no such right collects nothing. A mistyped password or
+    /// exchange says nothing about the rights, so it is an error, and the old queue keeps collecting.
     async fn bind_successor(
         &self,
         (source, uri): (&mut Connection, &Uri),
-        queues: &Queues,
+        successor: &Successor,
         attempt: u32,
     ) -> Result<(), Failure> {
-        let Some(name) = self
-            .current_shovel()
-            .and_then(|new| self.successor_name(&new))
-        else {
-            return Ok(());
+        let next = match successor {
+            Successor::Known(next) => next,
+            Successor::Unstarted if attempt < ATTEMPTS_BEFORE_GAP => {
+                return Err(source.failure("the new definition has not been started"));
+            }
+            Successor::Unstarted | Successor::None => return Ok(()),
         };
-        let Some(next) = queues.lock().get(&name).cloned() else {
-            return match attempt < ATTEMPTS_BEFORE_GAP {
-                true => Err(source.failure("the new definition has not been started")),
-                false => Ok(()),
-            };
-        };
+        let lacks_right = |failure: &Failure| failure.reply_code == Some(ACCESS_REFUSED);
         // The login may be limited to one connection.
-        let has_same_login = |new: &Uri| {
-            (&new.address, &new.vhost, &new.user, &new.password)
-                == (&uri.address, &uri.vhost, &uri.user, &uri.password)
-        };
-        if uri.address.is_some() && next.shovel.source_uris.iter().any(has_same_login) {
+        let has_same_login = |new: &Uri| (&new.user, &new.password) == (&uri.user, &uri.password);
+        if next.remote_uris_like(uri).any(has_same_login) {
             return match next.bind(source).await {
-                Err(failure) if is_refusal(&failure) && source.is_open() => {
+                Err(failure) if lacks_right(&failure) && source.is_open() => {
                     source.call(CHANNEL, Method::ChannelOpen).await.map(drop)
                 }
                 bound => bound,
             };
         }
         let mut uris = Vec::from_iter(next.shovel.source_uris.iter());
-        uris.sort_by_key(|new| {
-            (
-                new.address != uri.address,
-                new.vhost_or("/") != uri.vhost_or("/"),
-            )
-        });
+        uris.sort_by_key(|new| differences(new, uri));
         for new in uris {
             if let Ok(mut connection) = next.connect(new).await {
                 let bound = next.bind(&mut connection).await;
                 connection.close().await;
-                return bound.or_else(|failure| {
-                    if is_refusal(&failure) {
-                        Ok(())
-                    } else {
-                        Err(failure)
-                    }
-                });
+                return match bound {
+                    Err(failure) if lacks_right(&failure) => Ok(()),
+                    bound => bound,
+                };
             }
         }
-        // A mistyped password says nothing about the rights, so the old queue keeps collecting.
         match uri.address {
             Some(_) => Err(source.failure("the new definition cannot log in")),
             None => Ok(()),
