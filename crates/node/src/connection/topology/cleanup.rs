@@ -22,15 +22,14 @@ use crate::connection::identity::ClientIdentity;
 use crate::tasks;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_host::HostReply;
 use warren_model::command::Destination;
-use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId};
-use warren_routing::Dependencies;
+use warren_model::{Incarnation, NodeId, QueueId};
+use warren_routing::{Dependencies, Table};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -101,7 +100,6 @@ async fn wait_for_cleanup(
     object: &Destination,
     may_take_over: bool,
 ) {
-    let current = || dependencies(&handles.cluster, vhost, object);
     let takeover = match object {
         Destination::Queue(name) if may_take_over => {
             let table = handles.cluster.metadata().table().read();
@@ -114,14 +112,17 @@ async fn wait_for_cleanup(
         let wanted = takeover.filter(|(from, _)| *from == peer);
         wait_for_peer(handles, peer, wanted.map(|(_, queue)| queue))
     };
-    let waits = current().nodes.into_iter().map(wait);
+    let cluster = &handles.cluster;
+    let waits = dependencies(cluster, vhost, object)
+        .nodes
+        .into_iter()
+        .map(wait);
     if !join_all(waits).await.contains(&PeerState::Ended) {
         return;
     }
-    let until = Instant::now() + handles.cluster.timing().auto_delete_wait;
-    while current().on_consumers && Instant::now() < until {
-        sleep(POLL_INTERVAL).await;
-    }
+    let is_settled = |table: &Table| !table.dependencies(vhost, object, cluster.id()).on_consumers;
+    let wait_max = cluster.timing().auto_delete_wait;
+    cluster.metadata().wait_until(wait_max, is_settled).await;
 }
 
 /// The result of waiting for a peer.
@@ -158,7 +159,7 @@ async fn wait_for_peer(
         let failing = suspects.record_failure((peer, incarnation), resolved);
         if cluster.is_in_grace_period(peer) {
             if let Some(queue) = wanted {
-                cluster.take_over_queue(peer, incarnation, queue).await;
+                cluster.take_over_queue(peer, queue).await;
                 let table = cluster.metadata().table().read();
                 if table.queue_by_id(queue).is_none() {
                     return PeerState::Ended;
@@ -197,22 +198,17 @@ async fn is_serving(cluster: &Cluster, peer: NodeId, incarnation: Incarnation) -
         .into_iter()
         .find(|link| link.hello.node == peer);
     // A link to a later incarnation means that the peer has restarted.
-    let Some(link) = link.filter(|link| link.hello.incarnation <= incarnation) else {
+    if link.is_none_or(|link| link.hello.incarnation > incarnation) {
         return false;
-    };
+    }
     let until = Instant::now() + REQUEST_TIMEOUT;
     let is_lagging = cluster.metadata().table().read().is_lagging(peer);
     if is_lagging {
         let response = cluster.admin_request::<bool>(peer, &AdminRequest::IsStopping, until);
         return response.await == Some(false);
     }
-    if link.hello.level >= FeatureLevel::SERVING_CHECKS {
-        let response = cluster.admin_request::<bool>(peer, &AdminRequest::IsServing, until);
-        return response.await == Some(true);
-    }
-    // An older release shows only that it is alive.
-    let response = cluster.admin_request::<IgnoredAny>(peer, &AdminRequest::Digest, until);
-    response.await.is_some()
+    let response = cluster.admin_request::<bool>(peer, &AdminRequest::IsServing, until);
+    response.await == Some(true)
 }
 
 #[cfg(test)]

@@ -9,9 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use warren_consensus::ProposeError;
 use warren_host::HostReply;
-use warren_model::change::Cause;
 use warren_model::mutant;
 use warren_model::{Command, SessionId};
 
@@ -69,11 +67,11 @@ impl ConnectionHandles {
             }
             let end = end.await;
             loop {
-                let deleted = self.end_session(session, end.clone()).await;
+                let deleted = self.cluster.metadata().propose(end.clone(), COMMAND_TIMEOUT).await;
                 let in_flight = proposals.any();
                 match deleted {
-                    Ok(()) if !in_flight => return,
-                    Ok(()) => {}
+                    Ok(_) if !in_flight => return,
+                    Ok(_) => {}
                     Err(error) => tracing::warn!(%session, %error, "failed to delete the exclusive queues of a closed connection; retrying"),
                 }
                 if self.cluster.incarnation() != session.incarnation || self.cluster.local.is_stopping() {
@@ -82,22 +80,6 @@ impl ConnectionHandles {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         })
-    }
-
-    /// Deletes a session's current exclusive queues with the command that ends the session. During an
-    /// upgrade, batches precede it.
-    async fn end_session(&self, session: SessionId, end: Command) -> Result<(), ProposeError> {
-        let origin = Cause::ConnectionClosed.into();
-        self.cluster
-            .shrink_deletion(&origin, session, COMMAND_TIMEOUT, |table| {
-                Box::new(table.exclusive_queues(session))
-            })
-            .await?;
-        self.cluster
-            .metadata()
-            .propose(end, COMMAND_TIMEOUT)
-            .await?;
-        Ok(())
     }
 }
 
