@@ -21,6 +21,7 @@ mod links;
 mod message_groups;
 mod mqtt;
 mod mqtt_clients;
+mod old_logs;
 mod parameters;
 mod plans;
 mod policies;
