@@ -35,6 +35,7 @@ pub mod plan;
 mod policy;
 mod record;
 mod record_scope;
+mod replay_rules;
 mod route;
 mod sweep;
 mod table;
@@ -66,7 +67,9 @@ pub use policy::matcher::PolicyMatcher;
 pub use policy::pattern::{Pattern, PatternError};
 pub use policy::proposed::{ProposedPolicies, QueueCopy};
 pub use policy::queue_arguments::{QUEUE_VERSION, QUORUM, STREAM, check_consumer, queue_types};
-pub use policy::queue_settings::{SettingSource, is_setting_policy_key, setting_arguments};
+pub use policy::queue_settings::{
+    SettingSource, is_setting_policy_key, needs_disk, priority_scale, setting_arguments,
+};
 pub use policy::restored_copy::is_restored_copy;
 pub use policy::skipped::SkippedPolicy;
 pub use policy::stream_arguments::stream_consumer;

@@ -12,7 +12,6 @@ use crate::exchange::Matcher;
 use crate::policy::queue_arguments::TYPE;
 use crate::table::Table;
 use crate::{DELAYED, DELAYED_TYPE};
-use warren_model::FeatureLevel;
 use warren_model::command::{DeclareExchange, DeclareQueue};
 use warren_protocol::{Table as FieldTable, Value};
 
@@ -56,11 +55,6 @@ impl Table {
         if hashes_routing_key(declare) {
             HASH_HEADER.translate(&mut declare.arguments, stored);
         }
-        // The remaining aliases change what a redeclaration must match, so an older node would
-        // refuse to repeat the declaration.
-        if self.level() < FeatureLevel::ARGUMENT_ALIASES {
-            return;
-        }
         ALTERNATE.translate(&mut declare.arguments, stored);
         if has_untranslated_delay(declare)
             && existing.is_none_or(|exchange| exchange.kind == DELAYED)
@@ -76,13 +70,11 @@ impl Table {
         if argument(&declare.arguments, TYPE) == Some(Value::LongStr(b"undefined")) {
             declare.arguments = without(&declare.arguments, TYPE).into_bytes();
         }
-        if self.level() >= FeatureLevel::ARGUMENT_ALIASES {
-            let existing = self.queue(&declare.vhost, &declare.name);
-            KEY_HEADER.translate(
-                &mut declare.arguments,
-                existing.map(|queue| queue.arguments),
-            );
-        }
+        let existing = self.queue(&declare.vhost, &declare.name);
+        KEY_HEADER.translate(
+            &mut declare.arguments,
+            existing.map(|queue| queue.arguments),
+        );
     }
 }
 
@@ -103,7 +95,7 @@ impl ArgumentAlias {
     }
 }
 
-pub(super) fn has_untranslated_delay(declare: &DeclareExchange) -> bool {
+fn has_untranslated_delay(declare: &DeclareExchange) -> bool {
     argument(&declare.arguments, DELAYED_ALIAS) == Some(Value::Bool(true))
         && declare.kind != DELAYED
         && Matcher::is_known(&declare.kind)

@@ -11,6 +11,7 @@ use crate::command::unsupported::DEDUPLICATION_ADVICE;
 use crate::exchange::{Exchange, Matcher};
 use crate::policy::queue_arguments;
 use crate::record::{self, BindingKey};
+use crate::replay_rules;
 use crate::table::Table;
 use crate::table::bindings::DestinationSlot;
 use crate::table::queue::Queue;
@@ -165,8 +166,7 @@ impl Table {
             arguments,
         } = declare;
         let number = self.vhost(vhost)?;
-        // Older releases refuse this type, and all nodes must reach the same outcome.
-        if kind == crate::DELAYED && self.level() < warren_model::FeatureLevel::QUEUE_SETTINGS {
+        if kind == crate::DELAYED && !replay_rules::knows_delayed_exchanges(self.level()) {
             return Err(unknown_type(kind));
         }
         check_exchange_declared(declare)?;
@@ -175,9 +175,9 @@ impl Table {
                 return Err(text::reserved("exchange", name));
             }
             let exchange = Exchange::declared(number, declare)?;
-            if exchange.matcher.level() > self.level() {
+            if !replay_rules::knows_exchange_type(self.level(), exchange.matcher.routing_type()) {
                 return Err(Refusal::precondition_failed(format!(
-                    "unknown exchange type '{kind}': it requires a newer release on all nodes"
+                    "unknown exchange type '{kind}'"
                 )));
             }
             return Ok(CheckResult::New);
@@ -204,8 +204,8 @@ impl Table {
     /// Checks that the server may generate a name for this queue. As in RabbitMQ, quorum queues
     /// cannot be server-named.
     ///
-    /// Only sessions call this, before proposing. `apply` does not, because older releases accept
-    /// such a queue and all nodes must reach the same outcome.
+    /// Only sessions call this, before proposing. `apply` does not, because the logs of earlier
+    /// releases contain such queues.
     ///
     /// # Errors
     /// 406 for a quorum queue, whether its type is explicit or the virtual host's default.
@@ -229,10 +229,7 @@ impl Table {
             return Err(Refusal::precondition_failed("a queue needs a name"));
         }
         self.check_queue_grouping(declare)?;
-        match queue_arguments::check_supported_values(
-            &self.with_default_type(declare),
-            self.level(),
-        ) {
+        match queue_arguments::check_supported_values(&self.with_default_type(declare)) {
             Err(refusal) if self.check_queue(declare) == CheckResult::New => Err(refusal),
             Err(_) | Ok(()) => Ok(()),
         }

@@ -10,6 +10,7 @@
 use crate::LinkState;
 use crate::command::apply::ApplyOutput;
 use crate::command::check::CheckResult;
+use crate::replay_rules;
 use crate::table::Table;
 use crate::update::ArgumentState;
 use crate::vhost::authors::Authorship;
@@ -47,12 +48,11 @@ pub(crate) fn queue_count(definitions: &[Definition], level: FeatureLevel) -> us
     queues.count()
 }
 
-/// Returns whether a definition may create a queue or a history queue. Older releases count only
-/// queues, and all nodes must assign the same ids.
+/// Returns whether a definition may create a queue or a history queue.
 fn needs_queue_id(definition: &Definition, level: FeatureLevel) -> bool {
     if let Definition::Exchange(exchange) = definition {
         let matcher = crate::exchange::Matcher::new(&exchange.kind, Default::default(), "");
-        return level >= FeatureLevel::EXCHANGE_HISTORY
+        return replay_rules::reserves_history_ids(level)
             && matches!(matcher, Some(Ok(matcher)) if matcher.retention().is_some());
     }
     matches!(definition, Definition::Queue(_))

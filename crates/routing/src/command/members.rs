@@ -13,11 +13,12 @@
 //! to keep them.
 //!
 //! A node that was marked down during a partition comes up again with a new incarnation. It may repeat
-//! the `NodeUp` of the old one before it learns of that. From [`FeatureLevel::FINAL_NODE_DOWN`], this is
-//! refused, because the node would accept clients while it discards that incarnation's state.
+//! the `NodeUp` of the old one before it learns of that. This is refused, because the node would accept
+//! clients while it discards that incarnation's state.
 
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
+use crate::replay_rules;
 use crate::table::Table;
 use crate::table::queue::Queue;
 use warren_model::command::{NodeUp, Placement, QueueLocation};
@@ -196,7 +197,7 @@ impl Table {
                 up.incarnation.0, up.node, ended.incarnation.0
             )));
         }
-        if self.level() >= FeatureLevel::FINAL_NODE_DOWN
+        if replay_rules::node_down_is_final(self.level())
             && before
                 .as_ref()
                 .is_some_and(|node| node.has_ended(up.incarnation))
@@ -287,7 +288,7 @@ impl Table {
     ) -> Result<(), Refusal> {
         if let Some(member) = self.members.get(node).cloned() {
             // A node that was lost is likely to be replaced. A drained one may be put to other use.
-            if self.level() >= FeatureLevel::MEMBER_CLAIMS
+            if replay_rules::records_former_members(self.level())
                 && !self.members.is_draining(node)
                 && self.ring.former_members.len() < FORMER_MEMBERS_MAX
             {

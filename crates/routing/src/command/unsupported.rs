@@ -3,7 +3,7 @@
 //! Like [`Table::check_supported_values`], these checks run only before proposing. Logs and exports
 //! contain such objects, and they can be redeclared for as long as they exist.
 
-use super::aliases::{ALTERNATE, DELAYED_ALIAS, argument, has_untranslated_delay};
+use super::aliases::argument;
 use super::check::CheckResult;
 use crate::table::Table;
 use crate::{DELAYED, STREAM, text};
@@ -16,11 +16,10 @@ pub(super) const DEDUPLICATION_ADVICE: &str =
     "only queues deduplicate; set the queue argument 'x-message-deduplication'";
 
 impl Table {
-    /// Checks a declaration that [`Self::translate_exchange`] has translated.
+    /// Checks the declaration of an exchange.
     ///
     /// # Errors
-    /// 406 if the exchange is new and asks for deduplication, or has an alias that the cluster
-    /// cannot translate yet.
+    /// 406 if the exchange is new and asks for deduplication.
     pub fn check_supported_exchange(&self, declare: &DeclareExchange) -> Result<(), Refusal> {
         if self.exchange(&declare.vhost, &declare.name).is_some() {
             return Ok(());
@@ -51,20 +50,12 @@ impl Table {
 
 /// Refuses (406) the arguments of an exchange that would have no effect.
 pub(crate) fn check_exchange_values(declare: &DeclareExchange) -> Result<(), Refusal> {
-    const UPGRADE: &str = "it requires a newer release on all nodes";
-    let deduplication = argument(&declare.arguments, DEDUPLICATION);
-    let (name, reason) = if deduplication.is_some_and(|value| value != Value::Bool(false)) {
-        (DEDUPLICATION, DEDUPLICATION_ADVICE)
-    } else if has_untranslated_delay(declare) {
-        (DELAYED_ALIAS, UPGRADE)
-    } else if ALTERNATE.untranslated(&declare.arguments).is_some() {
-        (ALTERNATE.alias, UPGRADE)
-    } else {
+    if argument(&declare.arguments, DEDUPLICATION).is_none_or(|value| value == Value::Bool(false)) {
         return Ok(());
-    };
+    }
     let exchange = text::exchange(&declare.vhost, &declare.name);
     Err(Refusal::precondition_failed(format!(
-        "invalid arg '{name}' for {exchange}: {reason}"
+        "invalid arg '{DEDUPLICATION}' for {exchange}: {DEDUPLICATION_ADVICE}"
     )))
 }
 

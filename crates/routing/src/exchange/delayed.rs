@@ -8,7 +8,7 @@ use super::{
     BadProperties, ExchangeType, MatchContext, Matcher, MatcherStore, NewBinding, Scratch,
 };
 use crate::arguments::as_text;
-use warren_model::{FeatureLevel, Refusal};
+use warren_model::Refusal;
 use warren_protocol::Table;
 
 /// The type name of delayed-message exchanges.
@@ -17,7 +17,7 @@ pub const DELAYED: &str = "x-delayed-message";
 pub const DELAYED_TYPE: &str = "x-delayed-type";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Delayed(Box<Matcher>);
+pub(crate) struct Delayed(pub(super) Box<Matcher>);
 
 impl ExchangeType for Delayed {
     fn new(arguments: Table<'_>, exchange: &str) -> Result<Self, Refusal> {
@@ -79,9 +79,5 @@ impl ExchangeType for Delayed {
 
     fn picks_one(&self) -> bool {
         self.0.picks_one()
-    }
-
-    fn level(&self) -> FeatureLevel {
-        self.0.level().max(FeatureLevel::QUEUE_SETTINGS)
     }
 }

@@ -4,7 +4,7 @@
 use super::fanout::Fanout;
 use super::{BadProperties, ExchangeType, MatchContext, Scratch};
 use crate::arguments::as_text;
-use warren_model::{FeatureLevel, Refusal};
+use warren_model::Refusal;
 use warren_protocol::{OwnedTable, Table, Value};
 
 /// The type name of these exchanges.
@@ -146,10 +146,6 @@ impl ExchangeType for FederationUpstream {
         let refusal = self.refusal(lookup)?;
         let reason = refusal.unwrap_or("the message may cross the federation link");
         Ok((refusal.is_none(), reason.to_owned()))
-    }
-
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::LINKS
     }
 
     fn reads_message(&self) -> bool {

@@ -4,8 +4,8 @@
 use super::direct::Direct;
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
 use crate::history::{Retention, limit_argument};
+use warren_model::Refusal;
 use warren_model::queue_settings::Deduplication;
-use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table;
 
 #[derive(Clone, Debug)]
@@ -47,10 +47,6 @@ impl ExchangeType for LastValue {
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
         self.direct.explain(lookup, number)
-    }
-
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::EXCHANGE_HISTORY
     }
 
     fn retention(&self) -> Option<Retention> {

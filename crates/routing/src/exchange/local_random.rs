@@ -8,7 +8,7 @@
 
 use super::{BadProperties, ExchangeType, MatchContext, Scratch};
 use crate::table::bindings::BindingList;
-use warren_model::{FeatureLevel, Refusal};
+use warren_model::Refusal;
 use warren_protocol::Table;
 
 #[derive(Clone, Debug)]
@@ -62,10 +62,6 @@ impl ExchangeType for LocalRandom {
 
     fn is_random(&self) -> bool {
         true
-    }
-
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::SINGLE_DESTINATION_EXCHANGES
     }
 }
 

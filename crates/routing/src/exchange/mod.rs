@@ -32,7 +32,7 @@ use crate::table::slab::Slab;
 use smallvec::SmallVec;
 use std::cell::OnceCell;
 use std::sync::Arc;
-use warren_model::{FeatureLevel, Refusal};
+use warren_model::Refusal;
 use warren_protocol::{Properties, Table, Value};
 
 /// The table's in-memory definition of an exchange.
@@ -140,11 +140,6 @@ pub(crate) trait ExchangeType: Sized {
         self.is_random()
     }
 
-    /// The lowest feature level at which all nodes support the type.
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::FIRST
-    }
-
     /// The messages that the exchange remembers for later bindings, if any.
     fn retention(&self) -> Option<Retention> {
         None
@@ -220,10 +215,6 @@ macro_rules! exchange_types {
                 match self { $(Self::$variant(matcher) => matcher.picks_one(),)+ }
             }
 
-            pub fn level(&self) -> FeatureLevel {
-                match self { $(Self::$variant(matcher) => matcher.level(),)+ }
-            }
-
             pub fn retention(&self) -> Option<Retention> {
                 match self { $(Self::$variant(matcher) => matcher.retention(),)+ }
             }
@@ -244,6 +235,16 @@ exchange_types! {
     ModulusHash(modulus_hash::ModulusHash) = "x-modulus-hash";
     RecentHistory(recent_history::RecentHistory) = "x-recent-history";
     LastValue(last_value::LastValue) = "x-lvc";
+}
+
+impl Matcher {
+    /// Returns the type that selects the bindings, which a delayed-message exchange has as an argument.
+    pub fn routing_type(&self) -> &'static str {
+        if let Self::Delayed(delayed) = self {
+            return delayed.0.name();
+        }
+        self.name()
+    }
 }
 
 /// The name and type of each exchange that is created with a virtual host.

@@ -11,7 +11,7 @@ use crate::table::bindings::DestinationSlot;
 use crate::table::hash::StableHasher;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use warren_model::{FeatureLevel, Refusal};
+use warren_model::Refusal;
 use warren_protocol::Table;
 
 #[derive(Clone, Debug, Default)]
@@ -96,9 +96,5 @@ impl ExchangeType for ModulusHash {
 
     fn picks_one(&self) -> bool {
         true
-    }
-
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::SINGLE_DESTINATION_EXCHANGES
     }
 }

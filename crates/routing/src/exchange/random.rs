@@ -4,7 +4,7 @@
 //! Cost: constant for routing, binding and unbinding.
 
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
-use warren_model::{FeatureLevel, Refusal};
+use warren_model::Refusal;
 use warren_protocol::Table;
 
 #[derive(Clone, Debug, Default)]
@@ -53,9 +53,5 @@ impl ExchangeType for Random {
 
     fn is_random(&self) -> bool {
         true
-    }
-
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::SINGLE_DESTINATION_EXCHANGES
     }
 }

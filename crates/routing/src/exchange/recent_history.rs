@@ -5,7 +5,7 @@ use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding,
 use crate::history::{Retention, limit_argument};
 use crate::table::bindings::BindingList;
 use crate::table::slab::NONE;
-use warren_model::{FeatureLevel, Refusal};
+use warren_model::Refusal;
 use warren_protocol::Table;
 
 /// RabbitMQ's default.
@@ -56,10 +56,6 @@ impl ExchangeType for RecentHistory {
             true,
             "a recent-history exchange matches every message".to_owned(),
         ))
-    }
-
-    fn level(&self) -> FeatureLevel {
-        FeatureLevel::EXCHANGE_HISTORY
     }
 
     fn retention(&self) -> Option<Retention> {

@@ -12,10 +12,11 @@ use super::{History, Retention};
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::exchange::{MatcherStore, NewBinding};
 use crate::record::{self, BindingKey};
+use crate::replay_rules;
 use crate::table::Table;
 use std::collections::BTreeSet;
 use warren_model::command::{Binding, Destination, ReplayStep};
-use warren_model::{Definition, FeatureLevel, QueueId, QueueRef};
+use warren_model::{Definition, QueueId, QueueRef};
 
 /// The round number of a binding that waits for a round.
 const WAITING: u64 = 0;
@@ -166,7 +167,7 @@ impl Table {
         definitions: &[Definition],
         applied: &mut ApplyOutput,
     ) {
-        if self.pending_replays.is_empty() || self.level() < FeatureLevel::TOPOLOGY_CHANGES {
+        if self.pending_replays.is_empty() || !replay_rules::holds_until_replayed(self.level()) {
             return;
         }
         for definition in definitions {

@@ -35,7 +35,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Deref;
 use warren_model::topology::TopologyChange;
-use warren_model::{Definition, FeatureLevel, Refusal};
+use warren_model::{Definition, Refusal};
 
 /// Maximum number of objects that are read under one lock of the table.
 const CHUNK_SIZE: usize = 512;
@@ -125,8 +125,7 @@ fn index_file(file: &[Definition]) -> Result<Listed<'_>, PlanError> {
     for (index, definition) in file.iter().enumerate() {
         // A pattern is compiled without the table's lock.
         if let Definition::Policy(policy) = definition
-            && let Err(refusal) =
-                CompiledPolicy::new(policy.clone(), FeatureLevel::TOPOLOGY_CHANGES)
+            && let Err(refusal) = CompiledPolicy::new(policy.clone())
         {
             refused.push((index, refusal));
         }

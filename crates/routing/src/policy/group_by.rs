@@ -8,9 +8,9 @@ use super::queue_arguments::{STREAM, TYPE, invalid};
 use crate::arguments::{as_text, parse};
 use crate::command::aliases::argument;
 use crate::table::Table;
-use warren_model::command::{DeclareQueue, Destination, Policy};
+use warren_model::Refusal;
+use warren_model::command::{DeclareQueue, Destination};
 use warren_model::group_by::GroupBy;
-use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::Table as FieldTable;
 
 /// Why a queue cannot have its `x-group-by` argument.
@@ -64,26 +64,8 @@ impl Table {
         if stored.any(|stored| crate::arguments::equivalent(&stored, &value)) {
             return Ok(());
         }
-        let reason = match group_by_argument(parse(&self.with_default_type(declare).arguments)?) {
-            Err(error) => format!("\"{error}\""),
-            Ok(_) if self.level() >= FeatureLevel::MESSAGE_GROUPS => return Ok(()),
-            Ok(_) => "\"it requires a newer release on all nodes\"".to_owned(),
-        };
-        Err(invalid(declare, GroupBy::ARGUMENT, &reason))
-    }
-
-    /// Checks that all nodes would enforce a policy's `group-by` key.
-    ///
-    /// # Errors
-    /// 406 if the policy has the key, and the cluster lacks its feature level.
-    pub fn check_policy_grouping(&self, policy: &Policy) -> Result<(), Refusal> {
-        let key = GroupBy::POLICY_KEY;
-        if self.level() < FeatureLevel::MESSAGE_GROUPS && super::sets_key(policy, key) {
-            return Err(Refusal::precondition_failed(format!(
-                "the key '{key}' of policy '{}' requires a newer release on all nodes",
-                policy.name
-            )));
-        }
-        Ok(())
+        group_by_argument(parse(&self.with_default_type(declare).arguments)?)
+            .map(drop)
+            .map_err(|error| invalid(declare, GroupBy::ARGUMENT, &format!("\"{error}\"")))
     }
 }

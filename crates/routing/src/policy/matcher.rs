@@ -2,15 +2,14 @@
 
 use super::{CompiledPolicy, PoliciesByName, PolicyTarget, select_policy};
 use crate::table::Table;
+use warren_model::Refusal;
 use warren_model::command::Policy;
-use warren_model::{FeatureLevel, Refusal};
 
 /// Selects the policy of an exchange or queue as the table did when the copy was made. It has no
 /// operator policies.
 #[derive(Debug)]
 pub struct PolicyMatcher {
     policies: PoliciesByName,
-    level: FeatureLevel,
 }
 
 impl Table {
@@ -19,7 +18,6 @@ impl Table {
         let of_vhost = |number| self.vhosts[number].policies.user.clone();
         PolicyMatcher {
             policies: self.find_vhost(vhost).map(of_vhost).unwrap_or_default(),
-            level: self.level(),
         }
     }
 }
@@ -31,7 +29,7 @@ impl PolicyMatcher {
     /// Fails if the policy's pattern is invalid.
     pub fn put(&mut self, policy: Policy) -> Result<(), Refusal> {
         let name = policy.name.clone();
-        let compiled = CompiledPolicy::new(policy, self.level)?;
+        let compiled = CompiledPolicy::new(policy)?;
         self.policies.insert(name, compiled);
         Ok(())
     }
@@ -48,6 +46,6 @@ impl PolicyMatcher {
 
     /// Returns the policy of a queue of this type.
     pub fn of_queue(&self, name: &str, kind: &str) -> Option<&Policy> {
-        select_policy(&self.policies, PolicyTarget::Queue(name, kind, self.level))
+        select_policy(&self.policies, PolicyTarget::Queue(name, kind))
     }
 }

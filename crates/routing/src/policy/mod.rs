@@ -35,6 +35,7 @@ use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::exchange::Exchange;
 use crate::policy::pattern::Pattern;
 use crate::record::{self, restore::reject_duplicate};
+use crate::replay_rules;
 use crate::table::{Table, set_group_size};
 use std::collections::BTreeMap;
 use warren_model::command::{ApplyTo, Policy};
@@ -138,8 +139,10 @@ pub(crate) struct CompiledPolicy {
 #[derive(Clone, Copy)]
 enum PolicyTarget<'a> {
     Exchange(&'a str),
-    /// The queue's name and type, and the cluster's feature level.
-    Queue(&'a str, &'a str, FeatureLevel),
+    /// The queue's name and type.
+    Queue(&'a str, &'a str),
+    /// Likewise, before [`replay_rules::matches_keys_by_type`].
+    QueueIgnoringKeys(&'a str, &'a str),
 }
 
 /// Returns whether a policy defines federation links.
@@ -151,15 +154,15 @@ pub(crate) fn federates(policy: &Policy) -> bool {
 }
 
 impl CompiledPolicy {
-    pub(crate) fn new(policy: Policy, level: FeatureLevel) -> Result<Self, Refusal> {
+    pub(crate) fn new(policy: Policy) -> Result<Self, Refusal> {
+        Self::for_level(policy, FeatureLevel::NEWEST)
+    }
+
+    fn for_level(policy: Policy, level: FeatureLevel) -> Result<Self, Refusal> {
         let text = &policy.pattern;
         let pattern = Pattern::for_level(level, text, PATTERN_BYTES_MAX).map_err(|error| {
-            let reason = match Pattern::with_size_limit(text, PATTERN_BYTES_MAX) {
-                Ok(_) => "requires a newer release on all nodes".to_owned(),
-                Err(_) => format!("is not a valid regular expression: {error}"),
-            };
             Refusal::precondition_failed(format!(
-                "the pattern of policy '{}' {reason}",
+                "the pattern of policy '{}' is not a valid regular expression: {error}",
                 policy.name
             ))
         })?;
@@ -197,15 +200,11 @@ impl CompiledPolicy {
                 let all = matches!(self.policy.apply_to, ApplyTo::All | ApplyTo::Exchanges);
                 (name, all)
             }
-            PolicyTarget::Queue(name, kind, level) => {
-                // Older releases ignore the keys when matching, and all nodes must agree on replica
-                // counts.
-                (
-                    name,
-                    self.targets_queue_type(kind)
-                        && (level < FeatureLevel::KEYS_BY_TYPE || self.supports_queue_type(kind)),
-                )
-            }
+            PolicyTarget::Queue(name, kind) => (
+                name,
+                self.targets_queue_type(kind) && self.supports_queue_type(kind),
+            ),
+            PolicyTarget::QueueIgnoringKeys(name, kind) => (name, self.targets_queue_type(kind)),
         };
         kind_matches && self.pattern.is_match(name)
     }
@@ -312,7 +311,10 @@ impl Policies {
             queue_arguments::STREAM => CLUSTER_SIZE,
             _ => return by_argument,
         };
-        let effective = self.effective(PolicyTarget::Queue(name, kind, level));
+        let effective = self.effective(match replay_rules::matches_keys_by_type(level) {
+            true => PolicyTarget::Queue(name, kind),
+            false => PolicyTarget::QueueIgnoringKeys(name, kind),
+        });
         let definition = FieldTable::parse(&effective.definition).unwrap_or_default();
         let by_policy = definition.get(key).and_then(|value| value.as_integer());
         let by_policy = by_policy.map_or(0, |size| u32::try_from(size.max(0)).unwrap_or(u32::MAX));
@@ -346,12 +348,11 @@ impl Table {
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         let vhost = self.vhost(&policy.vhost)?;
-        let compiled = CompiledPolicy::new(policy.clone(), self.level())?;
-        // Older releases refuse such patterns, and all nodes must reach the same outcome.
-        if compiled.pattern.needs_backtracking() && self.level() < FeatureLevel::PATTERN_LOOKAROUND
+        let compiled = CompiledPolicy::for_level(policy.clone(), self.level())?;
+        if compiled.pattern.needs_backtracking() && !replay_rules::allows_backtracking(self.level())
         {
             return Err(Refusal::precondition_failed(format!(
-                "the pattern of policy '{}' uses look-around or backreferences, which require a newer release on all nodes",
+                "the pattern of policy '{}' uses look-around or backreferences",
                 policy.name
             )));
         }
@@ -457,7 +458,7 @@ impl Table {
         let vhost = self.loaded_vhost(&policy.vhost)?;
         let (name, operator) = (policy.name.clone(), policy.operator);
         // The feature level may not be loaded yet. `recompile_policies` applies it afterwards.
-        let compiled = CompiledPolicy::new(policy, FeatureLevel::NEWEST)
+        let compiled = CompiledPolicy::new(policy)
             .map_err(|_| "its pattern is not a valid regular expression")?;
         let by_name = self.vhosts[vhost].policies.of_kind(operator);
         reject_duplicate(by_name.insert(name, compiled).is_some())
@@ -510,11 +511,11 @@ impl Table {
     pub fn policy_of_queue(&self, vhost: &str, name: &str, kind: &str) -> EffectivePolicy<'_> {
         let is_inert = self
             .queue(vhost, name)
-            .is_some_and(|queue| self.is_inert_copy(&queue));
+            .is_some_and(|queue| restored_copy::is_restored_copy(queue.arguments));
         let number = self.find_vhost(vhost).filter(|_| !is_inert);
         number.map_or_else(EffectivePolicy::default, |number| {
             let policies = &self.vhosts[number].policies;
-            policies.effective(PolicyTarget::Queue(name, kind, self.level()))
+            policies.effective(PolicyTarget::Queue(name, kind))
         })
     }
 }

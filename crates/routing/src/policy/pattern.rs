@@ -7,6 +7,7 @@
 //! Both engines differ from PCRE in syntax, so patterns first pass through `translate_pcre`.
 
 use crate::policy::pcre::{expand_word_boundaries, translate_pcre};
+use crate::replay_rules;
 use thiserror::Error;
 use warren_model::FeatureLevel;
 
@@ -52,14 +53,13 @@ impl Pattern {
             .or_else(|error| Self::compile_native(text, text, bytes_max).map_err(|_| error))
     }
 
-    /// Compiles a regular expression with the syntax that all nodes support at feature level
-    /// `level`.
+    /// Compiles a regular expression with the syntax of a log entry at `level`.
     pub(crate) fn for_level(
         level: FeatureLevel,
         text: &str,
         bytes_max: usize,
     ) -> Result<Self, PatternError> {
-        if level >= FeatureLevel::PCRE_PATTERNS {
+        if replay_rules::follows_pcre(level) {
             return Self::with_size_limit(text, bytes_max);
         }
         Self::compile_native(text, text, bytes_max)

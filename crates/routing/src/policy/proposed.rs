@@ -5,13 +5,13 @@ use super::comparison::{SettingChange, Side, compare};
 use super::former_expiry::without_former_expiry;
 use super::queue_arguments::type_name;
 use super::queue_settings::settings_of;
+use super::restored_copy::is_restored_copy;
 use super::session_queues::{add_implicit_settings, remove_default_delivery_limit};
 use super::skipped::{self, SkippedPolicy};
 use super::{CompiledPolicy, Policies, PolicyTarget};
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::Policy;
-use warren_model::queue_settings::PriorityScale;
 use warren_model::{FeatureLevel, QueueRef, QueueSettings, Refusal};
 
 /// The policies and operator policies of a virtual host, before and after a change.
@@ -48,16 +48,6 @@ impl Table {
         }
     }
 
-    /// Returns the priorities of a queue with these arguments. No policy can change them.
-    pub fn priority_scale(&self, arguments: &[u8]) -> PriorityScale {
-        let (kind, level) = (type_name(arguments), self.level());
-        let none = Policies::default();
-        let definition = none
-            .effective(PolicyTarget::Queue("", kind, level))
-            .definition;
-        settings_of(kind, arguments, &definition, level).priority_scale()
-    }
-
     /// Copies a queue for [`ProposedPolicies::compare_queue`].
     pub fn copy_queue(&self, queue: &QueueView<'_>) -> QueueCopy {
         QueueCopy {
@@ -69,8 +59,7 @@ impl Table {
             arguments: queue.arguments.to_vec(),
             is_exclusive: queue.exclusive.is_some(),
             is_migrating: self.is_migrating(queue),
-            fixed_settings: self
-                .is_inert_copy(queue)
+            fixed_settings: is_restored_copy(queue.arguments)
                 .then(|| self.queue_settings(queue).into()),
         }
     }
@@ -82,7 +71,7 @@ impl ProposedPolicies {
     /// # Errors
     /// Fails if the policy's pattern is invalid.
     pub fn put(&mut self, policy: &Policy) -> Result<(), Refusal> {
-        let compiled = CompiledPolicy::new(policy.clone(), self.level)?;
+        let compiled = CompiledPolicy::new(policy.clone())?;
         self.after
             .of_kind(policy.operator)
             .insert(policy.name.clone(), compiled);
@@ -112,7 +101,7 @@ impl ProposedPolicies {
         let [before, after] = sides.map(|(policies, arguments)| {
             let kind = type_name(arguments);
             let effective = policies.for_settings(&queue.name, kind, arguments, self.level);
-            let mut settings = settings_of(kind, arguments, &effective.definition, self.level);
+            let mut settings = settings_of(kind, arguments, &effective.definition);
             add_implicit_settings(&mut settings, (&queue.name, queue.is_exclusive), self.level);
             let configured = (arguments, &effective.definition[..]);
             remove_default_delivery_limit(
@@ -143,15 +132,13 @@ impl ProposedPolicies {
         if queue.fixed_settings.is_some() {
             return Vec::new();
         }
-        let (name, level) = (&queue.name, self.level);
+        let name = &queue.name;
         let kind = type_name(new_arguments.unwrap_or(&queue.arguments));
         let is_new = |policy: &&Policy| {
-            let mut before = self
-                .before
-                .skipped(name, type_name(&queue.arguments), level);
+            let mut before = self.before.skipped(name, type_name(&queue.arguments));
             before.all(|known| known != *policy)
         };
-        let after = self.after.skipped(name, kind, level).filter(is_new);
+        let after = self.after.skipped(name, kind).filter(is_new);
         after
             .map(|policy| skipped::describe(policy, kind))
             .collect()

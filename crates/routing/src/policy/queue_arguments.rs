@@ -12,6 +12,7 @@ use crate::policy::restored_copy::is_restored_copy;
 use crate::policy::stream_arguments::{
     self, CLUSTER_SIZE, CONSUMER_ARGUMENTS, FILTER_SIZE, MAX_AGE, SEGMENT_SIZE,
 };
+use crate::replay_rules;
 use crate::text;
 use warren_model::command::DeclareQueue;
 use warren_model::group_by::GroupBy;
@@ -119,8 +120,7 @@ const TYPES: [QueueType; 3] = [
     },
 ];
 
-/// Arguments that every queue type supports from feature level 3. Below that level only `TYPES`
-/// applies, so that all nodes accept or refuse them as older releases do.
+/// Arguments that classic and quorum queues support in addition to those in `TYPES`.
 const COMMON_ARGUMENTS: [&str; 6] = [
     "x-consumer-timeout",
     "x-delayed-retry-type",
@@ -134,8 +134,9 @@ impl QueueType {
     fn supported_arguments(&self, level: FeatureLevel) -> impl Iterator<Item = &'static str> {
         let later = COMMON_ARGUMENTS
             .iter()
-            .filter(move |_| level >= FeatureLevel::QUEUE_SETTINGS);
-        let latest = (level >= FeatureLevel::CAUSES).then_some("x-consumer-disconnected-timeout");
+            .filter(move |_| replay_rules::knows_common_arguments(level));
+        let latest = replay_rules::knows_disconnected_timeout(level)
+            .then_some("x-consumer-disconnected-timeout");
         let is_queue = self.name != STREAM;
         let common = later.copied().chain(latest).filter(move |_| is_queue);
         self.arguments.iter().copied().chain(common)
@@ -177,7 +178,7 @@ pub(crate) fn group_size(arguments: &[u8]) -> Option<u32> {
 
 /// Returns the arguments that must be equivalent when a queue is redeclared.
 pub(crate) fn compared_arguments(arguments: &[u8], level: FeatureLevel) -> Vec<&'static str> {
-    let grouping = (level >= FeatureLevel::MESSAGE_GROUPS).then_some(GroupBy::ARGUMENT);
+    let grouping = replay_rules::compares_group_by(level).then_some(GroupBy::ARGUMENT);
     type_of(arguments)
         .supported_arguments(level)
         .chain(grouping)
@@ -203,10 +204,7 @@ pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
 
 /// Refuses (406) values that the broker would ignore. [`check`] must accept them because existing
 /// logs contain them.
-pub(crate) fn check_supported_values(
-    declare: &DeclareQueue,
-    level: FeatureLevel,
-) -> Result<(), Refusal> {
+pub(crate) fn check_supported_values(declare: &DeclareQueue) -> Result<(), Refusal> {
     let table = parse(&declare.arguments)?;
     for argument in [
         VERSION,
@@ -222,16 +220,13 @@ pub(crate) fn check_supported_values(
         }
     }
     for argument in [KEY_HEADER.alias, KEY_HEADER.native] {
-        let reason = match table.get(argument).map(|value| as_name(&value)) {
-            Some(None) => "\"expected a header name of 1 to 255 bytes\"",
-            Some(Some(header))
-                if header != Deduplication::HEADER && level < FeatureLevel::ARGUMENT_ALIASES =>
-            {
-                "\"it requires a newer release on all nodes\""
-            }
-            Some(Some(_)) | None => continue,
-        };
-        return Err(invalid(declare, argument, reason));
+        if table
+            .get(argument)
+            .is_some_and(|value| as_name(&value).is_none())
+        {
+            let reason = "\"expected a header name of 1 to 255 bytes\"";
+            return Err(invalid(declare, argument, reason));
+        }
     }
     if is_restored_copy(&declare.arguments) {
         let reason = "\"only a restore can create a restored copy\"";
@@ -314,8 +309,8 @@ pub(crate) fn check(declare: &DeclareQueue, level: FeatureLevel) -> Result<(), R
         Some(value) => named_type(&value).map_err(|reason| invalid(declare, TYPE, &reason))?,
     };
     if kind.name == STREAM {
-        if level < FeatureLevel::STREAMS {
-            let reason = "\"streams require a newer release on all nodes\"";
+        if !replay_rules::knows_streams(level) {
+            let reason = "\"unsupported queue type 'stream'\"";
             return Err(invalid(declare, TYPE, reason));
         }
         stream_arguments::check_sizes(table)?;

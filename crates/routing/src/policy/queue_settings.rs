@@ -10,7 +10,8 @@ use crate::arguments::{as_name, as_text};
 use crate::command::aliases::{KEY_HEADER, argument};
 use crate::policy::former_expiry::without_former_expiry;
 use crate::policy::group_by::group_by_argument;
-use crate::policy::queue_arguments::{QUORUM, STREAM};
+use crate::policy::queue_arguments::{QUORUM, STREAM, type_name};
+use crate::policy::restored_copy::is_restored_copy;
 use crate::policy::session_queues::{
     add_implicit_settings, is_session_queue, remove_default_delivery_limit,
 };
@@ -20,9 +21,9 @@ use crate::table::view::QueueView;
 use warren_model::command::DeclareQueue;
 use warren_model::group_by::GroupBy;
 use warren_model::queue_settings::{
-    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow,
+    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, PriorityScale,
 };
-use warren_model::{FeatureLevel, QueueId, QueueSettings};
+use warren_model::{QueueId, QueueSettings};
 use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 
 /// Default number of failed deliveries that a message in a quorum queue survives.
@@ -110,8 +111,7 @@ struct SettingInputs<'a> {
 }
 
 impl Table {
-    /// Returns a queue's effective settings. Returns the defaults until the cluster reaches the
-    /// feature level at which all nodes enforce them.
+    /// Returns a queue's effective settings.
     pub fn queue_settings(&self, queue: &QueueView<'_>) -> QueueSettings {
         if let Some(settings) = self.history_settings(queue.id) {
             return settings;
@@ -121,7 +121,6 @@ impl Table {
             queue.kind,
             &without_former_expiry(queue.name, queue.arguments, self.level()),
             &policies.definition,
-            self.level(),
         );
         let is_exclusive = queue.exclusive.is_some();
         add_implicit_settings(&mut settings, (queue.name, is_exclusive), self.level());
@@ -136,7 +135,7 @@ impl Table {
             settings.expires_ms = Some(settings.expires_ms.unwrap_or(linger_ms).min(linger_ms));
         }
         settings.expires_ms.take_if(|_| self.is_migrating(queue));
-        if self.is_inert_copy(queue) {
+        if is_restored_copy(queue.arguments) {
             (settings.is_inert, settings.delivery_limit) = (true, None);
         }
         settings
@@ -147,7 +146,7 @@ impl Table {
     pub fn deduplication_header(&self, queue: QueueId) -> &str {
         let named = || {
             let arguments = &self.queues[self.find_queue_id(queue)?].arguments;
-            key_header(FieldTable::parse(arguments).ok()?, self.level())
+            key_header(FieldTable::parse(arguments).ok()?)
         };
         named().unwrap_or(Deduplication::HEADER)
     }
@@ -157,23 +156,8 @@ impl Table {
         self.queue_by_id(queue).is_some_and(|queue| {
             let may_be_resumed = queue.exclusive.is_none() && queue.kind != STREAM;
             argument(queue.arguments, "x-single-active-consumer") == Some(Value::Bool(true))
-                || (may_be_resumed && is_session_queue(queue.name, self.level()))
+                || (may_be_resumed && is_session_queue(queue.name))
         })
-    }
-
-    /// Returns whether the declared queue must be placed in a shard, the only location with disk
-    /// storage.
-    ///
-    /// Policies are ignored. A policy could not move existing queues, and one that matched all
-    /// queues would make every temporary queue wait for disk syncs.
-    pub fn needs_disk(&self, declare: &DeclareQueue) -> bool {
-        let is_lazy = || {
-            let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
-            arguments
-                .get("x-queue-mode")
-                .is_some_and(|mode| as_text(&mode) == Some(b"lazy"))
-        };
-        declare.durable || self.level() >= FeatureLevel::QUEUE_SETTINGS && is_lazy()
     }
 
     /// Returns the policy key, value and origin of each setting that is configured for a queue.
@@ -202,18 +186,27 @@ impl Table {
     }
 }
 
+/// Returns whether the declared queue must be placed in a shard, the only location with disk storage.
+///
+/// Policies are ignored. A policy could not move existing queues, and one that matched all queues would
+/// make every temporary queue wait for disk syncs.
+pub fn needs_disk(declare: &DeclareQueue) -> bool {
+    declare.durable
+        || argument(&declare.arguments, "x-queue-mode")
+            .is_some_and(|mode| as_text(&mode) == Some(b"lazy"))
+}
+
+/// Returns the priorities of a queue with these arguments. No policy can change them.
+pub fn priority_scale(arguments: &[u8]) -> PriorityScale {
+    settings_of(type_name(arguments), arguments, &[]).priority_scale()
+}
+
 /// Computes the settings of a queue of this type from its arguments and its merged policy definition.
-pub(super) fn settings_of(
-    kind: &str,
-    arguments: &[u8],
-    policies: &[u8],
-    level: FeatureLevel,
-) -> QueueSettings {
-    let is_plain = arguments.is_empty() && policies.is_empty();
-    if is_plain || level < FeatureLevel::QUEUE_SETTINGS {
+pub(super) fn settings_of(kind: &str, arguments: &[u8], policies: &[u8]) -> QueueSettings {
+    if arguments.is_empty() && policies.is_empty() {
         return QueueSettings::default();
     }
-    SettingInputs::new(kind, arguments, policies).to_settings(level)
+    SettingInputs::new(kind, arguments, policies).to_settings()
 }
 
 /// Returns the policy key and the value of each configured setting, and whether it is an argument.
@@ -239,7 +232,7 @@ impl<'a> SettingInputs<'a> {
         }
     }
 
-    fn to_settings(&self, level: FeatureLevel) -> QueueSettings {
+    fn to_settings(&self) -> QueueSettings {
         if self.stream {
             return QueueSettings {
                 stream: Some(stream_arguments::settings(|key| self.value(key))),
@@ -280,15 +273,10 @@ impl<'a> SettingInputs<'a> {
             store: None,
             is_inert: false,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
-            group_by: self
-                .text(GroupBy::POLICY_KEY)
-                .and_then(GroupBy::parse)
-                .filter(|_| level >= FeatureLevel::MESSAGE_GROUPS),
+            group_by: self.text(GroupBy::POLICY_KEY).and_then(GroupBy::parse),
             stream: None,
-            deduplication_header: key_header(self.arguments, level).map(Box::from),
-            deduplication: self
-                .deduplication()
-                .filter(|_| level >= FeatureLevel::DEDUPLICATION),
+            deduplication_header: key_header(self.arguments).map(Box::from),
+            deduplication: self.deduplication(),
         }
     }
 
@@ -383,8 +371,8 @@ impl<'a> SettingInputs<'a> {
     }
 }
 
-fn key_header(arguments: FieldTable<'_>, level: FeatureLevel) -> Option<&str> {
-    as_name(&arguments.get(KEY_HEADER.native)?).filter(|_| level >= FeatureLevel::ARGUMENT_ALIASES)
+fn key_header(arguments: FieldTable<'_>) -> Option<&str> {
+    as_name(&arguments.get(KEY_HEADER.native)?)
 }
 
 fn as_u64(value: &Value<'_>) -> Option<u64> {

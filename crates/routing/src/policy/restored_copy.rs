@@ -4,9 +4,6 @@
 //! An argument marks a copy. Only an import may set it, or a client could evade operator policies.
 
 use crate::arguments::as_text;
-use crate::table::Table;
-use crate::table::view::QueueView;
-use warren_model::FeatureLevel;
 use warren_model::queue_settings::RESTORED_COPY;
 use warren_protocol::Table as FieldTable;
 
@@ -15,11 +12,4 @@ pub fn is_restored_copy(arguments: &[u8]) -> bool {
     let (name, marker) = RESTORED_COPY;
     let value = FieldTable::parse(arguments).unwrap_or_default().get(name);
     value.is_some_and(|value| as_text(&value) == Some(marker.as_bytes()))
-}
-
-impl Table {
-    /// Returns whether a queue is a restored copy, and all nodes treat it as one.
-    pub fn is_inert_copy(&self, queue: &QueueView<'_>) -> bool {
-        self.level() >= FeatureLevel::COMPLETE_RESTORES && is_restored_copy(queue.arguments)
-    }
 }

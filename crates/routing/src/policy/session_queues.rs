@@ -10,9 +10,8 @@ use warren_model::{FeatureLevel, QueueSettings};
 const PUBLISH_ID_TTL_MS: u64 = 10 * 60 * 1000;
 
 /// Returns whether a queue that is not a stream holds an MQTT session.
-pub(super) fn is_session_queue(name: &str, level: FeatureLevel) -> bool {
-    level >= FeatureLevel::MQTT_AND_STOMP
-        && matches!(QueueKind::of(name), Some(QueueKind::Qos0 | QueueKind::Qos1))
+pub(super) fn is_session_queue(name: &str) -> bool {
+    matches!(QueueKind::of(name), Some(QueueKind::Qos0 | QueueKind::Qos1))
 }
 
 /// Removes the default delivery limit of a session's or a group's quorum queue. Each broken connection
@@ -37,7 +36,7 @@ pub(super) fn add_implicit_settings(
     (name, is_exclusive): (&str, bool),
     level: FeatureLevel,
 ) {
-    if settings.stream.is_some() || !is_session_queue(name, level) {
+    if settings.stream.is_some() || !is_session_queue(name) {
         return;
     }
     if settings.deduplication.is_none() {

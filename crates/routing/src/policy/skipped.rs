@@ -6,6 +6,7 @@
 
 use super::queue_arguments::{QUORUM, STREAM};
 use super::queue_settings::configured_settings;
+use super::restored_copy::is_restored_copy;
 use super::{
     CLASSIC_KEYS, CompiledPolicy, EffectivePolicy, Policies, PoliciesByName, PolicyTarget,
     QUEUE_KEYS, QUORUM_KEYS, STREAM_KEYS, merge_definitions, select_policy, sets_key,
@@ -52,7 +53,7 @@ impl Table {
     /// Returns the policies and operator policies that a queue skips because of its type.
     pub fn skipped_policies(&self, queue: &QueueView<'_>) -> Vec<SkippedPolicy> {
         self.policies_for(queue).map_or_else(Vec::new, |policies| {
-            let skipped = policies.skipped(queue.name, queue.kind, self.level());
+            let skipped = policies.skipped(queue.name, queue.kind);
             skipped.map(|policy| describe(policy, queue.kind)).collect()
         })
     }
@@ -67,7 +68,7 @@ impl Table {
 
     fn policies_for(&self, queue: &QueueView<'_>) -> Option<&Policies> {
         let number = self.find_vhost(queue.vhost)?;
-        (!self.is_inert_copy(queue)).then(|| &self.vhosts[number].policies)
+        (!is_restored_copy(queue.arguments)).then(|| &self.vhosts[number].policies)
     }
 }
 
@@ -80,14 +81,14 @@ impl Policies {
         arguments: &[u8],
         level: FeatureLevel,
     ) -> EffectivePolicy<'_> {
-        let mut effective = self.effective(PolicyTarget::Queue(name, kind, level));
+        let mut effective = self.effective(PolicyTarget::Queue(name, kind));
         let has_own_exchange = |definition| {
             configured_settings(kind, arguments, definition)
                 .any(|(key, ..)| key == DEAD_LETTER_EXCHANGE)
         };
         if level >= FeatureLevel::SAFE_DEFAULTS
             && kind != STREAM
-            && let Some(policy) = skipped_among(&self.user, name, kind, level)
+            && let Some(policy) = skipped_among(&self.user, name, kind)
                 .find(|policy| sets_key(policy, DEAD_LETTER_EXCHANGE))
             && !has_own_exchange(&effective.definition)
         {
@@ -107,9 +108,8 @@ impl Policies {
         &self,
         name: &str,
         kind: &str,
-        level: FeatureLevel,
     ) -> impl Iterator<Item = &Policy> + use<'_> {
-        let of_kind = |policies| skipped_among(policies, name, kind, level);
+        let of_kind = |policies| skipped_among(policies, name, kind);
         of_kind(&self.user).chain(of_kind(&self.operator))
     }
 }
@@ -119,12 +119,10 @@ fn skipped_among<'a>(
     policies: &'a PoliciesByName,
     name: &str,
     kind: &str,
-    level: FeatureLevel,
 ) -> std::vec::IntoIter<&'a Policy> {
-    let object = PolicyTarget::Queue(name, kind, level);
+    let object = PolicyTarget::Queue(name, kind);
     let is_skipped = |compiled: &&CompiledPolicy| {
-        level >= FeatureLevel::KEYS_BY_TYPE
-            && !compiled.supports_queue_type(kind)
+        !compiled.supports_queue_type(kind)
             && compiled.targets_queue_type(kind)
             && compiled.pattern.is_match(name)
     };

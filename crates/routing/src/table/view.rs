@@ -11,7 +11,6 @@ use crate::table::bindings::{BindingList, DestinationSlot};
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::Arc;
 use warren_model::command::{Destination, Permission, QueueLocation, User};
 use warren_model::{NodeId, QueueId, SessionId, ShardId};
 
@@ -171,12 +170,6 @@ impl Table {
     /// Returns whether the virtual host exists.
     pub fn vhost_exists(&self, name: &str) -> bool {
         self.find_vhost(name).is_some()
-    }
-
-    /// Returns a pointer that identifies a virtual host. It differs for a later virtual host of the same
-    /// name, and in a table that was restored from a snapshot.
-    pub fn vhost_token(&self, name: &str) -> Option<Arc<str>> {
-        Some(self.vhost_name(self.find_vhost(name)?).clone())
     }
 
     /// Looks up a user by name.

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use warren_model::command::{DeclareExchange, DeclareQueue, Destination};
 use warren_model::group_by::GroupBy;
 use warren_model::update::ArgumentUpdate;
-use warren_model::{Definition, FeatureLevel, Refusal};
+use warren_model::{Definition, Refusal};
 
 /// The size up to which updates may add arguments. They must still fit in a declaration's frame.
 const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
@@ -77,9 +77,6 @@ impl Table {
         let Some(update) = planned.filter(|update| !self.has_updated_arguments(update)) else {
             return Ok(None);
         };
-        if self.level() < FeatureLevel::ARGUMENT_UPDATES {
-            return Err(Obstacle::Level.refuse(&update));
-        }
         if update.arguments.len() > ARGUMENT_BYTES_MAX.max(update.expected.len()) {
             return Err(Obstacle::TooLarge(ARGUMENT_BYTES_MAX).refuse(&update));
         }
@@ -151,9 +148,8 @@ impl Table {
     fn check_new_values(&self, update: &ArgumentUpdate) -> Result<(), Refusal> {
         let changed = changed_arguments(&update.expected, &update.arguments);
         let is_checked = |name: &[u8]| {
-            // These two decide what other arguments mean.
-            [TYPE.as_bytes(), ALTERNATE.native.as_bytes()].contains(&name)
-                || changed.contains(&*String::from_utf8_lossy(name))
+            // The type decides what other arguments mean.
+            name == TYPE.as_bytes() || changed.contains(&*String::from_utf8_lossy(name))
         };
         let checked = retain(&update.arguments, is_checked).into_bytes();
         match self.find_target(&update.vhost, &update.target)? {
@@ -169,7 +165,7 @@ impl Table {
                     let reason = format!("\"{error}\"");
                     return Err(queue_arguments::invalid(&queue, GroupBy::ARGUMENT, &reason));
                 }
-                queue_arguments::check_supported_values(&queue, self.level())
+                queue_arguments::check_supported_values(&queue)
             }
         }
     }

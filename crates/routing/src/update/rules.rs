@@ -7,7 +7,7 @@ use crate::command::check::RESERVED_PREFIX;
 use crate::exchange::Exchange;
 use crate::policy::queue_arguments::{self, type_allows_flags, type_name};
 use crate::table::Table;
-use crate::{DELAYED_ALIAS, DELAYED_TYPE, STREAM};
+use crate::{DELAYED_ALIAS, DELAYED_TYPE, STREAM, needs_disk};
 use warren_model::Refusal;
 use warren_model::command::{DeclareExchange, DeclareQueue, QueueLocation};
 use warren_model::queue_settings::RESTORED_COPY;
@@ -34,8 +34,6 @@ const TYPE_ARGUMENTS: [&str; 12] = [
 /// Why an object cannot be updated.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Obstacle {
-    #[error("it requires a newer release on all nodes")]
-    Level,
     #[error("'durable' cannot change in place, because it decides how the object is stored")]
     Durability,
     #[error("'{0}' cannot change in place, because it is not an argument")]
@@ -118,7 +116,7 @@ impl Table {
             Err(Obstacle::Stream(old_type, new_type))
         } else if !type_allows_flags(new_type, after.durable, after.exclusive, after.auto_delete) {
             Err(Obstacle::QuorumFlags)
-        } else if is_in_memory && self.needs_disk(after) && !self.needs_disk(before) {
+        } else if is_in_memory && needs_disk(after) && !needs_disk(before) {
             Err(Obstacle::NeedsDisk)
         } else if group_size(before) != group_size(after)
             && self.pool_for(before) != self.pool_for(after)

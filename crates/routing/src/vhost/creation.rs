@@ -1,13 +1,14 @@
 //! The log index at which a virtual host was created, which tells it from an earlier one with the
 //! same name. The dead letters of a deleted queue must not reach a later virtual host.
 //!
-//! The index is stored from feature level 9. A restored virtual host without one counts as older
-//! than all queues.
+//! Early releases did not store the index. A restored virtual host without one counts as older than all
+//! queues.
 
 use crate::command::apply::ApplyOutput;
 use crate::record::{self, restore::reject_duplicate};
+use crate::replay_rules;
 use crate::table::Table;
-use warren_model::{FeatureLevel, QueueId};
+use warren_model::QueueId;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct VhostCreation {
@@ -32,7 +33,7 @@ impl Table {
     pub(crate) fn record_vhost_creation(&mut self, number: u32, applied: &mut ApplyOutput) {
         let creation = VhostCreation {
             index: self.index,
-            is_stored: self.level() >= FeatureLevel::DEAD_LETTER_SOURCES,
+            is_stored: replay_rules::records_vhost_creation(self.level()),
         };
         self.vhosts[number].creation = creation;
         let key = record::vhost_creation_key(self.vhost_name(number));

@@ -10,11 +10,12 @@ use crate::command::check::CheckResult;
 use crate::policy::queue_arguments;
 use crate::policy::queue_arguments::{DEFAULT_TYPE, TYPE};
 use crate::record::{self, restore::reject_duplicate};
+use crate::replay_rules;
 use crate::table::Table;
 use crate::table::view::QueueView;
 use std::borrow::Cow;
+use warren_model::Refusal;
 use warren_model::command::{DeclareQueue, VhostDetails};
-use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{Table as FieldTable, Value};
 
 fn details_record(details: &VhostDetails) -> Option<Vec<u8>> {
@@ -31,7 +32,7 @@ impl Table {
         let number = self.vhost(vhost)?;
         if let Some(kind) = &details.default_queue_type
             && (!queue_arguments::queue_types().any(|supported| supported == kind)
-                || kind == queue_arguments::STREAM && self.level() < FeatureLevel::STREAMS)
+                || kind == queue_arguments::STREAM && !replay_rules::knows_streams(self.level()))
         {
             return Err(Refusal::precondition_failed(format!(
                 "unsupported default queue type '{kind}' of vhost '{vhost}'"

@@ -9,9 +9,9 @@
 
 use crate::command::apply::ApplyOutput;
 use crate::record;
+use crate::replay_rules;
 use crate::table::Table;
 use std::collections::BTreeMap;
-use warren_model::FeatureLevel;
 use warren_model::command::ParameterKey;
 use warren_model::link::{Halt, ProgressChange, RestoredLink, SourceFailures, StreamPosition};
 
@@ -25,8 +25,7 @@ const FAILURES_MAX: usize = 1000;
 /// The stored progress of one shovel or upstream.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LinkProgress {
-    /// The revision under which the parameter first ran, or `None` if that was below
-    /// [`FeatureLevel::LINK_PROGRESS`].
+    /// The revision under which the parameter first ran, or `None` if its release did not store that.
     pub first_revision: Option<u64>,
     /// Where a shovel continues in its source.
     pub position: Option<StreamPosition>,
@@ -51,7 +50,9 @@ impl Table {
         applied: &mut ApplyOutput,
     ) {
         let mut progress = self.link_progress(parameter).cloned().unwrap_or_default();
-        if self.level() >= FeatureLevel::LINK_PROGRESS && self.links.state(parameter).is_none() {
+        if replay_rules::records_first_revision(self.level())
+            && self.links.state(parameter).is_none()
+        {
             progress.first_revision = Some(self.index);
         }
         progress.halts.clear();

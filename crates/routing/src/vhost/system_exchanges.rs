@@ -1,7 +1,6 @@
 //! The exchanges to which only the broker publishes: the event exchange and the firehose.
 //!
-//! They are ordinary records, created with their virtual host or when the cluster reaches
-//! [`FeatureLevel::SYSTEM_EXCHANGES`].
+//! They are ordinary records, created with their virtual host or by the upgrade of an older table.
 //! The event exchange is in `/`, and in the virtual host that a global parameter names.
 //!
 //! Invariant: a message enters them only through [`Table::route_system_message`], so clients cannot
@@ -10,10 +9,11 @@
 
 use crate::command::apply::ApplyOutput;
 use crate::exchange::Exchange;
+use crate::replay_rules;
 use crate::route::{Publish, Route, RouteError};
 use crate::table::Table;
 use warren_model::command::ParameterKey;
-use warren_model::{Command, FeatureLevel, Refusal};
+use warren_model::{Command, Refusal};
 
 /// The topic exchange that carries the events of the whole cluster.
 pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
@@ -62,7 +62,7 @@ impl Table {
     pub fn event_vhost(&self) -> Option<String> {
         let name: String =
             serde_json::from_str(self.global_parameter(Self::EVENT_VHOST_PARAMETER)?).ok()?;
-        (self.level() >= FeatureLevel::EVENT_VHOST && name != EVENT_VHOST).then_some(name)
+        (replay_rules::knows_event_vhost(self.level()) && name != EVENT_VHOST).then_some(name)
     }
 
     /// Moves the event exchange if [`Self::event_vhost`] is no longer `before`.
@@ -84,13 +84,13 @@ impl Table {
         to.map_or(Ok(()), |vhost| self.add_system_exchanges(vhost, applied))
     }
 
-    /// Creates the system exchanges that a virtual host lacks, if the feature level allows them.
+    /// Creates the system exchanges that a virtual host lacks.
     pub(crate) fn add_system_exchanges(
         &mut self,
         vhost: u32,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        if self.level() < FeatureLevel::SYSTEM_EXCHANGES {
+        if !replay_rules::has_system_exchanges(self.level()) {
             return Ok(());
         }
         let vhost_name = self.vhost_name(vhost).clone();

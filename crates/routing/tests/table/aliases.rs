@@ -1,26 +1,16 @@
-//! LavinMQ's spellings, before and after all nodes support them.
+//! LavinMQ's spellings, in new objects and in those that an earlier release stored.
 
 use crate::world::*;
-use warren_model::{Command, FeatureLevel};
+use warren_model::Command;
 use warren_protocol::OwnedValue;
 
-fn mixed_cluster() -> TableFixture {
-    let mut world = TableFixture::new();
-    world.run_ok(Command::RaiseLevel { level: 8 });
-    world
-}
-
-const UPGRADE: Command = Command::RaiseLevel {
-    level: FeatureLevel::ARGUMENT_ALIASES.0,
-};
-
 #[test]
-fn exchange_alias_needs_the_level_and_a_new_exchange() {
+fn exchange_alias_needs_a_new_exchange() {
     for alias in [
         ("x-delayed-exchange", OwnedValue::Bool(true)),
         ("x-alternate-exchange", text("other")),
     ] {
-        let (mut world, mut sent) = (mixed_cluster(), exchange("x", "topic"));
+        let (mut world, mut sent) = (TableFixture::new(), exchange("x", "topic"));
         sent.arguments = args([alias]);
         let translated = |world: &TableFixture| {
             let mut declare = sent.clone();
@@ -30,16 +20,8 @@ fn exchange_alias_needs_the_level_and_a_new_exchange() {
                 .check_supported_exchange(&declare)
                 .map(|()| declare)
         };
-        assert!(
-            translated(&world)
-                .unwrap_err()
-                .text
-                .contains("newer release")
-        );
-        // An older node proposes the declaration as it is.
+        // Earlier releases stored the declaration as it is.
         world.run_ok(Command::DeclareExchange(sent.clone()));
-        assert_eq!(translated(&world).unwrap(), sent);
-        world.run_ok(UPGRADE);
         assert_eq!(translated(&world).unwrap(), sent);
         world.run_ok(delete_exchange("x"));
         assert_ne!(translated(&world).unwrap(), sent);
@@ -47,14 +29,11 @@ fn exchange_alias_needs_the_level_and_a_new_exchange() {
 }
 
 #[test]
-fn key_header_needs_the_level_and_a_new_queue() {
-    let (mut world, mut sent) = (mixed_cluster(), queue("old"));
+fn key_header_needs_a_new_queue() {
+    let (mut world, mut sent) = (TableFixture::new(), queue("old"));
     sent.arguments = args([("x-deduplication-header", text("order"))]);
-    let refusal = world.table.check_supported_values(&sent).unwrap_err();
-    assert!(refusal.text.contains("newer release"));
     world.run(Command::DeclareQueue(sent.clone()));
     assert_eq!(world.table.check_supported_values(&sent), Ok(()));
-    world.run_ok(UPGRADE);
     for (name, header) in [("old", None), ("new", Some("order"))] {
         let mut declare = queue(name);
         declare.arguments.clone_from(&sent.arguments);

@@ -309,7 +309,7 @@ fn late_node_up_does_not_revive_an_incarnation_that_is_down() {
     // The logs of earlier levels must apply as they did.
     world.run_ok(node_up(2, 1));
     world.run_ok(Command::RaiseLevel {
-        level: FeatureLevel::FINAL_NODE_DOWN.0,
+        level: FeatureLevel::OLDEST_SERVED.0,
     });
     world.run_ok(node_down(2, 1));
     let refusal = world.run_refused(node_up(2, 1));
@@ -667,21 +667,4 @@ fn second_bootstrap_is_refused() {
             .contains("is already bootstrapped")
     );
     assert_eq!(world.table.cluster(), Some((7, 8)));
-}
-
-#[test]
-fn recreated_vhost_has_a_new_token() {
-    let mut world = TableFixture::new();
-    let declare = || Command::PutVhost { name: "v".into() };
-    world.run_ok(declare());
-    let token = world.table.vhost_token("v").unwrap();
-    let is_same = |world: &TableFixture| {
-        std::sync::Arc::ptr_eq(&token, &world.table.vhost_token("v").unwrap())
-    };
-    world.run_ok(declare());
-    assert!(is_same(&world));
-    world.run_ok(Command::DeleteVhost { name: "v".into() });
-    assert_eq!(world.table.vhost_token("v"), None);
-    world.run_ok(declare());
-    assert!(!is_same(&world));
 }

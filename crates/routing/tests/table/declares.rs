@@ -5,9 +5,7 @@ use crate::world::{
     text,
 };
 use warren_model::command::{DeclareExchange, DeclareQueue, QueueLocation};
-use warren_model::{
-    Command, CommandOutcome, FeatureLevel, Incarnation, NodeId, SessionId, ShardId,
-};
+use warren_model::{Command, CommandOutcome, Incarnation, NodeId, SessionId, ShardId};
 use warren_protocol::OwnedValue;
 use warren_routing::{CheckResult, Table, TableEvent};
 
@@ -677,13 +675,9 @@ fn shard_group_size_is_maximum_of_its_queues() {
 }
 
 #[test]
-fn barrier_changes_nothing_at_any_feature_level() {
+fn barrier_changes_nothing() {
     let mut world = TableFixture::new();
     let before = world.table.digest();
-    for level in [FeatureLevel::FIRST, FeatureLevel::NEWEST] {
-        let barrier = Command::barrier_at(level, "/", ME);
-        assert_eq!(barrier.level(), level.min(FeatureLevel::BARRIERS));
-        world.run_ok(barrier);
-    }
+    world.run_ok(Command::Barrier);
     assert_eq!(world.table.digest(), before);
 }

@@ -6,7 +6,7 @@ use warren_model::command::{
 };
 use warren_model::link::{LinkAction, LinkChange};
 use warren_model::ring::RingCommand;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
+use warren_model::{Command, Incarnation, NodeId};
 
 fn mark(node: u64, incarnation: u64, is_lagging: bool) -> Command {
     Command::Ring(Box::new(RingCommand::SetLagging {
@@ -26,7 +26,6 @@ fn two_nodes() -> TableFixture {
 #[test]
 fn mark_lasts_at_most_as_long_as_its_incarnation() {
     let (mut world, node) = (two_nodes(), NodeId(2));
-    assert_eq!(mark(2, 1, true).level(), FeatureLevel::LAGGING_NODES);
     let golden = (vec![29, 0, 0, 0, 0, 0, 0, 0, 2], vec![1]);
     for (command, is_lagging) in [
         (mark(2, 1, true), true),

@@ -122,7 +122,7 @@ fn deletion_of_an_author_is_remembered_until_the_value_changes() {
     };
     let mut world = TableFixture::new();
     world.run_ok(set("1"));
-    for level in [FeatureLevel::MQTT_AND_STOMP, FeatureLevel::SAFE_DEFAULTS] {
+    for level in [FeatureLevel::OLDEST_SERVED, FeatureLevel::SAFE_DEFAULTS] {
         assert!(!world.table.is_author_deleted(&key("s")));
         world.run_ok(Command::RaiseLevel { level: level.0 });
         world.run_ok(Command::DeleteUser { name: "u".into() });
@@ -177,7 +177,6 @@ fn import_records_authors_atomically() {
     world.assert_consistent();
     definitions.pop();
     let import = Command::Import { definitions };
-    assert_eq!(import.level(), FeatureLevel::LINK_AUTHORS);
     world.run_ok(import);
     assert_eq!(world.table.policy_author("v", "p"), Some(&new));
     world.assert_consistent();
@@ -243,22 +242,16 @@ fn progress_survives_a_pause_and_is_bound_to_its_revision() {
 }
 
 fn store(world: &mut TableFixture, revision: u64, progress: ProgressChange) {
-    let level = if matches!(progress, ProgressChange::Failures { .. }) {
-        FeatureLevel::AMQP_1_0_LINKS
-    } else {
-        FeatureLevel::LINK_PROGRESS
-    };
     let action = LinkAction::Store {
         revision,
         change: progress.into(),
     };
-    assert_eq!(action.level(), level);
     world.run_ok(change("s", action));
     world.assert_consistent();
 }
 
 fn raise_level(world: &mut TableFixture) {
-    let level = FeatureLevel::LINK_PROGRESS.0;
+    let level = FeatureLevel::OLDEST_SERVED.0;
     world.run_ok(Command::RaiseLevel { level });
 }
 
@@ -329,8 +322,7 @@ fn halts_are_bounded_and_end_with_a_resume() {
 #[test]
 fn failures_are_bounded_and_survive_an_edit() {
     let mut world = TableFixture::new();
-    let level = FeatureLevel::AMQP_1_0_LINKS.0;
-    world.run_ok(Command::RaiseLevel { level });
+    raise_level(&mut world);
     let revision = start(&mut world, "s").revision;
     let failures = SourceFailures {
         count: 3,
@@ -406,9 +398,7 @@ fn federation_gate_drops_loops_and_messages_at_the_hop_limit() {
             .text
             .contains("unknown exchange type")
     );
-    world.run_ok(Command::RaiseLevel {
-        level: FeatureLevel::LINKS.0,
-    });
+    raise_level(&mut world);
     assert!(
         world
             .run_refused(gate(OwnedValue::I32(2)))
@@ -446,9 +436,7 @@ fn federation_gate_drops_loops_and_messages_at_the_hop_limit() {
 #[test]
 fn restored_link_is_paused_and_never_replaces_live_progress() {
     let mut world = TableFixture::new();
-    world.run_ok(Command::RaiseLevel {
-        level: FeatureLevel::COMPLETE_RESTORES.0,
-    });
+    raise_level(&mut world);
     let at = |source, offset| {
         Some(StreamPosition {
             source: [source; 2],
@@ -503,7 +491,7 @@ fn former_default_expiry_is_ignored_but_a_requested_one_applies() {
         expires_ms.map(|ms| ms.cast_signed() / DAY_MS)
     };
     let days = |days| ("x-expires", OwnedValue::I64(days * DAY_MS));
-    let (old, new) = (FeatureLevel::MQTT_AND_STOMP, FeatureLevel::SAFE_DEFAULTS);
+    let (old, new) = (FeatureLevel::OLDEST_SERVED, FeatureLevel::SAFE_DEFAULTS);
     let session = "mqtt-subscription-cqos1";
     let of_shovel = args([days(7), ("x-internal-purpose", text("shovel"))]);
     for (name, arguments, former) in [("shovel: s 0", of_shovel, 7), (session, args([days(1)]), 1)]

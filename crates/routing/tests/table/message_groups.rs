@@ -6,10 +6,10 @@ use warren_model::{Command, FeatureLevel};
 use warren_protocol::OwnedValue;
 
 const UPGRADE: Command = Command::RaiseLevel {
-    level: FeatureLevel::MESSAGE_GROUPS.0,
+    level: FeatureLevel::OLDEST_SERVED.0,
 };
 
-fn mixed_cluster() -> TableFixture {
+fn old_cluster() -> TableFixture {
     let mut world = TableFixture::new();
     world.run_ok(Command::RaiseLevel { level: 8 });
     world
@@ -64,7 +64,7 @@ fn invalid_argument_is_refused_unless_an_earlier_release_stored_it() {
             "streams",
         ),
     ] {
-        let (mut world, sent) = (mixed_cluster(), declare(arguments));
+        let (mut world, sent) = (old_cluster(), declare(arguments));
         let refusal = world.table.check_supported_values(&sent).unwrap_err();
         assert!(
             refusal.code == 406 && refusal.text.contains(reason),
@@ -84,26 +84,9 @@ fn invalid_argument_is_refused_unless_an_earlier_release_stored_it() {
 }
 
 #[test]
-fn setting_needs_the_feature_level() {
-    let (mut world, sent) = (mixed_cluster(), declare(args([by("header:a")])));
-    let checks = |world: &TableFixture| {
-        [
-            world.table.check_supported_values(&sent),
-            world.table.check_policy_grouping(&policy()),
-        ]
-    };
-    for result in checks(&world) {
-        assert!(result.unwrap_err().text.contains("newer release"));
-    }
-    world.run_ok(UPGRADE);
-    assert_eq!(checks(&world), [Ok(()), Ok(())]);
-}
-
-#[test]
-fn stored_argument_takes_effect_with_the_level_and_overrides_a_policy() {
-    let mut world = mixed_cluster();
+fn stored_argument_takes_effect_after_an_upgrade_and_overrides_a_policy() {
+    let mut world = old_cluster();
     world.run(Command::DeclareQueue(declare(args([by("header:a")]))));
-    assert_eq!(setting(&world), None);
     world.run_ok(UPGRADE);
     world.run_ok(Command::PutPolicy(policy()));
     assert_eq!(setting(&world).unwrap(), "header:a");

@@ -115,7 +115,7 @@ fn topic_that_matches_only_by_key_goes_to_the_alternate_exchange() {
 fn overlapping_subscriptions_get_one_copy() {
     let [low, high] = [QueueKind::Qos0, QueueKind::Qos1].map(|kind| kind.name("c"));
     let other = QueueKind::Qos0.name("d");
-    for level in [FeatureLevel::MQTT_AND_STOMP, FeatureLevel::SAFE_DEFAULTS] {
+    for level in [FeatureLevel::OLDEST_SERVED, FeatureLevel::SAFE_DEFAULTS] {
         let mut world = at_level(level);
         world.queues(&[&low, &high, &other]);
         for (filter, queue) in [("#", &low), ("a/b", &high), ("#", &other)] {
@@ -145,7 +145,7 @@ fn settings_of(level: FeatureLevel, declare: DeclareQueue) -> QueueSettings {
 #[test]
 fn session_queues_have_implicit_settings() {
     let (level, plain) = (
-        FeatureLevel::MQTT_AND_STOMP,
+        FeatureLevel::OLDEST_SERVED,
         queue(&QueueKind::Qos1.name("c")),
     );
     let with = |arguments| DeclareQueue {
@@ -168,17 +168,12 @@ fn session_queues_have_implicit_settings() {
     };
     let own_keys = with(args([("x-message-deduplication", OwnedValue::Bool(true))]));
     let stream = with(args([("x-queue-type", text("stream"))]));
-    for (level, declare, expected) in [
-        (level, plain.clone(), (true, ttl_ms, header.clone())),
-        (level, exclusive, (false, ttl_ms, header)),
-        (level, own_keys, (true, Some(None), None)),
-        (level, stream, (false, None, None)),
-        (
-            level,
-            queue(&QueueKind::Shared.name("g/t")),
-            (false, None, None),
-        ),
-        (FeatureLevel(10), plain.clone(), (false, None, None)),
+    for (declare, expected) in [
+        (plain.clone(), (true, ttl_ms, header.clone())),
+        (exclusive, (false, ttl_ms, header)),
+        (own_keys, (true, Some(None), None)),
+        (stream, (false, None, None)),
+        (queue(&QueueKind::Shared.name("g/t")), (false, None, None)),
     ] {
         assert_eq!(summary(settings_of(level, declare)), expected);
     }
@@ -198,7 +193,7 @@ fn qos_0_queue_is_bounded_and_drops_its_oldest_messages() {
         ("x-max-length", OwnedValue::I64(100_000)),
         ("x-overflow", text("reject-publish")),
     ]);
-    let (old, new) = (FeatureLevel::MQTT_AND_STOMP, FeatureLevel::SAFE_DEFAULTS);
+    let (old, new) = (FeatureLevel::OLDEST_SERVED, FeatureLevel::SAFE_DEFAULTS);
     let (drop, reject) = (Overflow::DropHead, Overflow::RejectPublish);
     for (level, kind, arguments, expected) in [
         (
@@ -243,7 +238,7 @@ fn mqtt_queues_have_only_a_configured_delivery_limit() {
         };
         assert_eq!(limit(FeatureLevel::SAFE_DEFAULTS, None), None);
         assert_eq!(limit(FeatureLevel::SAFE_DEFAULTS, Some(20)), Some(20));
-        assert_eq!(limit(FeatureLevel::MQTT_AND_STOMP, None), Some(20));
+        assert_eq!(limit(FeatureLevel::OLDEST_SERVED, None), Some(20));
     }
 }
 

@@ -1,8 +1,8 @@
 //! Tests that virtual host parameters are stored verbatim and deleted with their virtual host.
 
 use crate::world::TableFixture;
+use warren_model::Command;
 use warren_model::command::ParameterKey;
-use warren_model::{Command, FeatureLevel};
 use warren_routing::{EVENT_EXCHANGE, Table};
 
 fn key(vhost: &str, component: &str, name: &str) -> ParameterKey {
@@ -53,7 +53,7 @@ fn parameters_are_keyed_by_vhost_component_and_name() {
 #[test]
 fn event_exchange_follows_its_parameter_from_its_feature_level() {
     let (mut world, vhost) = (TableFixture::new(), "a \"quoted\" name");
-    let level = FeatureLevel::EVENT_VHOST.0;
+    let level = 9;
     let name = Table::EVENT_VHOST_PARAMETER.to_owned();
     for (command, has_exchange) in [
         (Command::RaiseLevel { level: level - 1 }, false),

@@ -402,14 +402,13 @@ fn policy_with_unsupported_key_skips_queue() {
         names.map(str::to_owned).collect::<Vec<_>>()
     };
     assert_eq!(
-        applying(&w, "quorum"),
-        ["ha-params", "o"],
-        "keys are ignored, as on older nodes"
+        w.table.group_size(ShardId(0)),
+        0,
+        "old entries ignore the keys"
     );
-    assert_eq!(w.table.group_size(ShardId(0)), 0);
 
     w.run_ok(Command::RaiseLevel {
-        level: FeatureLevel::KEYS_BY_TYPE.0,
+        level: FeatureLevel::OLDEST_SERVED.0,
     });
     assert_eq!(applying(&w, "quorum"), ["target-group-size", "o"]);
     assert_eq!(w.table.group_size(ShardId(0)), 5);
@@ -431,7 +430,6 @@ fn skipped_policy_supplies_only_dead_letter_keys_that_nothing_else_sets() {
     ]);
     let world = |arguments| {
         let mut w = world_with_settings(arguments);
-        w.run_ok(Command::RaiseLevel { level: 11 });
         w.run_ok(Command::PutPolicy(policy("mixed", "", 1, mixed.clone())));
         w
     };
@@ -469,19 +467,16 @@ fn skipped_policy_supplies_only_dead_letter_keys_that_nothing_else_sets() {
     assert_eq!(route(&w), Some((b"own".to_vec(), None)));
 }
 
-/// Returns a cluster with the queue `q`, at the feature level that enables queue settings.
+/// Returns a cluster with the queue `q`.
 fn world_with_settings(arguments: Vec<u8>) -> TableFixture {
     let mut w = TableFixture::new();
     w.run(Command::DeclareQueue(DeclareQueue {
         arguments,
         ..world::queue("q")
     }));
-    assert_eq!(
-        queue_settings(&w),
-        QueueSettings::default(),
-        "settings are inactive until all nodes support them"
-    );
-    w.run_ok(Command::RaiseLevel { level: 3 });
+    w.run_ok(Command::RaiseLevel {
+        level: FeatureLevel::OLDEST_SERVED.0,
+    });
     w
 }
 
@@ -584,9 +579,9 @@ fn pattern_syntax_follows_feature_level() {
         .queue("q");
     w.bind("lost", "", "q");
     let quoted = || alternate("quoted", r"^\Qa.b\E$", 0, "lost");
-    assert!(w.run_refused(quoted()).text.contains("a newer release"));
+    assert!(w.run_refused(quoted()).text.contains("not a valid regular"));
     w.run_ok(alternate("words", r"^\w+$", 0, "lost"));
-    for (level, routed) in [(3, 1), (FeatureLevel::PCRE_PATTERNS.0, 0)] {
+    for (level, routed) in [(3, 1), (4, 0)] {
         w.run_ok(Command::RaiseLevel { level });
         assert_eq!(w.route("grüße", "k").len(), routed);
         w.table = restored(&w);

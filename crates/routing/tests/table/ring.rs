@@ -210,7 +210,6 @@ fn node_is_absent_only_while_the_marked_incarnation_is_down() {
         let incarnation = warren_model::Incarnation(incarnation);
         ring(RingCommand::MarkAbsent { node, incarnation })
     };
-    assert_eq!(mark(1).level(), warren_model::FeatureLevel::ABSENT_NODES);
     for (command, is_absent) in [
         (mark(1), false),
         (node_down(2, 1), false),
@@ -264,7 +263,7 @@ fn only_one_of_two_concurrent_recoveries_takes_effect() {
 #[test]
 fn node_forgotten_without_a_drain_is_recorded_until_its_name_returns() {
     let (mut world, node) = (balanced(3), NodeId(2));
-    let (level, draining) = (warren_model::FeatureLevel::MEMBER_CLAIMS.0, true);
+    let (level, draining) = (warren_model::FeatureLevel::OLDEST_SERVED.0, true);
     for (command, address) in [
         (Command::NodeForgotten { node }, None),
         (node_up(2, 2), None),

@@ -151,7 +151,10 @@ fn types_are_refused_until_all_nodes_support_them() {
         };
         for declare in [exchange("x", kind), delayed] {
             let refusal = world.run_refused(Command::DeclareExchange(declare));
-            assert!(refusal.text.contains("newer release"), "{refusal:?}");
+            assert!(
+                refusal.text.contains("unknown exchange type"),
+                "{refusal:?}"
+            );
         }
     }
 }

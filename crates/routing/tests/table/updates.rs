@@ -110,19 +110,6 @@ fn refused_import_rolls_an_update_back() {
 }
 
 #[test]
-fn update_needs_its_feature_level() {
-    let mut world = TableFixture::new();
-    world.run_ok(Command::RaiseLevel { level: 9 });
-    world.queue("q");
-    assert!(
-        plan(&world.table, length(1))
-            .unwrap_err()
-            .text
-            .contains("newer release")
-    );
-}
-
-#[test]
 fn default_type_of_a_node_also_selects_the_previous_type() {
     let mut world = fixture();
     let quorum = [length(2), args([("x-queue-type", text("quorum"))])].concat();

@@ -11,6 +11,7 @@ use crate::command::unsupported::delayed_stream_refusal;
 use crate::exchange::Exchange;
 use crate::policy::queue_arguments::type_name;
 use crate::record::{self, kind};
+use crate::replay_rules;
 use crate::{CheckResult, DELAYED, STREAM, Table, check_exchange_deletion, text};
 use std::collections::BTreeMap;
 use warren_model::author::policy_key;
@@ -20,7 +21,7 @@ use warren_model::command::{
     TopicPermission, VhostLimit,
 };
 use warren_model::update::ArgumentUpdate;
-use warren_model::{Definition, FeatureLevel, Refusal};
+use warren_model::{Definition, Refusal};
 
 /// The number of conflicts that a refusal names.
 const NAMED_MAX: usize = 5;
@@ -66,7 +67,7 @@ pub(super) fn check(table: &Table, undo: &Undo) -> Result<(), Refusal> {
     let objects = undo.records.iter().filter(|record| !is_hidden(&record.key));
     // Clients may declare more objects after the undo was planned. If nothing else is left, the
     // proposer must find out whether another undo came first.
-    let accepts_equal = table.level() >= FeatureLevel::TOLERANT_UNDO
+    let accepts_equal = replay_rules::undo_accepts_redeclared(table.level())
         && !objects.clone().all(|record| is_redeclared(table, record));
     let objects = objects.filter(|record| !(accepts_equal && is_redeclared(table, record)));
     let mut conflicts = objects.filter_map(|record| Some((record, check.record(record).err()?)));
