@@ -231,8 +231,10 @@ pub fn check(repository: &Repository) -> Result<()> {
     violations.extend(super::layers::violations(&repository.root)?);
     violations.extend(super::adapters::violations(&repository.root)?);
     violations.extend(super::alarms::violations(&repository.root)?);
+    violations.extend(super::levels::violations(&repository.root)?);
+    violations.extend(super::sizes::violations(&repository.root)?);
     if !violations.is_empty() {
-        bail!("dependency rules violated:\n  {}", violations.join("\n  "));
+        bail!("rules violated:\n  {}", violations.join("\n  "));
     }
     super::features::check(repository)?;
     println!(

@@ -27,7 +27,7 @@ pub enum Step {
 
     /// Rust formatting.
     Fmt,
-    /// Dependencies between crates and modules, and the restrictions on pure crates.
+    /// Dependencies between crates and modules, the sizes of crates, and restricted names.
     Rules,
     /// Links in Markdown files, and configuration keys missing from the manual.
     Docs,
@@ -90,7 +90,7 @@ pub enum Step {
     Packages,
     /// The Helm chart and the plain manifest, on a Kubernetes API server.
     Kubernetes,
-    /// Rolling upgrades from all releases.
+    /// The rolling upgrade from the previous release, and in-place starts on the data of all releases.
     Upgrades,
     /// Install with `cargo install --git` and run the installed server.
     Install,
