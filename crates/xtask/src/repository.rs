@@ -7,7 +7,6 @@
 //! Cargo unifies dependency features across the packages that it is asked to build, so each build has a
 //! fixed selection of packages.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -166,7 +165,7 @@ impl Repository {
     }
 
     /// Builds one release binary of another checkout into that checkout's target directory, and
-    /// returns its path.
+    /// returns its path. The checkout must have another version, or cargo confuses its packages with ours.
     pub fn build_in_checkout(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let target = checkout.join("target");
         let arguments = ["build", "--release", &fast_build(&self.root)];
@@ -249,19 +248,10 @@ impl Repository {
 /// The packages are listed by name because an override for `"*"` also applies to build scripts and
 /// proc macros, which would recompile most dependencies.
 pub fn unoptimised_args(checkout: &Path, profile: &str) -> Result<Vec<String>> {
-    // With identical settings, cargo confuses the packages of different checkouts, and it never
-    // checks those from git for changes. A unique limit that no crate reaches separates the builds.
-    let units = format!(
-        "codegen-units={}",
-        RandomState::new().hash_one(()) as u32 | 1 << 16
-    );
-    let settings = |package| {
-        ["opt-level=0", &units]
-            .map(|setting| format!("--config=profile.{profile}.package.{package}.{setting}"))
-    };
+    let setting = |package| format!("--config=profile.{profile}.package.{package}.opt-level=0");
     Ok(workspace_packages(checkout)?
         .into_iter()
-        .flat_map(settings)
+        .map(setting)
         .collect())
 }
 
@@ -303,14 +293,6 @@ mod tests {
         let flags = &config["env"]["CXXFLAGS_x86_64_unknown_linux_gnu"];
         let manual = std::fs::read_to_string(root.join("crates/docs/start/install.md"))?;
         assert!(manual.contains(&format!("CXXFLAGS={flags} cargo install")));
-        Ok(())
-    }
-
-    #[test]
-    fn builds_of_other_checkouts_never_share_their_settings() -> Result<()> {
-        let root = Repository::find()?.root;
-        let settings = || unoptimised_args(&root, "release");
-        assert_ne!(settings()?, settings()?);
         Ok(())
     }
 

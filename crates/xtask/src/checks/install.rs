@@ -18,7 +18,7 @@ use crate::run;
 pub fn check(repository: &Repository) -> Result<()> {
     let directory = repository.target().join("install");
     let origin = directory.join("origin");
-    snapshot_working_tree(repository, &origin)?;
+    let commit = snapshot_working_tree(repository, &origin)?;
     let target = directory.join("target");
     let mut server = repository.compiler_into(&target, &["install"])?;
     server.arg(xtask_launcher::fast_build(&repository.root));
@@ -31,6 +31,9 @@ pub fn check(repository: &Repository) -> Result<()> {
         install
             .args(["--locked", "--force", program])
             .arg(format!("--git=file://{}", origin.display()))
+            // Cargo never checks packages from git for changes. The revision becomes part of their ids,
+            // so that the builds of an earlier snapshot are not reused.
+            .args(["--rev", &commit])
             .arg("--root")
             .arg(&directory);
         run::execute(&mut install)?;
@@ -44,9 +47,9 @@ pub fn check(repository: &Repository) -> Result<()> {
     cluster::check_default_config(&installed)
 }
 
-/// Creates a bare repository at `origin` with one commit of the current working tree. The checkout
-/// itself may be a shallow clone, which cargo cannot fetch from.
-fn snapshot_working_tree(repository: &Repository, origin: &Path) -> Result<()> {
+/// Creates a bare repository at `origin` with one commit of the current working tree, and returns the
+/// commit's id. The checkout itself may be a shallow clone, which cargo cannot fetch from.
+fn snapshot_working_tree(repository: &Repository, origin: &Path) -> Result<String> {
     if origin.exists() {
         fs::remove_dir_all(origin)
             .with_context(|| format!("failed to remove {}", origin.display()))?;
@@ -60,5 +63,9 @@ fn snapshot_working_tree(repository: &Repository, origin: &Path) -> Result<()> {
         git.arg("--git-dir").arg(origin).arg("--work-tree=.");
         run::execute(git.args(author).args(args))?;
     }
-    Ok(())
+    let head = run::capture(
+        "git",
+        &["--git-dir", &origin.to_string_lossy(), "rev-parse", "HEAD"],
+    );
+    head.context("failed to read the commit of the snapshot")
 }
