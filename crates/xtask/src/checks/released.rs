@@ -1,7 +1,7 @@
 //! The released step: checks that the release binaries are compatible with earlier releases.
 //!
-//! `tests/released` holds each release's stored data, configuration and public interfaces. For rolling
-//! upgrades, the full tier also builds the old servers from their commits.
+//! `tests/released` holds each release's stored data and configuration, and the public interfaces of the
+//! previous one. For the rolling upgrade, the full tier also builds that release from its commit.
 
 use std::fs;
 use std::path::Path;
@@ -13,11 +13,11 @@ use crate::repository::Repository;
 use crate::run;
 
 const UPGRADE_TESTS: &str = "tests/released/test_upgrade.py";
-/// The release that the test of the manual's procedure upgrades, with that release's `warrenctl`.
-/// Its feature level is lower, so the test covers both ways back.
+/// The release from which a rolling upgrade is supported. Its feature level is lower, so the test of
+/// the manual's procedure covers both ways back.
 const PREVIOUS_RELEASE: &str = "1c09d1e";
 
-/// Checks the stored data and interfaces of every release.
+/// Checks the stored data of every release, and the interfaces of the previous one.
 pub fn check(repository: &Repository) -> Result<()> {
     repository.build()?;
     let python = python::environment(repository)?;
@@ -25,35 +25,25 @@ pub fn check(repository: &Repository) -> Result<()> {
     run::execute(pytest.args(["--ignore", UPGRADE_TESTS]))
 }
 
-/// Builds the server of every release, and checks the rolling upgrade from it.
+/// Builds the previous release and checks the rolling upgrade from it, and runs the slower tests of old data.
 pub fn check_upgrades(repository: &Repository, arguments: &[String]) -> Result<()> {
-    let upgrades = &releases(&repository.root.join("tests/released"))?;
     repository.build()?;
     // A release never changes, so CI keeps its server with the compiled dependencies.
     let servers = repository.build_directory().join("released");
     fs::create_dir_all(&servers)
         .with_context(|| format!("failed to create {}", servers.display()))?;
-    for commit in upgrades {
-        build_program(repository, commit, "warren", &servers.join(commit))?;
-    }
+    build_program(
+        repository,
+        PREVIOUS_RELEASE,
+        "warren",
+        &servers.join(PREVIOUS_RELEASE),
+    )?;
     let warrenctl = servers.join(format!("{PREVIOUS_RELEASE}-warrenctl"));
     build_program(repository, PREVIOUS_RELEASE, "warrenctl", &warrenctl)?;
     let python = python::environment(repository)?;
     let mut pytest = blackbox::pytest(repository, &python, UPGRADE_TESTS, "upgrades");
-    pytest
-        .env("WARREN_RELEASED", &servers)
-        .env("WARREN_UPGRADE_FROM", upgrades.join(","));
+    pytest.env("WARREN_RELEASED", &servers);
     run::execute(pytest.args(arguments))
-}
-
-/// Returns the commit ids of all releases that have compatibility data.
-fn releases(directory: &Path) -> Result<Vec<String>> {
-    let entries = fs::read_dir(directory)
-        .with_context(|| format!("failed to read {}", directory.display()))?;
-    let paths = entries.flatten().map(|entry| entry.path());
-    let releases = paths.filter(|path| path.join("stored.json").is_file());
-    let names = releases.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
-    Ok(names.collect())
 }
 
 /// Builds a release's program as `file`, unless it already exists. Most dependencies are
