@@ -9,8 +9,8 @@
 use crate::protocol::survey::{QueueSurvey, Survey, SurveyRequest};
 use crate::queue::{PARKED_BYTES_MAX, PARKED_MAX};
 use crate::stats::{MessageCounts, QueueGauges};
+use warren_model::QueueSettings;
 use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
-use warren_model::{FeatureLevel, QueueSettings};
 
 /// Maximum messages that one forecast examines. The others are assumed to have the average size.
 const SURVEYED_MAX: u64 = 100_000;
@@ -89,11 +89,7 @@ pub struct Forecast {
 
 impl Restriction {
     /// Returns `None` if the change cannot remove or refuse a message. `after` is `None` for a deletion.
-    pub fn of(
-        before: &QueueSettings,
-        after: Option<&QueueSettings>,
-        level: FeatureLevel,
-    ) -> Option<Self> {
+    pub fn of(before: &QueueSettings, after: Option<&QueueSettings>) -> Option<Self> {
         let Some(after) = after else {
             return Some(Self {
                 deletes: true,
@@ -124,14 +120,13 @@ impl Restriction {
                 None => of.bytes_max.filter(|_| of.overflow == Overflow::DropHead),
             }),
             lowers_ttl: lowered(ttl_ms).is_some(),
-            shortens_ttl: lowered(ttl_ms).is_some()
-                && (harmless.is_stream || level < FeatureLevel::FIXED_DEADLINES),
+            shortens_ttl: lowered(ttl_ms).is_some() && harmless.is_stream,
             begins_exact_expiry: after.exact_expiry && !before.exact_expiry,
             drops_dead_letters: keeps_dead_letters(before) && !keeps_dead_letters(after),
             ends_dead_lettering,
             drops_at_queue_ttl: ends_dead_lettering
                 && after.message_ttl_ms.is_some()
-                && (before.message_ttl_ms.is_some() || level < FeatureLevel::FIXED_DEADLINES),
+                && before.message_ttl_ms.is_some(),
             deletes_if_unused: lowered(|of| of.expires_ms).is_some(),
             reject_limits: Some([before, after].map(RejectLimits::of))
                 .filter(|[old, new]| new.is_tighter_than(old)),

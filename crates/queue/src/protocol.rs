@@ -42,7 +42,7 @@ pub enum ToQueueLeader {
     Request(QueueRequest),
     /// The session has ended.
     SessionGone(SessionId),
-    /// Replaces `Publish` between nodes from feature level 10.
+    /// Replaces `Publish` between nodes.
     Retained(Box<RetainedBatch>),
 }
 
@@ -174,7 +174,7 @@ pub enum ControlAction {
     SetNeedsPermits(bool),
     /// Removes the consumer and requeues its unacked messages, because its channel has closed.
     Release,
-    /// Like `Release`, but the deliveries do not count as failed. Requires feature level 9.
+    /// Like `Release`, but the deliveries do not count as failed.
     Detach,
     /// Answers [`ToSession::Reserve`]: there is memory for one body of this size.
     Reserved(u32),
@@ -223,46 +223,44 @@ pub enum QueueRequestKind {
         if_empty: bool,
         /// The requesting user, recorded in the audit log together with `peer`.
         user: String,
-        /// The client's address. From feature level 11, its protocol and a space precede it.
+        /// The client's protocol, a space and its address. 1.1.0 may send only the address.
         peer: String,
     },
     /// Completes once all earlier messages of the session have been processed and the deletions
     /// they triggered have finished. It addresses no particular queue.
     Fence,
     /// Sets the options of the consumer that the session attaches next. It has no response.
-    /// Requires feature level 3.
     ConsumerOptions {
         consumer: u32,
         options: ConsumerOptions,
     },
-    /// An administrative operation. Requires feature level 3.
+    /// An administrative operation.
     Admin(Box<QueueOperation>),
     /// Follows [`QueueRequestKind::Reattach`] and reports how long each message has been unacked.
-    /// It has no response. Requires feature level 4.
+    /// It has no response.
     UnackedAges {
         consumer: u32,
         ages: Vec<UnackedAge>,
     },
     /// Sets the initial credit of the consumer that the session attaches next, instead of
     /// [`Credit::WINDOW`], or the memory that is reserved for a getter's next get. It has no response.
-    /// Requires feature level 7.
     InitialCredit {
         consumer: u32,
         credit: Credit,
     },
-    /// An operation on a stream. Requires feature level 8.
+    /// An operation on a stream.
     Stream(Box<StreamRequest>),
-    /// Attaches a link consumer or sets its credit. Requires feature level 9.
+    /// Attaches a link consumer or sets its credit.
     Link(Box<LinkRequest>),
     /// Like `Count`, but includes the uncommitted messages that will be ready, at least up to the
-    /// session's `batch`. The response may be [`QueueResponse::NeedsCommit`]. Requires feature level 10.
+    /// session's `batch`. The response may be [`QueueResponse::NeedsCommit`].
     EarlyCount {
         batch: u64,
         /// Whether the client awaits a confirm from that batch.
         awaits_confirm: bool,
     },
     /// Like `Delete`, but only if the queue or stream has no consumer and no message in any state.
-    /// Otherwise the response is [`QueueResponse::Counts`] of those. Requires feature level 10.
+    /// Otherwise the response is [`QueueResponse::Counts`] of those.
     Prune {
         user: String,
         peer: String,
@@ -438,8 +436,8 @@ pub const DELETED_QUEUE_FLAG: u32 = 1 << 31;
 pub enum ToSession {
     Deliveries(Deliveries),
     /// A batch has been processed. `refused` lists the indexes of the items that were refused.
-    /// From feature level 9, the [ignored settlements](ShardBatch::ignored_settlements) follow.
-    /// From level 10, the items of deleted queues then appear again, with [`DELETED_QUEUE_FLAG`].
+    /// The [ignored settlements](ShardBatch::ignored_settlements) follow.
+    /// The items of deleted queues then appear again, with [`DELETED_QUEUE_FLAG`].
     Published {
         /// The shard whose batch sequence `number` belongs to, or `None` for unreplicated queues.
         shard: Option<ShardId>,
@@ -462,35 +460,32 @@ pub enum ToSession {
     Cancelled {
         consumer: u32,
     },
-    /// The consumer has become the queue's single active consumer, or is on standby. Requires
-    /// feature level 3.
+    /// The consumer has become the queue's single active consumer, or is on standby.
     Activity {
         consumer: u32,
         active: bool,
     },
     /// The consumer timed out: it is cancelled and the messages at these positions are requeued.
-    /// Requires feature level 3.
     TimedOut {
         consumer: u32,
         positions: Vec<u64>,
         timeout_ms: u64,
     },
-    /// An event for a link consumer. Requires feature level 9.
+    /// An event for a link consumer.
     Link(Box<LinkNotice>),
-    /// Requests memory for a large body. A size of 0 returns an unused reservation. Requires feature
-    /// level 10.
+    /// Requests memory for a large body. A size of 0 returns an unused reservation.
     Reserve {
         consumer: u32,
         bytes: u32,
     },
     /// The queue holds `count` messages for a consumer until the session answers with
-    /// [`ControlAction::GrantPermits`], which it does even if it has none. Requires feature level 10.
+    /// [`ControlAction::GrantPermits`], which it does even if it has none.
     Offer {
         consumer: u32,
         count: u32,
     },
     /// The shard is busy, but commits. Its leader holds the session's batches from `number` on, and
-    /// repeats this every few seconds. Requires feature level 11.
+    /// repeats this every few seconds.
     Held {
         shard: ShardId,
         number: u64,
@@ -539,13 +534,11 @@ pub enum QueueResponse {
     /// This node does not serve the queue. The session must look up the queue leader again.
     NotLeader,
     /// The consumer is reattached, but its claims to the `lost` positions were rejected. The
-    /// response is sent a second time if more claims are rejected later; earlier releases ignore
-    /// the second one.
+    /// response is sent a second time if more claims are rejected later.
     Attached {
         lost: Vec<u64>,
     },
-    /// Browsed messages, and the position that the queue's next message will get. Requires feature
-    /// level 3.
+    /// Browsed messages, and the position that the queue's next message will get.
     Browsed {
         messages: Vec<BrowsedMessage>,
         next: u64,
@@ -560,7 +553,7 @@ pub enum QueueResponse {
     Progress(Box<QueueProgress>),
     /// The response to [`QueueOperation::Survey`].
     Survey(Box<Survey>),
-    /// The get or the read of a store must be repeated with this much memory. Requires feature level 10.
+    /// The get or the read of a store must be repeated with this much memory.
     NeedsReservation(u32),
     /// The leader cannot predict the result of an `EarlyCount`. The session must send `Count` once its batch
     /// has an outcome.
@@ -577,7 +570,7 @@ pub enum QueueResponse {
     RoutedValues(u64),
 }
 
-/// An administrative operation on a queue. Requires feature level 3.
+/// An administrative operation on a queue.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub enum QueueOperation {
     /// Pauses or resumes deliveries. Response: [`QueueResponse::Done`].
@@ -599,38 +592,33 @@ pub enum QueueOperation {
     /// Makes parked messages ready again. Response: [`QueueResponse::MessageCount`].
     Unpark { positions: Vec<u64> },
     /// Copies the message with this routing key from a queue of last values. Response:
-    /// [`QueueResponse::Browsed`]. Requires feature level 8.
+    /// [`QueueResponse::Browsed`].
     LastValue { routing_key: Vec<u8> },
     /// A step of a restore, which may include other queues of the shard. Response:
-    /// [`QueueResponse::Load`]. Requires feature level 9.
+    /// [`QueueResponse::Load`].
     Load(Box<LoadRequest>),
     /// Lists up to `count` blocked message groups, and at most 100. Response:
-    /// [`QueueResponse::Groups`]. Requires feature level 9.
+    /// [`QueueResponse::Groups`].
     Groups { count: u32 },
-    /// Reports how far the messages are finished. Response: [`QueueResponse::Progress`]. Requires
-    /// feature level 9.
+    /// Reports how far the messages are finished. Response: [`QueueResponse::Progress`].
     Progress,
-    /// Examines a queue or stream for a preview. Response: [`QueueResponse::Survey`]. Requires feature
-    /// level 10.
+    /// Examines a queue or stream for a preview. Response: [`QueueResponse::Survey`].
     Survey(Box<SurveyRequest>),
     /// Like `Browse`, but copies only selected messages. Response: [`QueueResponse::Searched`].
-    /// Requires feature level 10.
     Search(Box<SearchRequest>),
     /// Like `Remove`, for messages that no other queue has received. They count as discarded.
-    /// Requires feature level 11.
     Delete {
         set: MessageSet,
         positions: Vec<u64>,
     },
     /// Like `Unpark`, but changes nothing and responds with [`QueueResponse::Empty`] if the queue would
     /// drop messages. The caller supplies the total size, which the leader could only estimate.
-    /// Requires feature level 11.
     UnparkIfRoom {
         positions: Vec<u64>,
         body_bytes: u64,
     },
     /// Reads a page of a store, once the writes that its leader has admitted are applied. Response:
-    /// [`QueueResponse::Stored`]. Requires feature level 11.
+    /// [`QueueResponse::Stored`].
     ReadStore(Box<StoreRead>),
     /// Like `ReadStore`. Response: [`QueueResponse::StoredInOrder`]. Requires feature level 12.
     ReadInOrder(Box<StoreRead>),
@@ -684,7 +672,6 @@ pub struct QueueProgress {
 pub enum MessageSet {
     Ready,
     Parked,
-    /// Requires feature level 9.
     Delayed,
 }
 

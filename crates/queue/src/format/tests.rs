@@ -15,8 +15,8 @@ use bytes::Bytes;
 use rkyv::rancor::Error;
 use warren_model::queue_settings::{DeadLetterStrategy, DeadLetterTarget};
 use warren_model::{
-    ConsumerId, ConsumerOptions, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement,
-    ShardId, Subscription,
+    ConsumerId, ConsumerOptions, Incarnation, NodeId, QueueId, SessionId, Settlement, ShardId,
+    Subscription,
 };
 
 const QUEUE: QueueId = QueueId(7);
@@ -43,7 +43,7 @@ fn stored_formats() -> Vec<(&'static str, Vec<u8>)> {
         shard.apply(1, &entry, &mut |_| ()).unwrap();
         (
             entry.to_vec(),
-            shard.queue(QUEUE).unwrap().encode(FeatureLevel(4)),
+            shard.queue(QUEUE).unwrap().encode(),
             shard.refusals().encode(),
         )
     };
@@ -73,8 +73,10 @@ fn stored_formats() -> Vec<(&'static str, Vec<u8>)> {
         },
     );
     let (third_entry, third_index, refusals) = apply(entry.take());
-    let is_at_level_4 = |cause: &ChangeCause| cause.at_level(FeatureLevel(4)) == *cause;
-    for cause in ChangeCause::ALL.into_iter().filter(is_at_level_4) {
+    for cause in ChangeCause::ALL
+        .into_iter()
+        .take_while(|cause| *cause != ChangeCause::Duplicate)
+    {
         entry.cause(cause);
     }
     entry.removed(&MessageSpan {
@@ -83,14 +85,17 @@ fn stored_formats() -> Vec<(&'static str, Vec<u8>)> {
     });
     entry.unused(QUEUE, 9);
     let (fourth_entry, fourth_index, _) = apply(entry.take());
-    let fifth_index = QueueIndex::decode(&third_index)
-        .unwrap()
-        .encode(FeatureLevel(5));
+    // No release since level 5 writes this version with delivery states.
+    let unpaged_index = golden_bytes("index-3");
+    assert_eq!(
+        QueueIndex::decode(&unpaged_index).unwrap().encode(),
+        third_index
+    );
     vec![
         ("entry-1", first_entry),
         ("index-1", first_index),
         ("entry-3", third_entry),
-        ("index-3", third_index),
+        ("index-3", unpaged_index),
         ("refusals-3", refusals),
         (
             "stored-3",
@@ -99,8 +104,18 @@ fn stored_formats() -> Vec<(&'static str, Vec<u8>)> {
         ("record-4", draft.extended_record()),
         ("entry-4", fourth_entry),
         ("index-4", fourth_index),
-        ("index-5", fifth_index),
+        ("index-5", third_index),
     ]
+}
+
+/// Returns the bytes of a format that is only read.
+fn golden_bytes(name: &str) -> Vec<u8> {
+    let mut lines = include_str!("golden.txt").lines();
+    let hex = lines
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
+        .unwrap();
+    let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+    (0..hex.len()).step_by(2).map(byte).collect()
 }
 
 fn to_leader(message: ToQueueLeader) -> Vec<u8> {
@@ -623,7 +638,7 @@ fn dead_letter_source_formats() -> [(&'static str, Vec<u8>); 2] {
         let applied = shard.apply(1, &entry[..end], &mut |_| ());
         assert_eq!(applied.is_ok(), end == entry.len());
     }
-    let index = shard.queue(QUEUE).unwrap().encode(FeatureLevel(9));
+    let index = shard.queue(QUEUE).unwrap().encode();
     let decoded = QueueIndex::decode(&index).unwrap();
     assert_eq!(decoded.dead_letter_source(), Some(&source.into()));
     [

@@ -22,7 +22,7 @@ use std::time::Duration;
 use waiting::WaitingBatches;
 use warren_model::message::preload;
 use warren_model::stream::StreamPayload;
-use warren_model::{ConsumerId, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, mutant};
+use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId, mutant};
 use window::CommitWindow;
 
 /// See [`QueueLeader::expect_burst`]. Without it, such a client causes at least twice as many syncs.
@@ -122,7 +122,7 @@ impl QueueLeader {
             self.with_queue(id, step, |served, context| {
                 served
                     .queue
-                    .record_publish_ttl(context.level(), context.settings_are_current());
+                    .record_publish_ttl(context.settings_are_current());
                 for (n, item) in run {
                     let is_open = served.deletions == 0;
                     if !(is_open
@@ -201,15 +201,12 @@ impl QueueLeader {
     fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
         let ignored = self.settle_batch(batch.session, (&batch.settled, &batch.block), step);
         let mut admitted = self.admit(batch, step);
-        if step.now.level >= FeatureLevel::AMQP_1_0 {
-            let indexes = ignored.into_iter().map(|n| batch.settlement_index(n));
-            admitted.refused.extend(indexes);
-        }
+        let indexes = ignored.into_iter().map(|n| batch.settlement_index(n));
+        admitted.refused.extend(indexes);
         let paced_by = self.pacing_queue((&batch.items, &batch.block), step);
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);
-        // Below this level, the session would time out.
-        if let Some(queue) = paced_by.filter(|_| step.now.level >= FeatureLevel::HELD_BATCHES) {
+        if let Some(queue) = paced_by {
             term.intake.paced_by.insert((session, number), queue);
         }
         let previous = term
@@ -222,17 +219,12 @@ impl QueueLeader {
         } else {
             term.proposals.lazily()
         };
-        if step.now.settings_enabled() && !batch.items.is_empty() {
+        if !batch.items.is_empty() {
             entry.time(step.now.wall_ms);
         }
         // The outcome of a resent batch must not be inferred from the routing table: a queue that is
-        // being deleted now may exist then. Entries can record a refusal only once queue
-        // settings are enabled.
-        let mut logs_refusals = !admitted.refused.is_empty() && step.now.settings_enabled();
-        if mutant!(RefusalsForgotten) {
-            logs_refusals = false;
-        }
-        if logs_refusals {
+        // being deleted now may exist then.
+        if !admitted.refused.is_empty() && !mutant!(RefusalsForgotten) {
             entry.refused(session, &RefusedItems::new(number, &admitted.refused));
         }
         let logged = items_to_log(&batch.items, &admitted.omitted);
@@ -241,17 +233,13 @@ impl QueueLeader {
             .map(|item| (item.queue, item.offset, item.len));
         entry.shared_batch(session, number, items, &batch.block);
         for (queue, change) in admitted.state_changes {
-            term.proposals.add_change(
-                queue,
-                change,
-                step.now.level.max(FeatureLevel::QUEUE_SETTINGS),
-            );
+            term.proposals.add_change(queue, change);
         }
         let entry = term.proposals.last_entry();
         term.intake.window.admit(batch, entry, step.now.monotonic);
         term.proposals.complete_if_large();
         if !admitted.refused.is_empty() {
-            let refusals = BatchRefusals::new(&batch.items, admitted.refused, step.now.level);
+            let refusals = BatchRefusals::new(&batch.items, admitted.refused);
             term.intake
                 .refused
                 .insert((session, number), refusals.finish(step));
@@ -264,10 +252,8 @@ impl QueueLeader {
     fn admit(&mut self, batch: &ShardBatch, step: &StepContext<'_>) -> BatchAdmission {
         let now_ms = step.now.wall_ms;
         let mut admitted = BatchAdmission::default();
-        // A refusal for lack of space would be forgotten unless it can be logged.
-        let has_space = batch.items.is_empty()
-            || !step.now.settings_enabled()
-            || step.env.claim_log_space(batch.block.len() as u64);
+        let has_space =
+            batch.items.is_empty() || step.env.claim_log_space(batch.block.len() as u64);
         for (id, run) in runs(&batch.items) {
             let served = self.queues.get_mut(&id);
             let Some(served) = served.filter(|s| s.deletions == 0 && !s.queue.is_restoring())
@@ -278,16 +264,15 @@ impl QueueLeader {
             };
             if let Some(stream) = &mut served.stream {
                 let may_grow = has_space && step.env.streams_may_grow();
-                // The retry of a refused publishing id would count as a duplicate once a later one
-                // is stored. Named publishers therefore wait in their connections instead.
-                let all_wait = step.now.level >= FeatureLevel::WAITING_STREAM_PUBLISHERS;
                 let bytes_max = served.definition.settings.stream.and_then(|s| s.bytes_max);
                 let stored = || step.state.stream(id).map_or(0, |index| index.stats().bytes);
                 let free_bytes = bytes_max.map(|max| max.saturating_sub(stored()));
                 let limit = free_bytes.zip(self.term.as_ref());
                 for (n, item) in run {
                     let record = || &batch.block[item.offset as usize..][..item.len as usize];
-                    if (may_grow || (all_wait && is_deduplicated(batch, item)))
+                    // The retry of a refused publishing id would count as a duplicate once a later one
+                    // is stored. Named publishers therefore wait in their connections instead.
+                    if (may_grow || is_deduplicated(batch, item))
                         && limit.is_none_or(|(free_bytes, term)| {
                             stream.room.admit(record(), free_bytes, &term.proposals)
                         })
@@ -300,9 +285,7 @@ impl QueueLeader {
                 }
                 continue;
             }
-            served
-                .queue
-                .record_publish_ttl(step.now.level, step.now.table_is_current);
+            served.queue.record_publish_ttl(step.now.table_is_current);
             for (n, item) in run {
                 let record = &batch.block[item.offset as usize..][..item.len as usize];
                 let admission = if has_space {
@@ -363,7 +346,7 @@ impl QueueLeader {
         let settlements = (0..batch.settled.len()).map(|n| batch.settlement_index(n));
         refused
             .extend(settlements.filter(|n| refusals.is_refused(batch.session, batch.number, *n)));
-        let refused = BatchRefusals::new(&batch.items, refused, step.now.level).finish(step);
+        let refused = BatchRefusals::new(&batch.items, refused).finish(step);
         self.send_outcome(batch.session, batch.number, refused, step);
     }
 

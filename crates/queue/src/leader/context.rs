@@ -18,7 +18,7 @@ use crate::replica::shard::ShardState;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::metadata::RecordMetadata;
-use warren_model::{ConsumerId, FeatureLevel, QueueId};
+use warren_model::{ConsumerId, QueueId};
 
 /// A queue's access to the time, its records and the leader's output.
 pub(super) struct QueueContext<'a> {
@@ -42,10 +42,7 @@ impl<'a> QueueContext<'a> {
             queue,
             term,
             now: step.now,
-            unreserved_bytes_max: match step.now.level >= FeatureLevel::DELIVERY_RESERVATIONS {
-                true => step.env.unreserved_bytes_max(),
-                false => u32::MAX,
-            },
+            unreserved_bytes_max: step.env.unreserved_bytes_max(),
             state: step.state,
             env: step.env,
             read_result: None,
@@ -180,17 +177,13 @@ impl QueueEnv for QueueContext<'_> {
         self.now.wall_ms
     }
 
-    fn level(&self) -> FeatureLevel {
-        self.now.level
-    }
-
     #[inline]
     fn unreserved_bytes_max(&self) -> u32 {
         self.unreserved_bytes_max
     }
 
     fn settings_are_current(&self) -> bool {
-        self.now.table_is_current || !self.now.settings_enabled()
+        self.now.table_is_current
     }
 
     fn is_deleted(&self, queue: QueueId) -> bool {

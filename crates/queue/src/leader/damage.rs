@@ -11,7 +11,7 @@ use crate::types::cause::ChangeCause;
 use crate::types::discard::DiscardReason;
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use warren_model::{FeatureLevel, QueueId};
+use warren_model::QueueId;
 
 impl QueueLeader {
     /// Retries the reads that have failed, because their messages may have been repaired.
@@ -43,7 +43,7 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
     ) -> BTreeSet<u64> {
         // Until consumers have reattached, a message that counts as ready may be unacked.
-        let may_remove = step.now.level >= FeatureLevel::MESSAGE_REPAIR && self.can_deliver();
+        let may_remove = self.can_deliver();
         let index = step.state.queue(queue);
         let is_deleted = self.deleted_queues.contains_key(&queue);
         let Some(index) = index.filter(|_| may_remove && (is_deleted || self.open(queue, step)))
@@ -83,7 +83,7 @@ impl QueueLeader {
         if let Some(term) = &mut self.term {
             for &position in &removable {
                 let change = QueueChange::Removed(position..position + 1, ChangeCause::Damaged);
-                term.proposals.add_change(queue, change, step.now.level);
+                term.proposals.add_change(queue, change);
             }
         }
         self.count_discarded(queue, DiscardReason::Damaged, removable.len() as u64, step);

@@ -10,9 +10,6 @@
 //! it, and each proposes its deletion until it is applied. That costs one commit in a shard's log,
 //! and nothing for an unreplicated queue, which has no other leader.
 //!
-//! Below feature level 10, a deletion does not seal. If it fails, the
-//! queue is reopened ([`QueueLeader::deletion_failed`]).
-//!
 //! Invariant: a blocked queue always has a deletion in flight that will reopen or remove it, even if
 //! the requesting session has ended.
 
@@ -25,9 +22,9 @@ use super::proposals::DeferredAction;
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
 use crate::types::discard::DiscardReason;
-use warren_model::{FeatureLevel, QueueId, SessionId, mutant};
+use warren_model::{QueueId, SessionId, mutant};
 
-/// A queue deletion to propose to the metadata log.
+/// The deletion of a sealed queue, to propose to the metadata log until it is applied.
 #[derive(Debug)]
 pub struct QueueDeletion {
     /// The queue to delete.
@@ -38,8 +35,6 @@ pub struct QueueDeletion {
     pub reason: DeletionReason,
     /// The session and id of the request that awaits the result, if any.
     pub awaited: Option<(SessionId, u64)>,
-    /// Whether the queue is sealed, so that the proposal must be repeated until it is applied.
-    pub is_sealed: bool,
 }
 
 /// A client that has removed an auto-delete queue's last consumer, and expects the queue to be gone.
@@ -149,15 +144,6 @@ impl QueueLeader {
         }
     }
 
-    /// Reopens a queue whose deletion failed. Set `try_again` if the deletion of an unused queue
-    /// failed only for lack of a quorum, because no client will retry it.
-    pub fn deletion_failed(&mut self, id: QueueId, try_again: bool, step: &mut StepContext<'_>) {
-        self.reopen(id, step);
-        if try_again {
-            self.delete_if_unused(id, step);
-        }
-    }
-
     fn reopen(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         self.with_queue(id, step, |served, _| {
             served.deletions = served.deletions.saturating_sub(1)
@@ -255,7 +241,7 @@ impl QueueLeader {
         }
     }
 
-    /// Blocks a queue and emits its deletion, after sealing it if the feature level allows that.
+    /// Blocks and seals a queue, and then emits its deletion.
     pub(super) fn propose_deletion(
         &mut self,
         queue: QueueId,
@@ -267,19 +253,12 @@ impl QueueLeader {
             return;
         };
         served.deletions += 1;
-        // Only a cluster that can read seals prunes, even if this node's table has yet to show that.
-        let can_seal = step.now.level >= FeatureLevel::TOPOLOGY_CHANGES
-            || matches!(reason, DeletionReason::Pruned { .. });
         let deletion = QueueDeletion {
             queue,
             definition: served.definition.clone(),
-            is_sealed: served.is_sealed || can_seal,
             reason,
             awaited,
         };
-        if !deletion.is_sealed {
-            return step.out.deletions.push(deletion);
-        }
         if !std::mem::replace(&mut served.is_sealed, true)
             && let Some(term) = &mut self.term
         {

@@ -71,7 +71,7 @@ use reads::ReadScheduler;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use term::ShardTerm;
-use warren_model::{FeatureLevel, QueueId, SessionId};
+use warren_model::{QueueId, SessionId};
 
 /// Maximum queues for which one iteration does each kind of background work, such as timers.
 const SLICE_MAX: usize = 256;
@@ -252,7 +252,7 @@ impl QueueLeader {
             term.intake.may_resume |= was_blocking && !served.queue.blocks_publishes();
             served.log_dead_letter_source(id, &mut term.proposals, step);
             for change in served.queue.take_changes() {
-                term.proposals.add_change(id, change, step.now.level);
+                term.proposals.add_change(id, change);
             }
             if served.queue.is_grouped() {
                 term.track_groups(id, &mut served.queue);
@@ -296,12 +296,15 @@ impl QueueLeader {
                 }
             };
         *version = self.settings_version;
-        let (settings, level) = (definition.settings, step.now.level);
-        if known.settings != settings || (lacks_ttls && level >= FeatureLevel::FIXED_DEADLINES) {
+        let settings = definition.settings;
+        let begins_ttls = lacks_ttls && step.now.has_applied_upgrade();
+        if known.settings != settings || begins_ttls {
             let resets_idle_timer = known.settings.expires_ms != settings.expires_ms;
             self.with_queue(id, step, |served, context| {
                 let before = served.queue.settings().clone();
-                served.queue.begin_ttl_history(level);
+                if begins_ttls {
+                    served.queue.begin_ttl_history();
+                }
                 served.set_settings(settings);
                 served.queue.reconfigure(&before, context);
             });

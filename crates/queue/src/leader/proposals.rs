@@ -14,7 +14,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
-use warren_model::{FeatureLevel, QueueId, SessionId};
+use warren_model::{QueueId, SessionId};
 
 /// Maximum entries in flight. A few keep the disk and the followers busy, and changes that arrive
 /// meanwhile make the next entry larger.
@@ -104,23 +104,14 @@ impl EntryPipeline {
         self.closed_count - self.sizes.len() as u64
     }
 
-    /// Adds a queue's change in the encoding that a cluster at `level` can read.
-    pub(super) fn add_change(&mut self, queue: QueueId, change: QueueChange, level: FeatureLevel) {
-        if let QueueChange::Removed(_, cause) | QueueChange::StateSet(_, _, cause) = change
-            && level >= FeatureLevel::CAUSES
-        {
-            self.pending.cause(cause.at_level(level));
+    /// Adds a queue's change to the pending entry.
+    pub(super) fn add_change(&mut self, queue: QueueId, change: QueueChange) {
+        if let QueueChange::Removed(_, cause) | QueueChange::StateSet(_, _, cause) = change {
+            self.pending.cause(cause);
         }
         match change {
             QueueChange::Removed(run, _) => {
                 spans(queue, run).for_each(|span| self.lazily().removed(&span))
-            }
-            // Before delivery states exist, a requeue is the only state change; other phases cannot
-            // occur.
-            QueueChange::StateSet(run, state, _)
-                if level < FeatureLevel::QUEUE_SETTINGS && state.phase == DeliveryPhase::Ready =>
-            {
-                run.for_each(|position| self.lazily().returned(queue, position));
             }
             QueueChange::StateSet(run, state, _) => {
                 let entry = match state.phase {

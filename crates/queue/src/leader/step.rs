@@ -49,10 +49,10 @@ impl StepTime {
         queue.created_at() <= self.table_index
     }
 
-    /// Whether the feature level enables queue settings, and with them arrival times and delivery
-    /// states in the log.
-    pub(super) fn settings_enabled(&self) -> bool {
-        self.level >= FeatureLevel::QUEUE_SETTINGS
+    /// Whether the routing table has every change that was made below the oldest served level. A
+    /// leader can be elected before that, on the data of an old release.
+    pub(super) fn has_applied_upgrade(&self) -> bool {
+        self.level >= FeatureLevel::OLDEST_SERVED
     }
 }
 
@@ -126,7 +126,7 @@ pub struct LeaderOutput {
     /// Messages to publish to dead-letter exchanges; see
     /// [`super::QueueLeader::complete_dead_letters`].
     pub dead_letters: Vec<DeadLetterBatch>,
-    /// Deletions to propose; see [`super::QueueLeader::deletion_failed`].
+    /// Deletions to propose, each until it is applied.
     pub deletions: Vec<QueueDeletion>,
     /// The waits for deletions of auto-delete queues. Each queue appears in `deletions` now or once
     /// it is sealed, unless the term ends first.

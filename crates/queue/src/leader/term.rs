@@ -105,8 +105,8 @@ impl QueueLeader {
         }
     }
 
-    /// Opens the queues that had pending dead letters at the election. Below feature level 9, only
-    /// an open queue knows its dead-letter exchange once its definition is gone.
+    /// Opens the queues that had pending dead letters at the election. Those from before feature level 9
+    /// have no logged source, so only an open queue knows their exchange once its definition is gone.
     pub fn open_queues_with_dead_letters(&mut self, step: &mut StepContext<'_>) {
         let Some(term) = &self.term else { return };
         for id in term.with_dead_letters.clone() {

@@ -1,5 +1,5 @@
-//! The requests with which a restore loads the queues of one shard, and their responses. They require
-//! feature level 9, and the rules of [`crate::protocol`] for changing them apply.
+//! The requests with which a restore loads the queues of one shard, and their responses. The rules
+//! of [`crate::protocol`] for changing them apply.
 //!
 //! ```text
 //! untouched ──Begin──▶ Restoring or Appending ──Finish──▶ Loaded ──End──▶ untouched
@@ -91,8 +91,7 @@ pub enum LoadItem {
     /// A consumer's name and its stored offset.
     StoredOffset(QueueId, Vec<u8>, u64),
     Publisher(QueueId, LoadedPublisher),
-    /// The TTLs of the original queue, for its later messages in the same request. Requires feature
-    /// level 10.
+    /// The TTLs of the original queue, for its later messages in the same request.
     Ttls(QueueId, TtlHistory),
 }
 

@@ -1,5 +1,5 @@
-//! The messages between a *link consumer* and its queue leader. All require feature level 9, and
-//! the layout rules of [`crate::protocol`] apply.
+//! The messages between a *link consumer* and its queue leader. The layout rules of
+//! [`crate::protocol`] apply.
 //!
 //! A link consumer receives only up to a limit that its session sets. The limit is a count of the
 //! deliveries in one *generation*, so repeating it is harmless. Each request to attach begins a

@@ -83,7 +83,7 @@ impl Selector {
     }
 
     /// Adds a condition on the correlation id. The released format has no field for it, so it
-    /// travels among the headers. A leader below `FeatureLevel::CORRELATION_SEARCH` would find nothing.
+    /// travels among the headers.
     #[must_use]
     pub fn with_correlation_id(mut self, id: &str) -> Self {
         let (mut entry, name) = (TableBuilder::new(), LongId::Correlation.header());

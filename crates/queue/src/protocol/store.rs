@@ -1,5 +1,5 @@
-//! Reads of a [store](warren_model::mqtt::Store). They require feature level 11, and the types
-//! for ordered publishes level 12.
+//! Reads of a [store](warren_model::mqtt::Store). The types for ordered publishes require feature
+//! level 12.
 
 use rkyv::{Archive, Deserialize, Serialize};
 use std::ops::Range;

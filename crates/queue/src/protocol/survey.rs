@@ -1,5 +1,4 @@
-//! The request with which a [preview](crate::preview) examines a queue, and its response. They require
-//! feature level 10.
+//! The request with which a [preview](crate::preview) examines a queue, and its response.
 
 use super::BrowseCursor;
 use rkyv::{Archive, Deserialize, Serialize};

@@ -11,8 +11,8 @@ use crate::types::keys::KeyUpdate;
 use crate::types::ttl_history::TtlHistory;
 use bytes::Bytes;
 use std::ops::Range;
+use warren_model::ConsumerId;
 use warren_model::metadata::RecordMetadata;
-use warren_model::{ConsumerId, FeatureLevel};
 
 /// Receives a queue's events, in order.
 pub(crate) trait EventSink {
@@ -47,8 +47,6 @@ pub(crate) trait EventSink {
 pub(crate) trait QueueEnv: EventSink {
     /// Returns the milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
-    /// Returns the cluster's feature level.
-    fn level(&self) -> FeatureLevel;
     /// Returns the size of the largest body that is delivered without a reservation.
     fn unreserved_bytes_max(&self) -> u32;
     /// Whether the queue's settings are known to be up to date. No message is dropped under

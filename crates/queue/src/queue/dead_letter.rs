@@ -23,8 +23,8 @@ use bytes::Bytes;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use warren_model::mutant;
 use warren_model::queue_settings::DeadLetterStrategy;
-use warren_model::{FeatureLevel, mutant};
 
 /// Maximum parked messages in an unreplicated queue, which keeps them in memory where no consumer can
 /// free them. Beyond this, the oldest is dropped. A replicated queue has no limit.
@@ -420,7 +420,6 @@ impl Queue {
             let dead = self.dead_letter_state();
             let record = dead
                 .pop_unsent()
-                .filter(|_| context.level() >= FeatureLevel::AMQP_1_0)
                 .and_then(|failures| add_failures(&record, failures))
                 .unwrap_or(record);
             let sent = SentLetter {

@@ -243,7 +243,9 @@ impl Queue {
         self.budget =
             TICK_BUDGET + self.next - std::mem::replace(&mut self.next_at_last_tick, self.next);
         self.advance_rerank(context);
-        self.begin_ttl_history(context.level());
+        if context.settings_are_current() {
+            self.begin_ttl_history();
+        }
         self.enforce_consumer_timeouts(context);
         self.end_grace_if_due(context);
         self.consumers.skip_overdue_reservations(now_ms);

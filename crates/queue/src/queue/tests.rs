@@ -56,9 +56,6 @@ impl QueueEnv for RecordingSink {
     fn now_ms(&self) -> u64 {
         1
     }
-    fn level(&self) -> warren_model::FeatureLevel {
-        warren_model::FeatureLevel::NEWEST
-    }
     fn unreserved_bytes_max(&self) -> u32 {
         u32::MAX
     }

@@ -9,7 +9,6 @@
 
 use super::{Queue, QueueChange};
 use crate::types::ttl_history::{NO_TTL, TtlHistory};
-use warren_model::FeatureLevel;
 
 impl Queue {
     /// Returns the queue TTL of a message if the queue's setting is `setting_ms`.
@@ -22,28 +21,27 @@ impl Queue {
     /// Records the TTL of the publishes that are admitted next. Stale settings never lengthen it: a new
     /// leader may lack a policy, and one message without a TTL holds back the expiry of all later ones.
     #[inline]
-    pub(crate) fn record_publish_ttl(&mut self, level: FeatureLevel, settings_are_current: bool) {
+    pub(crate) fn record_publish_ttl(&mut self, settings_are_current: bool) {
         let is_longer = |ttls: &TtlHistory| ttls.at(self.next_admitted()) < self.ttl_setting_ms();
         if settings_are_current || !self.ttls.as_ref().is_some_and(is_longer) {
-            self.record_ttl(None, level);
+            self.record_ttl(None);
         }
     }
 
     /// Records the TTL of the messages that are admitted next. A restored message keeps the TTL that
     /// it had in its `original` queue, if that is longer.
     #[inline]
-    pub(crate) fn record_ttl(&mut self, original: Option<u64>, level: FeatureLevel) {
+    pub(crate) fn record_ttl(&mut self, original: Option<u64>) {
         let (first, ttl_ms) = (
             self.next_admitted(),
             self.ttl_setting_ms().max(original.unwrap_or(0)),
         );
-        if level >= FeatureLevel::FIXED_DEADLINES
-            && self
-                .ttls
-                .as_ref()
-                .is_none_or(|ttls| ttls.at(first) != ttl_ms)
+        if self
+            .ttls
+            .as_ref()
+            .is_none_or(|ttls| ttls.at(first) != ttl_ms)
         {
-            self.begin_ttl_history(level);
+            self.begin_ttl_history();
             self.set_ttl_history(match &self.ttls {
                 Some(ttls) if self.total_messages() > 0 => ttls.changed_from(first, ttl_ms),
                 Some(_) | None => TtlHistory::constant(ttl_ms),
@@ -52,8 +50,8 @@ impl Queue {
     }
 
     /// Records the present TTL for the messages that arrived before feature level 10.
-    pub(crate) fn begin_ttl_history(&mut self, level: FeatureLevel) {
-        if level >= FeatureLevel::FIXED_DEADLINES && self.lacks_ttl_history() {
+    pub(crate) fn begin_ttl_history(&mut self) {
+        if self.lacks_ttl_history() {
             self.set_ttl_history(TtlHistory::constant(self.ttl_setting_ms()));
         }
     }

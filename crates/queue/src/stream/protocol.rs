@@ -1,4 +1,4 @@
-//! Requests to a stream's leader and its responses. They require feature level 8, and the rules of
+//! Requests to a stream's leader and its responses. The rules of
 //! [`crate::protocol`] for changing them apply.
 
 // rkyv's derive generates public archived types that cannot be documented.
@@ -37,7 +37,7 @@ pub enum StreamRequest {
     },
     Query(StreamQuery),
     /// Like [`Self::Read`], but the batch ends before an entry above this size. If the scan starts
-    /// at such an entry, the response is [`StreamResponse::LargeEntry`]. Requires feature level 9.
+    /// at such an entry, the response is [`StreamResponse::LargeEntry`].
     ReadWithin(Box<ReadRequest>, u32),
 }
 

@@ -1,10 +1,9 @@
 //! The causes for which a message leaves its queue or changes state within it.
 //!
-//! From feature level 4, the shard's log records a cause with each change, so every replica can
+//! The shard's log records a cause with each change, so every replica can
 //! trace a message's history. The variant names appear in the `warren::messages` trace log.
 
 use crate::types::delivery_state::DeathReason;
-use warren_model::FeatureLevel;
 
 /// Why a message was removed or changed state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,7 +44,7 @@ pub enum ChangeCause {
     LinkLost,
     /// The queue knew the message's deduplication key when its delay ended.
     Duplicate,
-    /// No replica had an intact copy of the message. It occurs only from feature level 9.
+    /// No replica had an intact copy of the message.
     Damaged,
 }
 
@@ -72,17 +71,6 @@ impl ChangeCause {
         Self::Duplicate,
         Self::Damaged,
     ];
-
-    /// Returns the closest cause that all nodes at `level` can decode.
-    pub(crate) fn at_level(self, level: FeatureLevel) -> Self {
-        if self == Self::Duplicate && level < FeatureLevel::DEDUPLICATION_EXEMPTIONS {
-            Self::Maxlen
-        } else if self == Self::Damaged && level < FeatureLevel::MESSAGE_REPAIR {
-            Self::ByOperator
-        } else {
-            self
-        }
-    }
 
     /// Whether a delivery that ends with this cause counts towards the delivery limit.
     pub(crate) fn is_failure(self) -> bool {

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
     use crate::format::entry::{EntryBuilder, EntryOp, EntryReader};
     use crate::replica::index::QueueIndex;
-    use warren_model::{FeatureLevel, QueueId};
+    use warren_model::QueueId;
 
     #[test]
     fn horizon_has_fixed_encoding_in_entries_and_indexes() {
@@ -123,9 +123,9 @@ mod tests {
         assert!(EntryReader::new(&entry).eq([Ok(op)]));
 
         let mut index = QueueIndex::default();
-        let unbounded = index.encode(FeatureLevel::NEWEST);
+        let unbounded = index.encode();
         index.set_horizon(horizon.clone());
-        let stored = index.encode(FeatureLevel::NEWEST);
+        let stored = index.encode();
         assert_eq!(stored, [&[5][..], encoded, &unbounded].concat());
         assert_eq!(QueueIndex::decode(&stored).unwrap().horizon(), &horizon);
     }

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
     use crate::format::entry::{EntryBuilder, EntryOp, EntryReader};
     use crate::replica::index::QueueIndex;
-    use warren_model::{FeatureLevel, QueueId};
+    use warren_model::QueueId;
 
     #[test]
     fn history_has_fixed_encoding_in_entries_and_indexes() {
@@ -121,9 +121,9 @@ mod tests {
         assert!(EntryReader::new(&entry).eq([Ok(EntryOp::Ttls(QueueId(3), history.clone()))]));
 
         let mut index = QueueIndex::default();
-        let plain = index.encode(FeatureLevel::NEWEST);
+        let plain = index.encode();
         index.set_ttl_history(history.clone());
-        let stored = index.encode(FeatureLevel::NEWEST);
+        let stored = index.encode();
         assert_eq!(stored, [&[11][..], encoded, &plain].concat());
         assert_eq!(
             QueueIndex::decode(&stored).unwrap().ttl_history(),

@@ -2,8 +2,8 @@
 
 use super::{
     ACTIVE, ANNOTATED, BATCH, CAUSE, DEAD_LETTER_SOURCE, DELIVERED_TO, DROPPED, ENDED, GONE,
-    HORIZON, KEYS, LOAD, MessageSpan, PAUSED, REFUSED, REMOVED, RETURNED, SEALED, STATE_SET,
-    STREAM, TIME, TTLS, UNUSED, VERSION,
+    HORIZON, KEYS, LOAD, MessageSpan, PAUSED, REFUSED, REMOVED, SEALED, STATE_SET, STREAM, TIME,
+    TTLS, UNUSED, VERSION,
 };
 use crate::codec::{put_consumer, put_session, put_u32, put_u64};
 use crate::stream::StreamChange;
@@ -145,9 +145,10 @@ impl EntryBuilder {
         put_span(self.op(REMOVED), span);
     }
 
-    /// Records that a delivered message was requeued.
-    pub fn returned(&mut self, queue: QueueId, position: u64) {
-        put_u64(self.queue_op(RETURNED, queue), position);
+    /// Records that a delivered message was requeued, as releases without delivery states did.
+    #[cfg(test)]
+    pub(crate) fn returned(&mut self, queue: QueueId, position: u64) {
+        put_u64(self.queue_op(super::RETURNED, queue), position);
     }
 
     /// Records that a queue was deleted.

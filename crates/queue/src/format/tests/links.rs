@@ -23,7 +23,7 @@ pub(super) fn stored_formats() -> [(&'static str, Vec<u8>); 3] {
         let applied = shard.apply(2, &entry[..end], &mut |_| ());
         assert_eq!(applied.is_ok(), end == entry.len());
     }
-    let index = shard.queue(QUEUE).unwrap().encode(FeatureLevel(9));
+    let index = shard.queue(QUEUE).unwrap().encode();
     let state = DeliveryState {
         returns: 3,
         failures: 2,

@@ -17,7 +17,7 @@ use crate::types::dead_letter_source::DeadLetterSource;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{ConsumerId, ConsumerOptions, Credit, FeatureLevel, QueueId, QueueSettings};
+use warren_model::{ConsumerId, ConsumerOptions, Credit, QueueId, QueueSettings};
 
 #[derive(Debug)]
 pub(in crate::leader) struct ServedQueue {
@@ -186,8 +186,7 @@ impl ServedQueue {
         let was_busy = self.queue.is_busy() && !self.waiting.is_empty();
         let wake_ms = self.queue.tick(context);
         let is_in_use = self.was_consumed_from || self.queue.mode() == ServiceMode::Full;
-        let may_begin = is_in_use && context.level() >= FeatureLevel::DELIVERY_HORIZONS;
-        let review_ms = self.queue.review_horizon(may_begin, now_ms);
+        let review_ms = self.queue.review_horizon(is_in_use, now_ms);
         let has_consumers = self.has_consumers();
         if std::mem::replace(&mut self.had_consumers, has_consumers) || had_consumers {
             self.idle.since_ms = now_ms;

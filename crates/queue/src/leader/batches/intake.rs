@@ -5,13 +5,13 @@
 //! [`NOTICE_INTERVAL`]. Their deadlines then count from that notice.
 
 use super::waiting::WaitReason;
-use super::window::{CommitWindow, cost};
+use super::window::cost;
 use super::{is_deduplicated, runs};
 use crate::leader::{QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{SettlementItem, ShardBatch, ToSession};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use warren_model::{FeatureLevel, NodeId, QueueId, SessionId, Settlement, mutant};
+use warren_model::{NodeId, QueueId, SessionId, Settlement, mutant};
 
 /// Replaces the queue of a settlement that took effect ahead of its batch. No queue has this id.
 /// Removing the item instead would change the indexes in the batch's outcome.
@@ -36,11 +36,6 @@ enum Claim {
     Final,
 }
 
-/// Below [`FeatureLevel::HELD_BATCHES`] the window does not apply, because sessions would time out.
-fn has_room(window: &CommitWindow, step: &StepContext<'_>) -> bool {
-    window.has_room() || step.now.level < FeatureLevel::HELD_BATCHES
-}
-
 impl QueueLeader {
     /// Adds a batch to a log entry, unless it is a duplicate or an earlier batch is missing.
     pub fn handle_shard_batch(&mut self, batch: ShardBatch, step: &mut StepContext<'_>) {
@@ -57,7 +52,7 @@ impl QueueLeader {
             term.intake.waiting.unblock();
         }
         while let Some(term) = &mut self.term
-            && has_room(&term.intake.window, step)
+            && term.intake.window.has_room()
             && let Some(session) = term.intake.waiting.next_in_turn()
         {
             let mut bytes = 0;
@@ -141,7 +136,7 @@ impl QueueLeader {
         }
         let has_turn = match claim {
             Claim::Arrival => {
-                (has_room(&intake.window, step) && intake.waiting.next_in_turn().is_none())
+                (intake.window.has_room() && intake.waiting.next_in_turn().is_none())
                     || intake.window.lets_pass(cost(&batch))
             }
             Claim::Turn | Claim::Final => true,
@@ -255,7 +250,7 @@ impl QueueLeader {
         let (intake, now) = (&mut term.intake, step.now.monotonic);
         let applied = term.proposals.applied_count();
         intake.window.release_through(applied, now);
-        if now < intake.next_notice || step.now.level < FeatureLevel::HELD_BATCHES {
+        if now < intake.next_notice {
             return;
         }
         intake.next_notice = now + NOTICE_INTERVAL;

@@ -4,7 +4,7 @@
 //! therefore send them without the routing table. The queue's other messages are removed at once.
 //!
 //! Invariants:
-//! - From feature level 9, a source is logged no later than a queue's first dead letter.
+//! - A source is logged no later than a queue's first dead letter.
 //! - Dead letters are routed only if their virtual host was created no later than the queue.
 //! - A deleted queue never grows, and ends after [`TARGET_WAIT`] without progress.
 //! - Dead letters that it gives up are reported as [`LostDeadLetters`].
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::queue_settings::DeadLetterStrategy;
-use warren_model::{FeatureLevel, QueueId, QueueSettings, mutant};
+use warren_model::{QueueId, QueueSettings, mutant};
 
 /// How long a deleted queue waits for the repair of a dead letter.
 const REPAIR_WAIT: Duration = Duration::from_secs(60);
@@ -92,7 +92,6 @@ impl ServedQueue {
         }
         if self.queue.dead_lettering() > 0
             && self.definition.settings.store.is_none()
-            && step.now.level >= FeatureLevel::DEAD_LETTER_SOURCES
             && let Some(source) = self.reconcile_source(id, step)
         {
             proposals.lazily().dead_letter_source(id, &source);
@@ -202,7 +201,7 @@ impl QueueLeader {
             for end in index.states().dead_letters().chain([index.next()]) {
                 if start < end {
                     let change = QueueChange::Removed(start..end, ChangeCause::Purged);
-                    term.proposals.add_change(id, change, step.now.level);
+                    term.proposals.add_change(id, change);
                     term.proposals.complete_if_large();
                 }
                 start = end + 1;
@@ -276,7 +275,7 @@ impl QueueLeader {
         }
         if let Some(term) = &mut self.term {
             for change in deleted.served.queue.take_changes() {
-                term.proposals.add_change(id, change, now.level);
+                term.proposals.add_change(id, change);
             }
         }
         if let Some(paging) = &mut self.paging {

@@ -11,7 +11,7 @@ use crate::leader::proposals::DeferredAction;
 use crate::leader::{DeletionReason, QueueLeader, StepContext};
 use crate::load::LoadProgress;
 use crate::types::delivery_state::deadline_after;
-use warren_model::{FeatureLevel, QueueId, mutant};
+use warren_model::{QueueId, mutant};
 
 /// How long an expired queue waits before checking again whether its settings are current.
 const STALE_SETTINGS_RETRY_MS: u64 = 500;
@@ -155,10 +155,7 @@ impl QueueLeader {
         interval_ms: u64,
         step: &StepContext<'_>,
     ) -> Option<u64> {
-        let term = self
-            .term
-            .as_mut()
-            .filter(|_| step.now.level >= FeatureLevel::AGES)?;
+        let term = self.term.as_mut()?;
         let idle = &mut self.queues.get_mut(&id)?.idle;
         let unused_ms = step.now.wall_ms.saturating_sub(idle.since_ms);
         if unused_ms >= idle.logged_ms + interval_ms {

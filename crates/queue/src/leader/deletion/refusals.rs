@@ -1,15 +1,15 @@
 //! Flags the refused items whose queue was deleted, so that they do not fail a message that another
 //! queue has. The publisher's node may apply the deletion only after it has received the outcome.
 //!
-//! An unreplicated queue already refuses publishes while its deletion is in flight. The deletion can
-//! fail, so the batch's outcome waits for its result. In a shard, the whole batch waits instead.
+//! An unreplicated queue already refuses publishes while its deletion is in flight. The batch's
+//! outcome waits until that is applied. In a shard, the whole batch waits instead.
 //!
 //! Cost: one lookup for each queue that refuses. The publishers' windows bound the waiting outcomes.
 
 use crate::leader::{QueueLeader, StepContext};
 use crate::protocol::{DELETED_QUEUE_FLAG, PublishBatch, PublishItem};
 use std::collections::BTreeMap;
-use warren_model::{FeatureLevel, QueueId, SessionId};
+use warren_model::{QueueId, SessionId};
 
 /// The refusals in one batch.
 #[derive(Debug)]
@@ -48,18 +48,12 @@ impl PendingOutcome {
 }
 
 impl BatchRefusals {
-    pub(in crate::leader) fn new(
-        items: &[PublishItem],
-        indexes: Vec<u32>,
-        level: FeatureLevel,
-    ) -> Self {
+    pub(in crate::leader) fn new(items: &[PublishItem], indexes: Vec<u32>) -> Self {
         let mut unchecked = BTreeMap::<QueueId, Vec<u32>>::new();
-        if level >= FeatureLevel::GRACE_PERIODS {
-            for &index in &indexes {
-                // Higher indexes are those of settlements.
-                if let Some(item) = items.get(index as usize) {
-                    unchecked.entry(item.queue).or_default().push(index);
-                }
+        for &index in &indexes {
+            // Higher indexes are those of settlements.
+            if let Some(item) = items.get(index as usize) {
+                unchecked.entry(item.queue).or_default().push(index);
             }
         }
         Self { indexes, unchecked }
@@ -103,7 +97,7 @@ impl QueueLeader {
         let outcome = PendingOutcome {
             session: batch.session,
             number: batch.number,
-            refusals: BatchRefusals::new(&batch.items, refused, step.now.level),
+            refusals: BatchRefusals::new(&batch.items, refused),
         };
         let queue = self.pacing_queue((&batch.items, &batch.block), step);
         let Some(outcome) = self.pace(queue, outcome, step) else {
@@ -118,7 +112,7 @@ impl QueueLeader {
         }
     }
 
-    /// Continues with the outcomes that wait for a queue, after its deletion has succeeded or failed.
+    /// Continues with the outcomes that wait for a queue, after its deletion was applied or refused.
     pub(super) fn resume_outcomes(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         for outcome in self.pending_outcomes.remove(&id).unwrap_or_default() {
             self.send_or_hold(outcome, step);

@@ -171,7 +171,7 @@ impl ContentsWriter<'_> {
         let original = self.original_ttls.get(&placed.queue);
         served
             .queue
-            .record_ttl(original.map(|ttls| ttls.at(placed.position)), self.level);
+            .record_ttl(original.map(|ttls| ttls.at(placed.position)));
         let Some(admitted) = served.queue.admit_loaded(record, placed, self.now_ms) else {
             return false;
         };

@@ -16,7 +16,7 @@ use crate::load::{
 use crate::protocol::QueueResponse;
 use crate::replica::index::QueueIndex;
 use crate::stream::StreamChange;
-use warren_model::{FeatureLevel, QueueId, SessionId};
+use warren_model::{QueueId, SessionId};
 
 impl QueueLeader {
     pub(super) fn handle_load(
@@ -44,7 +44,6 @@ impl QueueLeader {
             |served: &ServedQueue| served.deletions > 0 || served.queue.blocks_publishes();
         self.term.is_some()
             && self.can_deliver()
-            && step.now.level >= FeatureLevel::BACKUPS
             && request.targets.iter().all(|target| {
                 step.now.has_applied_declaration(target.queue)
                     && !(self.open(target.queue, step) && is_busy(&self.queues[&target.queue]))

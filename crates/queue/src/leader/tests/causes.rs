@@ -5,13 +5,12 @@ use crate::protocol::QueueRequestKind;
 use crate::replica::shard::{ApplyEffect, ShardState};
 use crate::testing::plain;
 use crate::types::cause::ChangeCause;
-use warren_model::{FeatureLevel, QueueSettings, Settlement};
+use warren_model::{QueueSettings, Settlement};
 
 /// Removes or requeues messages in several ways, and returns the positions and causes that a
 /// follower sees.
-fn causes_at(level: FeatureLevel) -> Vec<(u64, ChangeCause)> {
+fn logged_causes() -> Vec<(u64, ChangeCause)> {
     let mut rig = Rig::replicated(QueueSettings::default());
-    rig.now.level = level;
     rig.publish([plain(1), plain(2), plain(3).with_ttl(5), plain(4)]);
     for settlement in [
         Settlement::Requeue,
@@ -39,7 +38,7 @@ fn causes_at(level: FeatureLevel) -> Vec<(u64, ChangeCause)> {
 }
 
 #[test]
-fn causes_are_logged_from_feature_level_4() {
+fn causes_are_logged() {
     use ChangeCause::*;
     let expected = [
         (1, Returned),
@@ -50,8 +49,7 @@ fn causes_are_logged_from_feature_level_4() {
         (4, ChannelLost),
         (4, Purged),
     ];
-    assert_eq!(causes_at(FeatureLevel(4)), expected);
-    assert_eq!(causes_at(FeatureLevel(3)), []);
+    assert_eq!(logged_causes(), expected);
 }
 
 #[test]

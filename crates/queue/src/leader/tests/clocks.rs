@@ -3,7 +3,7 @@
 use super::harness::{GETTER, QUEUE, Rig, SESSION};
 use crate::protocol::{QueueRequest, QueueRequestKind, ToSession, UnackedAge};
 use crate::testing::plain;
-use warren_model::{FeatureLevel, QueueSettings};
+use warren_model::QueueSettings;
 
 fn expiring() -> Rig {
     Rig::replicated(QueueSettings {
@@ -43,16 +43,6 @@ fn response_waits_until_idle_reset_is_applied() {
     rig.elect();
     rig.finish_recovery();
     assert_eq!(time_until_deletion_ms(&mut rig), 10_000);
-}
-
-#[test]
-fn idle_time_is_not_logged_before_feature_level_4() {
-    let mut rig = expiring();
-    rig.now.level = FeatureLevel(3);
-    assert_eq!(
-        (time_until_deletion_ms(&mut rig), rig.env.log.len()),
-        (10_000, 0)
-    );
 }
 
 #[test]

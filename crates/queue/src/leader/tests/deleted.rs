@@ -2,12 +2,14 @@
 
 use super::harness::{QUEUE, Rig};
 use crate::DeadLetterOutcome::{self, Confirmed, Unroutable};
+use crate::format::entry::MessageSpan;
 use crate::leader::LossCause;
 use crate::testing::plain;
+use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use crate::{CacheLimit, HeldMessages, MemoryUse};
 use std::time::Duration;
 use warren_model::queue_settings::{DeadLetterTarget, Overflow};
-use warren_model::{FeatureLevel, QueueSettings, Settlement};
+use warren_model::{QueueSettings, Settlement};
 
 fn to_exchange(exchange: &str) -> QueueSettings {
     QueueSettings {
@@ -217,11 +219,20 @@ fn damaged_dead_letter_of_deleted_queue_is_quarantined() {
 }
 
 #[test]
-fn earlier_feature_level_logs_no_source_and_reports_the_loss() {
+fn dead_letters_without_a_logged_source_are_reported_as_lost() {
     let mut rig = Rig::replicated(to_exchange("dead"));
-    rig.now.level = FeatureLevel(8);
-    reject_two(&mut rig);
-    delete(&mut rig);
+    let state = DeliveryState {
+        phase: DeliveryPhase::DeadLettering(DeathReason::Rejected),
+        ..DeliveryState::default()
+    };
+    let span = MessageSpan {
+        queue: QUEUE,
+        position: 1,
+        count: 2,
+    };
+    rig.apply_old_entry((1..=5).map(plain), None, |entry| {
+        entry.set_state(&span, &state)
+    });
     elect_after_deletion(&mut rig);
     assert_gone(&rig, &[(LossCause::SourceUnknown, 2)]);
 }

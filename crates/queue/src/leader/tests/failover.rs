@@ -1,14 +1,13 @@
 //! Tests of a shard leader's guarantees for batches, consumers and deletions across leader changes.
 
 use super::harness::{GETTER, NODE, QUEUE, Rig, SESSION};
-use crate::format::entry::{EntryOp, EntryReader};
 use crate::leader::{DeletionReason, QueueLeader};
 use crate::protocol::link::encode_modification;
 use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse, SettlementItem, UnackedAge};
 use crate::testing::plain;
 use bytes::Bytes;
 use warren_model::consumer::Modification;
-use warren_model::{FeatureLevel, QueueId, QueueSettings, Settlement};
+use warren_model::{QueueId, QueueSettings, Settlement};
 
 fn with_messages(count: u64) -> Rig {
     let mut rig = Rig::replicated(QueueSettings::default());
@@ -25,18 +24,15 @@ fn elect_with_stale_table(rig: &mut Rig) {
 
 #[test]
 fn publishes_wait_for_a_stale_table_and_keep_their_order() {
-    for level in [FeatureLevel(2), FeatureLevel::NEWEST] {
-        let mut rig = Rig::replicated(QueueSettings::default());
-        rig.now.level = level;
-        elect_with_stale_table(&mut rig);
-        assert_eq!(rig.publish([plain(1)]), None);
-        rig.advance(60_000);
-        assert_eq!((rig.send(1), rig.publish([plain(2)])), (None, None));
-        rig.set_table_stale(false);
-        rig.advance(100);
-        assert_eq!(rig.outcomes, [(1, vec![]), (2, vec![])].into());
-        assert_eq!(rig.ready(), [1, 2]);
-    }
+    let mut rig = Rig::replicated(QueueSettings::default());
+    elect_with_stale_table(&mut rig);
+    assert_eq!(rig.publish([plain(1)]), None);
+    rig.advance(60_000);
+    assert_eq!((rig.send(1), rig.publish([plain(2)])), (None, None));
+    rig.set_table_stale(false);
+    rig.advance(100);
+    assert_eq!(rig.outcomes, [(1, vec![]), (2, vec![])].into());
+    assert_eq!(rig.ready(), [1, 2]);
 }
 
 #[test]
@@ -301,9 +297,9 @@ fn deletion_counts_in_flight_publishes_and_blocks_new_ones() {
         DeletionReason::Requested { messages: 1, .. }
     ));
     assert_eq!(rig.publish([plain(2)]), None);
-    rig.act(|leader, step| leader.deletion_failed(QUEUE, false, step));
-    assert_eq!(rig.ready(), [1, 2]);
+    rig.env.is_deleted = true;
     rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
+    assert_eq!(rig.outcomes[&2], [0]);
     assert_eq!(
         (rig.state.queues().count(), rig.leader.memory().reclaimable),
         (0, 0)
@@ -316,21 +312,13 @@ fn next_leader_confirms_nothing_after_delete() {
     for (mut rig, if_empty) in [(empty, true), (with_messages(1), false)] {
         rig.request(delete(if_empty));
         rig.commit_all();
-        assert!(rig.out.deletions[0].is_sealed);
+        assert!(rig.state.queue(QUEUE).unwrap().is_sealed());
         rig.fail_over();
         assert_eq!(rig.out.deletions.len(), 1);
         assert_eq!(rig.publish([plain(2)]), None);
         let repeated = rig.request(delete(true));
         assert!(matches!(repeated, Some(QueueResponse::Counts { .. })));
     }
-}
-
-#[test]
-fn delete_if_empty_logs_no_seal_that_older_nodes_cannot_read() {
-    let mut rig = Rig::replicated(QueueSettings::default());
-    rig.now.level = FeatureLevel(FeatureLevel::TOPOLOGY_CHANGES.0 - 1);
-    rig.request(delete(true));
-    assert!(!rig.out.deletions[0].is_sealed);
 }
 
 #[test]
@@ -380,41 +368,6 @@ fn declare_waits_for_auto_delete_among_many_candidates() {
     rig.finish_recovery();
     assert_eq!(rig.out.deletions.len(), 1);
     assert!(rig.responses.is_empty());
-}
-
-#[test]
-fn log_stays_readable_by_old_nodes_before_feature_level_3() {
-    let mut rig = Rig::replicated(QueueSettings::default());
-    (rig.now.level, rig.now.table_is_current) = (FeatureLevel(2), false);
-    rig.publish([plain(1).with_ttl(1), plain(2)]);
-    rig.advance(10);
-    for settlement in [
-        Settlement::Requeue,
-        Settlement::Discard,
-        Settlement::Requeue,
-    ] {
-        let got = rig.get().unwrap();
-        rig.settle(&got, settlement);
-    }
-    rig.move_to_store();
-    rig.fail_over();
-    assert_eq!(rig.ready(), [2]);
-    for op in rig.env.log.iter().flat_map(|entry| EntryReader::new(entry)) {
-        assert!(
-            matches!(
-                op,
-                Ok(EntryOp::Batch(_)
-                    | EntryOp::Removed(_)
-                    | EntryOp::Returned(..)
-                    | EntryOp::DeliveredTo(..))
-            ),
-            "{op:?}"
-        );
-    }
-    assert_eq!(
-        rig.state.queue(QUEUE).unwrap().encode(FeatureLevel::NEWEST)[0],
-        1
-    );
 }
 
 #[test]

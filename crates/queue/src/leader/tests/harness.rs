@@ -2,7 +2,7 @@
 //! consumers belong to one session and are identified by number.
 
 use super::page_files::PageFiles;
-use crate::format::entry::record_at;
+use crate::format::entry::{EntryBuilder, record_at};
 use crate::leader::activity::served::ServedQueue;
 use crate::leader::activity::totals::IdleTotals;
 use crate::leader::context::QueueContext;
@@ -448,12 +448,10 @@ impl Rig {
         &mut self,
         take_over: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>),
     ) {
-        let queues = self.state.queues().map(|(id, index)| {
-            (
-                id,
-                QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).unwrap(),
-            )
-        });
+        let queues = self
+            .state
+            .queues()
+            .map(|(id, index)| (id, QueueIndex::decode(&index.encode()).unwrap()));
         let refusals = Refusals::decode(&self.state.refusals().encode()).unwrap();
         self.state = ShardState::restore(
             queues,
@@ -527,9 +525,7 @@ impl Rig {
         let (mut block, mut items) = (Vec::new(), Vec::new());
         for message in messages {
             // Mix both record formats, as in a queue that has been through an upgrade.
-            let is_extended =
-                self.now.level >= FeatureLevel::HEADER_EXTENSIONS && message.number % 2 == 0;
-            let record = if is_extended {
+            let record = if message.number % 2 == 0 {
                 message.extended_record()
             } else {
                 message.record()
@@ -542,6 +538,34 @@ impl Rig {
             block.extend(record);
         }
         self.batch(items, block.into(), Vec::new())
+    }
+
+    /// Applies an entry as an old release wrote it, with only a batch and what `append` adds. The caller
+    /// must elect a new leader afterwards.
+    pub(super) fn apply_old_entry(
+        &mut self,
+        messages: impl IntoIterator<Item = TestMessage>,
+        arrived_ms: Option<u64>,
+        append: impl FnOnce(&mut EntryBuilder),
+    ) {
+        let (mut entry, mut block, mut items) = (EntryBuilder::default(), Vec::new(), Vec::new());
+        for record in messages.into_iter().map(|message| message.record()) {
+            items.push((QUEUE, block.len() as u32, record.len() as u32));
+            block.extend(record);
+        }
+        if let Some(arrived_ms) = arrived_ms {
+            entry.time(arrived_ms);
+        }
+        let session = SessionId {
+            number: SESSION.number + 1,
+            ..SESSION
+        };
+        entry.batch(session, 1, items.into_iter(), &[], &block);
+        entry.session_ended(session);
+        append(&mut entry);
+        let (index, entry) = (self.env.log.len() as u64, entry.take());
+        self.state.apply(index, &entry, &mut |_| ()).unwrap();
+        self.env.log.push(entry);
     }
 
     pub(super) fn settle(&mut self, got: &Received, settlement: Settlement) {

@@ -5,20 +5,18 @@ use super::streams::{UNLIMITED, entry, stream};
 use crate::preview::{Forecast, Loss, Restriction};
 use crate::protocol::{QueueOperation, QueueResponse};
 use crate::testing::{TestMessage, plain};
+use warren_model::QueueSettings;
 use warren_model::queue_settings::{DeadLetterTarget, Overflow};
 use warren_model::stream::StreamSettings;
-use warren_model::{FeatureLevel, QueueSettings};
 use warren_test_support::Rng;
 
 fn forecast(rig: &mut Rig, after: Option<&QueueSettings>) -> Loss {
-    let Some(restriction) = Restriction::of(&rig.env.settings, after, rig.now.level) else {
+    let Some(restriction) = Restriction::of(&rig.env.settings, after) else {
         return Loss::default();
     };
     let (counts, gauges) = rig.stats();
     let mut forecast = Forecast::new(restriction, counts, gauges);
-    while rig.now.level >= FeatureLevel::PREVIEWS
-        && let Some(request) = forecast.next_request()
-    {
+    while let Some(request) = forecast.next_request() {
         let Some(QueueResponse::Survey(survey)) =
             rig.operate(QueueOperation::Survey(request.into()))
         else {
@@ -105,21 +103,17 @@ fn forecast_equals_the_outcome_for_streams() {
 }
 
 #[test]
-fn forecast_is_an_estimate_during_an_upgrade() {
+fn forecast_without_a_survey_is_an_estimate() {
     let mut rig = Rig::replicated(QueueSettings::default());
-    rig.now.level = FeatureLevel(9);
     rig.publish((10..20).map(plain));
-    rig.advance(100);
     let after = QueueSettings {
         bytes_max: Some(7),
-        message_ttl_ms: Some(50),
         ..QueueSettings::default()
     };
-    let loss = assert_forecast(&mut rig, after, 0);
-    assert_eq!(
-        (loss.overflowed, loss.expired, loss.is_estimate),
-        (7, 3, true)
-    );
+    let restriction = Restriction::of(&rig.env.settings, Some(&after)).unwrap();
+    let (counts, gauges) = rig.stats();
+    let loss = Forecast::new(restriction, counts, gauges).loss().unwrap();
+    assert_eq!((loss.overflowed, loss.is_estimate), (7, true));
 }
 
 #[test]

@@ -26,12 +26,3 @@ fn refusal_is_flagged_once_the_queue_is_deleted() {
         assert_eq!(rig.deleted_items, [DELETED_QUEUE_FLAG]);
     }
 }
-
-#[test]
-fn refusal_is_not_flagged_if_the_deletion_fails() {
-    let mut rig = Rig::in_memory(QueueSettings::default());
-    publish_during_deletion(&mut rig);
-    rig.act(|leader, step| leader.deletion_failed(QUEUE, false, step));
-    assert_eq!(rig.outcomes[&1], [0]);
-    assert!(rig.deleted_items.is_empty());
-}

@@ -6,7 +6,7 @@ use crate::protocol::{MessageSet, QueueOperation, QueueRequestKind, QueueRespons
 use crate::testing::{TestMessage, headers_of, plain};
 use crate::types::delivery_state::DeathReason;
 use warren_model::queue_settings::{DeadLetterTarget, DelayedRetry, Overflow};
-use warren_model::{FeatureLevel, QueueSettings, Settlement};
+use warren_model::{QueueSettings, Settlement};
 
 fn with_dead_letter_exchange() -> QueueSettings {
     QueueSettings {
@@ -430,10 +430,10 @@ fn replicated_queue_without_consumers_keeps_no_records_in_memory() {
 #[test]
 fn quorum_queue_keeps_order_when_upgrade_enables_priorities() {
     let mut rig = Rig::replicated(QueueSettings::default());
-    rig.now.level = FeatureLevel(2);
-    rig.publish([plain(1), plain(2)]);
+    rig.apply_old_entry([plain(1), plain(2)], None, |_| ());
+    rig.elect();
+    rig.finish_recovery();
     let first = rig.get().unwrap();
-    rig.now.level = FeatureLevel::NEWEST;
     rig.set_settings(quorum());
     rig.publish([plain(3)]);
     rig.settle(&first, Settlement::Requeue);

@@ -297,7 +297,7 @@ fn further_offset_names_need_the_feature_level_and_key_memory() {
         assert_eq!(set(&mut rig, name, Some(1)), Some(1));
     }
     assert_eq!(set(&mut rig, NAMES_MAX, Some(7)), None);
-    (rig.env.is_key_budget_full, rig.now.level) = (false, FeatureLevel(11));
+    (rig.env.is_key_budget_full, rig.now.level) = (false, FeatureLevel::OLDEST_SERVED);
     assert_eq!(set(&mut rig, NAMES_MAX, Some(7)), None);
     let bytes = rig.state.offset_bytes();
     rig.now.level = FeatureLevel::SAFE_DEFAULTS;
@@ -315,9 +315,6 @@ fn disk_shortage_refuses_no_entry_of_a_named_publisher() {
     let refused = rig.try_append(&[entry(b"a"), named(b"p", 1, b"b"), entry(b"c")]);
     assert_eq!(refused, Some(vec![0, 2]));
     assert_eq!(rig.replay(0, None), [(0, b"b".to_vec())]);
-    // Nodes of earlier releases do not hold their publishers back.
-    rig.now.level = warren_model::FeatureLevel::STREAMS;
-    assert_eq!(rig.try_append(&[named(b"p", 2, b"d")]), Some(vec![0]));
 }
 
 #[test]

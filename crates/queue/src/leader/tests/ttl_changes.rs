@@ -79,8 +79,11 @@ fn messages_of_an_earlier_release_keep_their_deadlines() {
         ..ttl(ttl_ms)
     };
     let mut rig = Rig::replicated(settings(1000));
-    rig.now.level = FeatureLevel(9);
-    rig.publish([plain(1)]);
+    (rig.now.level, rig.now.table_is_current) = (FeatureLevel::FIRST, false);
+    rig.apply_old_entry([plain(1)], Some(rig.now.wall_ms), |_| ());
+    rig.elect();
+    rig.finish_recovery();
+    rig.set_settings(settings(1000));
     rig.advance(100);
     assert!(
         rig.state
@@ -88,9 +91,10 @@ fn messages_of_an_earlier_release_keep_their_deadlines() {
             .all(|(_, index)| index.ttl_history().is_none())
     );
     // A new feature level refreshes every queue.
-    rig.now.level = FeatureLevel::FIXED_DEADLINES;
+    rig.now.level = FeatureLevel::OLDEST_SERVED;
     rig.set_settings(settings(1000));
     rig.advance(100);
+    rig.now.table_is_current = true;
     rig.env.settings = settings(10);
     rig.fail_over();
     rig.advance(700);

@@ -19,7 +19,7 @@ use super::{ANSWER_TIMEOUT_MS, Consumer, Consumers};
 use crate::queue::expiry::PERMIT_TTL_MIN_MS;
 use crate::queue::{EventSink, MessageInfo, Queue, QueueEnv};
 use std::ops::Range;
-use warren_model::{ConsumerId, FeatureLevel, mutant};
+use warren_model::{ConsumerId, mutant};
 
 /// The longest that the clock for TTLs stops. A message that arrives during a round also needs the next one.
 const CLOCK_LAG_MAX_MS: u64 = 2 * ANSWER_TIMEOUT_MS;
@@ -173,7 +173,7 @@ impl Queue {
         self.consumers.request_permits(context);
         let now_ms = context.now_ms();
         match next {
-            Permits::Idle | Permits::Offered { .. } if !self.keeps_turns(context.level()) => {
+            Permits::Idle | Permits::Offered { .. } if !self.keeps_turns() => {
                 self.consumers.skip_turns(context);
             }
             Permits::Offered { until_ms, .. } if now_ms < until_ms => {
@@ -225,7 +225,7 @@ impl Queue {
     }
 
     /// Whether messages may wait for the consumer whose turn it is.
-    fn keeps_turns(&self, level: FeatureLevel) -> bool {
+    fn keeps_turns(&self) -> bool {
         if mutant!(TurnsSkipped) {
             return false;
         }
@@ -234,7 +234,7 @@ impl Queue {
             && self
                 .settings
                 .exceeds_limits(self.ready.len(), self.ready.bytes);
-        level >= FeatureLevel::CONSUMER_TURNS && !is_overfull
+        !is_overfull
     }
 }
 

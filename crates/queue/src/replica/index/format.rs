@@ -7,32 +7,30 @@
 //!               expiring (8) paused (1) has active (1) [consumer (28)] { extent summary }*
 //! version 3   3 unused (8), then as version 2 from `next` on; used only if `unused` is not 0
 //! version 4   4, then as version 3, with the state count and list replaced by the pages of a
-//!               `DeliveryStateMap`; used from feature level 5 if there are delivery states
+//!               `DeliveryStateMap`; used if there are delivery states
 //! version 5   5 horizon, then an index of an earlier version; used only if the delivery horizon
-//!               has a bound, which requires feature level 7
-//! version 6   6 keys, then an index of an earlier version; used only if the queue has keys, which
-//!               requires feature level 8
+//!               has a bound
+//! version 6   6 keys, then an index of an earlier version; used only if the queue has keys
 //! version 7   7 journal bytes (8) position (8), then an index of an earlier version, without the
-//!               keys and the messages before the position; used from feature level 9, and only in
+//!               keys and the messages before the position; used only in
 //!               checkpoints, if the index has a journal
 //! version 8   8 dead-letter source, then an index of version 1 to 5; it follows the prefix 6 or 7,
-//!               and is used only if the queue has had dead letters at feature level 9
+//!               and is used only if the queue has had dead letters
 //! version 9   9 load state, then an index of version 1 to 5; used only if a restore has used the
-//!               queue, which requires feature level 9
+//!               queue
 //! version 10  10 annotations, then an index of version 1 to 4; it follows all other prefixes, and is
-//!               used only if a message has annotations, which requires feature level 9
-//! version 11  11 TTL history, then an index of version 1 to 5 or 10; it follows the prefixes 6 to 9,
-//!               and is used from feature level 10
+//!               used only if a message has annotations
+//! version 11  11 TTL history, then an index of version 1 to 5 or 10; it follows the prefixes 6 to 9
 //! version 12  12, then an index of version 1 to 5 or 10; it follows the prefixes 6 to 9 and 11, and is
-//!               used only if the queue is sealed, which requires feature level 10
+//!               used only if the queue is sealed
 //! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
 //! summary     arrived (8) body bytes (8) priorities (4) { is set (1) priority (1) }*
 //! ```
 //!
-//! An index stays at version 1 until an operation of feature level 3 changes it. Until then, a node
-//! of an earlier release may receive it or be started on it.
+//! An index stays at version 1 until it has something that only version 2 can store. The state lists of
+//! versions 2 and 3 have entries only in data from before feature level 5.
 
 use super::journal::Journal;
 use super::{DeliveryHorizon, Extent, ExtentLocation, ExtentSummary, QueueIndex};
@@ -46,7 +44,6 @@ use crate::types::keys::KeyIndex;
 use crate::types::load::LoadState;
 use crate::types::ttl_history::TtlHistory;
 use std::ops::Range;
-use warren_model::FeatureLevel;
 
 /// The entry index that denotes an extent in the state store. No real entry has this index.
 const STORED: u64 = u64::MAX;
@@ -70,24 +67,19 @@ const WITH_TTLS: u8 = 11;
 const SEALED: u8 = 12;
 
 impl QueueIndex {
-    /// Encodes the index in a format that a cluster at `level` can read.
-    pub fn encode(&self, level: FeatureLevel) -> Vec<u8> {
-        self.encode_without(level, 0, None)
+    /// Encodes the whole index.
+    pub fn encode(&self) -> Vec<u8> {
+        self.encode_without(0, None)
     }
 
     /// Like [`Self::encode`], but omits what a checkpoint stores in pages: the journal (see
     /// [`Self::take_journal_update`]), or the [pages](StreamIndex::pages_after) of a stream's index,
     /// which end at the position `paged_through`.
-    pub fn encode_without_pages(&self, level: FeatureLevel, paged_through: u64) -> Vec<u8> {
-        self.encode_without(level, paged_through, self.journal.as_deref())
+    pub fn encode_without_pages(&self, paged_through: u64) -> Vec<u8> {
+        self.encode_without(paged_through, self.journal.as_deref())
     }
 
-    fn encode_without(
-        &self,
-        level: FeatureLevel,
-        paged_through: u64,
-        journal: Option<&Journal>,
-    ) -> Vec<u8> {
+    fn encode_without(&self, paged_through: u64, journal: Option<&Journal>) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some(stream) = &self.stream {
             out.push(WITH_STREAM);
@@ -121,25 +113,18 @@ impl QueueIndex {
             self.horizon.encode(&mut out);
         }
         let from = journal.map_or(0, |journal| journal.end);
-        self.encode_messages(level, from..u64::MAX, &mut out);
+        self.encode_messages(from..u64::MAX, &mut out);
         out
     }
 
     /// Appends an index of version 1 to 4 or 10 with the messages at `positions`, which must not
     /// divide an extent.
-    pub(super) fn encode_messages(
-        &self,
-        level: FeatureLevel,
-        positions: Range<u64>,
-        out: &mut Vec<u8>,
-    ) {
+    pub(super) fn encode_messages(&self, positions: Range<u64>, out: &mut Vec<u8>) {
         if self.annotations.range(positions.clone()).next().is_some() {
             out.push(WITH_ANNOTATIONS);
             self.annotations.encode(positions.clone(), out);
         }
-        let is_paged = level >= FeatureLevel::PAGED_DELIVERY_STATES
-            && self.needs_v2
-            && !self.states.is_empty();
+        let is_paged = self.needs_v2 && !self.states.is_empty();
         out.extend(match self.unused_ms {
             unused_ms if is_paged => [&[4][..], &unused_ms.to_le_bytes()].concat(),
             0 => vec![1 + u8::from(self.needs_v2)],
@@ -150,7 +135,7 @@ impl QueueIndex {
         if is_paged {
             self.states.encode(&positions, out);
         } else {
-            encode_states(&self.states, &positions, self.needs_v2, out);
+            encode_states(&self.states, &positions, out);
         }
         if self.needs_v2 {
             put_u64(out, self.expiring_to);
@@ -272,16 +257,13 @@ impl QueueIndex {
     }
 }
 
-fn encode_states(states: &DeliveryStateMap, within: &Range<u64>, is_v2: bool, out: &mut Vec<u8>) {
+/// Appends the list of version 1. Later versions store their states in pages, and have an empty list.
+fn encode_states(states: &DeliveryStateMap, within: &Range<u64>, out: &mut Vec<u8>) {
     let states = || states.iter().filter(|(at, _)| within.contains(at));
     put_u32(out, states().count() as u32);
     for (position, state) in states() {
         put_u64(out, position);
-        if is_v2 {
-            state.encode(out);
-        } else {
-            put_u32(out, state.returns);
-        }
+        put_u32(out, state.returns);
     }
 }
 

@@ -27,7 +27,6 @@ use crate::codec::{ByteReader, put_u32, put_u64};
 use crate::types::annotations::Annotations;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::keys::{KeyIndex, KeyUpdate};
-use warren_model::FeatureLevel;
 
 const MESSAGES: u8 = 1;
 const REMOVED: u8 = 2;
@@ -111,7 +110,7 @@ impl Journal {
 impl QueueIndex {
     /// Takes the changes since the last call. They must be stored atomically with the next result
     /// of [`Self::encode_without_pages`], which omits what the journal holds.
-    pub fn take_journal_update(&mut self, level: FeatureLevel) -> JournalUpdate {
+    pub fn take_journal_update(&mut self) -> JournalUpdate {
         let before = self.journal.take();
         let had_journal = before.is_some();
         let stored = self
@@ -125,9 +124,7 @@ impl QueueIndex {
             + annotations.map(|(_, added)| added.bytes()).sum::<u64>()
             + self.states.encoded_bytes_before(end)
             + self.keys().map_or(0, KeyIndex::encoded_bytes);
-        // A journal proves the cluster's level, even if the routing table lags after a start.
-        let is_allowed = had_journal || level >= FeatureLevel::INDEX_JOURNALS;
-        if !is_allowed || self.stream.is_some() || needed_bytes < JOURNAL_BYTES_MIN {
+        if self.stream.is_some() || needed_bytes < JOURNAL_BYTES_MIN {
             return JournalUpdate {
                 replaces: had_journal,
                 appended: Vec::new(),
@@ -152,7 +149,7 @@ impl QueueIndex {
             put_u64(&mut appended, from);
             let length_at = appended.len();
             put_u64(&mut appended, 0);
-            self.encode_messages(FeatureLevel::INDEX_JOURNALS, from..end, &mut appended);
+            self.encode_messages(from..end, &mut appended);
             let length = (appended.len() - length_at - 8) as u64;
             appended[length_at..][..8].copy_from_slice(&length.to_le_bytes());
             journal.end = end;

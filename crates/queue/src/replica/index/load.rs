@@ -38,7 +38,7 @@ mod tests {
     use crate::replica::shard::ShardState;
     use crate::types::load::{LoadPhase, LoadedPublisher};
     use bytes::Bytes;
-    use warren_model::{FeatureLevel, QueueId};
+    use warren_model::QueueId;
 
     const STATE: &[u8] = b"\x02\0\0\0\0\0\0\0\x01\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\
         \x010123456789abcdef\x01\x06\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0";
@@ -92,13 +92,13 @@ mod tests {
     #[test]
     fn index_has_a_prefix_only_while_it_has_a_load_state() {
         let mut index = QueueIndex::default();
-        let plain = index.encode(FeatureLevel::NEWEST);
+        let plain = index.encode();
         index.apply_load(state(6));
-        let stored = index.encode(FeatureLevel::NEWEST);
+        let stored = index.encode();
         assert_eq!(stored, [&[9][..], STATE, &plain].concat());
         assert_eq!(QueueIndex::decode(&stored).unwrap().load, index.load);
         index.apply_load(LoadChange::State(LoadState::default()));
-        assert_eq!(index.encode(FeatureLevel::NEWEST), plain);
+        assert_eq!(index.encode(), plain);
     }
 
     #[test]

@@ -501,7 +501,6 @@ impl QueueIndex {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
-    use warren_model::FeatureLevel;
 
     fn at(index: u64) -> ExtentLocation {
         ExtentLocation::Entry {
@@ -570,7 +569,7 @@ mod tests {
             assert_eq!(positions(&index), model);
             assert_eq!(model.is_empty(), index.bytes() == 0);
             assert_eq!(positions(&index.all_stored()), model);
-            let back = QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).unwrap();
+            let back = QueueIndex::decode(&index.encode()).unwrap();
             assert_eq!(positions(&back), model);
             assert_eq!(back.position_sum(), index.position_sum());
             assert_eq!(
@@ -623,7 +622,7 @@ mod tests {
         assert!(index.find(49_999).is_some() && index.find(50_003).is_none());
         assert_eq!(index.oldest_entry(), Some(99_991));
         assert_eq!(
-            QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).map(|i| i.live()),
+            QueueIndex::decode(&index.encode()).map(|i| i.live()),
             Some(99_993)
         );
     }
@@ -636,7 +635,7 @@ mod tests {
         index.record_requeue(first);
         index.record_requeue(first + 9);
         assert_eq!((index.returns(first), index.returns(first + 9)), (2, 0));
-        let back = QueueIndex::decode(&index.encode(FeatureLevel::NEWEST)).unwrap();
+        let back = QueueIndex::decode(&index.encode()).unwrap();
         assert_eq!(back.returns(first), 2);
         index.remove(first, 1);
         assert_eq!(index.returns(first), 0);
@@ -652,7 +651,7 @@ mod tests {
         let mut paged = index.clone();
         paged.set_state(120, 20, DeliveryState::default().delayed(5, 5));
         for (index, version) in [(index, 1), (paged, 4)] {
-            let bytes = index.encode(FeatureLevel::NEWEST);
+            let bytes = index.encode();
             assert_eq!(bytes[0], version);
             assert_eq!(QueueIndex::decode(&bytes).unwrap().states, index.states);
             for end in 0..bytes.len() {

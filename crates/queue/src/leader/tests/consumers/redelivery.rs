@@ -4,7 +4,7 @@ use crate::leader::QueueLeader;
 use crate::leader::tests::harness::{Rig, SESSION};
 use crate::testing::{TestMessage, plain};
 use std::collections::BTreeSet;
-use warren_model::{FeatureLevel, QueueSettings, Settlement};
+use warren_model::{QueueSettings, Settlement};
 use warren_test_support::Rng;
 
 fn with_priorities() -> Rig {
@@ -94,15 +94,6 @@ fn fast_consumer_rarely_waits_and_its_lead_ends_with_it() {
     rig.advance(3000);
     let flagged = flagged_after_crash(&mut rig);
     assert!(flagged.len() <= 200, "{}", flagged.len());
-}
-
-#[test]
-fn whole_backlog_is_flagged_before_feature_level_7() {
-    let mut rig = with_priorities();
-    rig.now.level = FeatureLevel(6);
-    rig.publish((0..500).map(plain));
-    rig.get().unwrap();
-    assert_eq!(flagged_after_crash(&mut rig).len(), 500);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::leader::tests::harness::Rig;
 use crate::protocol::ControlAction::{ReservationDelayed, Reserved};
 use crate::protocol::{QueueOperation, QueueRequestKind, QueueResponse, ToSession};
 use crate::testing::plain;
-use warren_model::{Credit, FeatureLevel, QueueSettings};
+use warren_model::{Credit, QueueSettings};
 
 fn rigs(settings: &QueueSettings, consumers: u32) -> [Rig; 3] {
     Rig::each_kind(settings).map(|mut rig| {
@@ -94,15 +94,6 @@ fn message_that_cannot_wait_needs_no_reservation() {
             rig.publish([plain(100)]);
             assert_eq!(rig.delivered(), [(1, 100)]);
         }
-    }
-}
-
-#[test]
-fn sessions_of_earlier_releases_are_not_asked() {
-    for mut rig in rigs(&QueueSettings::default(), 1) {
-        rig.now.level = FeatureLevel(9);
-        rig.publish([plain(100)]);
-        assert_eq!(rig.delivered(), [(1, 100)]);
     }
 }
 

@@ -6,7 +6,7 @@ use crate::protocol::ControlAction::{GrantPermits, Reserved, SetNeedsPermits};
 use crate::protocol::{QueueRequestKind, ToSession};
 use crate::testing::plain;
 use warren_model::queue_settings::Overflow;
-use warren_model::{FeatureLevel, QueueSettings, Subscription};
+use warren_model::{QueueSettings, Subscription};
 
 fn consume_shared(rig: &mut Rig, consumer: u32) {
     let subscription = Subscription {
@@ -287,21 +287,6 @@ fn no_publish_is_refused_by_waiting_for_a_turn() {
     }) {
         assert_eq!(rig.publish((0..9).map(plain)), Some(vec![]));
         assert_eq!(receivers(&mut rig), [3; 9]);
-    }
-}
-
-#[test]
-fn sessions_of_earlier_releases_get_no_offer() {
-    for mut rig in Rig::each_kind(&QueueSettings::default()) {
-        rig.now.level = FeatureLevel(9);
-        consume_shared(&mut rig, 1);
-        rig.publish([plain(1)]);
-        assert!(matches!(
-            rig.other_events[..],
-            [ToSession::RequestPermits { .. }]
-        ));
-        answer_all(&mut rig);
-        assert_eq!(receivers(&mut rig), [1]);
     }
 }
 

@@ -5,7 +5,7 @@ use crate::protocol::{MessageSet, QueueOperation, QueueResponse};
 use crate::testing::{number_of, plain};
 use crate::{DeadLetterOutcome, HeldMessages};
 use warren_model::queue_settings::DeadLetterTarget;
-use warren_model::{FeatureLevel, QueueSettings, Settlement};
+use warren_model::{QueueSettings, Settlement};
 
 impl Rig {
     /// Quarantines messages, waits for the log, and returns those that the leader has removed.
@@ -61,9 +61,6 @@ fn ready_message_is_quarantined_and_unacked_one_only_once_requeued() {
     let got = rig.get().unwrap();
     rig.advance(2000);
     rig.env.is_corrupt = true;
-    rig.now.level = FeatureLevel(8);
-    assert!(rig.quarantine(&[1, 2]).is_empty());
-    rig.now.level = FeatureLevel::MESSAGE_REPAIR;
     assert_eq!(rig.quarantine(&[1, 2, 9]), [2]);
     rig.settle(&got, Settlement::Requeue);
     assert_eq!(rig.quarantine(&[1, 2]), [1]);

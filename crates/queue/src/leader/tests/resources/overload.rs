@@ -4,7 +4,7 @@ use crate::leader::tests::harness::{QUEUE, Rig, SESSION};
 use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse, ShardBatch, ToSession};
 use crate::testing::plain;
 use bytes::Bytes;
-use warren_model::{FeatureLevel, QueueSettings, SessionId, Settlement, ShardId};
+use warren_model::{QueueSettings, SessionId, Settlement, ShardId};
 
 const LARGE: usize = 300 << 10;
 
@@ -111,33 +111,21 @@ fn small_batches_cannot_fill_the_log() {
 
 #[test]
 fn leader_notifies_waiting_sessions_only_while_it_commits() {
-    for (level, expected) in [(11, vec![1, 1, 2]), (10, vec![])] {
-        let mut rig = Rig::replicated(QueueSettings::default());
-        rig.now.level = FeatureLevel(level);
-        saturate(&mut rig);
-        rig.advance(20_000);
-        assert!(rig.other_events.is_empty());
-        rig.commit();
-        rig.commit();
-        let held = rig.other_events.iter().filter_map(|event| {
-            let ToSession::Held { number, .. } = event else {
-                return None;
-            };
-            Some(*number)
-        });
-        let mut held = Vec::from_iter(held);
-        held.sort_unstable();
-        assert_eq!(held, expected);
-    }
-}
-
-#[test]
-fn commit_window_does_not_apply_below_level_11() {
     let mut rig = Rig::replicated(QueueSettings::default());
-    rig.now.level = FeatureLevel(10);
     saturate(&mut rig);
-    let in_order_of_arrival = (100..110).chain(200..210).chain(300..310);
-    assert_eq!(drain(&mut rig), Vec::from_iter(in_order_of_arrival));
+    rig.advance(20_000);
+    assert!(rig.other_events.is_empty());
+    rig.commit();
+    rig.commit();
+    let held = rig.other_events.iter().filter_map(|event| {
+        let ToSession::Held { number, .. } = event else {
+            return None;
+        };
+        Some(*number)
+    });
+    let mut held = Vec::from_iter(held);
+    held.sort_unstable();
+    assert_eq!(held, [1, 1, 2]);
 }
 
 #[test]

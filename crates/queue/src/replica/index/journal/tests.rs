@@ -5,8 +5,6 @@ use crate::replica::index::ExtentSummary;
 use crate::types::keys::{KeyHolder, MessageKey, WITH_MESSAGE};
 use warren_test_support::Rng;
 
-const BEFORE_JOURNALS: FeatureLevel = FeatureLevel(FeatureLevel::INDEX_JOURNALS.0 - 1);
-
 /// An index together with its checkpoint.
 #[derive(Default)]
 struct Replica {
@@ -18,13 +16,13 @@ struct Replica {
 }
 
 impl Replica {
-    fn checkpoint(&mut self, level: FeatureLevel) {
-        let update = self.index.take_journal_update(level);
+    fn checkpoint(&mut self) {
+        let update = self.index.take_journal_update();
         if update.replaces {
             self.journal.clear();
         }
         self.journal.extend(&update.appended);
-        self.record = self.index.encode_without_pages(level, 0);
+        self.record = self.index.encode_without_pages(0);
         self.written_bytes += self.record.len() + update.appended.len();
     }
 
@@ -117,11 +115,11 @@ fn journal_restores_index_after_random_changes() {
         for _ in 0..60 {
             (0..random.below(12)).for_each(|_| replica.random_change(&mut random));
             let before = replica.journal.clone();
-            replica.checkpoint(FeatureLevel::NEWEST);
+            replica.checkpoint();
             appends += u32::from(!before.is_empty() && replica.journal.starts_with(&before));
             let loaded = replica.load();
             assert_equivalent(&loaded, &replica.index);
-            let in_snapshot = QueueIndex::decode(&loaded.encode(FeatureLevel::NEWEST)).unwrap();
+            let in_snapshot = QueueIndex::decode(&loaded.encode()).unwrap();
             assert_equivalent(&in_snapshot, &replica.index);
             if random.below(5) == 0 {
                 replica.index = loaded;
@@ -146,18 +144,14 @@ fn with_keys(count: u32, expires_ms: u64) -> Replica {
 }
 
 #[test]
-fn journal_waits_for_its_feature_level_and_ends_with_its_contents() {
+fn journal_survives_a_restart_and_ends_with_its_contents() {
     let mut replica = with_keys(100, WITH_MESSAGE);
-    replica.checkpoint(BEFORE_JOURNALS);
-    assert!(replica.journal.is_empty());
-    assert_eq!(replica.record, replica.index.encode(BEFORE_JOURNALS));
-    replica.checkpoint(FeatureLevel::NEWEST);
-    // The routing table may be behind after a restart.
+    replica.checkpoint();
     replica.index = replica.load();
-    replica.checkpoint(BEFORE_JOURNALS);
+    replica.checkpoint();
     assert!(replica.journal.len() > 3200 && replica.record.len() < 100);
     replica.index.remove(1, 100);
-    replica.checkpoint(FeatureLevel::NEWEST);
+    replica.checkpoint();
     assert!(replica.journal.is_empty());
     assert_equivalent(&replica.load(), &replica.index);
 }
@@ -174,7 +168,7 @@ fn bytes_written_per_key_do_not_depend_on_the_number_of_keys() {
         if expires_ms != WITH_MESSAGE {
             replica.index.remove(1, count);
         }
-        replica.checkpoint(FeatureLevel::NEWEST);
+        replica.checkpoint();
         replica.written_bytes = 0;
         for n in 1..=CHANGES {
             let position = replica.publish(1);
@@ -189,7 +183,7 @@ fn bytes_written_per_key_do_not_depend_on_the_number_of_keys() {
             };
             replica.add_key(key, holder, count);
             if n % 20 == 0 {
-                replica.checkpoint(FeatureLevel::NEWEST);
+                replica.checkpoint();
             }
         }
         let each = replica.written_bytes / CHANGES;
@@ -209,13 +203,13 @@ fn bytes_written_per_delayed_message_do_not_depend_on_the_backlog() {
                 .set_state(first, 100, DeliveryState::default().delayed(first, 9));
             replica.index.moved_to_store(u64::MAX);
             if replica.entry % 25 == 0 {
-                replica.checkpoint(FeatureLevel::NEWEST);
+                replica.checkpoint();
             }
         }
         for n in 0..count {
             assert_eq!(replica.index.remove(1 + n * 7919 % count, 1), 1);
             if n % 100 == 0 {
-                replica.checkpoint(FeatureLevel::NEWEST);
+                replica.checkpoint();
             }
         }
         let each = replica.written_bytes as u64 / count;
@@ -227,7 +221,7 @@ fn bytes_written_per_delayed_message_do_not_depend_on_the_backlog() {
 fn corrupt_journal_never_panics() {
     let (mut replica, mut random) = (with_keys(16, 1 << 40), Rng::new(1));
     for _ in 0..3 {
-        replica.checkpoint(FeatureLevel::NEWEST);
+        replica.checkpoint();
         (0..3).for_each(|_| replica.random_change(&mut random));
     }
     assert!(!replica.journal.is_empty());
