@@ -55,7 +55,7 @@ pub trait Consuming {
     /// Undoes one call of [`Self::watch_queue`].
     fn unwatch_queue(&mut self, queue: QueueId);
     /// Creates a direct reply-to address, which exists until the consumer is cancelled or released.
-    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal>;
+    fn open_reply_address(&mut self, consumer: u32) -> String;
     /// Returns the queues of all consumers, for [`crate::Identity::update_secret`].
     fn consumed_queues(&self) -> Vec<QueueId>;
     /// Applies the permissions of a renewed identity. Returns the consumers whose queues the user

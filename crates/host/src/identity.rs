@@ -92,8 +92,6 @@ pub struct AdmissionError {
 /// The cause of an [`AdmissionError`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AdmissionErrorKind {
-    /// The cluster's feature level is too low for the client's protocol.
-    UnsupportedProtocol,
     /// The virtual host does not exist.
     UnknownVhost,
     /// The virtual host or the user has too many connections.

@@ -69,8 +69,7 @@ pub struct Publish<'a> {
     pub properties: &'a [u8],
     /// Body.
     pub body: &'a [u8],
-    /// The data that only the publisher's protocol reads. Requires
-    /// [`warren_model::FeatureLevel::AMQP_1_0`] unless it is empty.
+    /// The data that only the publisher's protocol reads.
     pub native: Native<'a>,
     /// Whether the session has buffered the message frame by frame, so that accepting it frees memory.
     pub was_buffered: bool,

@@ -36,7 +36,7 @@ pub enum HostRequest {
         /// (`x-cancel-on-ha-failover`).
         cancel_on_failover: bool,
         /// Whether this is a link consumer, which gets nothing until
-        /// [`crate::Consuming::set_link_credit`]. Requires feature level 9.
+        /// [`crate::Consuming::set_link_credit`].
         link_credit: bool,
     },
     /// Cancels a consumer. Reply: [`HostReply::Done`]. If this auto-deletes the queue, the reply

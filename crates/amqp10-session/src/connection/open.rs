@@ -133,7 +133,6 @@ impl Connection {
 
 fn admission_condition(kind: AdmissionErrorKind) -> &'static str {
     match kind {
-        AdmissionErrorKind::UnsupportedProtocol => condition::NOT_IMPLEMENTED,
         AdmissionErrorKind::UnknownVhost => condition::NOT_ALLOWED,
         AdmissionErrorKind::ConnectionLimit => condition::RESOURCE_LIMIT_EXCEEDED,
         AdmissionErrorKind::Forbidden => condition::UNAUTHORIZED_ACCESS,

@@ -170,7 +170,7 @@ impl OutgoingLink {
         match source {
             Source::DirectReplies => {
                 self.origin = Origin::DirectReplies(consumer);
-                self.queue = scope.host.open_reply_address(consumer)?;
+                self.queue = scope.host.open_reply_address(consumer);
             }
             Source::Queue {
                 name,

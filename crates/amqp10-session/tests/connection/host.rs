@@ -347,9 +347,9 @@ impl Consuming for FakeHost {
     fn grant(&mut self, _: u32, _: u32) {}
     fn set_needs_permits(&mut self, _: u32, _: bool) {}
     fn forget(&mut self, _: u32) {}
-    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal> {
+    fn open_reply_address(&mut self, consumer: u32) -> String {
         self.consumers.entry(consumer).or_default().takes_replies = true;
-        Ok(format!("amq.rabbitmq.reply-to.{consumer}"))
+        format!("amq.rabbitmq.reply-to.{consumer}")
     }
     fn consumed_queues(&self) -> Vec<QueueId> {
         Vec::new()

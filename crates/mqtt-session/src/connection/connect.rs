@@ -353,7 +353,6 @@ impl Connection {
                 AdmissionErrorKind::Forbidden => reason::NOT_AUTHORIZED,
                 AdmissionErrorKind::UnknownVhost => reason::BAD_USER_NAME_OR_PASSWORD,
                 AdmissionErrorKind::ConnectionLimit => reason::QUOTA_EXCEEDED,
-                AdmissionErrorKind::UnsupportedProtocol => reason::SERVER_UNAVAILABLE,
             };
             return Err(Failure::new(code, error.text));
         }

@@ -65,7 +65,7 @@ impl LeaseWatch {
             && (self.cluster.standing.is_catching_up()
                 || self
                     .waiting_since
-                    .is_some_and(|since| since.elapsed() >= self.cluster.grace_period()))
+                    .is_some_and(|since| since.elapsed() >= self.cluster.settings().grace_period))
     }
 
     fn has_waited(&mut self, factor: u32) -> bool {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::ring::RingCommand;
-use warren_model::{FeatureLevel, Incarnation, NodeId, mutant};
+use warren_model::{Incarnation, NodeId, mutant};
 use warren_routing::Table;
 
 /// For how long each member has been down. Time without a lease does not count, because the member
@@ -47,9 +47,6 @@ impl Downtimes {
         mut limit: Duration,
         now: Instant,
     ) -> Option<RingCommand> {
-        if table.level() < FeatureLevel::ABSENT_NODES {
-            return None;
-        }
         if mutant!(AbsentAtOnce) {
             limit = Duration::ZERO;
         }
@@ -109,7 +106,7 @@ mod tests {
 
     fn cluster(nodes: u64, replicas: u8) -> Table {
         let mut table = Table::new();
-        let (cluster, shards, level) = (1, 20, FeatureLevel::NEWEST.0);
+        let (cluster, shards, level) = (1, 20, warren_model::FeatureLevel::NEWEST.0);
         apply(&mut table, Command::BootstrapCluster { cluster, shards });
         apply(&mut table, Command::RaiseLevel { level });
         let settings = RingCommand::Initialize(RingSettings {

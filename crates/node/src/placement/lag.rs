@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, ShardId};
+use warren_model::ShardId;
 
 /// The number of log entries that each replica is missing, keyed by node name.
 type Lags = BTreeMap<String, u64>;
@@ -53,11 +53,6 @@ impl PlacementView {
     /// node name. Returns `None` if no leader responds.
     pub async fn lags(&self, shard: ShardId, timeout: Duration) -> Option<Lags> {
         let leader = self.cluster.leaders().get(shard)?.node;
-        if leader != self.cluster.id()
-            && self.cluster.metadata().table().level() < FeatureLevel::HISTORY
-        {
-            return None;
-        }
         let request = AdminRequest::Lags { shard: shard.0 };
         self.cluster
             .admin_request(leader, &request, Instant::now() + timeout)

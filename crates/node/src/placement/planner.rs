@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::Placement;
 use warren_model::ring::{DEFAULT_REPLICAS, Pool, RingCommand, RingSettings, SHARDS_MAX};
-use warren_model::{Command, CommandOutcome, FeatureLevel, ShardId, mutant};
+use warren_model::{Command, CommandOutcome, ShardId, mutant};
 use warren_routing::Table;
 
 /// How long the first placement waits for configured peers that have not joined yet.
@@ -74,20 +74,19 @@ impl Planner {
         table.cluster()?;
         self.downtimes.update(&table, Instant::now());
         let ring_command = |command| Command::Ring(Box::new(command));
-        let is_balanced = table.level() >= FeatureLevel::BALANCED_PLACEMENT;
-        if is_balanced && let Some(report) = self.report_profile(&table) {
+        if let Some(report) = self.report_profile(&table) {
             return Some(ring_command(report));
         }
         if status.leader != Some(cluster.id()) {
             return None;
         }
-        if is_balanced && table.ring_settings().is_none() {
+        if table.ring_settings().is_none() {
             return Some(ring_command(self.initialize(&table)));
         }
         // A plan made before a node has reported its zone might have to be revised at once.
         let mut running = table.nodes().filter(|node| node.up);
         if self.awaits_bootstrap(&table)
-            || (is_balanced && running.any(|node| table.node_profile(node.id).is_none()))
+            || running.any(|node| table.node_profile(node.id).is_none())
         {
             return None;
         }
@@ -127,19 +126,15 @@ impl Planner {
         })
     }
 
-    /// Returns whether the first placement should still wait for the configured peers, or for the
-    /// feature level that they support. It would otherwise be revised at once.
+    /// Returns whether the first placement should still wait for the configured peers. It would
+    /// otherwise be revised at once.
     fn awaits_bootstrap(&mut self, table: &Table) -> bool {
         let since = *self.first_run.get_or_insert_with(Instant::now);
         let config = &self.cluster.local.config;
         let mut others = config.peers.iter().filter(|peer| peer.name != config.name);
-        let expected_level = config
-            .max_feature_level
-            .min(FeatureLevel::BALANCED_PLACEMENT);
         is_unplaced(table)
             && since.elapsed() < BOOTSTRAP_WAIT
-            && (table.level() < expected_level
-                || !others.all(|peer| table.nodes().any(|node| node.name == peer.name)))
+            && !others.all(|peer| table.nodes().any(|node| node.name == peer.name))
     }
 
     fn place_shards(&self, table: &Table) -> Option<Command> {

@@ -9,13 +9,13 @@
 //!   they have applied all entries.
 //!
 //! A node that does not respond counts as not ready. The answers come from the
-//! [status model](super::status). [`QuorumReport`] is the part of it that older releases exchange,
-//! and that a node with rolled-back data asks for, because its own routing table is stale.
+//! [status model](super::status). [`QuorumReport`] is the part of it that a node with rolled-back
+//! data asks for, because its own routing table is stale.
 
 use crate::placement::PlacementView;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use warren_model::{NodeId, ShardId};
+use warren_model::NodeId;
 
 /// One node's report on whether the cluster can do without a given node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,50 +24,29 @@ pub(crate) struct QuorumReport {
     /// Shards that the reporting node leads and that keep a quorum without the given node.
     #[serde(rename = "shards")]
     safe_shards: BTreeSet<u16>,
-    /// All shards that the reporting node leads.
-    #[serde(rename = "led")]
-    led_shards: BTreeSet<u16>,
     /// Whether the reporting node can route.
     #[serde(rename = "routes")]
     pub(crate) may_route: bool,
-    /// Number of metadata group voters known to the reporting node. Older releases omit it, which
-    /// reads as 0.
+    /// Number of metadata group voters known to the reporting node.
     pub(crate) voters: usize,
-    /// The ids of those voters. Older releases omit them.
-    voter_ids: Option<BTreeSet<u64>>,
-    /// The shards that the reporting node's table has placed. Older releases omit them.
-    placed_shards: Option<Vec<u16>>,
+    /// The ids of those voters.
+    voter_ids: BTreeSet<u64>,
+    /// The shards that the reporting node's table has placed.
+    placed_shards: Vec<u16>,
 }
 
-impl QuorumReport {
-    pub(crate) fn leads(&self, shard: ShardId) -> bool {
-        self.led_shards.contains(&shard.0)
-    }
-
-    pub(crate) fn is_safe(&self, shard: ShardId) -> bool {
-        self.safe_shards.contains(&shard.0)
-    }
-}
-
-/// Returns whether the reporting peers have a quorum in every Raft group. The local table may be
-/// outdated, so its `own_shards` only stand in for those that an older release omits.
-pub(crate) fn peers_have_quorums(reports: &[(NodeId, QuorumReport)], own_shards: &[u16]) -> bool {
+/// Returns whether the reporting peers have a quorum in every Raft group that they know.
+pub(crate) fn peers_have_quorums(reports: &[(NodeId, QuorumReport)]) -> bool {
     let routing = || reports.iter().filter(|(_, report)| report.may_route);
     let is_safe = |shard: &u16| {
         reports
             .iter()
-            .any(|(_, report)| report.is_safe(ShardId(*shard)))
+            .any(|(_, report)| report.safe_shards.contains(shard))
     };
     // One lease proves no quorum, because this node may have helped to grant it before its restart.
     let has_quorums = |view: &QuorumReport| {
-        let is_voter = |node: NodeId| {
-            view.voter_ids
-                .as_ref()
-                .is_none_or(|ids| ids.contains(&node.0))
-        };
-        let shards = view.placed_shards.as_deref().unwrap_or(own_shards);
-        routing().filter(|(node, _)| is_voter(*node)).count() * 2 > view.voters
-            && shards.iter().all(is_safe)
+        let voters = routing().filter(|(node, _)| view.voter_ids.contains(&node.0));
+        voters.count() * 2 > view.voters && view.placed_shards.iter().all(is_safe)
     };
     routing().next().is_some() && routing().all(|(_, view)| has_quorums(view))
 }
@@ -97,7 +76,7 @@ impl PlacementView {
         placed.all(|shard| shard.has_quorum_without(me)) && routing.count() > voters.count() / 2
     }
 
-    pub(crate) fn placed_shards(&self) -> Vec<u16> {
+    fn placed_shards(&self) -> Vec<u16> {
         let table = self.cluster.metadata().table().read();
         let placed = table
             .active_shards()
@@ -115,19 +94,16 @@ impl PlacementView {
                 .as_ref()
                 .is_some_and(|leader| leader.has_lease)
         });
-        let safe = led
-            .clone()
-            .filter(|(_, replica)| replica.has_quorum_without(gone));
+        let safe = led.filter(|(_, replica)| replica.has_quorum_without(gone));
         let members = self.cluster.metadata().status().members.into_iter();
         let voters = members.filter(|member| member.voter);
         let voter_ids: BTreeSet<u64> = voters.map(|voter| voter.node.0).collect();
         QuorumReport {
             safe_shards: safe.map(|(shard, _)| *shard).collect(),
-            led_shards: led.map(|(shard, _)| *shard).collect(),
             may_route: report.may_route,
             voters: voter_ids.len(),
-            voter_ids: Some(voter_ids),
-            placed_shards: Some(self.placed_shards()),
+            voter_ids,
+            placed_shards: self.placed_shards(),
         }
     }
 }
@@ -138,6 +114,7 @@ pub(crate) mod tests {
     use crate::placement::status::report::{LeaderReport, ReplicaReport};
     use std::time::Duration;
     use warren_consensus::{ReplicaStatus, ShardStatus};
+    use warren_model::ShardId;
 
     fn has_quorum_without(
         status: &ShardStatus,
@@ -189,18 +166,16 @@ pub(crate) mod tests {
 
     #[test]
     fn quorums_are_judged_by_the_voters_and_shards_that_the_peers_know() {
-        let have_quorums = |peers: &[u64], known: &str, own_shards: &[u16]| {
-            let json = format!(r#"{{"routes": true, "voters": 3, "shards": [0]{known}}}"#);
+        let have_quorums = |peers: &[u64], placed: &[u16]| {
+            let known = format!(r#""voter_ids": [1, 2, 3], "placed_shards": {placed:?}"#);
+            let json = format!(r#"{{"routes": true, "voters": 3, "shards": [0], {known}}}"#);
             let report = |peer: &u64| (NodeId(*peer), serde_json::from_str(&json).unwrap());
-            peers_have_quorums(&Vec::from_iter(peers.iter().map(report)), own_shards)
+            peers_have_quorums(&Vec::from_iter(peers.iter().map(report)))
         };
-        let current = r#", "voter_ids": [1, 2, 3], "placed_shards": [0]"#;
-        assert!(have_quorums(&[2, 3], current, &[0, 1]), "a retired shard");
-        assert!(!have_quorums(&[2, 4], current, &[0]), "a learner");
-        assert!(!have_quorums(&[2, 3], r#", "placed_shards": [0, 1]"#, &[]));
-        assert!(have_quorums(&[2, 3], "", &[0]), "an older release");
-        assert!(!have_quorums(&[2, 3], "", &[0, 1]));
-        assert!(!have_quorums(&[2], "", &[]) && !have_quorums(&[], "", &[]));
+        assert!(have_quorums(&[2, 3], &[0]));
+        assert!(!have_quorums(&[2, 4], &[0]), "a learner");
+        assert!(!have_quorums(&[2, 3], &[0, 1]));
+        assert!(!have_quorums(&[2], &[]) && !have_quorums(&[], &[]));
     }
 
     #[test]

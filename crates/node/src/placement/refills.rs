@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -130,10 +130,7 @@ impl PlacementView {
 
     async fn quarantine_entries(&self, shard: ShardId, missing: MissingEntries) -> io::Result<()> {
         let (cluster, metadata) = (&*self.cluster, self.cluster.metadata());
-        if !self.inbox.open_failures.has_damaged_entry(shard)
-            || !metadata.may_route()
-            || cluster.level() < FeatureLevel::LOG_REPAIR
-        {
+        if !self.inbox.open_failures.has_damaged_entry(shard) || !metadata.may_route() {
             return Ok(());
         }
         let members = Vec::from_iter(metadata.table().read().nodes().map(|node| node.id));

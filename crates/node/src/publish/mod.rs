@@ -21,6 +21,7 @@ pub(crate) mod history;
 mod interceptors;
 pub(crate) mod internal;
 mod observation;
+mod obstacle;
 pub(crate) mod ordered;
 mod outcomes;
 pub(crate) mod replies;
@@ -65,7 +66,7 @@ use warren_memory::{Charge, Pool};
 use warren_model::command::QueueLocation;
 use warren_model::message::{Message, Native, append_head};
 use warren_model::metadata::{OrderStamp, RecordFlags, RecordMetadata};
-use warren_model::{FeatureLevel, SessionId, ShardId};
+use warren_model::{SessionId, ShardId};
 use warren_protocol::delivery_mode;
 use warren_routing::Route;
 
@@ -303,7 +304,7 @@ impl Publisher {
     ) -> u32 {
         let persistent = delivery_mode(message.properties) == Some(2);
         let metadata = RecordMetadata::from_properties(message.properties, flags);
-        let (long_head, order) = (self.long_head_if_supported(metadata), self.order);
+        let (long_head, order) = (metadata.needs_extension().then_some(metadata), self.order);
         self.enqueue_with(hops, tag, |block| {
             let start = block.len();
             append_head(
@@ -329,11 +330,11 @@ impl Publisher {
 
     /// Like [`Self::enqueue`], for an already encoded record and one queue.
     fn enqueue_record(&mut self, record: &[u8], hop: Hop, tag: PublishTag) {
-        let long_head = self.long_head_if_supported(RecordMetadata::of(record));
+        let head = RecordMetadata::of(record);
         self.enqueue_with(&[hop], Some(tag), |block| {
             let start = block.len();
             block.extend_from_slice(record);
-            if let Some(head) = long_head {
+            if head.needs_extension() {
                 head.write(block, start);
             }
         });
@@ -397,13 +398,6 @@ impl Publisher {
             }
         }
         hops.len() as u32
-    }
-
-    #[inline]
-    fn long_head_if_supported(&self, head: RecordMetadata) -> Option<RecordMetadata> {
-        (head.needs_extension()
-            && self.handles.cluster.metadata().table().level() >= FeatureLevel::HEADER_EXTENSIONS)
-            .then_some(head)
     }
 
     /// Returns the index of a target's next batch, creating the batch if needed.

@@ -35,14 +35,14 @@ use tokio::sync::mpsc;
 use warren_host::BufferedTotal;
 use warren_memory::Pool;
 use warren_model::message::{Message, Native};
-use warren_model::{FeatureLevel, NodeId, Refusal, mutant};
+use warren_model::{NodeId, mutant};
 use warren_queue::discard::DiscardReason;
 use warren_session::REPLY_TO;
-use warren_transport::{Affinity, Frame, ReplyTo, TrafficClass, Transport};
+use warren_transport::{Affinity, Frame, ReplyTo, TrafficClass};
 
 /// First byte of a reply frame's head, where other frames have a worker index.
 const REPLY_TAG: u8 = 254;
-/// Replaces [`REPLY_TAG`] if the bulk is a record. Requires [`FeatureLevel::AMQP_1_0`].
+/// Replaces [`REPLY_TAG`] if the bulk is a record.
 const RECORD_TAG: u8 = 251;
 /// The response head indicating that an address exists.
 const ADDRESS_EXISTS: &[u8] = &[1];
@@ -109,15 +109,7 @@ pub(crate) struct ReplyAddress {
 }
 
 impl ReplyAddress {
-    pub(crate) fn open(
-        handles: &Arc<PublishHandles>,
-        recipient: Recipient,
-    ) -> Result<Self, Refusal> {
-        if !is_supported(handles) {
-            return Err(Refusal::precondition_failed(
-                "direct reply-to is available once all nodes of the cluster are upgraded",
-            ));
-        }
+    pub(crate) fn open(handles: &Arc<PublishHandles>, recipient: Recipient) -> Self {
         let name = format!(
             "{REPLY_TO}.{:016x}.{}",
             handles.cluster.id().0,
@@ -125,10 +117,10 @@ impl ReplyAddress {
         );
         let mut all = handles.recipients.by_address.write();
         all.insert(name.clone(), Arc::new(recipient));
-        Ok(Self {
+        Self {
             handles: handles.clone(),
             name,
-        })
+        }
     }
 }
 
@@ -162,7 +154,7 @@ pub(crate) fn send(
     if to == handles.cluster.id() {
         return deliver_locally(handles, vhost, reply);
     }
-    let Some(transport) = transport_if_supported(handles) else {
+    let Some(transport) = handles.cluster.transport() else {
         count_dropped(handles, 1);
         return false;
     };
@@ -280,7 +272,7 @@ pub(crate) async fn address_exists(handles: &PublishHandles, vhost: &str, addres
     if at == handles.cluster.id() {
         return handles.recipients.find(vhost, address).is_some();
     }
-    let (Some(transport), Some(head)) = (transport_if_supported(handles), head.encode(REPLY_TAG))
+    let (Some(transport), Some(head)) = (handles.cluster.transport(), head.encode(REPLY_TAG))
     else {
         return false;
     };
@@ -356,21 +348,10 @@ fn deliver_locally(handles: &Arc<PublishHandles>, vhost: &str, reply: &Message<'
     true
 }
 
-fn is_supported(handles: &PublishHandles) -> bool {
-    handles.cluster.level() >= FeatureLevel::DIRECT_REPLIES
-}
-
-fn transport_if_supported(handles: &PublishHandles) -> Option<&Transport> {
-    handles
-        .cluster
-        .transport()
-        .filter(|_| is_supported(handles))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{start, start_at_level};
+    use crate::testing::start;
 
     fn head(vhost: &str, address: &str) -> ReplyHeader {
         ReplyHeader {
@@ -435,7 +416,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn replies_that_the_sender_drops_cancel_their_caller_and_count_once() {
         let (node, (recipient, mut mail)) = (start().await, recipient());
-        let address = ReplyAddress::open(&node.publish, recipient).unwrap();
+        let address = ReplyAddress::open(&node.publish, recipient);
         // The node acts as its own peer, and its first report stands for a new link.
         send_counts(&node.publish, node.id());
         for _ in 0..3 {
@@ -449,7 +430,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn unread_replies_are_bounded_and_count_as_memory() {
         let (node, (recipient, mut mail)) = (start().await, recipient());
-        let address = ReplyAddress::open(&node.publish, recipient).unwrap();
+        let address = ReplyAddress::open(&node.publish, recipient);
         let body = vec![0; 1 << 20];
         let reply = || {
             send(
@@ -469,15 +450,5 @@ mod tests {
         assert_eq!(notices.count(), 1);
         drop(mail);
         assert_eq!(node.alarms.memory.message_bytes(), 0);
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn direct_reply_is_refused_below_its_feature_level() {
-        let node = start_at_level(FeatureLevel(2)).await;
-        let refusal = ReplyAddress::open(&node.publish, recipient().0)
-            .err()
-            .unwrap();
-        assert!(refusal.text.contains("upgraded"), "{refusal:?}");
-        assert!(!send(&node.publish, NodeId(1), "/", &message("a", b"")));
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use warren_model::command::QueueLocation;
 use warren_model::metadata::RecordFlags;
 use warren_model::mqtt::native::routed_topic;
-use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
+use warren_model::{NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_queue::death::names_queue;
 use warren_routing::{RouteError, Table, cc_keys};
@@ -111,7 +111,7 @@ impl Publisher {
         let mut cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
         let has_ignored_keys = self.ignores_cc && !std::mem::take(&mut cc_keys).is_empty();
         self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
-        let mut flags = self.flags(&hops, &properties)?;
+        let mut flags = record_flags(&hops, &properties);
         if has_ignored_keys {
             // The keys must not route a dead letter either.
             flags = flags.without(RecordFlags::HAS_BCC) | RecordFlags::KEYS_REPLACED;
@@ -142,25 +142,6 @@ impl Publisher {
                 may_be_returning,
             },
         ))
-    }
-
-    /// Returns the flags for a message's record. Flags are set only if all nodes support them,
-    /// because older releases would ignore them.
-    pub(super) fn flags(
-        &self,
-        hops: &[Hop],
-        properties: &Properties<'_>,
-    ) -> Result<RecordFlags, Refusal> {
-        let headers = properties.headers.unwrap_or_default();
-        let flags = RecordFlags::for_publish(headers, hops.iter().any(|hop| hop.is_delayed));
-        let level = self.handles.cluster.metadata().table().level();
-        match (level >= FeatureLevel::QUEUE_SETTINGS, flags.delay_header()) {
-            (true, _) => Ok(flags),
-            (false, None) => Ok(RecordFlags::default()),
-            (false, Some(header)) => Err(Refusal::precondition_failed(format!(
-                "the header '{header}' requires a newer release on all nodes"
-            ))),
-        }
     }
 
     /// Sends a message to its queues and reply addresses. Returns the number of outcomes to expect.
@@ -557,4 +538,10 @@ pub(super) fn reply_addresses<'a>(
         addresses.dedup();
     }
     addresses
+}
+
+/// Returns the flags for a message's record.
+pub(super) fn record_flags(hops: &[Hop], properties: &Properties<'_>) -> RecordFlags {
+    let headers = properties.headers.unwrap_or_default();
+    RecordFlags::for_publish(headers, hops.iter().any(|hop| hop.is_delayed))
 }

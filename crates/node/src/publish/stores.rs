@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use warren_model::metadata::RecordFlags;
 use warren_model::mqtt::{CreateStore, Store};
-use warren_model::{Command, FeatureLevel, QueueRef, Refusal};
+use warren_model::{Command, QueueRef, Refusal};
 
 /// The stores that this node is creating for its sessions.
 #[derive(Default)]
@@ -29,19 +29,13 @@ pub(crate) async fn create(cluster: &Cluster, vhost: &str, store: Store) -> Resu
     if find(cluster, vhost, store).is_some() {
         return Ok(());
     }
-    check_supported(cluster)?;
     let vhost = vhost.to_owned();
     let command = Command::CreateStore(Box::new(CreateStore { vhost, store }));
     into_refusal_result(cluster.metadata().propose(command, COMMAND_TIMEOUT).await)
 }
 
 /// Starts to create a store, unless another session of this node has. The caller polls for the store.
-pub(crate) fn create_in_background(
-    handles: &Arc<PublishHandles>,
-    vhost: &str,
-    store: Store,
-) -> Result<(), Refusal> {
-    check_supported(&handles.cluster)?;
+pub(crate) fn create_in_background(handles: &Arc<PublishHandles>, vhost: &str, store: Store) {
     let key = (vhost.to_owned(), store);
     if handles.store_creations.0.lock().insert(key.clone()) {
         let handles = handles.clone();
@@ -53,16 +47,6 @@ pub(crate) fn create_in_background(
             }
             handles.store_creations.0.lock().remove(&key);
         });
-    }
-    Ok(())
-}
-
-fn check_supported(cluster: &Cluster) -> Result<(), Refusal> {
-    match cluster.level() >= FeatureLevel::MQTT_AND_STOMP {
-        true => Ok(()),
-        false => Err(Refusal::precondition_failed(
-            "retained messages and QoS 2 require a newer release on all nodes",
-        )),
     }
 }
 

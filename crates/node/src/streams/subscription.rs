@@ -5,7 +5,7 @@
 //! A reader that is behind reads from this node's replica if there is one, so a replay causes no
 //! traffic between nodes. At the end of the stream it waits at the leader, which applies entries first.
 //!
-//! [`Evictable`]: crate::alarms::evictable::Evictable
+//! [`Evictable`]: crate::reclaim::evictable::Evictable
 
 use super::filters::AdmittedFilter;
 use super::large_reads::SMALL_ENTRY_BYTES;
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, oneshot, watch};
-use warren_model::{ConsumerId, FeatureLevel, QueueRef};
+use warren_model::{ConsumerId, QueueRef};
 use warren_queue::stream::{
     ReadRequest, ReaderLabel, ReaderProgress, StreamCursor, StreamRequest, StreamResponse,
 };
@@ -243,8 +243,7 @@ impl StreamSubscription {
             filter: self.filter.as_ref().map(|admitted| admitted.filter.clone()),
             is_encoded: self.reads_chunks,
         };
-        let level = self.session.streams.handles.cluster.level();
-        let request = if self.permit.is_some() || level < FeatureLevel::LARGE_STREAM_ENTRIES {
+        let request = if self.permit.is_some() {
             StreamRequest::Read(read)
         } else {
             let entry_bytes_max = u32::try_from(share.max(SMALL_ENTRY_BYTES)).unwrap_or(u32::MAX);

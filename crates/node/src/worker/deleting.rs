@@ -1,7 +1,7 @@
 //! Proposes the queue deletions that leaders request, and responds to the sessions that wait for
 //! them.
 
-use super::{QueueGroup, Worker, WorkerHandles, WorkerMessage};
+use super::{QueueGroup, Worker, WorkerHandles};
 use crate::auth::audit::{Actor, VIA_HTTP};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::auth::proposals::into_refusal_result;
@@ -20,15 +20,10 @@ use warren_queue::leader::{DeletionReason, DeletionWaiter, QueueDeletion, REQUES
 const SEALED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Worker {
-    pub(super) fn propose_deletion(
-        &mut self,
-        group: QueueGroup,
-        term: u64,
-        deletion: QueueDeletion,
-    ) {
-        let (handles, worker, queue) = (self.handles.clone(), self.index, deletion.queue);
+    pub(super) fn propose_deletion(&mut self, group: QueueGroup, deletion: QueueDeletion) {
+        let handles = self.handles.clone();
         let active = self.leaders.get_mut(&group);
-        let guards = active.and_then(|active| active.deletion_guards.remove(&queue));
+        let guards = active.and_then(|active| active.deletion_guards.remove(&deletion.queue));
         let message_count = match deletion.reason {
             DeletionReason::Expired | DeletionReason::Unused | DeletionReason::Inherited => None,
             DeletionReason::Pruned { .. } => Some(0),
@@ -39,7 +34,7 @@ impl Worker {
         self.send_events();
         tasks::spawn(async move {
             let mut result = proposed.await;
-            while deletion.is_sealed && result.as_ref().is_err_and(is_transient) {
+            while result.as_ref().is_err_and(is_transient) {
                 // Make no more audited proposals while the log is unreachable.
                 if !matches!(
                     deletion.reason,
@@ -49,21 +44,7 @@ impl Worker {
                 }
                 result = propose(&handles, &deletion).await;
             }
-            let try_again = result.as_ref().is_err_and(is_transient) && message_count.is_none();
-            let deleted = into_refusal_result(result);
-            if deleted.is_err() && !deletion.is_sealed {
-                // Workers live as long as the node.
-                let _ = handles.workers.send(
-                    worker,
-                    WorkerMessage::DeletionFailed {
-                        group,
-                        term,
-                        queue,
-                        try_again,
-                    },
-                );
-            }
-            let response = deletion_response(deleted, message_count);
+            let response = deletion_response(into_refusal_result(result), message_count);
             if let Some((session, id)) = deletion.awaited {
                 let events = vec![ToSession::Response { id, response }];
                 handles.messenger.send_to_session(session, events);
@@ -144,16 +125,17 @@ fn propose(
     handles: &WorkerHandles,
     deletion: &QueueDeletion,
 ) -> BoxFuture<'static, Result<Proposed, ProposeError>> {
-    let command = |session: Option<SessionId>| Command::DeleteQueue {
+    // The deletion of a sealed queue must not be refused because of its requester's session.
+    let command = Command::DeleteQueue {
         vhost: deletion.definition.vhost.to_string(),
         name: deletion.definition.name.to_string(),
         only: Some(deletion.queue),
-        session: session.unwrap_or_else(|| handles.cluster.local.own_session()),
+        session: handles.cluster.local.own_session(),
     };
     let automatic = |cause: Cause| {
         let metadata = handles.cluster.metadata();
         metadata
-            .propose_as(&cause.into(), command(None), COMMAND_TIMEOUT)
+            .propose_as(&cause.into(), command.clone(), COMMAND_TIMEOUT)
             .boxed()
     };
     let actor = match &deletion.reason {
@@ -163,9 +145,6 @@ fn propose(
         DeletionReason::Pruned { user, peer } => Actor::from_forwarded(user, peer, VIA_HTTP),
         DeletionReason::Requested { user, peer, .. } => Actor::from_forwarded(user, peer, "amqp"),
     };
-    // The deletion of a sealed queue must not be refused because of its session.
-    let requester = deletion.awaited.filter(|_| !deletion.is_sealed);
-    let command = command(requester.map(|(session, _)| session));
     handles
         .proposer
         .propose_for(&|| actor.clone(), command, REQUEST_TIMEOUT)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use warren_admission::Writer;
 use warren_memory::Pool;
 use warren_model::command::QueueLocation;
-use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
+use warren_model::{NodeId, QueueId, QueueSettings};
 use warren_queue::leader::{LeaderEnv, QueueDefinition};
 use warren_queue::stream_read::RecentEntries;
 use warren_shard_store::ShardReplica;
@@ -57,14 +57,8 @@ impl LeaderEnv for WorkerEnvironment<'_> {
     }
 
     fn may_return(&self, node: NodeId) -> bool {
-        let cluster = &self.handles.cluster;
-        cluster.level() >= FeatureLevel::GRACE_PERIODS
-            && cluster
-                .metadata()
-                .table()
-                .read()
-                .live_incarnation(node)
-                .is_some()
+        let table = self.handles.cluster.metadata().table().read();
+        table.live_incarnation(node).is_some()
     }
 
     fn unreserved_bytes_max(&self) -> u32 {

@@ -88,7 +88,7 @@ pub(crate) async fn reclaim_when_scarce(handles: Arc<WorkerHandles>) {
         if handles.cluster.local.is_stopping() {
             return;
         }
-        handles.alarms.evict_idle_values();
+        handles.alarms.idle_values.evict();
         handles.workers.broadcast(|| WorkerMessage::ReclaimMemory);
         tokio::time::sleep(REQUEST_INTERVAL).await;
     }
@@ -140,12 +140,10 @@ impl Worker {
 
     /// Starts to move messages out of the logs whose indexes take too much memory.
     pub(super) fn review_indexes(&mut self) {
-        let (limits, level) = (self.handles.cluster.settings().logs, self.now.level);
+        let limits = self.handles.cluster.settings().logs;
         let is_scarce = self.handles.alarms.memory.is_scarce();
         let planned = self.replicas.iter_mut().filter_map(|(shard, replica)| {
-            replica
-                .review_indexes(limits, level, is_scarce)
-                .then_some(*shard)
+            replica.review_indexes(limits, is_scarce).then_some(*shard)
         });
         for shard in planned.collect::<Vec<_>>() {
             self.execute_plan(shard);

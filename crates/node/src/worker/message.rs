@@ -25,13 +25,6 @@ pub(crate) enum WorkerMessage {
     Shard(ShardId, ShardMessage),
     /// These queues were added to the routing table or removed from it.
     QueuesChanged(QueueChange, Arc<[QueueId]>),
-    /// A deletion that a leader requested has failed.
-    DeletionFailed {
-        group: QueueGroup,
-        term: u64,
-        queue: QueueId,
-        try_again: bool,
-    },
     /// The results of forwarding a leader's dead letters, by queue position.
     Forwarded {
         group: QueueGroup,

@@ -217,16 +217,6 @@ impl Worker {
             WorkerMessage::Shared(shared) => self.handle_shared(shared),
             WorkerMessage::Shard(shard, message) => self.handle_shard_message(shard, message),
             WorkerMessage::QueuesChanged(change, ids) => self.queues_changed(change, ids),
-            WorkerMessage::DeletionFailed {
-                group,
-                term,
-                queue,
-                try_again,
-            } => {
-                self.with_leader_in_term(group, term, |leader, context| {
-                    leader.deletion_failed(queue, try_again, context)
-                });
-            }
             WorkerMessage::Forwarded {
                 group,
                 term,
@@ -466,7 +456,7 @@ impl Worker {
             self.await_deletion(group, queue, waiter);
         }
         for deletion in std::mem::take(&mut self.out.deletions) {
-            self.propose_deletion(group, term, deletion);
+            self.propose_deletion(group, deletion);
         }
         if let Some(shard) = group.shard() {
             for read in std::mem::take(&mut self.out.stream_reads) {

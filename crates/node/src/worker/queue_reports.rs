@@ -17,7 +17,6 @@ use warren_transport::Frame;
 #[derive(Clone, Copy)]
 pub(crate) enum WantedRows<'a> {
     Queues(&'a [QueueId]),
-    /// Below feature level 9, the peer sends all rows.
     Selected(QueueSelection),
 }
 
@@ -84,17 +83,15 @@ pub(crate) async fn remote_report(
         ),
         WantedRows::Selected(selection) => (None, selection),
     };
-    let level = cluster.level();
-    let format = queue_rows::format_tag(level);
     let frame = Frame {
         head: Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(&ids).ok()?),
-        bulk: queue_rows::selection_tag(level, selection),
+        bulk: queue_rows::selection_tag(selection),
     };
     let reply = cluster.request_peer(node, frame, timeout).await?;
     let led = rkyv::from_bytes::<Vec<u16>, rancor::Error>(&reply.head).ok()?;
     Some(QueueStatsReport {
         led_shards: led.into_iter().map(ShardId).collect(),
-        queues: queue_rows::decode(&format, &reply.bulk).ok()?,
+        queues: queue_rows::decode(&reply.bulk).ok()?,
         totals: Vec::new(),
     })
 }

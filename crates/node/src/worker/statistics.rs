@@ -4,8 +4,7 @@
 //! slice per iteration, and concurrent requests take turns. The totals and the list of queues are
 //! taken at the same moment, so each queue counts once even if it becomes idle or active meanwhile.
 //!
-//! For the overview, the aggregated metrics and the history, nodes exchange only sums. Below feature
-//! level 9, they send all rows.
+//! For the overview, the aggregated metrics and the history, nodes exchange only sums.
 
 use super::{QueueGroup, Worker};
 use crate::stats::queue_rows::{GroupReport, QueueStatsReport};

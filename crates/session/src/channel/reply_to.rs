@@ -78,7 +78,7 @@ impl Channel {
         let mut entry = ConsumerEntry::new(self.number, tag.to_vec(), true, false);
         entry.consume_ok_sent = true;
         let number = core.add_consumer(entry)?;
-        let address = host.open_reply_address(number)?;
+        let address = host.open_reply_address(number);
         self.reply_consumer = Some(ReplyConsumer { number, address });
         self.tags.insert(tag.to_vec(), number);
         let consumer_tag = short(tag);

@@ -414,8 +414,8 @@ impl Consuming for FakeHost {
         Vec::new()
     }
 
-    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal> {
-        Ok(format!("amq.rabbitmq.reply-to.{consumer}"))
+    fn open_reply_address(&mut self, consumer: u32) -> String {
+        format!("amq.rabbitmq.reply-to.{consumer}")
     }
 
     fn review_access(&mut self) -> Result<Vec<u32>, Refusal> {

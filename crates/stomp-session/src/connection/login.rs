@@ -183,9 +183,7 @@ impl Connection {
         let denied = format!("Virtual host '{}' access denied", quoted(vhost.as_bytes()));
         let may_be_host_name = self.login.requested_vhost.is_some() && !vhost.contains('/');
         match error.kind {
-            AdmissionErrorKind::UnsupportedProtocol | AdmissionErrorKind::ConnectionLimit => {
-                error.text
-            }
+            AdmissionErrorKind::ConnectionLimit => error.text,
             AdmissionErrorKind::UnknownVhost | AdmissionErrorKind::Forbidden
                 if may_be_host_name =>
             {

@@ -1,12 +1,11 @@
-//! Tests of the choice of protocol and of the feature level, against an in-process node.
+//! Tests of the choice of protocol, against an in-process node.
 
 use crate::node::Node;
-use crate::testing::{TEST_TIMEOUT, start, start_at_level};
+use crate::testing::{TEST_TIMEOUT, start};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use warren_amqp10::{AMQP_HEADER, Close, Open, OwnedMap, SASL_HEADER, SaslInit};
-use warren_model::FeatureLevel;
 
 /// Opens and closes a connection, of which the node reads `chunk` bytes at a time. Returns the
 /// node's output.
@@ -54,13 +53,4 @@ async fn header_selects_protocol_however_it_is_split() {
         assert!(!output.contains("amqp:"), "{output:?}");
     }
     assert_eq!((opened_connections(&node), node.session_count()), (4, 0));
-}
-
-#[tokio::test]
-async fn connection_is_refused_and_never_listed_below_its_feature_level() {
-    let node = start_at_level(FeatureLevel(8)).await;
-    let output = open_and_close(&node, 4096).await;
-    assert!(output.contains("amqp:not-implemented"), "{output:?}");
-    assert!(output.contains("needs feature level 9"), "{output:?}");
-    assert_eq!(opened_connections(&node), 0);
 }

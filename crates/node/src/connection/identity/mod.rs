@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use warren_host::{AdmissionError, AdmissionErrorKind, SessionView, Stage};
 use warren_model::command::UserLimit;
-use warren_model::{FeatureLevel, Refusal, SessionId};
+use warren_model::{Refusal, SessionId};
 use warren_routing::Table;
 
 /// The identity of one connection.
@@ -215,7 +215,6 @@ impl ClientIdentity {
 
     /// Checks the connection limits and the user's access, and counts the connection.
     fn admit(&self, vhost: &str) -> Result<Option<CountedConnection>, AdmissionError> {
-        self.check_feature_level()?;
         let table = self.handles.cluster.metadata().table().read();
         if !table.vhost_exists(vhost) {
             let text = format!("vhost {vhost} not found");
@@ -250,25 +249,6 @@ impl ClientIdentity {
         }
         access.usage_changed();
         Ok(counted)
-    }
-
-    /// Refuses a protocol that some node of the cluster may not know.
-    fn check_feature_level(&self) -> Result<(), AdmissionError> {
-        let (name, needed) = match self.protocol {
-            ClientProtocol::Amqp091 | ClientProtocol::Stream => return Ok(()),
-            ClientProtocol::Amqp10 => ("AMQP 1.0", FeatureLevel::AMQP_1_0),
-            ClientProtocol::Mqtt | ClientProtocol::Stomp => {
-                (self.protocol.name(), FeatureLevel::MQTT_AND_STOMP)
-            }
-        };
-        let level = self.handles.cluster.metadata().table().level();
-        if level >= needed {
-            return Ok(());
-        }
-        let text = format!(
-            "{name} needs feature level {needed}, but the cluster is at level {level}; finish the upgrade of all nodes"
-        );
-        Err(AdmissionErrorKind::UnsupportedProtocol.with_text(text))
     }
 
     /// Checks the user's channel limit, and counts a channel in addition to the `open` ones.

@@ -24,12 +24,9 @@ use warren_model::{ConsumerId, QueueId, Refusal, Settlement};
 
 impl Consuming for SessionHost {
     #[inline]
-    fn settle(&mut self, consumer: u32, position: u64, mut settlement: Settlement) {
+    fn settle(&mut self, consumer: u32, position: u64, settlement: Settlement) {
         if settlement != Settlement::AutoAck {
             self.unread.record_settlement();
-        }
-        if settlement == Settlement::Fail && !self.supports_queue_settings() {
-            settlement = Settlement::Requeue;
         }
         let Some(attachment) = self.attachments.get(&consumer) else {
             return self.streams.settle(consumer);
@@ -139,7 +136,7 @@ impl Consuming for SessionHost {
         }
     }
 
-    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal> {
+    fn open_reply_address(&mut self, consumer: u32) -> String {
         let recipient = Recipient {
             vhost: self.identity.vhost().to_owned(),
             consumer,
@@ -147,10 +144,10 @@ impl Consuming for SessionHost {
             waiting_bytes: self.unread.reply_bytes.clone(),
             has_lost_reply: false.into(),
         };
-        let address = ReplyAddress::open(&self.handles.publish, recipient)?;
+        let address = ReplyAddress::open(&self.handles.publish, recipient);
         let name = address.name.clone();
         self.reply_addresses.insert(consumer, address);
-        Ok(name)
+        name
     }
 
     fn consumed_queues(&self) -> Vec<QueueId> {

@@ -21,7 +21,7 @@ use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::{ControlAction, QueueRequestKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use warren_model::{Credit, FeatureLevel};
+use warren_model::Credit;
 
 const BUDGET_BYTES: u32 = 4 * Credit::WINDOW.bytes;
 const WINDOW_MIN: u32 = 16 << 10;
@@ -131,8 +131,8 @@ impl SessionHost {
         (limit / bytes.max(1)).max(1) as u32
     }
 
-    /// Sends a consumer's window ahead of the request that attaches it. Below feature level 7, the
-    /// leader starts with a full window.
+    /// Sends a consumer's window ahead of the request that attaches it. The leader otherwise
+    /// starts with a full window.
     pub(super) fn send_initial_credit(&self, address: WorkerAddress, kind: &QueueRequestKind) {
         if let QueueRequestKind::Consume { consumer, .. }
         | QueueRequestKind::Reattach {
@@ -142,7 +142,6 @@ impl SessionHost {
         } = *kind
             && let Some(attachment) = self.attachments.get(&consumer)
             && attachment.window.bytes < Credit::WINDOW.bytes
-            && self.handles.cluster.level() >= FeatureLevel::INITIAL_CREDIT
         {
             let bytes = attachment.window.bytes;
             let credit = Credit { bytes };

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 use warren_host::{CONNECTION_CHANNEL, CancelCause, QueueSession};
 use warren_model::command::QueueLocation;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_routing::QUORUM;
 
 impl SessionHost {
@@ -196,7 +196,6 @@ impl SessionHost {
             ResponseAction::Reattached(consumer),
         );
         if !ages.is_empty()
-            && self.handles.cluster.metadata().table().level() >= FeatureLevel::AGES
             && let Some(address) = self.handles.cluster.worker_for_queue(queue)
         {
             self.send_supplement(

@@ -158,12 +158,11 @@ impl Host for SessionHost {
                 if_unused,
                 if_empty,
             } => {
-                let level = self.handles.cluster.metadata().table().level();
                 let kind = QueueRequestKind::Delete {
                     if_unused,
                     if_empty,
                     user: self.identity.user().to_owned(),
-                    peer: self.identity.actor().forwarded_peer(level),
+                    peer: self.identity.actor().forwarded_peer(),
                 };
                 let on_response = ResponseAction::Delete { name, messages: 0 };
                 self.start_request(channel, id, queue, kind, on_response);
@@ -200,10 +199,9 @@ impl SessionHost {
     fn get(&mut self, channel: u16, id: u64, consumer: u32, queue: QueueRef, no_ack: bool) {
         let getter = Attachment::getter(queue, self.open_window());
         let settles_first = no_ack && may_be_lost_in_transit(queue, self.id.node);
-        // An in-memory queue removes the message of a no-ack get at once, as do the shards of older
-        // releases. They get an ordinary get, and count it according to the getter's options.
-        let keeps_message =
-            matches!(queue.location, QueueLocation::Shard(_)) && self.supports_queue_settings();
+        // An in-memory queue removes the message of a no-ack get at once. It gets an ordinary get,
+        // and counts it according to the getter's options.
+        let keeps_message = matches!(queue.location, QueueLocation::Shard(_));
         let is_ordinary = settles_first && !keeps_message;
         let getter = self.attachments.entry(consumer).or_insert(getter);
         getter.terms.no_ack = is_ordinary;

@@ -226,10 +226,4 @@ impl SessionHost {
             log: ClientLog::default(),
         }
     }
-
-    /// Returns whether all nodes support the session messages added in feature level 3.
-    fn supports_queue_settings(&self) -> bool {
-        self.handles.cluster.metadata().table().level()
-            >= warren_model::FeatureLevel::QUEUE_SETTINGS
-    }
 }

@@ -47,11 +47,7 @@ impl UnsentProposals {
 }
 
 impl SessionHost {
-    pub(super) fn propose(&mut self, channel: u16, id: u64, mut command: Command) {
-        if command == Command::Barrier {
-            let level = self.handles.cluster.metadata().table().level();
-            command = Command::barrier_at(level, self.identity.vhost(), self.id);
-        }
+    pub(super) fn propose(&mut self, channel: u16, id: u64, command: Command) {
         if let Command::DeclareQueue(DeclareQueue {
             exclusive: true, ..
         }) = command

@@ -20,7 +20,7 @@ use warren_host::{CONNECTION_CHANNEL, Consuming as _, GetDelivery, HostReply, Qu
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::{
-    Command, ConsumerOptions, Credit, FeatureLevel, QueueId, QueueRef, Refusal, Settlement, ShardId,
+    Command, ConsumerOptions, Credit, QueueId, QueueRef, Refusal, Settlement, ShardId,
 };
 use warren_routing::QUORUM;
 
@@ -169,9 +169,8 @@ impl SessionHost {
 
     /// Requeues the message of a duplicate response to a get.
     ///
-    /// A retried get can be served twice, by an older release or if its getter was reattached in
-    /// between. The client never sees the second message, which would otherwise stay unacked until
-    /// the channel closes.
+    /// A retried get can be served twice if its getter was reattached in between. The client never
+    /// sees the second message, which would otherwise stay unacked until the channel closes.
     fn requeue_duplicate_get(&mut self, id: u64, deliveries: &Deliveries) {
         for item in &deliveries.items {
             // Deliveries from an earlier leader are void, and both responses may carry the same
@@ -284,7 +283,6 @@ impl SessionHost {
         self.flush();
         let kind = if let QueueLocation::Shard(shard) = queue.location
             && let Some(batch) = self.publisher.last_batch_for(shard, queue.id)
-            && self.handles.cluster.level() >= FeatureLevel::EARLY_COUNTS
         {
             QueueRequestKind::EarlyCount {
                 batch,
@@ -488,7 +486,6 @@ impl SessionHost {
         if let Some(consumer) = request.kind.consumer()
             && let Some(&Attachment { terms, .. }) = self.attachments.get(&consumer)
             && terms != ConsumerOptions::default()
-            && self.supports_queue_settings()
         {
             self.send_supplement(
                 address,

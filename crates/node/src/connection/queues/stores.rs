@@ -77,10 +77,8 @@ impl SessionHost {
     /// Waits for the creation of a store as for a replay: with periodic retries and a timeout.
     #[cold]
     pub(super) fn wait_for_store(&mut self, store: Store) -> PublishStatus {
-        match stores::create_in_background(&self.handles.publish, self.identity.vhost(), store) {
-            Ok(()) => self.wait_for_replay(NOT_CREATED.to_owned()),
-            Err(refusal) => PublishStatus::Refused(refusal),
-        }
+        stores::create_in_background(&self.handles.publish, self.identity.vhost(), store);
+        self.wait_for_replay(NOT_CREATED.to_owned())
     }
 
     /// Returns whether a write must wait, and arranges its retry. Alarms and the byte limit apply only

@@ -146,8 +146,7 @@ impl StreamHost {
             };
             while let Err(error) = propose().await {
                 let has_ended = cluster.incarnation() != membership.member.session.incarnation;
-                let is_unsupported = matches!(error, warren_consensus::ProposeError::Level { .. });
-                if has_ended || is_unsupported || cluster.local.is_stopping() {
+                if has_ended || cluster.local.is_stopping() {
                     return;
                 }
                 tracing::warn!(group = membership.name, ?action, %error, "failed to update a consumer group; retrying");

@@ -4,18 +4,16 @@
 //! - A replica with known damage does not count towards the majority. Its repair may need this node.
 //! - A replica on a node with corruption of unknown extent counts, or two such nodes would wait for
 //!   each other. But one replica of the majority must be on a node without any.
-//!
-//! A node of an older release reports neither, and counts as intact.
 
 use super::report::{Condition, NodeReport, ReplicaReport};
 use crate::cluster::quorum::has_majority;
 use crate::cluster::rpc::AdminRequest;
 use crate::placement::PlacementView;
 use futures::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -23,51 +21,41 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct IntactCopies {
     me: NodeId,
     reports: BTreeMap<NodeId, NodeReport>,
-    older: BTreeSet<NodeId>,
 }
 
 impl PlacementView {
     /// Asks all linked nodes about their damage. Does not rely on the local routing table.
     pub(crate) async fn intact_copies(&self) -> IntactCopies {
         let (me, until) = (self.cluster.id(), Instant::now() + RESPONSE_TIMEOUT);
-        let is_current = |node: &NodeId| {
-            let level = self
-                .cluster
-                .transport()
-                .and_then(|links| links.peer_level(*node));
-            level.is_none_or(|level| level >= FeatureLevel::REPLICA_REPORTS)
-        };
-        let (current, older): (BTreeSet<_>, _) = self
+        let requests = self
             .cluster
             .linked_peers()
             .into_iter()
-            .partition(is_current);
-        let requests = current.into_iter().map(|node| async move {
-            let request = AdminRequest::Replicas { shard: None };
-            Some((
-                node,
-                self.cluster.admin_request(node, &request, until).await?,
-            ))
-        });
+            .map(|node| async move {
+                let request = AdminRequest::Replicas { shard: None };
+                Some((
+                    node,
+                    self.cluster.admin_request(node, &request, until).await?,
+                ))
+            });
         let responses = join_all(requests).await.into_iter().flatten();
         let reports = responses.chain([(me, self.local_report(None))]).collect();
-        IntactCopies { me, reports, older }
+        IntactCopies { me, reports }
     }
 }
 
 impl IntactCopies {
     /// Whether the peers have intact copies of the routing table, and of each of this node's shards.
     pub(crate) fn cover_node(&self) -> bool {
-        let has_table = !self.older.is_empty()
-            || self
-                .peers()
-                .any(|report| report.may_route && !report.is_corrupt);
+        let has_table = self
+            .peers()
+            .any(|report| report.may_route && !report.is_corrupt);
         let own = self.reports.get(&self.me).into_iter();
         let own = own.flat_map(|report| &report.replicas);
         let mut needed = own.filter(|(_, replica)| replica.condition != Condition::Superseded);
-        let is_covered = |shard: u16| match self.leader_of(shard) {
-            Some((_, leader)) => self.cover_under(shard, leader),
-            None => !self.older.is_empty(),
+        let is_covered = |shard: u16| {
+            let leader = self.leader_of(shard);
+            leader.is_some_and(|(_, leader)| self.cover_under(shard, leader))
         };
         has_table && needed.all(|(shard, _)| is_covered(*shard))
     }
@@ -98,14 +86,6 @@ impl IntactCopies {
     pub(crate) fn has_corrupt_peer_replica(&self) -> bool {
         let mut replicas = self.peers().flat_map(|report| report.replicas.values());
         replicas.any(|replica| replica.condition == Condition::Corrupt)
-    }
-
-    /// Whether the cluster has reached `level`, or `None` if no table is known to be current.
-    pub(crate) fn has_level(&self, level: FeatureLevel) -> Option<bool> {
-        let mut reports = self.reports.values();
-        let has_level = reports.clone().any(|report| report.level >= level.0);
-        let is_known = has_level || !self.older.is_empty() || reports.any(|r| r.may_route);
-        is_known.then_some(has_level)
     }
 
     fn peers(&self) -> impl Iterator<Item = &NodeReport> {
@@ -151,7 +131,7 @@ impl IntactCopies {
                 && !replica.is_damaged
                 && replica.term <= leader.term
         });
-        node != self.me && keeps_up && (works || self.older.contains(&node))
+        node != self.me && keeps_up && works
     }
 }
 
@@ -184,7 +164,6 @@ mod tests {
         IntactCopies {
             me: NodeId(1),
             reports: [1, 2, 3].map(report).into(),
-            older: BTreeSet::new(),
         }
     }
 

@@ -5,7 +5,6 @@
 //! forgetting or replacing it.
 
 use super::shard::{ReplicaHealth, ReplicaState, ShardView};
-use super::survey::PeerReport;
 use crate::cluster::quorum::has_majority;
 use std::cmp::Reverse;
 use warren_consensus::LogPosition;
@@ -37,8 +36,6 @@ pub enum NotLost {
     Failed(Vec<NodeId>),
     /// These nodes do not vote after a rollback, but may have messages that all other replicas lack.
     RolledBack(Vec<NodeId>),
-    /// These nodes may hold replicas, but run a release that does not describe them.
-    OlderRelease(Vec<NodeId>),
 }
 
 /// Assesses a shard whose responding replicas cannot elect a leader.
@@ -73,7 +70,7 @@ pub(super) fn assess(
         None => involved.contains(&node),
     };
     let ahead = evidence
-        .current()
+        .responses()
         .filter(|(node, report)| report.is_rolled_back && may_be_ahead(*node));
     refuse_if_any(ahead.map(|(node, _)| node).collect(), NotLost::RolledBack)?;
     let has_all = |node: NodeId| {
@@ -89,9 +86,6 @@ pub(super) fn assess(
     // Voters that could commit without the survivors could also add a replica on any node, and the
     // placement may have moved away from that node since.
     let possible_holders = if is_complete { &involved } else { &all };
-    let is_older = |node: &NodeId| matches!(evidence.reports.get(node), Some(PeerReport::Older(_)));
-    let older = possible_holders.iter().copied().filter(is_older);
-    refuse_if_any(older.collect(), NotLost::OlderRelease)?;
     if let ([only], []) = (replicas, &survivors[..])
         && in_state(&all, ReplicaState::Down) == [only.node]
     {

@@ -18,7 +18,7 @@ pub(crate) struct NodeReport {
     pub(crate) is_starting: bool,
     /// Whether the node's data is an older copy, with which it never votes.
     pub(crate) is_rolled_back: bool,
-    /// The cluster's feature level according to the node's routing table.
+    /// The cluster's feature level according to the node's routing table. Only 1.1.0 reads it.
     pub(crate) level: u8,
     /// Whether the node has found corruption that only a resync can remedy.
     pub(crate) is_corrupt: bool,

@@ -2,7 +2,6 @@
 
 use super::loss::{self, NotLost, Remains};
 use super::report::{Condition, LeaderReport, NodeReport, ReplicaReport};
-use super::survey::PeerReport;
 use crate::cluster::quorum::has_majority;
 use crate::placement::stop_turn::StopIntent;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,8 +30,6 @@ pub struct ShardHealth {
     pub replicas: Vec<ReplicaHealth>,
     /// The surviving replicas if the shard is permanently lost, or else the reason that it is not.
     pub loss: Result<Remains, NotLost>,
-    /// If an older release leads the shard, the nodes without which it would keep a quorum.
-    dispensable: Option<BTreeSet<NodeId>>,
     /// The pairs of replicas that cannot reach each other, in both orders.
     broken_links: BTreeSet<(NodeId, NodeId)>,
     /// The nodes with a replica that may stop at any moment.
@@ -106,7 +103,7 @@ pub(crate) struct Evidence {
     pub(crate) members: BTreeMap<NodeId, bool>,
     /// Whether the table has every acknowledged change, so that it lacks no member.
     pub(crate) is_table_current: bool,
-    pub(crate) reports: BTreeMap<NodeId, PeerReport>,
+    pub(crate) reports: BTreeMap<NodeId, NodeReport>,
 }
 
 /// The evidence about one shard.
@@ -118,8 +115,8 @@ pub(super) struct ShardView<'a> {
 /// A node that leads the shard.
 struct Leader<'a> {
     node: NodeId,
-    /// `None` if the leader runs an older release.
-    report: Option<(&'a ReplicaReport, &'a LeaderReport)>,
+    replica: &'a ReplicaReport,
+    progress: &'a LeaderReport,
 }
 
 impl ShardState {
@@ -213,8 +210,6 @@ impl ShardHealth {
         } else {
             ShardState::NoQuorum
         };
-        let older = leader.as_ref().filter(|leader| leader.report.is_none());
-        let dispensable = older.map(|leader| view.dispensable_under(leader.node));
         let informant_node = informant.map(|leader| leader.node);
         let leader = leader.map(|leader| leader.node);
         let loss = match informant_node.or(remote_leader) {
@@ -232,7 +227,6 @@ impl ShardHealth {
             voter_sets,
             replicas,
             loss,
-            dispensable,
             broken_links: BTreeSet::new(),
             leaving,
             log_ends: view.holders().map(|(node, _, end)| (node, end)).collect(),
@@ -273,22 +267,14 @@ impl ShardHealth {
     /// Returns whether `node` should hold a replica that is not current yet, or `None` if that cannot
     /// be determined now.
     pub(crate) fn is_behind(&self, node: NodeId) -> Option<bool> {
-        let is_current = |node: &NodeId| self.replica(*node) == Some(ReplicaState::Current);
         if !self.placed.contains(&node) {
             // A node that replaces another is about to be given its replicas.
             let responds =
                 |node: &NodeId| self.replica(*node).is_some_and(ReplicaState::has_responded);
             return (!self.placed.is_empty() && self.placed.iter().all(responds)).then_some(false);
         }
-        let leader = self.leader?;
-        // An older release reveals lag only in that the shard cannot do without its leader.
-        let has_hidden_lag = self
-            .dispensable
-            .as_ref()
-            .is_some_and(|nodes| !nodes.contains(&leader))
-            && self.placed.len() >= REDUNDANT_VOTERS_MIN
-            && self.placed.iter().all(is_current);
-        Some(!is_current(&node) || has_hidden_lag)
+        self.leader
+            .map(|_| self.replica(node) != Some(ReplicaState::Current))
     }
 
     /// Returns the state of a node's replica, if the node holds one or should.
@@ -309,9 +295,6 @@ impl ShardHealth {
         let leaves_too = |node: &NodeId| {
             *node != gone && self.leaving.contains(node) && self.replica(gone).is_some()
         };
-        if let Some(dispensable) = &self.dispensable {
-            return dispensable.contains(&gone) && !self.leaving.iter().any(leaves_too);
-        }
         let counts = |node| {
             node != gone && !leaves_too(&node) && self.replica(node) == Some(ReplicaState::Current)
         };
@@ -352,36 +335,27 @@ impl ShardHealth {
 }
 
 impl Evidence {
-    /// Returns the reports of the nodes that describe their replicas.
-    pub(super) fn current(&self) -> impl Iterator<Item = (NodeId, &NodeReport)> {
-        self.reports
-            .iter()
-            .filter_map(|(node, report)| match report {
-                PeerReport::Current(report) => Some((*node, report)),
-                PeerReport::Older(_) => None,
-            })
+    pub(super) fn responses(&self) -> impl Iterator<Item = (NodeId, &NodeReport)> {
+        self.reports.iter().map(|(node, report)| (*node, report))
     }
 
     pub(super) fn is_leaving(&self, node: NodeId) -> bool {
         let report = self.reports.get(&node);
-        matches!(report, Some(PeerReport::Current(report)) if report.stop_intent == StopIntent::Leaving)
+        report.is_some_and(|report| report.stop_intent == StopIntent::Leaving)
     }
 
     /// Returns whether all nodes that responded want to stop, and none has a link to any other node.
     pub(super) fn are_all_stopping(&self) -> bool {
         let has_responded = |node: &u64| self.reports.contains_key(&NodeId(*node));
-        self.reports.values().all(|report| match report {
-            PeerReport::Current(report) => {
-                !report.stop_intent.is_staying() && report.linked.iter().all(has_responded)
-            }
-            PeerReport::Older(_) => false,
+        self.reports.values().all(|report| {
+            !report.stop_intent.is_staying() && report.linked.iter().all(has_responded)
         })
     }
 
     /// Returns the state of the replicas on a node that did not respond.
     pub(super) fn absence_of(&self, node: NodeId) -> ReplicaState {
         let is_linked = self
-            .current()
+            .responses()
             .any(|(_, report)| report.linked.contains(&node.0));
         match self.members.get(&node).copied() {
             Some(true) => ReplicaState::Unreachable,
@@ -394,15 +368,13 @@ impl Evidence {
 
 impl<'a> ShardView<'a> {
     pub(super) fn report_of(&self, node: NodeId) -> Option<&'a ReplicaReport> {
-        match self.evidence.reports.get(&node)? {
-            PeerReport::Current(report) => report.replicas.get(&self.record.id.0),
-            PeerReport::Older(_) => None,
-        }
+        let report = self.evidence.reports.get(&node)?;
+        report.replicas.get(&self.record.id.0)
     }
 
     /// Returns the intact replicas that have data, each with the end of its log.
     pub(super) fn holders(&self) -> impl Iterator<Item = (NodeId, &'a ReplicaReport, LogPosition)> {
-        self.evidence.current().filter_map(move |(node, _)| {
+        self.evidence.responses().filter_map(move |(node, _)| {
             let report = self.report_of(node)?;
             let is_intact = matches!(
                 self.own_state(node),
@@ -414,10 +386,8 @@ impl<'a> ShardView<'a> {
 
     /// Returns the state of a node's replica, as far as that node's own report shows it.
     pub(super) fn own_state(&self, node: NodeId) -> ReplicaState {
-        let report = match self.evidence.reports.get(&node) {
-            None => return self.evidence.absence_of(node),
-            Some(PeerReport::Older(_)) => return ReplicaState::Current,
-            Some(PeerReport::Current(report)) => report,
+        let Some(report) = self.evidence.reports.get(&node) else {
+            return self.evidence.absence_of(node);
         };
         let replica = self.report_of(node);
         match replica.map(|replica| replica.condition) {
@@ -437,16 +407,16 @@ impl<'a> ShardView<'a> {
 
     /// Returns the state of a node's replica, taking the leader's report into account.
     fn state_under(&self, leader: Option<&Leader<'_>>, node: NodeId) -> ReplicaState {
-        let (own, report) = (
-            self.own_state(node),
-            leader.and_then(|leader| leader.report),
-        );
-        let Some((leading, progress)) = report.filter(|_| own == ReplicaState::Current) else {
+        let own = self.own_state(node);
+        let Some(Leader {
+            replica, progress, ..
+        }) = leader.filter(|_| own == ReplicaState::Current)
+        else {
             return own;
         };
         let has_later_term = self
             .report_of(node)
-            .is_some_and(|own| own.term > leading.term);
+            .is_some_and(|own| own.term > replica.term);
         if has_later_term || self.is_stalled(node) || !progress.responding.contains(&node.0) {
             ReplicaState::Stalled
         } else if progress.caught_up.contains(&node.0) {
@@ -460,26 +430,28 @@ impl<'a> ShardView<'a> {
         self.report_of(node).is_some_and(|report| report.is_stalled)
     }
 
-    fn leader(&self) -> Option<Leader<'a>> {
-        let candidates = self.evidence.reports.iter().filter_map(|(&node, report)| {
-            if let PeerReport::Older(reports) = report {
-                let leads = reports.values().any(|report| report.leads(self.record.id));
-                return leads.then_some(Leader { node, report: None });
-            }
+    /// Returns the nodes that consider themselves the leader.
+    fn claimants(&self) -> impl Iterator<Item = Leader<'a>> {
+        self.evidence.reports.keys().filter_map(|&node| {
             let replica = self.report_of(node)?;
-            let report = Some((replica, replica.leading.as_ref()?));
-            Some(Leader { node, report }).filter(|leader| self.can_commit(leader))
-        });
-        // An older release leads only with a lease, which no successor overlaps.
-        candidates.max_by_key(|leader| leader.report.map_or(u64::MAX, |(replica, _)| replica.term))
+            let progress = replica.leading.as_ref()?;
+            Some(Leader {
+                node,
+                replica,
+                progress,
+            })
+        })
+    }
+
+    fn leader(&self) -> Option<Leader<'a>> {
+        let candidates = self.claimants().filter(|leader| self.can_commit(leader));
+        candidates.max_by_key(|leader| leader.replica.term)
     }
 
     /// A voter that does not respond to this node counts only while the leader has its lease, since
     /// it may have failed after its last acknowledgement.
     fn can_commit(&self, leader: &Leader<'_>) -> bool {
-        let Some((replica, progress)) = leader.report else {
-            return true;
-        };
+        let (replica, progress) = (leader.replica, leader.progress);
         let counts = |node: NodeId| match self.evidence.reports.contains_key(&node) {
             true => self.state_under(Some(leader), node).is_working(),
             false => progress.has_lease && progress.responding.contains(&node.0),
@@ -491,20 +463,17 @@ impl<'a> ShardView<'a> {
 
     /// Returns a leader that keeps its lease but cannot commit, because too many disks or threads hang.
     fn blocked_leader(&self) -> Option<Leader<'a>> {
-        self.evidence.current().find_map(|(node, _)| {
-            let replica = self.report_of(node)?;
-            let progress = replica.leading.as_ref()?;
+        self.claimants().find(|leader| {
+            let (replica, progress) = (leader.replica, leader.progress);
             let responds =
                 |voter: NodeId| progress.responding.contains(&voter.0) && !self.is_stalled(voter);
-            let is_blocked = progress.has_lease && !has_majority(&replica.voter_sets(), responds);
-            let report = Some((replica, progress));
-            is_blocked.then_some(Leader { node, report })
+            progress.has_lease && !has_majority(&replica.voter_sets(), responds)
         })
     }
 
     /// Returns a leader that did not respond, although a follower receives its heartbeats.
     fn unreachable_leader(&self) -> Option<NodeId> {
-        self.evidence.current().find_map(|(node, report)| {
+        self.evidence.responses().find_map(|(node, report)| {
             let leader = self.report_of(node)?.live_leader?;
             let is_hidden = !self.evidence.reports.contains_key(&NodeId(leader));
             (is_hidden && report.linked.contains(&leader)).then_some(NodeId(leader))
@@ -513,7 +482,7 @@ impl<'a> ShardView<'a> {
 
     /// Returns the voter sets and the learners, according to the best-informed replica.
     fn membership(&self, leader: Option<&Leader<'a>>) -> (Vec<Vec<NodeId>>, Vec<NodeId>) {
-        let leading = leader.and_then(|leader| Some(leader.report?.0));
+        let leading = leader.map(|leader| leader.replica);
         if let (None, Some(survivor)) = (leading, self.record.recovery.survivor) {
             return (vec![vec![survivor]], Vec::new());
         }
@@ -562,15 +531,5 @@ impl<'a> ShardView<'a> {
         self.holders().any(can_win)
             || (voter_sets.iter().flatten().any(is_unknown)
                 && has_majority(voter_sets, |voter| grants(voter, None)))
-    }
-
-    fn dispensable_under(&self, leader: NodeId) -> BTreeSet<NodeId> {
-        let Some(PeerReport::Older(reports)) = self.evidence.reports.get(&leader) else {
-            return BTreeSet::new();
-        };
-        let safe = reports
-            .iter()
-            .filter(|(_, report)| report.is_safe(self.record.id));
-        safe.map(|(gone, _)| *gone).collect()
     }
 }

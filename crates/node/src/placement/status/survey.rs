@@ -1,18 +1,14 @@
 //! Collects the nodes' reports, and turns them into a [`ShardSurvey`].
-//!
-//! A release without [`FeatureLevel::REPLICA_REPORTS`] reports only which shards it leads with a
-//! lease, and whether they keep a quorum without a given node. It is asked that for every member.
 
 use super::report::NodeReport;
 use super::shard::{Evidence, ShardHealth, ShardRecord, ShardState};
 use crate::cluster::rpc::AdminRequest;
 use crate::placement::PlacementView;
-use crate::placement::quorum_critical::QuorumReport;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait before reporting a shard as leaderless. An election takes less.
@@ -36,14 +32,6 @@ pub struct ShardSurvey {
     is_complete: bool,
 }
 
-/// A node's response to a survey.
-#[derive(Clone, Debug)]
-pub(crate) enum PeerReport {
-    Current(NodeReport),
-    /// The responses of an older release, by the node that they assume to be gone.
-    Older(BTreeMap<NodeId, QuorumReport>),
-}
-
 impl ShardSurvey {
     /// Returns one shard, unless it is retired or does not exist.
     pub fn shard(&self, id: ShardId) -> Option<&ShardHealth> {
@@ -55,15 +43,6 @@ impl ShardSurvey {
     /// to stop.
     pub fn is_dependable(&self, node: NodeId) -> bool {
         self.routing.contains(&node) && !self.leaving.contains(&node)
-    }
-}
-
-impl PeerReport {
-    fn may_route(&self) -> bool {
-        match self {
-            Self::Current(report) => report.may_route,
-            Self::Older(reports) => reports.values().all(|report| report.may_route),
-        }
     }
 }
 
@@ -121,24 +100,24 @@ impl PlacementView {
 
     async fn survey_of(&self, only: Option<ShardId>) -> ShardSurvey {
         let (me, linked) = (self.cluster.id(), self.cluster.linked_peers());
-        let members: BTreeMap<NodeId, bool> = {
+        let members: BTreeSet<NodeId> = {
             let table = self.cluster.metadata().table().read();
-            table.nodes().map(|node| (node.id, node.up)).collect()
+            table.nodes().map(|node| node.id).collect()
         };
-        let peers = linked.into_iter().filter(|node| members.contains_key(node));
+        let peers = linked.into_iter().filter(|node| members.contains(node));
         let asked: Vec<NodeId> = peers.chain([me]).collect();
-        let mut reports = self.collect_reports(&asked, &members, only).await;
+        let mut reports = self.collect_reports(&asked, only).await;
         let is_complete = reports.len() == asked.len();
         if !is_complete {
             // A node may have failed a moment ago, when its peers still counted it.
             let responsive: Vec<NodeId> = reports.into_keys().collect();
-            reports = self.collect_reports(&responsive, &members, only).await;
+            reports = self.collect_reports(&responsive, only).await;
         }
         let (records, evidence) = self.combine_with_table(reports, only);
         let routing = evidence
             .reports
             .iter()
-            .filter(|(_, report)| report.may_route());
+            .filter(|(_, report)| report.may_route);
         ShardSurvey {
             shards: records
                 .into_iter()
@@ -161,7 +140,7 @@ impl PlacementView {
 
     fn combine_with_table(
         &self,
-        reports: BTreeMap<NodeId, PeerReport>,
+        reports: BTreeMap<NodeId, NodeReport>,
         only: Option<ShardId>,
     ) -> (Vec<ShardRecord>, Evidence) {
         let is_table_current = self.cluster.metadata().may_route();
@@ -188,12 +167,11 @@ impl PlacementView {
     async fn collect_reports(
         &self,
         nodes: &[NodeId],
-        members: &BTreeMap<NodeId, bool>,
         only: Option<ShardId>,
-    ) -> BTreeMap<NodeId, PeerReport> {
+    ) -> BTreeMap<NodeId, NodeReport> {
         let until = Instant::now() + RESPONSE_TIMEOUT;
         let requests = nodes.iter().map(|&node| async move {
-            Some((node, self.request_report(node, members, only, until).await?))
+            Some((node, self.request_report(node, only, until).await?))
         });
         join_all(requests).await.into_iter().flatten().collect()
     }
@@ -201,27 +179,14 @@ impl PlacementView {
     async fn request_report(
         &self,
         node: NodeId,
-        members: &BTreeMap<NodeId, bool>,
         only: Option<ShardId>,
         until: Instant,
-    ) -> Option<PeerReport> {
+    ) -> Option<NodeReport> {
         if node == self.cluster.id() {
-            return Some(PeerReport::Current(self.local_report(only)));
+            return Some(self.local_report(only));
         }
-        if self.cluster.transport()?.peer_level(node)? >= FeatureLevel::REPLICA_REPORTS {
-            let shard = only.map(|shard| shard.0);
-            let request = AdminRequest::Replicas { shard };
-            let report = self.cluster.admin_request(node, &request, until).await;
-            return report.map(PeerReport::Current);
-        }
-        let requests = members.keys().copied().map(|gone| async move {
-            let request = AdminRequest::QuorumWithout { node: gone.0 };
-            Some((
-                gone,
-                self.cluster.admin_request(node, &request, until).await?,
-            ))
-        });
-        let reports: Option<_> = join_all(requests).await.into_iter().collect();
-        reports.map(PeerReport::Older)
+        let shard = only.map(|shard| shard.0);
+        let request = AdminRequest::Replicas { shard };
+        self.cluster.admin_request(node, &request, until).await
     }
 }

@@ -3,9 +3,7 @@
 use super::loss::NotLost;
 use super::report::{Condition, LeaderReport, NodeReport, ReplicaReport};
 use super::shard::{Evidence, ReplicaState, ShardHealth, ShardRecord, ShardState};
-use super::survey::PeerReport;
 use crate::placement::catch_up::awaited_shards;
-use crate::placement::quorum_critical::QuorumReport;
 use crate::placement::stop_turn::{StopIntent, delays_stop};
 use warren_model::ring::{RecoveryEpoch, ShardRecovery};
 use warren_model::{NodeId, ShardId};
@@ -23,7 +21,7 @@ struct Scene {
 impl Scene {
     fn new(voters: &[u64]) -> Self {
         let members = (1..=7).map(NodeId);
-        let report = |node| (node, PeerReport::Current(NodeReport::default()));
+        let report = |node| (node, NodeReport::default());
         let mut scene = Self {
             record: ShardRecord {
                 id: ShardId(0),
@@ -50,10 +48,7 @@ impl Scene {
     }
 
     fn node(&mut self, node: u64) -> &mut NodeReport {
-        match self.evidence.reports.get_mut(&NodeId(node)) {
-            Some(PeerReport::Current(report)) => report,
-            Some(PeerReport::Older(_)) | None => panic!("node {node} has no report"),
-        }
+        self.evidence.reports.get_mut(&NodeId(node)).unwrap()
     }
 
     fn replica(&mut self, node: u64) -> &mut ReplicaReport {
@@ -340,15 +335,6 @@ fn shard_placed_away_from_a_node_that_is_down_is_not_lost() {
 }
 
 #[test]
-fn shard_placed_away_from_an_older_release_is_not_lost() {
-    let mut scene = Scene::new(&[3]);
-    scene.replace(3, 4);
-    let older = PeerReport::Older(std::collections::BTreeMap::new());
-    scene.evidence.reports.insert(NodeId(7), older);
-    assert_eq!(scene.health().loss, Err(NotLost::OlderRelease(ids(&[7]))));
-}
-
-#[test]
 fn membership_of_a_partly_refilled_replica_is_not_trusted() {
     // Node 2 was removed long ago, and node 1 has not been refilled up to that change.
     let mut scene = Scene::new(&[1, 2]);
@@ -420,35 +406,6 @@ fn superseded_group_is_ignored_until_the_survivor_is_lost_too() {
     assert_eq!(scene.health().loss, Err(NotLost::CanElect));
     scene.replace(1, 4);
     assert_eq!(scene.survivors(), (vec![2, 3], false));
-}
-
-#[test]
-fn older_release_is_believed_as_leader_and_prevents_a_verdict_of_loss() {
-    let older = |json: &str| {
-        let report = |gone: u64| {
-            let json = json.replace("SAFE", if gone == 2 { "" } else { "0" });
-            (
-                NodeId(gone),
-                serde_json::from_str::<QuorumReport>(&json).unwrap(),
-            )
-        };
-        PeerReport::Older((1..=7).map(report).collect())
-    };
-    let mut scene = Scene::new(&[1, 2, 3]);
-    scene
-        .evidence
-        .reports
-        .insert(NodeId(1), older(r#"{"led": [0], "shards": [SAFE]}"#));
-    let health = scene.health();
-    assert_eq!(
-        (health.state, health.leader),
-        (ShardState::Running, Some(NodeId(1)))
-    );
-    assert!(health.depends_on(NodeId(2)) && !health.depends_on(NodeId(3)));
-
-    let mut scene = lost_two_of_three();
-    scene.evidence.reports.insert(NodeId(4), older("{}"));
-    assert_eq!(scene.health().loss, Err(NotLost::OlderRelease(ids(&[4]))));
 }
 
 #[test]

@@ -5,14 +5,14 @@
 //! shared body. Only the first transmission of a batch shares anything; a batch that is sent again
 //! after a failover is complete.
 
-use crate::alarms::body_cache;
 use crate::cluster::batch_group::{BatchGroup, GroupMember};
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::publish::{BatchTarget, Publisher};
+use crate::reclaim::body_cache;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_consensus::{BodySpan, SharedBody};
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 
 /// The runs in the batches that a publisher is assembling.
 #[derive(Default)]
@@ -93,12 +93,9 @@ impl Publisher {
     }
 
     fn can_share(&self, runs: &SharedRuns) -> bool {
-        let cluster = &self.handles.cluster;
-        let bytes_max = body_cache::body_bytes_max(&self.handles.alarms);
+        let bytes_max = body_cache::body_bytes_max(&self.handles.alarms.memory);
         let fits = |index: &u16| self.outgoing[usize::from(*index)].block.len() <= bytes_max;
-        cluster.level() >= FeatureLevel::SHARED_BODIES
-            && !self.is_memory_scarce
-            && runs.batches.iter().all(fits)
+        !self.is_memory_scarce && runs.batches.iter().all(fits)
     }
 
     fn flush_group(&mut self, runs: &SharedRuns, linked: &[NodeId]) {

@@ -2,7 +2,7 @@
 //!
 //! The node [retains](crate::cluster::retained) a batch for a peer. While that peer is unresponsive, the
 //! batch *waits*: it leaves the publisher's window, and its items are *waived*, which reports them as
-//! neutral. Below feature level 10, a batch is sent once and fails with its link.
+//! neutral.
 //!
 //! Invariant: a confirmed message is in at least one queue, because its last item is not waived. The
 //! exception is a message only for the QoS 0 queues of clean MQTT sessions, which promise nothing.
@@ -15,7 +15,7 @@ use crate::publish::Publisher;
 use crate::publish::outcomes::ItemOutcome;
 use std::collections::BTreeMap;
 use warren_model::mqtt::queues::QueueKind;
-use warren_model::{FeatureLevel, NodeId, QueueId};
+use warren_model::{NodeId, QueueId};
 
 /// A tagged item for a peer, whose message also has other queues.
 pub(in crate::publish) struct FanoutItem {
@@ -71,7 +71,6 @@ impl WorkerBatches {
 
 struct WorkerBatch {
     node: NodeId,
-    is_retained: bool,
     bytes: usize,
     items: usize,
     /// See [`TaggedItems::queues`].
@@ -103,11 +102,8 @@ impl Publisher {
         if block.capacity() > bytes + bytes / 8 {
             block.shrink_to_fit();
         }
-        let is_retained = address.node != self.id.node
-            && self.handles.cluster.level() >= FeatureLevel::GRACE_PERIODS;
         let in_flight = WorkerBatch {
             node: address.node,
-            is_retained,
             bytes,
             items: items.len(),
             queues: tagged.queues(&items),
@@ -126,7 +122,7 @@ impl Publisher {
             block: block.into(),
         };
         let messenger = &self.handles.messenger;
-        let dispatch = match is_retained {
+        let dispatch = match address.node != self.id.node {
             true => messenger.send_retained(address, batch),
             false => messenger
                 .send_to_worker(address, ToQueueLeader::Publish(batch))
@@ -155,12 +151,8 @@ impl Publisher {
             .in_flight
             .iter()
             .filter(|(_, batch)| batch.node == node);
-        let lost = Vec::from_iter(lost.map(|(number, batch)| (*number, batch.is_retained)));
-        for (number, is_retained) in lost {
-            match is_retained {
-                true => self.let_batch_wait(number),
-                false => self.fail_batch(number),
-            }
+        for number in Vec::from_iter(lost.map(|(number, _)| *number)) {
+            self.let_batch_wait(number);
         }
     }
 
@@ -222,7 +214,7 @@ impl Publisher {
             return;
         };
         // If every message is nacked, resending them would only duplicate the client's retries.
-        if batch.is_retained && batch.tagged.len() == batch.items {
+        if batch.node != self.id.node && batch.tagged.len() == batch.items {
             let retained = self.handles.messenger.retained.of(batch.node);
             retained.lock().remove((self.id.number, number));
         }

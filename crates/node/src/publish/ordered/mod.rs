@@ -10,8 +10,8 @@ mod write_checks;
 
 use super::outcomes::ItemOutcome;
 use super::request::{recoveries_of, request_once};
-use super::routing::HeaderRouting;
 use super::routing::routes::Hop;
+use super::routing::{HeaderRouting, record_flags};
 use super::{Hops, OutgoingMessage, PublishHandles, PublishTag, Publisher, PublishingUser};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::{QueueOperation, QueueRequestKind, QueueResponse};
@@ -136,7 +136,7 @@ impl Publisher {
         };
         let hops = self.find_hops(vhost, &message, checks)?;
         let routing = HeaderRouting {
-            flags: self.flags(&hops, &properties).unwrap_or_default(),
+            flags: record_flags(&hops, &properties),
             ..HeaderRouting::default()
         };
         self.order = order;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_consensus::ShardStatus;
-use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
+use warren_model::{NodeId, ShardId, mutant};
 use warren_shard_store::repair::lookup::{Answer, Answers};
 use warren_shard_store::repair::salvage::Salvage;
 use warren_shard_store::repair::{DamagedSource, MessageKey, Patch};
@@ -20,7 +20,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// What the other replicas have contributed to a round.
 #[derive(Debug, Default)]
 pub(crate) struct PeerResults {
-    pub(super) has_peers: bool,
     /// The number of messages that they have supplied.
     pub(super) fetched: u64,
     /// The messages that each of them has answered that it will never have.
@@ -39,13 +38,7 @@ pub(super) async fn from_peers(
         return PeerResults::default();
     };
     let (me, members) = (handles.cluster.id(), members_of(&status));
-    let mut results = PeerResults {
-        has_peers: members.iter().any(|member| *member != me),
-        ..PeerResults::default()
-    };
-    if handles.cluster.level() < FeatureLevel::MESSAGE_REPAIR {
-        return results;
-    }
+    let mut results = PeerResults::default();
     // A replica whose log ends before this entry can only catch up by a snapshot, which has to
     // carry the damaged messages.
     let log_resumes_at = match source {

@@ -138,7 +138,7 @@ fn replay(
         .keep_evidence(&name, note, None)
         .map_err(io::Error::other)?;
     handles.counters.repairs.evidence_changed.notify_one();
-    let checkpoint = Checkpoint::new(&mut replica, generation, &position, handles.cluster.level());
+    let checkpoint = Checkpoint::new(&mut replica, generation, &position);
     checkpoint.write().map_err(io::Error::other)?;
     tracing::error!(
         shard = shard.0,

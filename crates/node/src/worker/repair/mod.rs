@@ -29,13 +29,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use warren_model::{FeatureLevel, ShardId};
+use warren_model::ShardId;
 use warren_queue::leader::QueueLeader;
 use warren_shard_store::repair::replacement::WrittenReplacement;
 use warren_shard_store::repair::salvage::{Inspection, Salvage};
 use warren_shard_store::repair::{DamagedSource, Failure, Fault, StoredChunk};
 use warren_shard_store::{Generation, ShardReplica, StoreId};
-use warren_storage::{Purpose, Scan, Space, StorageError, StorageLocation};
+use warren_storage::{Purpose, Scan, StorageError};
 
 /// How often a damaged replica checks whether its Raft group has started.
 const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -263,21 +263,6 @@ impl Worker {
         }
         match source {
             _ if has_cached => replica.store.damage.retry_soon(source, self.now.monotonic),
-            // Peers of an older release can only replace this node's data as a whole.
-            _ if lacking > 0 && self.now.level < FeatureLevel::MESSAGE_REPAIR => {
-                let is_lost = effect.is_permanent || fault == Fault::MostMissing;
-                // After a crash, the local table may date from before the level rose.
-                if peers.has_peers && is_lost && self.now.table_is_current {
-                    let location = StorageLocation::State {
-                        space: Space::Message,
-                    };
-                    let error = StorageError::Corrupt {
-                        detail: cause,
-                        location,
-                    };
-                    self.handles.cluster.metadata().report_corruption(&error);
-                }
-            }
             _ if lacking > 0 => {
                 if effect.is_permanent {
                     self.keep_evidence(shard, source, &peers.lost, &cause);
@@ -285,7 +270,7 @@ impl Worker {
             }
             DamagedSource::Chunk(_) => self.replace_chunk(shard, source),
             DamagedSource::Entry(index) => {
-                replica.plan_release(index, limits, self.now.level);
+                replica.plan_release(index, limits);
                 self.schedule_tick(shard);
                 self.execute_plan(shard);
             }

@@ -1,4 +1,4 @@
-//! The formats in which replicas request and return messages, from feature level 9. A request is an
+//! The formats in which replicas request and return messages. A request is an
 //! [`AdminRequest::Messages`](crate::cluster::rpc::AdminRequest), which lists runs of positions. The
 //! response is binary, with big-endian integers and sizes in bytes:
 //!

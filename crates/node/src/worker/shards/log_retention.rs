@@ -7,7 +7,7 @@
 use crate::worker::WorkerHandles;
 use std::time::Duration;
 use warren_consensus::{ReplicaStatus, ShardStatus};
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_shard_store::ShardReplica;
 use warren_storage::Purpose;
 use warren_transport::Timing;
@@ -23,7 +23,6 @@ pub(super) fn entry_needed_by_peers(
     handles: &WorkerHandles,
     shard: ShardId,
     replica: &mut ShardReplica,
-    level: FeatureLevel,
 ) -> Option<u64> {
     let (status, linked) = (
         handles.shards.status(shard)?,
@@ -44,7 +43,7 @@ pub(super) fn entry_needed_by_peers(
     let limits = handles.cluster.settings().logs;
     // Sending a snapshot instead pays off only if it is smaller than the missing entries.
     let bytes_max = limits.log_bytes_max.saturating_mul(LAG_FACTOR_MAX);
-    let bytes_max = bytes_max.max(replica.snapshot_bytes(limits, level));
+    let bytes_max = bytes_max.max(replica.snapshot_bytes(limits));
     let mut pins = std::mem::take(&mut replica.pins);
     let may_keep = |after: u64, overruns: Option<u32>| {
         let bytes = replica.log_bytes_from(after + 1);

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use warren_model::{FeatureLevel, ShardId};
+use warren_model::ShardId;
 use warren_shard_store::checkpoint::{self, Checkpoint};
 use warren_shard_store::repair::DamagedSource;
 use warren_shard_store::{
@@ -150,7 +150,7 @@ impl Worker {
             return;
         };
         let generation = generation_of(&self.handles, shard, replica);
-        let checkpoint = Checkpoint::new(replica, generation, position, self.now.level);
+        let checkpoint = Checkpoint::new(replica, generation, position);
         self.run_in_order(shard, move || drop(done.send(checkpoint.write())));
     }
 
@@ -158,7 +158,7 @@ impl Worker {
     pub(in crate::worker) fn reclaim(&mut self, shard: ShardId) {
         self.schedule_tick(shard);
         if let Some(replica) = self.replicas.get_mut(&shard)
-            && replica.plan_after_apply(self.handles.cluster.settings().logs, self.now.level)
+            && replica.plan_after_apply(self.handles.cluster.settings().logs)
         {
             self.execute_plan(shard);
         }
@@ -167,11 +167,7 @@ impl Worker {
     /// See [`ShardReplica::record_wasted_reads`].
     pub(in crate::worker) fn record_wasted_reads(&mut self, shard: ShardId, bytes: u64) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.record_wasted_reads(
-                bytes,
-                self.handles.cluster.settings().logs,
-                self.now.level,
-            );
+            replica.record_wasted_reads(bytes, self.handles.cluster.settings().logs);
             self.execute_plan(shard);
         }
     }
@@ -211,7 +207,7 @@ impl Worker {
             let limits = self.handles.cluster.settings().logs;
             self.invalidate_index_memory(shard);
             if let Some(replica) = self.replicas.get_mut(&shard)
-                && replica.tick(log_bytes, limits, self.now.level)
+                && replica.tick(log_bytes, limits)
             {
                 self.schedule_tick(shard);
                 self.execute_plan(shard);
@@ -233,11 +229,11 @@ impl Worker {
 
     /// Starts the shard's next job, and lets its Raft group checkpoint and purge if that is due.
     pub(in crate::worker) fn execute_plan(&mut self, shard: ShardId) {
-        let (handles, level) = (self.handles.clone(), self.now.level);
+        let handles = self.handles.clone();
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return;
         };
-        let job = replica.next_job(handles.cluster.settings().logs, level, |request| {
+        let job = replica.next_job(handles.cluster.settings().logs, |request| {
             handles
                 .storage
                 .budget()
@@ -250,7 +246,7 @@ impl Worker {
         }
         let leads = self.leaders.contains_key(&QueueGroup::Shard(shard));
         let slowest = |replica: &mut ShardReplica| {
-            leads.then(|| entry_needed_by_peers(&handles, shard, replica, level))?
+            leads.then(|| entry_needed_by_peers(&handles, shard, replica))?
         };
         if let Some(through) = replica.take_release(handles.cluster.settings().logs, slowest) {
             handles.shards.release(shard, through);
@@ -305,8 +301,7 @@ pub(in crate::worker) fn generation_of(
 fn chunk_layout(handles: &WorkerHandles) -> ChunkLayout {
     let cluster = handles.cluster.clone();
     ChunkLayout::by_delivery(move |queue| {
-        let table = cluster.metadata().table();
-        let table = (table.level() >= FeatureLevel::ORDERED_CHUNKS).then(|| table.read())?;
+        let table = cluster.metadata().table().read();
         Some(table.queue_settings(&table.queue_by_id(queue)?))
     })
 }

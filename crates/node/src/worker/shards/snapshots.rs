@@ -58,20 +58,16 @@ impl Worker {
         let generation = generation_of(&self.handles, shard, replica);
         let status = self.handles.shards.status(shard);
         let is_urgent = is_snapshot_urgent(replica, status.as_ref(), self.now.monotonic);
-        let format = (self.handles.cluster.settings().logs, self.now.level);
+        let limits = self.handles.cluster.settings().logs;
         let log = log_reader(&self.handles, shard, replica);
-        let reader = SnapshotReader::new(replica, generation, log, format);
-        let workers = self.handles.workers.clone();
-        let _ = done.send(Ok(if reader.wants_base() {
-            ShardSnapshot::Incremental(Box::new(OutgoingSnapshot {
-                reader,
-                is_urgent,
-                workers,
-                shard,
-            }))
-        } else {
-            ShardSnapshot::Complete(workers.report_read_errors(shard, reader))
-        }));
+        let reader = SnapshotReader::new(replica, generation, log, limits);
+        let snapshot = OutgoingSnapshot {
+            reader,
+            is_urgent,
+            workers: self.handles.workers.clone(),
+            shard,
+        };
+        let _ = done.send(Ok(ShardSnapshot::Incremental(Box::new(snapshot))));
         self.schedule_tick(shard);
     }
 
@@ -81,7 +77,7 @@ impl Worker {
         if let Some(replica) = self.replicas.get_mut(&shard)
             && index <= replica.state.applied()
         {
-            replica.plan_release_despite_peers(index, limits, self.now.level);
+            replica.plan_release_despite_peers(index, limits);
             self.schedule_tick(shard);
             self.execute_plan(shard);
         }
@@ -110,7 +106,7 @@ impl Worker {
         let task = replica.prepare_for_snapshot(
             removed.as_ref(),
             storage.log().entry_bytes(log_group(shard)),
-            (self.handles.cluster.settings().logs, self.now.level),
+            self.handles.cluster.settings().logs,
             storage.budget(),
         );
         self.persistence.base_replies.insert(shard, done);
@@ -172,11 +168,10 @@ impl Worker {
         let (handles, replaces) = (self.handles.clone(), replica.store.id());
         let staged = generation_of(&handles, shard, replica).next();
         self.step_down(shard);
-        let level = self.now.level;
         let install = move || {
             chunks.stage(&staged)?;
             let replica = staging::install(&staged, &position)?;
-            staged.add_checksum(level).map(|()| replica)
+            staged.add_checksum().map(|()| replica)
         };
         self.run_in_order(shard, move || match install() {
             Ok(replica) => {
