@@ -7,17 +7,17 @@ use crate::cluster::directory::assignment::RingAssignment;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use warren_model::QueueId;
 use warren_model::metadata::RecordFlags;
 
 /// Held from the routing of a message to a history queue until its outcome is known.
-pub(crate) type HistoryWrite = Arc<()>;
+pub(crate) type HistoryWrite = Arc<watch::Sender<()>>;
 
 /// This node's activity on history queues.
 #[derive(Default)]
 pub(crate) struct Histories {
-    writes: Mutex<BTreeMap<QueueId, Weak<()>>>,
+    writes: Mutex<BTreeMap<QueueId, Weak<watch::Sender<()>>>>,
     /// Signalled when the routing table may have a new binding that waits for a history.
     pub(crate) replay_needed: Notify,
 }
@@ -35,12 +35,13 @@ impl Histories {
         })
     }
 
-    /// Returns whether a write to the history queue has no outcome yet.
-    pub(crate) fn is_writing(&self, history: QueueId) -> bool {
-        self.writes
-            .lock()
-            .get(&history)
-            .is_some_and(|write| write.strong_count() > 0)
+    /// Waits until the writes to the history queue that are in flight have outcomes.
+    pub(crate) async fn writes_finished(&self, history: QueueId) {
+        let write = self.writes.lock().get(&history).and_then(Weak::upgrade);
+        if let Some(mut receiver) = write.map(|write| write.subscribe()) {
+            // Nothing is sent, so this returns when the last write is dropped.
+            let _ = receiver.changed().await;
+        }
     }
 
     /// Forgets the history queues that have no write in flight.

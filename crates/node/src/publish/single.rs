@@ -4,7 +4,8 @@
 //! mode.
 
 use super::batches::deadlines::OutcomeUnknown;
-use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
+use super::obstacle::RoutingObstacle;
+use super::standalone::{SessionInterrupted, StandalonePublisher};
 use super::{OutgoingMessage, PublishTag, PublishingUser};
 use crate::auth::audit::{self, Actor};
 use crate::auth::principal::Principal;
@@ -90,12 +91,17 @@ pub(crate) async fn publish(
         .alarms
         .decide(Writer::publish(vhost), destinations)?;
     let (outcomes, routed) = loop {
+        let replay = RoutingObstacle::possible_replay(&handles.cluster);
         let started =
             principal.decide(|| start_publish(&mut session, principal, actor, vhost, message));
         match started.await {
             Err(refusal) if RouteError::is_replaying(&refusal) && Instant::now() < until => {
                 // The session must keep handling its inbox while it waits.
-                let _ = tokio::time::timeout(LEASE_POLL_INTERVAL, session.drive()).await;
+                tokio::select! {
+                    biased;
+                    _ = session.drive() => {}
+                    _ = timeout_at(until, replay.wait(&handles.cluster)) => {}
+                }
             }
             result => break result.map_err(PublishError::Refused)?,
         }

@@ -12,12 +12,8 @@ use crate::cluster::wire::ToSession;
 use crate::publish::PublishHandles;
 use crate::tasks;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
-
-/// How often to check whether the node has regained its lease.
-pub(super) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The session has ended, and its pending outcomes are unknown.
 #[derive(Debug, thiserror::Error)]

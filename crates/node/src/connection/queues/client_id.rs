@@ -13,15 +13,11 @@ use crate::connection::ConnectionHandles;
 use crate::connection::topology::exclusives::InFlightCounter;
 use crate::publish::wills;
 use crate::tasks;
-use tokio::time::{Instant, sleep};
 use warren_host::HostReply;
 use warren_model::command::{Binding, Destination};
 use warren_model::mqtt_client::{ClientAction, ClientClaim, WillFate};
-use warren_model::{Backoff, Command, Refusal, SessionId};
-use warren_routing::ClientState;
-
-/// The intervals between the checks whether the previous connection has finished.
-const POLL_INTERVALS: Backoff = Backoff::from_millis(1, 100);
+use warren_model::{Command, Refusal, SessionId};
+use warren_routing::{ClientState, Table};
 
 impl SessionHost {
     /// Serves [`warren_host::HostRequest::ClaimClientId`].
@@ -171,21 +167,16 @@ fn report_dropped_will(
 /// Waits until the earlier connections with the id have finished. One whose node does not respond is
 /// not waited for.
 async fn wait_for_predecessors(handles: &ConnectionHandles, session: SessionId) {
-    let must_wait = || {
-        let table = handles.cluster.metadata().table().read();
+    let have_finished = |table: &Table| {
         let Some(own) = table
             .mqtt_client(session)
             .filter(|own| own.state == ClientState::Connected)
         else {
-            return false;
+            return true;
         };
         let mut others = table.mqtt_clients_with_id(&own.vhost, &own.client_id);
-        others
-            .any(|(other, client)| other != session && !table.has_mqtt_client_ended(other, client))
+        others.all(|(other, client)| other == session || table.has_mqtt_client_ended(other, client))
     };
-    let (until, mut pause) = (Instant::now() + COMMAND_TIMEOUT, POLL_INTERVALS.min);
-    while must_wait() && Instant::now() < until {
-        sleep(pause).await;
-        pause = POLL_INTERVALS.after(pause);
-    }
+    let metadata = handles.cluster.metadata();
+    metadata.wait_until(COMMAND_TIMEOUT, have_finished).await;
 }

@@ -6,10 +6,12 @@ use crate::cluster::Cluster;
 use crate::cluster::wire::ToSession;
 use crate::config::Settings;
 use crate::publish::Publisher;
-use crate::publish::standalone::LEASE_POLL_INTERVAL;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::ShardId;
+
+/// How soon a batch that was withheld is examined again.
+const WITHHELD_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 const OUTCOME_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 /// The time that a node gets to reconnect after a silence of the whole grace period.
@@ -185,7 +187,7 @@ impl Publisher {
             Some(first.held_at + late_after(cluster.settings())).filter(|at| *at > now)
         });
         let is_withheld = self.to_shards.values().any(|to| to.is_withheld);
-        let retry = is_withheld.then(|| now + LEASE_POLL_INTERVAL);
+        let retry = is_withheld.then(|| now + WITHHELD_RETRY_DELAY);
         first.chain(oldest).chain(late).chain(retry).min()
     }
 }

@@ -6,8 +6,11 @@
 
 mod presence;
 
-use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
+use super::obstacle::RoutingObstacle;
+use super::standalone::{SessionInterrupted, StandalonePublisher};
 use super::{OutgoingMessage, PublishHandles};
+use crate::alarms::RECHECK_INTERVAL;
+use crate::cluster::Cluster;
 use crate::cluster::wire::NodeMessage;
 use crate::events::{ClientObject, Event, PresenceUpdate, Report};
 use presence::{Ended, Presence};
@@ -79,13 +82,14 @@ pub(crate) async fn publish_events(handles: Arc<PublishHandles>) {
         updates: Vec::new(),
         flushes: Vec::new(),
     };
-    let mut reports = Vec::new();
+    let (cluster, mut reports, mut obstacle) = (task.handles.cluster.clone(), Vec::new(), None);
     loop {
         let timeout = task.timeout();
         tokio::select! {
             biased;
             step = drive(&mut task.session) => task.handle_step(step),
             _ = receiver.recv_many(&mut reports, REPORTS_PER_ITERATION) => {}
+            () = wait_for(obstacle, &cluster) => {}
             () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => {
                 if timeout == Some(LINGER) && task.is_idle() {
                     task.session = None;
@@ -96,7 +100,7 @@ pub(crate) async fn publish_events(handles: Arc<PublishHandles>) {
             task.handle_report(report).await;
         }
         task.adopt_orphans();
-        task.publish_backlog();
+        obstacle = task.publish_backlog();
         task.send_updates();
         task.finish_if_idle();
     }
@@ -109,16 +113,24 @@ async fn drive(session: &mut Option<StandalonePublisher>) -> Result<(), SessionI
     }
 }
 
+async fn wait_for(obstacle: Option<RoutingObstacle>, cluster: &Cluster) {
+    match obstacle {
+        Some(obstacle) => obstacle.wait(cluster).await,
+        None => std::future::pending().await,
+    }
+}
+
 fn closed_update((session, object): (SessionId, ClientObject)) -> PresenceUpdate {
     PresenceUpdate::Closed(session, object)
 }
 
 impl EventTask {
     fn timeout(&self) -> Option<Duration> {
-        if !self.backlog.is_empty() {
-            Some(LEASE_POLL_INTERVAL)
-        } else if self.presence.has_orphans() {
+        if self.presence.has_orphans() {
             Some(ORPHAN_CHECK_INTERVAL)
+        } else if !self.backlog.is_empty() {
+            // A report announces a new link, but nothing announces that its wait has timed out.
+            Some(RECHECK_INTERVAL)
         } else {
             self.session.is_some().then_some(LINGER)
         }
@@ -269,14 +281,15 @@ impl EventTask {
     }
 
     /// Publishes waiting events as far as the links, the lease and the window allow.
-    fn publish_backlog(&mut self) {
+    fn publish_backlog(&mut self) -> Option<RoutingObstacle> {
         if self.backlog.is_empty() || self.awaits_link() {
-            return;
+            return None;
         }
         let (handles, cluster) = (&self.handles, &self.handles.cluster);
         if !cluster.metadata().may_route() {
-            return;
+            return Some(RoutingObstacle::NoLease);
         }
+        let (replay, mut obstacle) = (RoutingObstacle::possible_replay(cluster), None);
         let session = self
             .session
             .get_or_insert_with(|| StandalonePublisher::open(handles));
@@ -309,6 +322,7 @@ impl EventTask {
                 }
                 if !vhosts.iter().all(|vhost| self.published_in.contains(vhost)) {
                     self.backlog.push_front(waiting);
+                    obstacle = Some(replay);
                     break;
                 }
                 self.updates.extend(waiting.ends.map(closed_update));
@@ -318,6 +332,7 @@ impl EventTask {
         }
         session.publisher.flush();
         self.is_overflowing &= !self.backlog.is_empty();
+        obstacle
     }
 
     fn send_updates(&mut self) {

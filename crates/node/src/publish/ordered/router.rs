@@ -9,12 +9,14 @@
 //! - Publishes to a shard without a majority fail early if they fill the session's window.
 
 use crate::publish::internal::{LINGER, REOPEN_DELAY};
+use crate::publish::obstacle::RoutingObstacle;
 use crate::publish::outcomes::ItemOutcome;
-use crate::publish::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
+use crate::publish::standalone::{SessionInterrupted, StandalonePublisher};
 use crate::publish::{OutgoingMessage, PublishHandles, PublishTag, Publisher};
 use crate::tasks;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 use warren_model::QueueId;
@@ -25,6 +27,9 @@ use warren_model::mqtt::native::MqttPart;
 use warren_queue::protocol::store::RoutingFailure;
 use warren_queue::{DeadLetter, RoutedPublish};
 use warren_routing::RouteError;
+
+/// How often the owner is asked whether it still holds the publishes.
+const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The leader that a router works for.
 pub(crate) trait RouterOwner: Send + 'static {
@@ -135,7 +140,7 @@ impl<O: RouterOwner> RouterTask<O> {
                 self.accept(Some(request));
             }
             let waiting = self.waiting.len();
-            self.dispatch(&mut session.publisher);
+            let obstacle = self.dispatch(&mut session.publisher);
             if !self.results.is_empty() || self.waiting.len() < waiting {
                 let sent_end = self.sent.keys().next_back().map_or(0, |last| last + 1);
                 self.owner
@@ -153,7 +158,14 @@ impl<O: RouterOwner> RouterTask<O> {
                     session.publisher.expire_blocking_batches()?;
                 }
             }
-            let must_poll = !self.waiting.is_empty() && session.publisher.has_room();
+            let must_retry = !self.waiting.is_empty() && session.publisher.has_room();
+            let cluster = self.handles.cluster.clone();
+            let retry = async {
+                match obstacle {
+                    Some(obstacle) => obstacle.wait(&cluster).await,
+                    None => sleep(HOLD_POLL_INTERVAL).await,
+                }
+            };
             let is_idle = self.waiting.is_empty() && self.sent.is_empty();
             tokio::select! {
                 biased;
@@ -162,7 +174,7 @@ impl<O: RouterOwner> RouterTask<O> {
                     step?;
                 }
                 request = self.requests.recv() => self.accept(request),
-                () = sleep(LEASE_POLL_INTERVAL), if must_poll => {}
+                () = retry, if must_retry => {}
                 () = sleep(LINGER), if is_idle => break,
             }
         }
@@ -170,16 +182,20 @@ impl<O: RouterOwner> RouterTask<O> {
     }
 
     /// Sends the waiting publishes, as far as the lease, the owner and the window allow.
-    fn dispatch(&mut self, publisher: &mut Publisher) {
-        let metadata = self.handles.cluster.metadata();
-        if self.waiting.is_empty() || !metadata.may_route() || self.owner.is_held() {
-            return;
+    fn dispatch(&mut self, publisher: &mut Publisher) -> Option<RoutingObstacle> {
+        if self.waiting.is_empty() || self.owner.is_held() {
+            return None;
         }
+        if !self.handles.cluster.metadata().may_route() {
+            return Some(RoutingObstacle::NoLease);
+        }
+        let replay = RoutingObstacle::possible_replay(&self.handles.cluster);
         while publisher.has_room()
             && let Some(copy) = self.waiting.pop_front()
         {
             let Some(outcomes_left) = self.route(publisher, &copy) else {
-                return self.waiting.push_front(copy);
+                self.waiting.push_front(copy);
+                return Some(replay);
             };
             let sent = Sent {
                 copy,
@@ -191,6 +207,7 @@ impl<O: RouterOwner> RouterTask<O> {
                 _ => drop(self.sent.insert(sent.copy.position, sent)),
             }
         }
+        None
     }
 
     /// Returns the number of outcomes to expect, or `None` if the publish must wait.
