@@ -27,7 +27,7 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Decides from the statement of an admitted peer whether to link with it. The dialler decides
-    /// first. Not called if either node is below feature level 10.
+    /// first.
     fn verify(&self, peer: &Hello, statement: &[u8]) -> Result<(), AdmitError> {
         let _ = (peer, statement);
         Ok(())

@@ -22,7 +22,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use warren_model::FeatureLevel;
 
 /// The number of intervals for which a notice is valid.
 const VALID_INTERVALS: u32 = 3;
@@ -137,8 +136,7 @@ pub(crate) async fn watch_ticks(inner: Arc<TransportState>, endpoint: PeerEndpoi
 
 /// Only the stalled runtime removes links, so this also reaches the peers that have dropped theirs.
 fn notify_peers(inner: &Arc<TransportState>, purpose: Purpose, validity: Duration) {
-    let peers = inner.all_links().into_iter();
-    for link in peers.filter(|link| link.hello.level >= FeatureLevel::NODE_CONDITIONS) {
+    for link in inner.all_links() {
         let notice = send_notice(inner.clone(), purpose, link.remote_address);
         tokio::spawn(timeout(validity, notice));
     }

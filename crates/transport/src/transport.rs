@@ -41,7 +41,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 use warren_memory::Ledger;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 
 /// A handle to a node's peer links. Clones share one transport, which runs until
 /// [`Transport::shutdown`].
@@ -135,7 +135,7 @@ impl Transport {
             round_trip_max: config.round_trip_max,
             thread_ports: thread_links::announced_ports(&config, local, &threads),
             claim: None,
-            process: handshake::duplicate::new_process_id(&config),
+            process: Some(handshake::duplicate::new_process_id(&config)),
         };
         let handshake_timeout = handshake::handshake_timeout(config.idle_timeout);
         let runtime = runtime::Handle::current();
@@ -281,11 +281,6 @@ impl Transport {
             reply = request_on(&link, class, frame, Instant::now() + request_timeout) => reply,
             never = thread_links::close_when_silent(&link, inner.idle_timeout) => match never {},
         }
-    }
-
-    /// Returns the highest feature level that a node supports, or `None` if there is no link.
-    pub fn peer_level(&self, node: NodeId) -> Option<FeatureLevel> {
-        self.inner.link(node).map(|link| link.hello.level)
     }
 
     /// Returns whether a link to the node is established.

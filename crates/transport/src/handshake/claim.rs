@@ -13,7 +13,6 @@
 use crate::transport::TransportState;
 use crate::{Hello, PeerAddress, ServiceState};
 use bytes::{Buf, BufMut};
-use warren_model::FeatureLevel;
 
 /// The most members in a claim. More would not fit in a hello.
 const MEMBERS_MAX: usize = 12;
@@ -34,10 +33,7 @@ impl MemberClaim {
     }
 
     /// Returns the claim to send when dialling `name`, if that is a missing or former member.
-    pub(crate) fn for_dial(inner: &TransportState, own: &Hello, name: &str) -> Option<Self> {
-        if own.level < FeatureLevel::MEMBER_CLAIMS {
-            return None;
-        }
+    pub(crate) fn for_dial(inner: &TransportState, name: &str) -> Option<Self> {
         let mut missing = inner.handler.missing_members();
         let Some(dialled) = missing.iter().position(|member| member.name == name) else {
             return Some(Self {

@@ -15,16 +15,14 @@ use quinn::Connection;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{IpAddr, SocketAddr};
 use tokio::time::{sleep, timeout};
-use warren_model::FeatureLevel;
 
 /// The number of refused processes that are remembered.
 const REMEMBERED_MAX: usize = 64;
 
 /// Returns a random number that distinguishes this process from others with the same data.
-pub(crate) fn new_process_id(config: &Config) -> Option<u64> {
+pub(crate) fn new_process_id(config: &Config) -> u64 {
     let seeded = config.rng_seed.and_then(|seed| seed.first_chunk().copied());
-    let id = seeded.map_or_else(|| RandomState::new().hash_one(()), u64::from_le_bytes);
-    (config.hello.level >= FeatureLevel::VERIFIED_IDENTITY).then_some(id)
+    seeded.map_or_else(|| RandomState::new().hash_one(()), u64::from_le_bytes)
 }
 
 /// Whether a peer runs at the address that it announces. A clone of a machine announces the original's.

@@ -2,10 +2,10 @@
 //!
 //! The wire format is `u32 version`, `u16 len` (the number of bytes that follow), `u8 has_cluster`,
 //! `u128 cluster`, `u64 node`, `u64 incarnation`, the name and the address (each with a `u16`
-//! length), and `u8 level`. From feature level 8, the [`LinkOptions`] follow: `u16 round_trip_max_ms`,
-//! `u8 threads`, and a `u16` port per thread. From feature level 9, a dialler may append a
+//! length), and `u8 level`. The [`LinkOptions`] follow: `u16 round_trip_max_ms`,
+//! `u8 threads`, and a `u16` port per thread. A dialler may append a
 //! [`MemberClaim`]: a `u8` that is 1, `u8 is_current`, `u8 members`, and a `u64` digest per member.
-//! From feature level 10, a `u8` that is 2 and a `u64` process id follow. Integers are little-endian.
+//! A `u8` that is 2 and a `u64` process id follow. Integers are little-endian.
 //!
 //! The version comes first so that incompatible releases can still report the mismatch. Trailing
 //! bytes added by newer releases are ignored.
@@ -35,8 +35,7 @@ pub struct Hello {
     pub level: FeatureLevel,
 }
 
-/// The transport's own settings, which follow the hello. The default describes a release that sends
-/// none.
+/// The transport's own settings, which follow the hello.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LinkOptions {
     pub round_trip_max: RoundTripMax,
@@ -67,6 +66,7 @@ impl LinkOptions {
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
+        // An old release sends none. Its hello must be read, so that the refusal can name the remedy.
         if bytes.is_empty() {
             return Some(Self::default());
         }
@@ -226,7 +226,7 @@ mod tests {
             incarnation: Incarnation(3),
             address: "host:25672".into(),
             version: 9,
-            level: FeatureLevel(3),
+            level: FeatureLevel::NEWEST,
         }
     }
 

@@ -186,7 +186,7 @@ async fn dialler_handshake(
     let own = inner.hello();
     let mut opening_bytes = vec![purpose.byte()];
     opening_bytes.extend(own.encode(&LinkOptions {
-        claim: MemberClaim::for_dial(inner, &own, name),
+        claim: MemberClaim::for_dial(inner, name),
         ..inner.options.clone()
     }));
     send.write_all(&opening_bytes).await.map_err(|e| lost(&e))?;
@@ -218,8 +218,6 @@ async fn dialler_handshake(
             original,
         )
         .map_err(|problem| refuse(connection, problem))?;
-    }
-    if statement::is_exchanged(purpose, &own, &hello) {
         statement::verify(inner, connection, &mut recv, &hello).await?;
         statement::send(inner, &mut send, &hello).await?;
     }
@@ -456,7 +454,7 @@ async fn acceptor_handshake(
     send.write_all(&own.encode(&inner.options))
         .await
         .map_err(|e| lost(&e))?;
-    if requested.is_some_and(|purpose| statement::is_exchanged(purpose, &own, &hello)) {
+    if requested == Some(Purpose::Link) {
         statement::send(inner, &mut send, &observed).await?;
         statement::verify(inner, connection, &mut recv, &observed).await?;
     }

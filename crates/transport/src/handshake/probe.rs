@@ -3,7 +3,7 @@
 //!
 //! The prober connects like a dialler, with [`Purpose::Probe`]. The node verifies its certificate,
 //! and replies with its own hello and one byte for its [`ServiceState`]. The node's state does not
-//! change. A release before feature level 9 refuses the connection, which shows that it is running.
+//! change.
 
 use crate::handshake::hello::LinkOptions;
 use crate::handshake::{self, Purpose, paths, statement};
@@ -48,7 +48,7 @@ impl ServiceState {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeResult {
     /// A node reported its identity, its state, and its [statement](crate::Handler::statement) for the
-    /// prober, which is empty below feature level 10.
+    /// prober.
     Reported(Hello, ServiceState, Vec<u8>),
     /// A node is running there, but one side refused the other.
     Refused,
@@ -133,7 +133,8 @@ pub(super) async fn request_report(
     connection: &Connection,
     own: &Hello,
 ) -> Option<(Hello, LinkOptions, ServiceState, Vec<u8>)> {
-    // An older release compares cluster ids before it reads the purpose, and might fence itself.
+    // A node that still runs an old release compares cluster ids before it reads the purpose, and
+    // might fence itself.
     let own = Hello {
         cluster: None,
         ..own.clone()
@@ -145,10 +146,7 @@ pub(super) async fn request_report(
     let (hello, options) = Hello::read(&mut recv, own.version).await.ok()?;
     let mut state = [0];
     recv.read_exact(&mut state).await.ok()?;
-    let statement = match statement::is_exchanged(Purpose::Probe, &own, &hello) {
-        true => statement::read(&mut recv).await.ok()?,
-        false => Vec::new(),
-    };
+    let statement = statement::read(&mut recv).await.ok()?;
     connection.close(CloseCode::Requested.value(), b"");
     Some((
         hello,
@@ -170,9 +168,7 @@ pub(crate) async fn reply(
     send.write_all(&report)
         .await
         .map_err(|error| Disconnect::Lost(error.to_string()))?;
-    if statement::is_exchanged(Purpose::Probe, &inner.hello(), prober) {
-        statement::send(inner, &mut send, prober).await?;
-    }
+    statement::send(inner, &mut send, prober).await?;
     // Dropping the connection now would discard the report.
     connection.closed().await;
     Ok(())

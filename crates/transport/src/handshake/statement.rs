@@ -1,22 +1,16 @@
 //! Carries the statements by which two nodes verify that they share a history. The transport does not
 //! interpret them; see [`crate::Handler::statement`].
 //!
-//! From feature level 10, each side of a main link sends one on the handshake stream, as a
+//! Each side of a main link sends one on the handshake stream, as a
 //! little-endian `u16` length and the bytes. The acceptor's follows its hello. The dialler sends its
 //! own only after it has accepted that one, so the exchange adds no round trip. The reply to a
 //! probe ends with one too.
 
 use crate::Hello;
-use crate::handshake::{Purpose, refuse};
+use crate::handshake::refuse;
 use crate::link::close::Disconnect;
 use crate::transport::TransportState;
 use quinn::{Connection, ReadExactError, RecvStream, SendStream};
-use warren_model::FeatureLevel;
-
-pub(super) fn is_exchanged(purpose: Purpose, own: &Hello, peer: &Hello) -> bool {
-    matches!(purpose, Purpose::Link | Purpose::Probe)
-        && own.level.min(peer.level) >= FeatureLevel::VERIFIED_IDENTITY
-}
 
 pub(super) async fn send(
     inner: &TransportState,

@@ -5,7 +5,7 @@ use crate::tls::identity::CertificateIdentity;
 use crate::transport::TransportState;
 use crate::{AdmitError, Hello, RoundTripMax};
 use std::net::IpAddr;
-use warren_model::NodeId;
+use warren_model::{FeatureLevel, NodeId};
 
 /// Why a link is refused. Both nodes log the text. In a pair of values, the peer's is the second.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +65,10 @@ pub(crate) enum LinkRefusal {
         ours: RoundTripMax,
         theirs: RoundTripMax,
     },
+    #[error(
+        "node {name:?} runs a release before 1.1.0 (feature level {level}), which cannot share a cluster with this one; stop all nodes and upgrade them together"
+    )]
+    OldRelease { name: String, level: FeatureLevel },
     #[error(transparent)]
     NotAdmitted(AdmitError),
 }
@@ -85,7 +89,7 @@ pub(super) fn verify_peer_name(
 }
 
 /// Checks that this node may link with `peer`: names and ids must differ, clusters and timers must
-/// match, and the handler must admit the peer.
+/// match, its release must be supported, and the handler must admit the peer.
 pub(super) fn validate_peer(
     inner: &TransportState,
     own: &Hello,
@@ -100,6 +104,12 @@ pub(super) fn validate_peer(
             names: names(own, peer),
             ours,
             theirs,
+        });
+    }
+    if peer.level < FeatureLevel::OLDEST_SERVED {
+        return Err(LinkRefusal::OldRelease {
+            name: peer.name.clone(),
+            level: peer.level,
         });
     }
     let (ours, theirs) = (inner.options.round_trip_max, options.round_trip_max);

@@ -4,6 +4,7 @@ use crate::common::{Ca, HandlerEvent, Node, RecordingHandler, config, pair, text
 use std::sync::atomic::Ordering;
 use std::{net::UdpSocket, sync::Arc, time::Duration};
 use tokio::time::Instant;
+use warren_model::FeatureLevel;
 use warren_transport::{
     Config, Incarnation, NodeId, PeerAddress, RequestError, SendFrameError, Tls, TokioNetwork,
     TrafficClass, Transport,
@@ -189,6 +190,28 @@ async fn restarted_dialler_replaces_old_link() {
     let reported = a.transport.refused_peers();
     assert!(matches!(&reported[..], [copy] if copy.name == "b" && !copy.is_wanted));
     assert!(a.is_linked(&b) && a.log.downs() == 1);
+}
+
+#[tokio::test]
+async fn peer_below_the_oldest_served_level_is_refused_with_the_remedy() {
+    let (ca, oldest) = (Ca::new(), FeatureLevel::OLDEST_SERVED);
+    let start = |name, id, level, peers| {
+        let mut config = config(ca.tls(name), name, id, peers);
+        config.hello.level = level;
+        Node::start(config)
+    };
+    let a = start("a", 1, FeatureLevel::NEWEST, vec![]).await;
+    let old = start("b", 2, FeatureLevel(oldest.0 - 1), vec![a.peer()]).await;
+    until("it is refused", || !old.log.refusals().is_empty()).await;
+    let refusal = &old.log.refusals()[0];
+    assert!(
+        refusal.contains("stop all nodes and upgrade them together"),
+        "{refusal}"
+    );
+    assert_eq!(a.log.ups(), 0);
+
+    let supported = start("c", 3, oldest, vec![a.peer()]).await;
+    until("it is linked", || a.is_linked(&supported)).await;
 }
 
 #[tokio::test]

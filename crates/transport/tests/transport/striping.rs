@@ -4,7 +4,6 @@ use crate::common::{Ca, HandlerEvent, Node, config, until};
 use std::cell::Cell;
 use std::sync::mpsc;
 use tokio::runtime::{Builder, Runtime};
-use warren_model::FeatureLevel;
 use warren_transport::{Affinity, Config, Frame, LinkInfo, ShardThreads, TrafficClass};
 
 const CLASS: TrafficClass = TrafficClass::Publish;
@@ -190,17 +189,11 @@ async fn refused_message_leaves_no_gap() {
 }
 
 #[tokio::test]
-async fn older_release_and_peer_without_thread_ports_get_all_on_main_link() {
-    let adjustments: [fn(&mut Config); 2] = [
-        |config| config.hello.level = FeatureLevel(8),
-        |config| config.threads = None,
-    ];
-    for adjust in adjustments {
-        let pair = Pair::start(adjust).await;
-        let has_sent_many = |_: &LinkInfo| pair.sent.get() >= 400;
-        pair.send_until("many are sent", has_sent_many).await;
-        pair.assert_all_arrive_in_order().await;
-        let link = pair.link();
-        assert_eq!((link.thread_links, link.striped_frames), (0, 0));
-    }
+async fn peer_without_thread_ports_gets_all_on_main_link() {
+    let pair = Pair::start(|config| config.threads = None).await;
+    let has_sent_many = |_: &LinkInfo| pair.sent.get() >= 400;
+    pair.send_until("many are sent", has_sent_many).await;
+    pair.assert_all_arrive_in_order().await;
+    let link = pair.link();
+    assert_eq!((link.thread_links, link.striped_frames), (0, 0));
 }

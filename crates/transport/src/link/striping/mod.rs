@@ -13,8 +13,7 @@
 //! A blocked port or a stalled thread therefore only delays messages. The thread that fills a gap handles
 //! the messages behind it, so while it is suspended, the peer's later messages and `link_down` wait.
 //!
-//! Two nodes stripe if both support feature level 9 and have at least two shard threads. They decide that
-//! when they connect, so a change of the cluster's level has no effect on it.
+//! Two nodes stripe if both have at least two shard threads.
 //!
 //! # Invariants
 //! - The handler sees each message once and in order. Only the loss of the main link loses any, and
@@ -47,7 +46,7 @@ use query::{LinkToken, Progress};
 use receiver::StripeReceiver;
 use std::sync::Arc;
 use warren_memory::Pool;
-use warren_model::{FeatureLevel, ShardId};
+use warren_model::ShardId;
 
 /// The classes whose messages can be striped.
 const STRIPED: [TrafficClass; 2] = [TrafficClass::Publish, TrafficClass::Delivery];
@@ -125,8 +124,7 @@ pub(crate) fn prepare(inner: &TransportState, main: &mut Link) {
         ..Receivers::default()
     });
     let (local, remote) = (inner.threads.len(), main.thread_ports.len());
-    if inner.hello().level.min(main.hello.level) >= FeatureLevel::STRIPING && local.min(remote) > 1
-    {
+    if local.min(remote) > 1 {
         let sender = |class| StripeSender::new(class, local.max(remote), inner.limits.stripe_bytes);
         main.stripe_senders = STRIPED.map(sender).into();
     }

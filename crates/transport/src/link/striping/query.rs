@@ -3,7 +3,6 @@
 //!
 //! A query is a request on the thread link's control stream. Its head is the [`LinkToken`] and the
 //! class byte. The reply's head has the fields of [`Progress`], each as a little-endian `u64`.
-//! Releases up to 1.0.0 send and read only the first.
 
 use crate::link::Link;
 use crate::{Frame, RequestError, TrafficClass};
@@ -33,7 +32,7 @@ impl LinkToken {
 pub(super) struct Progress {
     /// The peer has handled all messages before this one.
     pub next_number: u64,
-    /// The bytes of the class that have arrived on this thread link, or 0 if they are not reported.
+    /// The bytes of the class that have arrived on this thread link.
     pub received_bytes: u64,
 }
 
@@ -112,7 +111,7 @@ fn decode_reply(reply: &Frame) -> Option<Progress> {
     let (next_number, rest) = reply.head.split_first_chunk()?;
     Some(Progress {
         next_number: u64::from_le_bytes(*next_number),
-        received_bytes: rest.first_chunk().copied().map_or(0, u64::from_le_bytes),
+        received_bytes: u64::from_le_bytes(*rest.first_chunk()?),
     })
 }
 
@@ -126,17 +125,6 @@ mod tests {
             next_number,
             received_bytes,
         }
-    }
-
-    #[test]
-    fn reply_is_compatible_with_releases_that_know_only_its_first_field() {
-        let released = Frame::from_head(vec![5, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(decode_reply(&released), Some(progress(5, 0)));
-        assert!(
-            encode_reply(progress(5, 7))
-                .head
-                .starts_with(&released.head)
-        );
     }
 
     #[test]
