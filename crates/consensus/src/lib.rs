@@ -31,6 +31,8 @@
 //!   data joins as a new member with a new id.
 //! - After a start, a node neither votes nor accepts entries in any group until its peers have
 //!   confirmed that they know of no newer generation of its data.
+//! - No node is marked up or routes while its table is below
+//!   [`warren_model::FeatureLevel::OLDEST_SERVED`].
 //!
 //! # Time and randomness
 //! Time comes from tokio and a [`LeaseClock`], and randomness from [`Config::seed`]. Blocking work goes
@@ -45,6 +47,7 @@ pub mod offline;
 mod raft;
 mod recovery;
 mod repair;
+mod replay_rules;
 mod shards;
 #[cfg(test)]
 mod tests;

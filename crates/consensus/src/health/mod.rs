@@ -195,7 +195,7 @@ impl NodeHealth {
     }
 
     /// Whether a peer's disk is known to be fit to take over from this node's hung one. A peer that
-    /// has not reported, such as one of an older release, may share the stall.
+    /// has not reported may share the stall.
     pub(crate) fn may_take_over(&self, peer: NodeId) -> bool {
         match self.peer_disks.read().get(&peer) {
             Some(DiskState::Working) => true,

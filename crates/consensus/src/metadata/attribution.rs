@@ -3,8 +3,8 @@
 //! Only attributed commands are recorded. Nodes therefore agree on the history although some of them
 //! applied the older entries with a release that kept none.
 
+use warren_model::Command;
 use warren_model::change::{Attribution, Origin};
-use warren_model::{Command, FeatureLevel};
 use warren_routing::changes::{ChangeError, ChangeReader};
 
 use crate::metadata::{Metadata, MetadataCore};
@@ -29,10 +29,9 @@ impl MetadataCore {
         &self,
         origin: &'a Origin,
     ) -> impl Fn(Command) -> Command + use<'a> {
-        let has_history = self.machine.table().level() >= FeatureLevel::ROUTING_HISTORY;
         let time_ms = self.machine.hooks().now_ms();
         move |command| {
-            if !has_history || command.recorded_action().is_none() {
+            if command.recorded_action().is_none() {
                 return command;
             }
             command.attributed(Attribution {

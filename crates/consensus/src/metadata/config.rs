@@ -44,7 +44,7 @@ pub struct Config {
     /// Number of shards, if this node bootstraps the cluster.
     pub shards: u16,
     /// The highest feature level that this node supports. Lower than [`FeatureLevel::NEWEST`] only to
-    /// emulate an older release.
+    /// emulate the previous release.
     pub max_level: FeatureLevel,
     /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,

@@ -674,14 +674,15 @@ impl MetadataCore {
         })
     }
 
-    /// Returns an error if `command` needs a higher feature level than the cluster has. Most
-    /// commands need only the first level and skip the table lock.
+    /// Returns an error if `command` needs a higher feature level than the cluster has.
     fn check_feature_level(&self, command: &Command) -> Option<ProposeError> {
+        // The table of a starting node may lag behind the cluster's level.
+        let level = self
+            .machine
+            .table()
+            .level()
+            .max(FeatureLevel::OLDEST_SERVED);
         let needed = command.level();
-        if needed == FeatureLevel::FIRST {
-            return None;
-        }
-        let level = self.machine.table().read().level();
         (needed > level).then_some(ProposeError::Level { needed, level })
     }
 

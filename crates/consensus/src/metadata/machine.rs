@@ -214,21 +214,13 @@ impl MetadataMachine {
         then: impl FnOnce(&dyn StateStore) -> Result<T, StorageError> + Send + 'static,
     ) -> io::Result<T> {
         let (mirror, position) = (Arc::clone(&self.mirror), Arc::clone(&self.position));
-        let table = Arc::clone(&self.table);
         let write = move || {
             let mut failure = mirror.failure.lock();
             if let Some(error) = &*failure {
                 return Err(io::Error::other(error.clone()));
             }
-            // The level matches the writes, because entries are applied under this lock.
-            let (writes, level) = {
-                let mut position = position.lock();
-                (
-                    position.take_writes().map_err(Malformed::io)?,
-                    table.level(),
-                )
-            };
-            let written = writes.map_or(Ok(()), |writes| writes.write(&*mirror.store, level));
+            let writes = position.lock().take_writes().map_err(Malformed::io)?;
+            let written = writes.map_or(Ok(()), |writes| writes.write(&*mirror.store));
             written
                 .and_then(|()| then(&*mirror.store))
                 .map_err(|error| {
@@ -295,15 +287,17 @@ impl MetadataMachine {
         self.position.lock().digests.at(index)
     }
 
-    /// Whether the cluster is bootstrapped and lists this process as up. Until then there are no
-    /// users to log in, and this node's queues have no location.
+    /// Whether the cluster is bootstrapped at a served level, and lists this process as up. Until then
+    /// there are no users to log in, and this node's queues have no location.
     ///
     /// An earlier incarnation that is still listed as up does not count. A renewed incarnation
     /// does, since it is higher.
     pub(crate) fn in_service(&self) -> bool {
         let table = self.table.read();
         let is_up = |record: &NodeRecord| record.up && record.incarnation >= self.incarnation;
-        table.cluster().is_some() && table.node(self.me).is_some_and(is_up)
+        table.cluster().is_some()
+            && self.table.has_served_level()
+            && table.node(self.me).is_some_and(is_up)
     }
 
     fn observe(&self, id: LogId) {

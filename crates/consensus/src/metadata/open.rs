@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::NodeId;
 use warren_transport::{Frame, TrafficClass};
 
 use crate::metadata::batcher::{ProposalBatcher, SharedLeaseTable};
@@ -160,10 +160,6 @@ fn prepare_rollback_check(
     generations: &DataGenerations,
     machine: &MetadataMachine,
 ) -> Result<(), OpenError> {
-    if config.max_level < FeatureLevel::DATA_GENERATIONS {
-        generations.disable_check();
-        return Ok(());
-    }
     let AwaitedMembers {
         mut members,
         absent,
@@ -178,7 +174,7 @@ fn prepare_rollback_check(
     let check = RecoveryConfig {
         name: &config.name,
         incarnation: config.incarnation,
-        random: (config.max_level >= FeatureLevel::VERIFIED_IDENTITY).then_some(config.seed as u32),
+        random: config.seed as u32,
         may_be_restored: config.may_be_restored,
         absent,
         // Wait as long as it takes for an unresponsive node to be marked down.

@@ -19,7 +19,7 @@ use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 use warren_model::ring::SHARDS_MAX;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_transport::Hello;
 
 use super::MetadataCore;
@@ -103,13 +103,6 @@ impl MetadataCore {
     }
 
     async fn request_positions(&self, peer: &Hello) {
-        if peer.level < FeatureLevel::RAFT_POSITIONS {
-            // An older release cannot report positions. Do not wait for it, or this node could not
-            // be upgraded first.
-            let record_empty =
-                |bounds: &mut VoteLowerBounds| bounds.record_positions(&peer.name, Vec::new());
-            return self.generations.update_lower_bounds(record_empty);
-        }
         let reply = self
             .send_request(peer.node, &Request::Positions, REQUEST_TIMEOUT)
             .await;

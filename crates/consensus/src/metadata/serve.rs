@@ -29,7 +29,7 @@ impl MetadataCore {
     pub(crate) fn admit(&self, peer: &Hello) -> Result<(), PeerRefusal> {
         let (ours, level) = {
             let table = self.machine.table().read();
-            // An earlier release starts under any name. A stale table may have an outdated one.
+            // A stale table may have an outdated name.
             if let Some(record) = table.node(peer.node).filter(|_| self.lease.is_valid()) {
                 WrongName::check(&peer.name, &record.name, table.nodes().count())?;
             }

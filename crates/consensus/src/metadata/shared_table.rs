@@ -132,6 +132,13 @@ impl SharedTable {
         FeatureLevel(self.level.load(Ordering::Acquire))
     }
 
+    /// Returns whether the table has a level at which a node may serve. It has none before the node has
+    /// caught up with its cluster for the first time, or while it is that of an old release.
+    #[must_use]
+    pub fn has_served_level(&self) -> bool {
+        self.level() >= FeatureLevel::OLDEST_SERVED
+    }
+
     /// Whether an entry or a snapshot is being applied. Takes no lock.
     #[must_use]
     pub fn is_applying(&self) -> bool {

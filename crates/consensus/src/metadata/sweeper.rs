@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use warren_model::Command;
 use warren_model::sweep::SweepCommand;
-use warren_model::{Command, FeatureLevel};
 
 use crate::metadata::{Metadata, MetadataCore, SWEEPER};
 
@@ -41,29 +41,21 @@ impl MetadataCore {
 
     /// One of the leader's duties: sets the step size, and starts a sweep if objects are hidden.
     pub(super) async fn wake_sweeper(&self) {
-        let (level, step, has_work) = {
+        let (step, has_work) = {
             let table = self.machine.table().read();
-            (
-                table.level(),
-                table.sweep_step(),
-                table.has_hidden_objects(),
-            )
+            (table.sweep_step(), table.has_hidden_objects())
         };
-        if let Some(command) = self
-            .set_sweep_step(level)
-            .filter(|_| step != Some(self.step_size()))
-        {
-            self.propose_while_leading(command).await;
+        if step != Some(self.step_size()) {
+            self.propose_while_leading(self.set_sweep_step()).await;
         }
         if has_work {
             self.wakeups[SWEEPER].notify_one();
         }
     }
 
-    /// Returns the command that enables sweeps, if a cluster at `level` supports them.
-    pub(super) fn set_sweep_step(&self, level: FeatureLevel) -> Option<Command> {
-        let command = || Command::Sweep(Box::new(SweepCommand::SetStep(self.step_size())));
-        (level >= FeatureLevel::SWEEPS).then(command)
+    /// Returns the command that enables sweeps.
+    pub(super) fn set_sweep_step(&self) -> Command {
+        Command::Sweep(Box::new(SweepCommand::SetStep(self.step_size())))
     }
 
     fn step_size(&self) -> u32 {

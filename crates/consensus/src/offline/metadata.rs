@@ -7,7 +7,7 @@ use std::sync::Arc;
 use warren_model::change::{Attribution, Cause};
 use warren_model::command::{NodeUp, Placement};
 use warren_model::ring::RingCommand;
-use warren_model::{Command, CommandOutcome, FeatureLevel, NodeId, ShardId};
+use warren_model::{Command, CommandOutcome, NodeId, ShardId};
 use warren_routing::changes::EntryChanges;
 use warren_routing::{ApplyOutput, Table};
 use warren_storage::Storage;
@@ -118,17 +118,15 @@ impl StoredMetadata {
                     return Err(io::Error::other(refusal.text));
                 }
             }
-            if table.level() >= FeatureLevel::ROUTING_HISTORY {
-                let history = &mut self.history.log;
-                let limits = history.limits();
-                history.append(&EntryChanges::new(
-                    limits,
-                    table,
-                    &commands,
-                    &attributions,
-                    &output,
-                ));
-            }
+            let history = &mut self.history.log;
+            let limits = history.limits();
+            history.append(&EntryChanges::new(
+                limits,
+                table,
+                &commands,
+                &attributions,
+                &output,
+            ));
             table.replace_cluster_id(successor_cluster(self.cluster, id_tail), &mut output);
             offline::replace(&*storage.state(), table, &self.history, &membership, id)
         })?;

@@ -9,7 +9,8 @@
 //! batch      level (1) archived [`ProposalBatch`]
 //! ```
 //! Integers are little-endian. The entry's index is the storage key and is not encoded. A batch's
-//! level is the highest [`FeatureLevel`] that any of its commands requires. Archives use rkyv
+//! level is the highest [`FeatureLevel`] that any of its commands requires, and at least
+//! [`FeatureLevel::OLDEST_SERVED`]. Old releases wrote lower ones. Archives use rkyv
 //! (little-endian, unaligned, 32-bit pointers) and are validated on every read.
 
 use bytes::Bytes;
@@ -114,10 +115,11 @@ impl ProposalBatch {
     }
 }
 
-/// Returns the feature level needed to decode these proposals.
+/// Returns the feature level needed to decode these proposals. No release that is too old to be a peer
+/// may read them.
 pub(crate) fn required_level(proposals: &[Proposal]) -> FeatureLevel {
     let levels = proposals.iter().map(|proposal| proposal.command.level());
-    levels.max().unwrap_or(FeatureLevel::FIRST)
+    levels.fold(FeatureLevel::OLDEST_SERVED, FeatureLevel::max)
 }
 
 /// Strips the leading feature level byte. Fails if the level is above `max_level`.
@@ -447,14 +449,16 @@ mod tests {
     fn batch_encoding_matches_golden_bytes() {
         let bytes = batch().encode().unwrap();
         assert_eq!(hex(bytes.bytes()), GOLDEN_BATCH);
-        assert_eq!(
-            ProposalBatch::decode(&bytes, FeatureLevel::NEWEST).unwrap(),
-            batch()
-        );
+        // Earlier releases wrote a lower level.
+        let stored = Payload::new([&[1], &bytes.bytes()[1..]].concat().into());
+        for payload in [bytes, stored] {
+            let decoded = ProposalBatch::decode(&payload, FeatureLevel::NEWEST);
+            assert_eq!(decoded.unwrap(), batch());
+        }
     }
 
     const GOLDEN_BATCH: &str = concat!(
-        "0107000000000000000200000000000000040000000000000003000000000000000009000000",
+        "0b07000000000000000200000000000000040000000000000003000000000000000009000000",
         "0000000000000000000000000300000000000000000000000000000000000000000000000000",
         "0000000000000000000000000000000000000000000000000000000700000000000000020000",
         "000000000005000000000000000300000000000000042fffffffffffffff0000000000000000",

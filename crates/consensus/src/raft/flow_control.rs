@@ -181,8 +181,8 @@ mod tests {
             self.request(to, TrafficClass::Shard, frame, timeout)
         }
 
-        fn peer_level(&self, _: NodeId) -> Option<warren_model::FeatureLevel> {
-            Some(warren_model::FeatureLevel::NEWEST)
+        fn has_link(&self, _: NodeId) -> bool {
+            true
         }
 
         fn round_trip(&self, _: NodeId) -> Option<Duration> {

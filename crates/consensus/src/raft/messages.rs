@@ -66,8 +66,7 @@ pub(crate) enum Request {
     /// Requests the leader's permission for the sender, which has just started, to propose
     /// `NodeUp`.
     NodeUpCheck,
-    /// Requests the receiver's Raft position in each group. Sent only to nodes that support
-    /// [`FeatureLevel::RAFT_POSITIONS`].
+    /// Requests the receiver's Raft position in each group.
     Positions,
     /// Requests a description of the data that a shard's replica has, before a snapshot is sent.
     SnapshotBase,
@@ -95,7 +94,7 @@ pub(crate) enum BulkFormat {
     /// One large entry, encoded by [`single_entry`](crate::raft::bulk::single_entry).
     Single,
     /// Packed entries with shared bodies, in the format of
-    /// [`pieces`](crate::raft::shared_bodies::pieces). Requires feature level 9.
+    /// [`pieces`](crate::raft::shared_bodies::pieces).
     Pieces,
 }
 
@@ -279,10 +278,9 @@ pub(crate) enum Notification {
         applied: u64,
     },
     /// Reports the sender's own data generation and the latest generation of the receiver that it
-    /// knows (see `DataGenerations`). Sent only to nodes that support [`FeatureLevel::DATA_GENERATIONS`].
+    /// knows (see `DataGenerations`).
     Generations { own: u64, yours: u64 },
-    /// Reports that the sender routes while it applies a large entry. Requires
-    /// [`FeatureLevel::LARGE_ENTRIES`].
+    /// Reports that the sender routes while it applies a large entry.
     ApplyingLargeEntry,
 }
 
@@ -344,24 +342,10 @@ impl Request {
 
     /// Returns the lowest feature level at which the receiver can decode this request.
     fn level(&self) -> FeatureLevel {
-        match self {
-            Request::Append { .. }
-            | Request::Vote(_)
-            | Request::PreVote(_)
-            | Request::Transfer { .. }
-            | Request::Snapshot { .. }
-            | Request::Renew { .. }
-            | Request::Release { .. }
-            | Request::ReadIndex
-            | Request::Probe
-            | Request::BootstrapPromise { .. }
-            | Request::Join { .. } => FeatureLevel::FIRST,
-            Request::Propose { proposals } => required_level(proposals),
-            Request::TableDigest { .. } => FeatureLevel::STATE_CHECKSUMS,
-            Request::NodeUpCheck => FeatureLevel::CONTINUITY,
-            Request::Positions => FeatureLevel::RAFT_POSITIONS,
-            Request::SnapshotBase => FeatureLevel::STREAMS,
-            Request::SnapshotOffer { .. } => FeatureLevel::SNAPSHOT_OFFERS,
+        if let Request::Propose { proposals } = self {
+            required_level(proposals)
+        } else {
+            FeatureLevel::OLDEST_SERVED
         }
     }
 }
@@ -392,7 +376,7 @@ mod tests {
         };
         let bytes = request.encode().unwrap();
         assert_eq!(
-            Request::decode(&bytes, FeatureLevel::FIRST).unwrap(),
+            Request::decode(&bytes, FeatureLevel::OLDEST_SERVED).unwrap(),
             request
         );
         for cut in 0..bytes.len() {
@@ -404,12 +388,14 @@ mod tests {
         let mut newer = bytes.to_vec();
         newer[0] = FeatureLevel::NEWEST.0 + 1;
         assert!(Request::decode(&newer, FeatureLevel::NEWEST).is_err());
-        let newer = Request::NodeUpCheck.encode().unwrap();
-        assert!(Request::decode(&newer, FeatureLevel::NEWEST).is_ok());
-        assert!(Request::decode(&newer, FeatureLevel::FIRST).is_err());
+        // Release 1.1.0 gives most requests the first level.
+        newer[0] = FeatureLevel::FIRST.0;
+        assert_eq!(
+            Request::decode(&newer, FeatureLevel::NEWEST).unwrap(),
+            request
+        );
     }
 
-    /// Nodes running an older release decode the first variant.
     #[test]
     fn notification_encoding_matches_golden_bytes() {
         let applied = Notification::Applied {

@@ -52,16 +52,13 @@ pub(super) struct InFlight {
 }
 
 impl MetadataBacklog {
-    /// Adds a request of `bytes`. `bulk_queued` is the number of bytes that wait on the bulk class,
-    /// or `None` if the peer accepts no metadata there.
-    pub(super) fn add(&self, bytes: usize, bulk_queued: Option<usize>) -> InFlight {
+    /// Adds a request of `bytes`. `bulk_queued` is the number of bytes that wait on the bulk class.
+    pub(super) fn add(&self, bytes: usize, bulk_queued: usize) -> InFlight {
         let mut totals = self.0.lock();
         totals.bytes += bytes;
         let excess = totals.bytes.saturating_sub(URGENT_BYTES_MAX);
-        let is_bulk = bulk_queued.is_some_and(|queued| {
-            let allowance = queued.min(WINDOW_BYTES as usize) / TOLERANCE_RATIO;
-            excess > allowance || totals.bulk_requests > 0
-        });
+        let allowance = bulk_queued.min(WINDOW_BYTES as usize) / TOLERANCE_RATIO;
+        let is_bulk = excess > allowance || totals.bulk_requests > 0;
         totals.bulk_requests += usize::from(is_bulk);
         let transfer = Duration::from_millis((excess / BYTES_PER_MS_MIN) as u64);
         InFlight {
@@ -107,26 +104,25 @@ mod tests {
     #[test]
     fn requests_follow_a_large_one_until_the_bulk_class_is_empty() {
         let backlog = MetadataBacklog::default();
-        let [small, large, later] =
-            [9, URGENT_BYTES_MAX, 9].map(|bytes| backlog.add(bytes, Some(0)));
+        let [small, large, later] = [9, URGENT_BYTES_MAX, 9].map(|bytes| backlog.add(bytes, 0));
         assert!(!small.is_bulk && large.is_bulk && later.is_bulk);
         drop((small, large));
-        assert!(backlog.add(9, Some(0)).is_bulk);
+        assert!(backlog.add(9, 0).is_bulk);
         drop(later);
-        assert!(!backlog.add(9, Some(0)).is_bulk);
+        assert!(!backlog.add(9, 0).is_bulk);
     }
 
     #[test]
     fn request_does_not_wait_behind_a_much_longer_queue() {
-        let is_bulk = |bytes, queued| MetadataBacklog::default().add(bytes, Some(queued)).is_bulk;
+        let is_bulk = |bytes, queued| MetadataBacklog::default().add(bytes, queued).is_bulk;
         assert!(is_bulk(1 << 20, 1 << 20));
         assert!(!is_bulk(1 << 20, 16 << 20));
         assert!(is_bulk(25 << 20, 500 << 20));
     }
 
     #[test]
-    fn older_peer_gets_the_urgent_class_with_a_longer_timeout() {
-        let request = MetadataBacklog::default().add(URGENT_BYTES_MAX + 16_000, None);
+    fn request_that_avoids_a_long_queue_is_urgent_and_has_a_longer_timeout() {
+        let request = MetadataBacklog::default().add(URGENT_BYTES_MAX + 16_000, 16 << 20);
         let unchanged = (TrafficClass::Raft, Frame::from_head("append"));
         assert_eq!(request.route(unchanged.0, unchanged.1.clone()), unchanged);
         assert_eq!(request.extra_timeout, Duration::from_secs(1));

@@ -57,7 +57,7 @@ const SNAPSHOT_BACKOFF: Backoff = Backoff::from_millis(50, 2_000);
 /// An append of at least this size is too expensive to read again after each of openraft's backoffs.
 const LARGE_APPEND_BYTES: usize = 1 << 20;
 /// The reason with which a follower refuses entries that do not fit on its disk. It is an ordinary
-/// failure, so that leaders of earlier releases can decode it.
+/// failure, because a reply of its own would need a feature level.
 pub(crate) const NO_SPACE: &str = "no disk space for the entries";
 /// Delay before such entries are read and sent again.
 pub(crate) const NO_SPACE_BACKOFF: Duration = Duration::from_millis(500);

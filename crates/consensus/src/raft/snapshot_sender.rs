@@ -39,14 +39,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub enum ShardSnapshot {
     /// The same records for any receiver.
     Complete(Scan),
-    /// Records that depend on the receiver's data. Requires feature level 8.
+    /// Records that depend on the receiver's data.
     Incremental(Box<dyn IncrementalSnapshot>),
 }
 
 /// A snapshot that omits its receiver's data. Both methods are called on a blocking thread.
 pub trait IncrementalSnapshot: Send {
-    /// Describes the snapshot, so that the receiver can prepare for it. Must return `None` below
-    /// feature level 9.
+    /// Describes the snapshot, so that the receiver can prepare for it.
     fn offer(&self) -> Option<Bytes>;
 
     /// Returns the records for a receiver with this [base](crate::Replica::snapshot_base).

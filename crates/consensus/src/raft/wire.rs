@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_transport::{Frame, PeerAddress, ReplyTo, RequestError, TrafficClass, Transport};
 
 use crate::raft::flow_control::PeerWindow;
@@ -34,8 +34,8 @@ pub(crate) trait Wire: Send + Sync + 'static {
         frame: Frame,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>>;
-    /// Returns the highest feature level that a node supports, or `None` if there is no link.
-    fn peer_level(&self, node: NodeId) -> Option<FeatureLevel>;
+    /// Returns whether a link to a node is established.
+    fn has_link(&self, node: NodeId) -> bool;
     /// Returns the measured round-trip time to a node, or `None` if there is no link.
     fn round_trip(&self, node: NodeId) -> Option<Duration>;
     /// Whether a link to the node is up.
@@ -113,8 +113,7 @@ impl WireSlot {
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         let bulk_queued = self
             .get()
-            .filter(|wire| wire.peer_level(to) >= Some(FeatureLevel::NODE_CONDITIONS))
-            .map(|wire| wire.queued_bytes(to, TrafficClass::Shard));
+            .map_or(0, |wire| wire.queued_bytes(to, TrafficClass::Shard));
         let backlog = self.backlogs.lock().entry(to).or_default().clone();
         let in_flight = backlog.add(frame.head.len() + frame.bulk.len(), bulk_queued);
         let (class, frame) = in_flight.route(urgent, frame);
@@ -171,8 +170,8 @@ impl Wire for Transport {
         Box::pin(async move { transport.request_for_shard(to, shard, frame, timeout).await })
     }
 
-    fn peer_level(&self, node: NodeId) -> Option<FeatureLevel> {
-        Transport::peer_level(self, node)
+    fn has_link(&self, node: NodeId) -> bool {
+        self.is_linked(node)
     }
 
     fn round_trip(&self, node: NodeId) -> Option<Duration> {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, Incarnation, NodeId, mutant};
+use warren_model::{Incarnation, NodeId, mutant};
 use warren_storage::{Storage, StorageError};
 use warren_transport::Hello;
 
@@ -117,7 +117,8 @@ impl DataGenerations {
     #[must_use]
     pub fn unchecked(storage: Arc<dyn Storage>) -> Self {
         let generations = Self::new(storage);
-        generations.disable_check();
+        generations.inner.unchecked.store(true, Ordering::Release);
+        generations.input(|state| *state = RecoveryState::unchecked());
         generations
     }
 
@@ -235,11 +236,6 @@ impl DataGenerations {
         Ok(names.lines().map(str::to_owned).collect())
     }
 
-    pub(crate) fn disable_check(&self) {
-        self.inner.unchecked.store(true, Ordering::Release);
-        self.input(|state| *state = RecoveryState::unchecked());
-    }
-
     /// Loads the stored generations and starts waiting for the peers' reports. `members` maps each
     /// member's name to whether it votes, as of the last applied entry, `applied`.
     pub(crate) fn open<E: From<StorageError> + From<Malformed>>(
@@ -332,8 +328,7 @@ impl DataGenerations {
         if self.inner.unchecked.load(Ordering::Acquire) {
             return None;
         }
-        let supports_generations = peer.level >= FeatureLevel::DATA_GENERATIONS;
-        self.input(|state| state.handle_link_up(peer.node, &peer.name, supports_generations));
+        self.input(|state| state.handle_link_up(peer.node, &peer.name));
         self.inner.state.lock().report_for(peer.node)
     }
 

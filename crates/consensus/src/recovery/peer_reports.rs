@@ -128,10 +128,9 @@ impl PeerReports {
         }
     }
 
-    /// Records that peer `name` knows a generation that this node's data contains. `known` is `None`
-    /// for a peer whose release predates generations.
-    pub(crate) fn record(&mut self, name: &str, known: Option<DataGeneration>) {
-        let missed = known.map_or(0, |known| self.at_startup.0.saturating_sub(known.0));
+    /// Records that peer `name` knows a generation that this node's data contains.
+    pub(crate) fn record(&mut self, name: &str, known: DataGeneration) {
+        let missed = self.at_startup.0.saturating_sub(known.0);
         let contact = if self.absent.contains(name) && !self.was_shut_down {
             Contact::Lost
         } else if missed <= UNREPORTED_MAX {
@@ -290,7 +289,7 @@ mod tests {
             let mut three = reports(at_startup, &["b", "c"]);
             three.record_rollback("b", later);
             assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
-            three.record("c", Some(at_startup));
+            three.record("c", at_startup);
             assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
             assert_eq!(three.later(), Some(later));
         }
@@ -306,7 +305,7 @@ mod tests {
         for known in [at_startup, generation(3, 2), DataGeneration::default()] {
             let mut three = reports(at_startup, &["b", "c"]);
             for name in ["b", "c"] {
-                three.record(name, Some(known));
+                three.record(name, known);
             }
             assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::Current);
         }
@@ -321,20 +320,20 @@ mod tests {
             three.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(None)
         );
-        three.record("b", Some(generation(4, 7)));
+        three.record("b", generation(4, 7));
         assert_eq!(
             three.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(soon))
         );
         assert_eq!(three.evaluate(soon, TIMEOUT), RollbackVerdict::Current);
         let mut five = reports(at_startup, &["b", "c", "d", "e"]);
-        five.record("b", Some(at_startup));
+        five.record("b", at_startup);
         let late = now + TIMEOUT * NO_MAJORITY_FACTOR;
         assert_eq!(
             five.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(late))
         );
-        five.record("c", Some(generation(2, 7)));
+        five.record("c", generation(2, 7));
         assert_eq!(
             five.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(soon))
@@ -347,7 +346,7 @@ mod tests {
         let (at_startup, now) = (generation(4, 9), Instant::now());
         let mut three = reports(at_startup, &["b", "c"]);
         // Peer b was absent when this node last wrote.
-        three.record("b", Some(generation(4, 2)));
+        three.record("b", generation(4, 2));
         for at in [now, now + TIMEOUT * 1000] {
             assert_eq!(
                 three.evaluate(at, TIMEOUT),
@@ -356,7 +355,7 @@ mod tests {
         }
         assert_eq!(three.awaited_voters(), ["c"]);
         // An empty node has taken the name.
-        three.record("c", Some(DataGeneration::default()));
+        three.record("c", DataGeneration::default());
         assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::Current);
     }
 
@@ -364,7 +363,7 @@ mod tests {
     fn peer_that_left_an_idle_cluster_did_not_see_this_node_stop() {
         let at_startup = generation(4, 9);
         let mut three = reports_without(at_startup, &["b", "c"], &["b"]);
-        three.record("b", Some(at_startup));
+        three.record("b", at_startup);
         assert_eq!(three.awaited_voters(), ["c"]);
     }
 
@@ -377,7 +376,7 @@ mod tests {
             (ORDERLY_STOP_MAX + 1, None),
         ] {
             let mut three = reports_without(at_startup, &["b", "c"], &["a", "b"]);
-            three.record("b", Some(generation(4, 20 - missed)));
+            three.record("b", generation(4, 20 - missed));
             assert_eq!(
                 three.evaluate(now, TIMEOUT),
                 RollbackVerdict::Undecided(until)
@@ -391,14 +390,14 @@ mod tests {
         let (at_startup, now) = (generation(4, 9), Instant::now());
         let mut five = reports(at_startup, &["b", "c", "d", "e"]);
         for name in ["b", "c"] {
-            five.record(name, Some(generation(4, 2)));
+            five.record(name, generation(4, 2));
             assert_eq!(
                 five.evaluate(now, TIMEOUT),
                 RollbackVerdict::Undecided(None)
             );
         }
         assert_eq!(five.awaited_voters(), ["d", "e"]);
-        five.record("d", Some(generation(4, 2)));
+        five.record("d", generation(4, 2));
         let until = now + TIMEOUT;
         assert_eq!(
             five.evaluate(now, TIMEOUT),
@@ -413,7 +412,7 @@ mod tests {
         let members = [("a", true), ("b", true), ("c", false)];
         let members = members.map(|(name, votes)| (name.to_owned(), votes));
         let mut three = PeerReports::new(at_startup, "a", members.into(), BTreeSet::new());
-        three.record("b", Some(generation(4, 2)));
+        three.record("b", generation(4, 2));
         assert_eq!(
             three.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(now + TIMEOUT))
@@ -439,12 +438,12 @@ mod tests {
             let mut seven = PeerReports::new(at_startup, me, all.clone(), BTreeSet::new());
             for name in reported {
                 let late = now + TIMEOUT * NO_MAJORITY_FACTOR;
-                seven.record("g", Some(at_startup));
+                seven.record("g", at_startup);
                 assert_eq!(
                     seven.evaluate(now, TIMEOUT),
                     RollbackVerdict::Undecided(Some(late))
                 );
-                seven.record(name, Some(at_startup));
+                seven.record(name, at_startup);
             }
             assert_eq!(
                 seven.evaluate(now + LINK_GRACE_PERIOD, TIMEOUT),
@@ -462,11 +461,11 @@ mod tests {
     fn successors_of_replaced_members_are_awaited_instead() {
         let (at_startup, now) = (generation(4, 9), Instant::now());
         let mut three = reports(at_startup, &["b", "c"]);
-        three.record("d", Some(DataGeneration::default()));
+        three.record("d", DataGeneration::default());
         assert_eq!(three.awaited_voters(), ["b", "c"]);
         three.replace_members(["d", "e"].map(String::from).into());
         assert_eq!(three.awaited_voters(), ["e"]);
-        three.record("e", Some(DataGeneration::default()));
+        three.record("e", DataGeneration::default());
         assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::Current);
     }
 
@@ -478,7 +477,7 @@ mod tests {
         let names = names.map(|name| (name.to_owned(), false)).into();
         let mut new = PeerReports::new(DataGeneration::default(), "e", names, BTreeSet::new());
         assert_eq!(new.evaluate(now, TIMEOUT), RollbackVerdict::Undecided(None));
-        new.record("a", Some(DataGeneration::default()));
+        new.record("a", DataGeneration::default());
         assert_eq!(
             new.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(now + LINK_GRACE_PERIOD))
@@ -487,15 +486,5 @@ mod tests {
             new.evaluate(now + LINK_GRACE_PERIOD, TIMEOUT),
             RollbackVerdict::Current
         );
-    }
-
-    #[test]
-    fn peers_on_older_release_report_no_rollback() {
-        let (at_startup, now) = (generation(4, 9), Instant::now());
-        let mut three = reports(at_startup, &["b", "c"]);
-        for name in ["b", "c"] {
-            three.record(name, None);
-        }
-        assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::Current);
     }
 }

@@ -32,9 +32,8 @@ pub(crate) struct RecoveryConfig<'a> {
     /// This node's name.
     pub(crate) name: &'a str,
     pub(crate) incarnation: Incarnation,
-    /// Selects the first generation of each incarnation. `None` below feature level 10, which keeps no
-    /// history.
-    pub(crate) random: Option<u32>,
+    /// Selects the first generation of each incarnation.
+    pub(crate) random: u32,
     /// Whether the data may be a restored backup.
     pub(crate) may_be_restored: bool,
     /// The names of the members that were not up at the end of this node's log.
@@ -87,7 +86,7 @@ pub(super) struct RecoveryState {
     history: HistoryRecord,
     /// Whether `history` has a change that the stored generation does not imply.
     is_history_unsaved: bool,
-    random: Option<u32>,
+    random: u32,
     /// The lowest generation that this process can write, if it begins a new range.
     first_generation: Option<DataGeneration>,
     /// The history in each peer's last handshake.
@@ -103,8 +102,6 @@ pub(super) struct RecoveryState {
 
 struct LinkedPeer {
     name: String,
-    /// Whether the peer's release supports data generations.
-    supports_generations: bool,
     /// Whether the peer has reported on this link.
     has_reported: bool,
     /// Whether the peer reported an older generation of its own data than this node knows.
@@ -135,10 +132,8 @@ impl RecoveryState {
             known,
             history: HistoryRecord::decode(history, own)?,
             random: config.random,
-            first_generation: config
-                .random
-                .filter(|_| own.incarnation() < config.incarnation)
-                .map(|random| DataGeneration::first(config.incarnation, random)),
+            first_generation: (own.incarnation() < config.incarnation)
+                .then(|| DataGeneration::first(config.incarnation, config.random)),
             reports: PeerReports::new(own, config.name, members, config.absent.clone()),
             report_timeout: config.report_timeout,
             ..Self::default()
@@ -223,9 +218,7 @@ impl RecoveryState {
     }
 
     pub(super) fn report_for(&self, to: NodeId) -> Option<Notification> {
-        self.linked
-            .get(&to)
-            .filter(|peer| peer.supports_generations)?;
+        self.linked.get(&to)?;
         // Until the peer has reported, send only the generation found at startup. Otherwise its
         // report could echo a generation of this run, which would be mistaken for one of an earlier
         // run. A rolled-back node has nothing newer to report either.
@@ -283,18 +276,14 @@ impl RecoveryState {
             .is_some_and(|lost| self.history.own.skips(lost.0))
     }
 
-    /// Registers a new link. A peer whose release predates generations counts as having reported.
-    pub(super) fn handle_link_up(&mut self, node: NodeId, name: &str, supports_generations: bool) {
+    /// Registers a new link.
+    pub(super) fn handle_link_up(&mut self, node: NodeId, name: &str) {
         let peer = LinkedPeer {
             name: name.to_owned(),
-            supports_generations,
-            has_reported: !supports_generations,
+            has_reported: false,
             is_rolled_back: false,
         };
         self.linked.insert(node, peer);
-        if !supports_generations {
-            self.reports.record(name, None);
-        }
     }
 
     pub(super) fn handle_link_down(&mut self, node: NodeId) {
@@ -331,7 +320,7 @@ impl RecoveryState {
             must_reply = is_first && self.own != at_startup;
             // A peer is sent the generations of this run only after its first report.
             if self.history.own.contains(ours.0) && !(is_first && ours > at_startup) {
-                self.reports.record(&peer.name, Some(ours));
+                self.reports.record(&peer.name, ours);
             } else if !(peer.is_rolled_back && self.status == RollbackStatus::Participating) {
                 self.reports.record_rollback(&peer.name, ours);
             }
@@ -389,7 +378,7 @@ impl RecoveryState {
         if self.own.incarnation() >= self.incarnation {
             return Some(self.own.next());
         }
-        let first = DataGeneration::first(self.incarnation, self.random.unwrap_or(0));
+        let first = DataGeneration::first(self.incarnation, self.random);
         self.history.own.begin_run(first);
         self.is_history_unsaved = true;
         Some(first)
@@ -397,8 +386,7 @@ impl RecoveryState {
 
     /// Returns the history record, if it must be written before the next generation.
     pub(super) fn take_unsaved_history(&mut self) -> Option<Bytes> {
-        let is_unsaved = std::mem::take(&mut self.is_history_unsaved);
-        (is_unsaved && self.random.is_some()).then(|| self.history.encode())
+        std::mem::take(&mut self.is_history_unsaved).then(|| self.history.encode())
     }
 
     /// Records that a new generation is durable, so that it may be reported.
@@ -481,12 +469,12 @@ mod tests {
             own: DataGeneration(5),
             history: HistoryRecord::decode(None, DataGeneration(5)).unwrap(),
             incarnation: Incarnation(1),
-            random: Some(80),
+            random: 80,
             reports: PeerReports::new(DataGeneration(5), "a", members.into(), BTreeSet::new()),
             ..RecoveryState::default()
         };
-        state.handle_link_up(B, "b", true);
-        state.handle_link_up(C, "c", true);
+        state.handle_link_up(B, "b");
+        state.handle_link_up(C, "c");
         state
     }
 
@@ -523,7 +511,7 @@ mod tests {
     #[test]
     fn renamed_peer_may_know_generations_of_this_run() {
         let (mut state, own) = running();
-        state.handle_link_up(B, "z", true);
+        state.handle_link_up(B, "z");
         assert_eq!(report(&mut state, B, own), Participating);
         // The process has resumed from restored memory, as in a restored virtual machine.
         assert_eq!(report(&mut state, B, own + 1), RolledBack { late: true });
@@ -559,7 +547,7 @@ mod tests {
         let config = RecoveryConfig {
             name: "b",
             incarnation: Incarnation(1),
-            random: Some(random),
+            random,
             may_be_restored: false,
             absent: BTreeSet::new(),
             report_timeout: Duration::ZERO,
@@ -628,7 +616,7 @@ mod tests {
         let mut state = RecoveryState::default();
         state.adopt_histories(abandoned.clone());
         state.handle_history(B, &DataHistory(vec![(0, 5)]));
-        state.handle_link_up(B, "b", true);
+        state.handle_link_up(B, "b");
         report(&mut state, B, 0);
         state.adopt_histories(abandoned);
         assert_eq!(fork(&follower_of(80, 3), &state), None);

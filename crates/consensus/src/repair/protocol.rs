@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
+use warren_model::NodeId;
 use warren_model::ring::{RecoveryEpoch, SHARDS_MAX};
-use warren_model::{FeatureLevel, NodeId};
 use warren_transport::{Frame, TrafficClass};
 
 use crate::raft::blocking::BlockingPool;
@@ -75,9 +75,6 @@ pub(super) async fn ask(
     peer: NodeId,
     query: Query,
 ) -> Option<(Offer, Vec<Entry>)> {
-    if wire.get()?.peer_level(peer)? < FeatureLevel::LOG_REPAIR {
-        return None;
-    }
     let bulk = rkyv::to_bytes::<rancor::Error>(&query).ok()?.to_vec();
     let frame = Frame::new(HEAD, bulk);
     let reply = wire.request(peer, TrafficClass::Shard, frame, TIMEOUT);

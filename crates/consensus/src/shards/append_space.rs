@@ -78,23 +78,15 @@ impl AppendSpace {
         entries.is_committed || since.elapsed() < NO_SPACE_BACKOFF
     }
 
-    /// Reserves the space for entries, or returns `None` if they must be refused. `leader_falls_back`
-    /// returns whether their sender responds to a refusal with a snapshot.
-    pub(super) fn reserve(
-        &self,
-        entries: NewEntries,
-        leader_falls_back: impl FnOnce() -> bool,
-    ) -> Option<Reservation> {
+    /// Reserves the space for entries, or returns `None` if they must be refused.
+    pub(super) fn reserve(&self, entries: NewEntries) -> Option<Reservation> {
         let (limits, space) = (self.budget.limits(), DiskSpace::bytes(entries.bytes));
         let is_essential =
             !entries.is_committed && entries.bytes <= limits.floor / ESSENTIAL_DIVISOR;
         if is_essential || limits.watermark == 0 {
             return Some(self.budget.reserve_essential(space));
         }
-        if entries.is_committed
-            && !self.has_caught_up.load(Ordering::Relaxed)
-            && leader_falls_back()
-        {
+        if entries.is_committed && !self.has_caught_up.load(Ordering::Relaxed) {
             // The streams' margin also covers the next log segment and the moves out of the log.
             if let Some(reservation) = self.budget.try_reserve(space, Purpose::Streams) {
                 return Some(reservation);
@@ -155,7 +147,7 @@ mod tests {
             bytes,
             is_committed,
         };
-        space.reserve(entries, || true).is_some()
+        space.reserve(entries).is_some()
     }
 
     #[test]
@@ -163,16 +155,6 @@ mod tests {
         let space = space_with(3000);
         assert!(takes(&space, 840, true) && !takes(&space, 841, true));
         assert!(takes(&space, 2840, false), "the quorum may need them");
-        let (bytes, is_committed) = (2840, true);
-        let from_older_release = space.reserve(
-            NewEntries {
-                bytes,
-                is_committed,
-            },
-            || false,
-        );
-        assert!(from_older_release.is_some());
-        drop(from_older_release);
         space.record_caught_up();
         assert!(takes(&space, 2840, true) && !takes(&space, 2841, true));
     }

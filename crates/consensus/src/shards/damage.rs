@@ -98,7 +98,7 @@ impl Shards {
                 bytes,
                 is_committed,
             };
-            let reservation = group.append_space.reserve(entries, || false);
+            let reservation = group.append_space.reserve(entries);
             reservation.ok_or_else(|| io::Error::other(NO_SPACE))
         };
         // Check first, because a restart of the replica would delay an election.

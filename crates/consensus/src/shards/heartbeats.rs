@@ -3,7 +3,7 @@
 //! They are sent and answered beside openraft, on the runtime of the main links. An idle group
 //! therefore wakes no task, and a busy shard thread cannot delay a heartbeat. openraft's own
 //! heartbeats are used only for a follower that does not acknowledge the node heartbeat, such as one
-//! that has restarted, follows another leader or runs an older release.
+//! that has restarted or follows another leader.
 //!
 //! Of two nodes, the one with the lower id is the *pacer*. The other sends its heartbeats when the
 //! pacer's arrive, in one datagram with its reply. If the pacer is late by a sixth of the interval,
@@ -29,7 +29,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_transport::{Frame, ShardThreads, TrafficClass};
 
 use super::config::ShardsConfig;
@@ -266,13 +266,13 @@ fn review_leaders(groups: &Groups) -> Option<Instant> {
 
 /// Returns the heartbeats that this node owes to one peer.
 fn batch_for(groups: &Groups, wire: &dyn Wire, to: NodeId) -> Batch {
-    let Some(level) = wire.peer_level(to) else {
+    if !wire.has_link(to) {
         return Batch::new();
-    };
+    }
     let heartbeat_of = |group: &Arc<ShardGroup>| {
         let heartbeat = group.with_metrics(|metrics| {
             let matched = *metrics.replication.as_ref()?.get(&to)?;
-            group.heartbeat(metrics, matched, level)
+            group.heartbeat(metrics, matched)
         })?;
         group
             .is_responsive()
@@ -384,10 +384,10 @@ impl ShardGroup {
         let mut needs_raft = false;
         let replicas = metrics.replication.iter().flatten();
         for (&node, &matched) in replicas.filter(|(node, _)| **node != self.me()) {
-            let Some(level) = wire.peer_level(node) else {
+            if !wire.has_link(node) {
                 continue;
-            };
-            match self.heartbeat(metrics, matched, level) {
+            }
+            match self.heartbeat(metrics, matched) {
                 Some(heartbeat) => {
                     let batch = batches.entry(node).or_default();
                     batch.push((Arc::clone(self), heartbeat));
@@ -401,19 +401,12 @@ impl ShardGroup {
         needs_raft
     }
 
-    /// Returns the heartbeat for a replica that has acknowledged `matched` and supports `level`, if
-    /// this node leads and may send one.
-    fn heartbeat(
-        &self,
-        metrics: &Metrics,
-        matched: Option<LogId>,
-        level: FeatureLevel,
-    ) -> Option<Heartbeat> {
+    /// Returns the heartbeat for a replica that has acknowledged `matched`, if this node leads and
+    /// may send one.
+    fn heartbeat(&self, metrics: &Metrics, matched: Option<LogId>) -> Option<Heartbeat> {
         let term = metrics.current_term;
         // During a leadership transfer, openraft decides when the heartbeats end.
-        let may_send = metrics.state == ServerState::Leader
-            && !self.feed.is_fenced(term)
-            && level >= FeatureLevel::NODE_HEARTBEATS;
+        let may_send = metrics.state == ServerState::Leader && !self.feed.is_fenced(term);
         may_send.then(|| Heartbeat {
             shard: self.shard.0,
             term,

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_transport::{Frame, TrafficClass};
 
 use super::append_space::NewEntries;
@@ -103,7 +103,7 @@ impl ShardGroup {
             } => match decode_entries(previous, format, bulk) {
                 Ok(entries) => {
                     let rpc = serve::append_request(vote, previous, committed, entries);
-                    self.handle_append(from, rpc, reply_to);
+                    self.handle_append(rpc, reply_to);
                 }
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
@@ -154,7 +154,6 @@ impl ShardGroup {
 
     fn handle_append(
         self: &Arc<Self>,
-        from: NodeId,
         rpc: AppendEntriesRequest<TypeConfig>,
         reply_to: ReplySender,
     ) {
@@ -162,10 +161,6 @@ impl ShardGroup {
             return reply_to.send(&refusal);
         }
         self.elections.observe_commit(rpc.leader_commit);
-        let leader_falls_back = || {
-            let level = self.wire.get().and_then(|wire| wire.peer_level(from));
-            level >= Some(FeatureLevel::SNAPSHOT_OFFERS)
-        };
         let reserve = |entries| {
             let log_end = || self.elections.last_log_id().map(|id| id.index);
             if self.config.health.is_passive_in(self.shard)
@@ -173,7 +168,7 @@ impl ShardGroup {
             {
                 return None;
             }
-            self.append_space.reserve(entries, leader_falls_back)
+            self.append_space.reserve(entries)
         };
         let reservation = match self.new_entries(&rpc).map(reserve) {
             Some(None) => return reply_to.send(&Reply::Failed(NO_SPACE.into())),

@@ -1,9 +1,8 @@
-//! Tests of the routing history: restarts, snapshots, and clusters with an older release.
+//! Tests of the routing history across restarts and snapshots.
 
 use bytes::Bytes;
-use warren_model::FeatureLevel;
 
-use super::cluster::{MetadataCluster, TIMEOUT, bind, declare_ok, seeds};
+use super::cluster::{MetadataCluster, TIMEOUT, bind, declare_ok};
 use crate::{Config, Metadata};
 
 pub(super) async fn blocks(metadata: &Metadata) -> Vec<(u64, Bytes)> {
@@ -35,20 +34,4 @@ async fn history_is_equal_after_snapshot_and_power_loss() {
     for name in ["b", "c"] {
         assert_eq!(blocks(world.at(name)).await, expected, "{name}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn nothing_is_recorded_while_a_node_runs_an_older_release() {
-    let (mut world, names) = (MetadataCluster::new(), ["a", "b", "c"]);
-    for (id, name) in (1..).zip(names) {
-        world.create(name, id, &seeds(&names));
-    }
-    world.nodes.get_mut("c").unwrap().max_level = FeatureLevel(FeatureLevel::ROUTING_HISTORY.0 - 1);
-    for name in names {
-        world.start(name).await;
-    }
-    world.all_routable().await;
-    declare_ok(world.at("a"), "q").await;
-    world.assert_equal().await;
-    assert_eq!(blocks(world.at("a")).await, []);
 }

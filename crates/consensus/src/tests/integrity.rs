@@ -55,7 +55,7 @@ fn lose_binding(world: &MetadataCluster, name: &str, binding_key: &str) {
     let deletes: Vec<_> = keys.filter(has_key).map(Write::Delete).collect();
     assert_eq!(deletes.len(), 1, "{deletes:?}");
     let storage = disk.open();
-    checksum::write(&*storage.state(), deletes, FeatureLevel::NEWEST).unwrap();
+    checksum::write(&*storage.state(), deletes).unwrap();
     storage.state().sync().unwrap();
 }
 
@@ -255,7 +255,7 @@ async fn node_that_installs_snapshot_does_not_decide_dispute() {
 
 #[tokio::test(start_paused = true)]
 async fn upgrade_snapshot_and_power_loss_raise_no_alarm() {
-    let older = FeatureLevel(FeatureLevel::STATE_CHECKSUMS.0 - 1);
+    let older = FeatureLevel::OLDEST_SERVED;
     let mut world = MetadataCluster::adjusted(|config| {
         (config.snapshot_every, config.log_kept) = (50, 0);
     });
@@ -268,9 +268,6 @@ async fn upgrade_snapshot_and_power_loss_raise_no_alarm() {
     for (round, name) in THREE.iter().cycle().take(4).enumerate() {
         let applied = world.at(name).table().version();
         world.power_off(name).await;
-        let has_checksum = records(&world.nodes[*name].disk);
-        let has_checksum = has_checksum.iter().any(|(key, _)| key == checksum::KEY);
-        assert!(round >= THREE.len() || !has_checksum, "{name}");
         let other = THREE[(round + 1) % THREE.len()];
         let has_entries =
             |(_, metadata): (_, &Metadata)| metadata.status().purged_index < Some(applied + 10);

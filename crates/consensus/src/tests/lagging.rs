@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use warren_model::{Command, FeatureLevel};
+use warren_model::Command;
 
 use super::cluster::{MetadataCluster, TIMEOUT, declare_ok, eventually};
 use super::net::hello;
@@ -179,24 +179,18 @@ async fn node_gets_no_lease_while_its_mark_waits_to_commit() {
 
 #[tokio::test(start_paused = true)]
 async fn returning_node_gets_no_lease_while_it_is_being_marked_down() {
-    let without_grace_period: [fn(&mut Config); 2] = [
-        |config| config.grace_period = Duration::ZERO,
-        |config| config.max_level = FeatureLevel(9),
-    ];
-    for adjust in without_grace_period {
-        let mut scenario = Scenario::new(adjust).await;
-        scenario.world.isolate(&scenario.follower);
-        sleep(Duration::from_secs(2)).await;
-        scenario.delay_commits();
-        sleep(Duration::from_secs(2)).await;
-        scenario.world.net.heal();
-        scenario.assert_follower_returns_without_routing().await;
+    let mut scenario = Scenario::new(|config| config.grace_period = Duration::ZERO).await;
+    scenario.world.isolate(&scenario.follower);
+    sleep(Duration::from_secs(2)).await;
+    scenario.delay_commits();
+    sleep(Duration::from_secs(2)).await;
+    scenario.world.net.heal();
+    scenario.assert_follower_returns_without_routing().await;
 
-        for node in scenario.world.nodes.values() {
-            node.disk.set_sync_delay(Duration::ZERO);
-        }
-        scenario.world.revive().await;
+    for node in scenario.world.nodes.values() {
+        node.disk.set_sync_delay(Duration::ZERO);
     }
+    scenario.world.revive().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -207,13 +201,6 @@ async fn node_that_catches_up_gets_no_lease_while_it_is_being_marked_down() {
     assert_eq!(scenario.mark_after(3000).await, Mark::Lagging);
     scenario.world.net.stop_dropping_entries();
     scenario.assert_follower_returns_without_routing().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn cluster_of_an_older_level_marks_a_lagging_node_down() {
-    let scenario = Scenario::new(|config| config.max_level = FeatureLevel(8)).await;
-    scenario.stall_follower().await;
-    assert_eq!(scenario.mark(), Mark::Down);
 }
 
 #[tokio::test(start_paused = true)]
@@ -247,11 +234,4 @@ async fn time_without_a_quorum_does_not_count_as_silence() {
         assert_eq!(scenario.mark_after(2000).await, Mark::Up);
         assert_eq!(scenario.mark_after(4000).await, Mark::Down);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn cluster_of_an_older_level_has_no_grace_period() {
-    let scenario = Scenario::new(|config| config.max_level = FeatureLevel(9)).await;
-    scenario.world.isolate(&scenario.follower);
-    assert_eq!(scenario.mark_after(3400).await, Mark::Down);
 }

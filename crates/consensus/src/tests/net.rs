@@ -430,8 +430,8 @@ impl<G: Groups> Wire for Endpoint<G> {
         self.request(to, TrafficClass::Shard, frame, timeout)
     }
 
-    fn peer_level(&self, node: NodeId) -> Option<FeatureLevel> {
-        self.is_linked(node).then_some(FeatureLevel::NEWEST)
+    fn has_link(&self, node: NodeId) -> bool {
+        self.is_linked(node)
     }
 
     fn round_trip(&self, node: NodeId) -> Option<Duration> {

@@ -38,7 +38,14 @@ const CRATES: &[LayeredCrate] = &[
     LayeredCrate {
         directory: "consensus",
         layers: &[
-            "health", "raft", "recovery", "repair", "shards", "metadata", "offline",
+            "replay_rules",
+            "health",
+            "raft",
+            "recovery",
+            "repair",
+            "shards",
+            "metadata",
+            "offline",
         ],
     },
     LayeredCrate {

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
-use warren_model::{FeatureLevel, NodeId, mutant};
+use warren_model::{NodeId, mutant};
 use warren_storage::{Space, StorageError, StorageLocation};
 
 use crate::metadata::MetadataCore;
@@ -87,7 +87,7 @@ impl MetadataCore {
         }
     }
 
-    /// Whether all members can compare, and this node's history is known to be the cluster's.
+    /// Whether the table has a served level, and this node's history is known to be the cluster's.
     fn may_compare(&self) -> bool {
         self.is_comparison_enabled()
             && self.generations.rollback_status() == RollbackStatus::Participating
@@ -97,7 +97,7 @@ impl MetadataCore {
         if mutant!(TableDigestsIgnored) {
             return false;
         }
-        self.machine.table().level() >= FeatureLevel::STATE_CHECKSUMS
+        self.machine.table().has_served_level()
     }
 
     async fn wait_in_service(&self) {

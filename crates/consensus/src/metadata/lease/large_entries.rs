@@ -5,7 +5,7 @@
 //! ones. Every node therefore extends the deadlines of its proposals.
 
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::NodeId;
 
 use crate::metadata::MetadataCore;
 use crate::raft::messages::Notification;
@@ -17,7 +17,7 @@ impl MetadataCore {
             return;
         }
         self.pause_deadlines();
-        if self.lease.is_valid() && self.machine.table().level() >= FeatureLevel::LARGE_ENTRIES {
+        if self.lease.is_valid() {
             let peers = Vec::from_iter(self.links.lock().keys().copied());
             for peer in peers {
                 self.send_notification(peer, &Notification::ApplyingLargeEntry);

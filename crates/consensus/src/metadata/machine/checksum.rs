@@ -1,8 +1,7 @@
 //! The checksum over the metadata group's stored records, by which a start detects that the state
 //! store has lost some of them.
 //!
-//! From [`FeatureLevel::STATE_CHECKSUMS`], every write of the records also writes this one. It is
-//! part of a snapshot too.
+//! Every write of the records also writes this one. It is part of a snapshot too.
 //!
 //! ```text
 //! 'd'   version (1) [the `RecordSum` of all other records (8)]
@@ -15,47 +14,37 @@ use warren_model::{FeatureLevel, mutant};
 use warren_storage::{RecordSum, Space, StateStore, StorageError, StorageLocation, Write};
 
 use crate::raft::entry::{Malformed, VERSION, strip_version};
+use crate::replay_rules;
 
 pub(crate) const KEY: &[u8] = b"d";
 
-/// Applies `writes` atomically, together with the checksum if a table at `level` has one. This reads the
-/// previous values, so it also serves for records that the applied state does not include.
-pub(crate) fn write(
-    store: &dyn StateStore,
-    mut writes: Vec<Write>,
-    level: FeatureLevel,
-) -> Result<(), StorageError> {
-    if level >= FeatureLevel::STATE_CHECKSUMS {
-        // The write itself needs no read, so a failed one must not stop the group.
-        let sum = sum_after(store, &writes).inspect_err(|error| {
-            tracing::warn!(%error, "failed to update the checksum of the stored routing table");
-        });
-        writes.push(put(sum.ok()));
-    }
+/// Applies `writes` atomically, together with the checksum. This reads the previous values, so it also
+/// serves for records that the applied state does not include.
+pub(crate) fn write(store: &dyn StateStore, mut writes: Vec<Write>) -> Result<(), StorageError> {
+    // The write itself needs no read, so a failed one must not stop the group.
+    let sum = sum_after(store, &writes).inspect_err(|error| {
+        tracing::warn!(%error, "failed to update the checksum of the stored routing table");
+    });
+    writes.push(put(sum.ok()));
     store.write(Space::Table, writes)
 }
 
-/// Atomically replaces all records, and adds their checksum if a table at `level` has one.
+/// Atomically replaces all records, and adds their checksum.
 pub(super) fn replace(
     store: &dyn StateStore,
     records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
-    level: FeatureLevel,
 ) -> Result<(), StorageError> {
     let (mut writes, mut sum) = (vec![Write::DeleteAll], RecordSum::default());
     for (key, value) in records {
         sum.add(&key, &value);
         writes.push(Write::Put(key.into(), value.into()));
     }
-    writes.extend(record(sum, level));
+    writes.push(put(Some(sum)));
     store.write(Space::Table, writes)
 }
 
-/// Returns the write that stores `sum`, if a table at `level` has a checksum.
-pub(super) fn record(sum: RecordSum, level: FeatureLevel) -> Option<Write> {
-    (level >= FeatureLevel::STATE_CHECKSUMS).then(|| put(Some(sum)))
-}
-
-fn put(sum: Option<RecordSum>) -> Write {
+/// Returns the write that stores `sum`.
+pub(super) fn put(sum: Option<RecordSum>) -> Write {
     let mut value = vec![VERSION];
     value.extend(sum.into_iter().flat_map(RecordSum::to_bytes));
     Write::Put(Bytes::from_static(KEY), value.into())
@@ -127,7 +116,7 @@ impl RecordVerifier {
 
     /// Fails if a table at `level` must have a checksum, but has none.
     pub(super) fn check_presence(&self, level: FeatureLevel) -> Result<(), StorageError> {
-        let is_missing = level >= FeatureLevel::STATE_CHECKSUMS && !self.has_checksum_record;
+        let is_missing = replay_rules::requires_checksum(level) && !self.has_checksum_record;
         fail_if(is_missing, "the checksum of the routing table is missing")
     }
 }

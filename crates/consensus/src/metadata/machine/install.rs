@@ -11,7 +11,6 @@
 //! The checksum covers the marker and the staged blocks, like any other record.
 
 use bytes::Bytes;
-use warren_model::FeatureLevel;
 use warren_storage::{DiskSpace, Reservation, Space, StateStore, StorageError, Write};
 
 use super::changes::block_key;
@@ -36,13 +35,13 @@ impl MetadataMachine {
 
     /// Durably replaces the stored state. No entry may be applied meanwhile.
     pub(super) async fn store_snapshot(&self, received: ReceivedRecords) -> std::io::Result<()> {
-        let (first_staged, level) = (self.first_staged_key(), self.table.level());
+        let first_staged = self.first_staged_key();
         // This leaves no pending change that a later write could add to the snapshot's records.
         self.with_current_store(move |store| {
             let ReceivedRecords { records, mut space } = received;
             let keys = first_staged..HISTORY_END;
             let (staged, rest) = records.into_iter().partition(|(key, _)| keys.contains(key));
-            stage(store, &keys.start, staged, level, &mut space)?;
+            stage(store, &keys.start, staged, &mut space)?;
             store.write(Space::Table, final_writes(store, keys.start, rest))?;
             // Sync first, because openraft purges the log up to this snapshot next.
             store.sync()
@@ -60,7 +59,7 @@ impl MetadataMachine {
             Write::Delete(MARKER),
             Write::DeleteRange(first, HISTORY_END),
         ];
-        checksum::write(store, writes, self.table.level())
+        checksum::write(store, writes)
     }
 
     fn first_staged_key(&self) -> Bytes {
@@ -72,7 +71,6 @@ fn stage(
     store: &dyn StateStore,
     first_staged: &Bytes,
     blocks: Vec<Record>,
-    level: FeatureLevel,
     space: &mut Reservation,
 ) -> Result<(), StorageError> {
     let mut blocks = blocks.into_iter().peekable();
@@ -82,7 +80,7 @@ fn stage(
             bytes += block.len() as u64;
             writes.push(Write::Put(key, block));
         }
-        checksum::write(store, writes, level)?;
+        checksum::write(store, writes)?;
         space.shrink(DiskSpace::bytes(bytes));
     }
     Ok(())

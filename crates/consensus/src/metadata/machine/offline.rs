@@ -95,7 +95,7 @@ pub(crate) fn replace(
         .flat_map(changes::parts)
         .map(|(key, part)| (key, part.into()));
     let all = position.into_iter().chain(records).chain(blocks);
-    checksum::replace(state, all, table.level())
+    checksum::replace(state, all)
         .and_then(|()| state.sync())
         .map_err(io::Error::other)
 }

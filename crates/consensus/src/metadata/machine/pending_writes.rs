@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use warren_model::FeatureLevel;
 use warren_routing::RecordChange;
 use warren_storage::{RecordSum, Space, StateStore, StorageError, Write};
 
@@ -134,15 +133,11 @@ pub(super) struct WriteBatch {
 }
 
 impl WriteBatch {
-    /// Applies the writes atomically, together with the checksum if a table at `level` has one.
-    pub(super) fn write(
-        self,
-        store: &dyn StateStore,
-        level: FeatureLevel,
-    ) -> Result<(), StorageError> {
+    /// Applies the writes atomically, together with the checksum.
+    pub(super) fn write(self, store: &dyn StateStore) -> Result<(), StorageError> {
         let mut writes = Vec::with_capacity(self.lists.iter().map(Vec::len).sum::<usize>() + 1);
         writes.extend(self.lists.into_iter().flatten());
-        writes.extend(checksum::record(self.sum, level));
+        writes.push(checksum::put(Some(self.sum)));
         store.write(Space::Table, writes)
     }
 }

@@ -15,7 +15,7 @@ use crate::raft::entry::{LogIdRecord, decode_versioned};
 
 impl Metadata {
     /// Passes the records of this node's routing table to `sink`, in key order and on a blocking thread.
-    /// Returns `sink` and the table's log index. The cluster must be at [`FeatureLevel::BACKUPS`].
+    /// Returns `sink` and the table's log index. The node must have been in service.
     ///
     /// # Errors
     /// Fails if the state store cannot be written or read, or is damaged.
@@ -47,6 +47,6 @@ fn read_table<S: Extend<(Bytes, Bytes)>>(
         }
     }
     verifier.check_sum()?;
-    verifier.check_presence(FeatureLevel::BACKUPS)?;
+    verifier.check_presence(FeatureLevel::OLDEST_SERVED)?;
     Ok((sink, index))
 }

@@ -1,8 +1,8 @@
 //! The metadata leader's background task. It runs on every node but acts only while the node leads.
 //!
-//! Each pass gives a new cluster its identity, marks nodes as lagging, silent or down, reconciles the Raft
-//! membership with the routing table's nodes, and raises the cluster's feature level once all nodes
-//! support a higher one. It also starts the sweep of large deletions.
+//! Each pass gives a new cluster its identity, raises the cluster's feature level once all nodes support
+//! a higher one, marks nodes as lagging, silent or down, and reconciles the Raft membership with the
+//! routing table's nodes. It also starts the sweep of large deletions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,10 +42,13 @@ impl MetadataCore {
     async fn perform_duties_and_pause(&self, listening_since: Instant) {
         if self.lease_table.with(|ledger| ledger.leading()).is_some() {
             self.propose_cluster_identity().await;
-            self.update_marks(listening_since).await;
-            self.reconcile_membership(listening_since).await;
             self.raise_level().await;
-            self.wake_sweeper().await;
+            // The other duties propose commands that must not be applied under old rules.
+            if self.machine.table().has_served_level() {
+                self.update_marks(listening_since).await;
+                self.reconcile_membership(listening_since).await;
+                self.wake_sweeper().await;
+            }
         }
         self.wait_for_wakeup(DUTIES).await;
     }
@@ -64,13 +67,11 @@ impl MetadataCore {
             cluster,
             shards: self.config.shards,
         };
-        let level = self.common_level();
-        let raised =
-            (level > FeatureLevel::FIRST).then_some(Command::RaiseLevel { level: level.0 });
-        let commands = std::iter::once(bootstrap)
-            .chain(raised)
+        let level = self.common_level().0;
+        let commands = [bootstrap, Command::RaiseLevel { level }]
+            .into_iter()
             .chain(self.config.first_commands.iter().cloned())
-            .chain(self.set_sweep_step(level));
+            .chain([self.set_sweep_step()]);
         for result in self.proposer.propose(commands, COMMIT_TIMEOUT) {
             match result.await {
                 Ok(Ok(proposed)) => self.wait_applied(proposed.index).await,
@@ -85,20 +86,22 @@ impl MetadataCore {
 
     /// Raises the cluster's feature level once all nodes support a higher one.
     async fn raise_level(&self) {
-        let level = self.machine.table().read().level();
+        let level = self.machine.table().level();
         if level >= self.config.max_level {
             return;
         }
         let common = self.common_level();
         if common > level {
-            tracing::info!(level = %common, "all nodes upgraded; raising the cluster feature level");
+            tracing::info!(level = %common, "raising the cluster feature level");
             self.propose_while_leading(Command::RaiseLevel { level: common.0 })
                 .await;
         }
     }
 
     /// Returns the highest feature level supported by all Raft members and all nodes in the table.
-    /// A disconnected node is assumed to support only the first level.
+    ///
+    /// A disconnected node is assumed to support [`FeatureLevel::OLDEST_SERVED`], because it cannot
+    /// connect otherwise. A dead member therefore never keeps old data from being served.
     fn common_level(&self) -> FeatureLevel {
         if mutant!(LevelRaisedEarly) {
             return self.config.max_level;
@@ -118,12 +121,9 @@ impl MetadataCore {
         let others = nodes.iter().map(|node| {
             links
                 .get(node)
-                .map_or(FeatureLevel::FIRST, |peer| peer.level)
+                .map_or(FeatureLevel::OLDEST_SERVED, |peer| peer.level)
         });
-        others
-            .chain([self.config.max_level])
-            .min()
-            .unwrap_or(FeatureLevel::FIRST)
+        others.fold(self.config.max_level, FeatureLevel::min)
     }
 
     pub(crate) async fn propose_while_leading(&self, command: Command) {

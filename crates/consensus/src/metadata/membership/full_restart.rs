@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use warren_model::ring::RingCommand;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
+use warren_model::{Command, Incarnation, NodeId};
 use warren_routing::NodeRecord;
 
 use super::presence::PROPOSE_TIMEOUT;
@@ -38,7 +38,7 @@ impl MetadataCore {
         let (node, keeps) = (self.me(), self.config.keep_non_durable_exchanges);
         let is_outdated = {
             let table = self.machine.table().read();
-            table.level() >= FeatureLevel::KEPT_EXCHANGES
+            self.machine.table().has_served_level()
                 && table.node(node).is_some()
                 && table.exchange_keepers().contains(&node) != keeps
         };
@@ -57,10 +57,6 @@ impl MetadataCore {
     /// Whether this node may propose `NodeUp` now. Checks with the leader if necessary, and sleeps
     /// for `RETRY_INTERVAL` before returning false.
     pub(crate) async fn may_propose_node_up(&self) -> bool {
-        if self.machine.table().read().level() < FeatureLevel::CONTINUITY {
-            // The leader may run a release that does not support the request.
-            return true;
-        }
         // Only the leader's table is guaranteed to be up to date.
         let leader = *self.leader.borrow();
         let allowed = match leader {

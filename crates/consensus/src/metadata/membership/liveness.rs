@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use warren_model::ring::RingCommand;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId, mutant};
+use warren_model::{Command, Incarnation, NodeId, mutant};
 use warren_routing::NodeRecord;
 use warren_transport::Hello;
 
@@ -96,7 +96,8 @@ impl MetadataCore {
         if record.is_silent && has_restarted {
             return Some(Liveness::Restarted);
         }
-        let lag_max = match self.tolerates_lag() && !has_restarted {
+        let tolerates_lag = !mutant!(LaggingNodeMarkedDown);
+        let lag_max = match tolerates_lag && !has_restarted {
             true => self.config.lag_max,
             false => silence_max,
         };
@@ -105,7 +106,7 @@ impl MetadataCore {
             Pace::Lagging { since } if self.quorum_time(since.max(listening_since)) > lag_max => {
                 Some(Liveness::Down("it has lagged for too long"))
             }
-            Pace::Lagging { .. } => self.tolerates_lag().then_some(Liveness::Lagging),
+            Pace::Lagging { .. } => tolerates_lag.then_some(Liveness::Lagging),
             Pace::KeepingUp => Some(Liveness::Up),
             Pace::Unknown => None,
         }
@@ -135,24 +136,13 @@ impl MetadataCore {
         if mutant!(GracePeriodSkipped) {
             return Duration::ZERO;
         }
-        match self.machine.table().level() >= FeatureLevel::GRACE_PERIODS {
-            true => self.config.grace_period,
-            false => Duration::ZERO,
-        }
+        self.config.grace_period
     }
 
     fn silence_max(&self, node: NodeId) -> Duration {
         // A node that only this leader cannot reach gets time for the leadership to move.
         let is_indirect = self.config.health.is_indirect_peer(node);
         (self.config.lease + self.config.node_down_after) * if is_indirect { 2 } else { 1 }
-    }
-
-    /// Whether the links of a lagging node can move while it stays up.
-    fn tolerates_lag(&self) -> bool {
-        if mutant!(LaggingNodeMarkedDown) {
-            return false;
-        }
-        self.machine.table().level() >= FeatureLevel::LAGGING_NODES
     }
 
     /// Proposes a mark once, and only in this term, because its evidence does not outlast the term.

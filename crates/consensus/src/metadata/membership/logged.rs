@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use warren_model::ring::RingCommand;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
+use warren_model::{Command, Incarnation, NodeId};
 use warren_storage::LogStore;
 
 use crate::metadata::machine::MetadataMachine;
@@ -15,6 +15,7 @@ use crate::metadata::{Config, OpenError, WrongName};
 use crate::raft::entry::{Malformed, ProposalBatch};
 use crate::raft::log::{METADATA, RaftLog};
 use crate::raft::{Entry, EntryPayload, Membership};
+use crate::replay_rules;
 
 /// The members at the end of the log, by name.
 pub(crate) struct AwaitedMembers {
@@ -42,7 +43,7 @@ pub(crate) fn awaited_members(
             membership: None,
             up: table.nodes().filter(|n| n.up).map(|n| n.id).collect(),
             ended: table.nodes().map(|n| (n.id, n.last_ended())).collect(),
-            is_down_final: table.level() >= FeatureLevel::FINAL_NODE_DOWN,
+            is_down_final: replay_rules::is_node_down_final(table.level()),
             names: table.nodes().map(|n| (n.id, n.name.clone())).collect(),
         }
     };

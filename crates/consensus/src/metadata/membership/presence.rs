@@ -55,6 +55,12 @@ impl MetadataCore {
                     wire.set_cluster(cluster);
                 }
                 known_cluster = Some(cluster);
+                if !self.machine.table().has_served_level() {
+                    tracing::info!(
+                        level = %self.machine.table().level(),
+                        "waiting for the metadata leader to raise the cluster feature level; if a node runs an older release, stop all nodes and upgrade them together"
+                    );
+                }
             }
             self.recheck_namesakes(&mut rechecked);
             if !self.record_exchange_setting().await {
@@ -188,6 +194,10 @@ impl MetadataCore {
         };
         (*self.leader.borrow())?;
         if self.generations.rollback_status() != RollbackStatus::Participating {
+            return None;
+        }
+        // `NodeUp` must not be applied under the rules of an old level.
+        if !self.machine.table().has_served_level() {
             return None;
         }
         let table = self.machine.table().read();
