@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 use state_keys::StoredCheckpoint;
 use std::sync::Arc;
 use warren_consensus::offline::verify_checkpoint;
-use warren_model::{FeatureLevel, ShardId, mutant};
+use warren_model::{ShardId, mutant};
 use warren_storage::{Space, StateStore, Storage, StorageError, Write};
 
 /// An encoded checkpoint that has yet to be written.
@@ -25,17 +25,11 @@ pub struct Checkpoint {
     state: Vec<Write>,
     messages: Vec<Write>,
     obsolete_chunks: Vec<u64>,
-    level: FeatureLevel,
 }
 
 impl Checkpoint {
     /// Takes the replica's changes since its last checkpoint.
-    pub fn new(
-        replica: &mut ShardReplica,
-        generation: Generation,
-        position: &[u8],
-        level: FeatureLevel,
-    ) -> Self {
+    pub fn new(replica: &mut ShardReplica, generation: Generation, position: &[u8]) -> Self {
         let (shard, number) = (generation.shard, generation.number);
         let (mut state, mut messages) = (Vec::new(), Vec::new());
         replica.store.sweep(&mut replica.state);
@@ -62,7 +56,7 @@ impl Checkpoint {
                 return;
             }
             let pages = &mut replica.store.pages;
-            pages.store_index(&generation, (id, index), level, &mut state);
+            pages.store_index(&generation, (id, index), &mut state);
         });
         let sessions = state_keys::encode_sessions(replica.state.sessions());
         state.push(state_keys::put_sessions(shard, number, sessions.into()));
@@ -84,14 +78,13 @@ impl Checkpoint {
             state,
             messages,
             obsolete_chunks,
-            level,
         }
     }
 
     /// Makes the checkpoint durable, and then removes the chunks that it no longer refers to.
     pub fn write(mut self) -> Result<(), StorageError> {
         let store = &self.generation.store;
-        let checksum = self.generation.put_checksum(&self.state, self.level);
+        let checksum = self.generation.put_checksum(&self.state);
         self.state.extend(checksum);
         store.write_spaces(vec![
             (Space::Message, self.messages),

@@ -17,7 +17,7 @@
 //! queue is read sequentially. The catalog keeps the summary in memory, which lets a lookup read
 //! only one queue's runs, two offsets and the value.
 //!
-//! From feature level 9, a queue uses its values in [delivery order](layout). If that breaks
+//! A queue uses its values in [delivery order](layout). If that breaks
 //! up its runs, a [list] takes their place. The top bit of the section's `runs` is then set, and the
 //! chunk has version 2.
 

@@ -8,7 +8,6 @@
 //! quarter of the work of measuring.
 
 use crate::{ShardLogLimits, ShardReplica};
-use warren_model::FeatureLevel;
 use warren_queue::MemoryUse;
 use warren_queue::index::IndexUsage;
 
@@ -71,24 +70,17 @@ impl IndexMemory {
 impl ShardReplica {
     /// Measures the indexes if that is due, and plans to move all messages out of the log if they
     /// have too many extents. Returns whether it did the latter.
-    pub fn review_indexes(
-        &mut self,
-        limits: ShardLogLimits,
-        level: FeatureLevel,
-        is_scarce: bool,
-    ) -> bool {
+    pub fn review_indexes(&mut self, limits: ShardLogLimits, is_scarce: bool) -> bool {
         if self.index_memory.changes_left == 0 {
             self.measure_indexes();
         }
         let limit = limits.log_extents_max() / if is_scarce { SCARCE_DIVISOR } else { 1 };
-        // Without chunks, a move would copy a body for each of its queues.
         let is_due = self.index_memory.usage.log_extents > self.index_memory.extents_max(limit)
-            && !self.store.plan.has_moves()
-            && self.store.uses_chunks(level);
+            && !self.store.plan.has_moves();
         if is_due {
             // A move that fails is not planned again before the next measurement.
             self.index_memory.usage.log_extents = 0;
-            self.plan_moves(self.state.applied(), limits, level);
+            self.plan_moves(self.state.applied(), limits);
             self.bytes_since_checkpoint += limits.checkpoint_bytes / MOVES_PER_CHECKPOINT;
         }
         is_due

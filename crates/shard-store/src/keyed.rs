@@ -1,5 +1,5 @@
-//! Messages that are stored under one key per queue and position, as feature levels below 7
-//! require. They are deleted lazily after they leave their queue.
+//! Messages that are stored under one key per queue and position, as the first releases
+//! did. No message is moved there any more. They are deleted lazily after they leave their queue.
 //! The crate's [terms](crate#terms) define runs.
 //!
 //! Cost: each live message prevents the deletion of at most [`SWEEP_FACTOR`] removed ones.
@@ -34,7 +34,7 @@ impl StoredRanges {
         occupied
     }
 
-    /// Records a run of moved messages. Runs must be added in ascending order.
+    /// Records a run of stored messages. Runs must be added in ascending order.
     pub(crate) fn add(&mut self, run: Range<u64>) {
         match self.runs.last_mut() {
             Some(last) if last.end >= run.start => last.end = last.end.max(run.end),

@@ -1,7 +1,7 @@
 //! The persistent state of a shard replica: checkpoints, and the messages that have left the log.
 //!
 //! The main type is [`ShardReplica`], which a queue worker of the node owns. A message stays in its
-//! log entry until `reclaim` moves it to a chunk, or below feature level 7 to a key of its own
+//! log entry until `reclaim` moves it to a chunk. Old releases gave it a key of its own instead
 //! (`keyed`). [`checkpoint`] stores the state, [`snapshot`] transfers it to another replica,
 //! [`backup`] exports it, and [`repair`] recovers from damage to a chunk or an entry.
 //!
@@ -64,7 +64,7 @@ use repair::list::DamageList;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use warren_model::{FeatureLevel, QueueId, ShardId};
+use warren_model::{QueueId, ShardId};
 use warren_queue::shard::ShardState;
 use warren_storage::{ChunkId, Space, StateStore, StorageError, StorageLocation};
 
@@ -131,12 +131,6 @@ impl ShardStore {
     /// Returns a reader for use on blocking threads.
     pub fn reader(&self, generation: Generation) -> MessageReader {
         MessageReader::new(generation, self.catalog.clone())
-    }
-
-    /// Whether messages move to chunks. Existing chunks prove that the cluster has reached their
-    /// feature level, even if this node's routing table does not say so yet.
-    fn uses_chunks(&self, level: FeatureLevel) -> bool {
-        level >= FeatureLevel::CHUNKS || self.catalog.read().bytes() > 0
     }
 
     /// Finds the chunks and keys whose messages have been removed.

@@ -25,7 +25,7 @@ use jobs::{ExtentsByEntry, JobKind, JobResult, StoreJob, extents_by_entry};
 use packer::ChunkPacker;
 use rewrite::LiveChunk;
 use std::collections::{BTreeMap, VecDeque};
-use warren_model::{FeatureLevel, QueueId, mutant};
+use warren_model::{QueueId, mutant};
 use warren_storage::{DiskSpace, Purpose};
 
 /// Moving one byte to the store costs about as much as reading this many bytes from the log.
@@ -96,34 +96,29 @@ impl ReclaimPlan {
 
 impl ShardReplica {
     /// Plans a checkpoint if enough entries have been applied. Returns whether it did.
-    pub fn plan_after_apply(&mut self, limits: ShardLogLimits, level: FeatureLevel) -> bool {
+    pub fn plan_after_apply(&mut self, limits: ShardLogLimits) -> bool {
         if self.bytes_since_checkpoint < limits.checkpoint_bytes || self.is_paused() {
             return false;
         }
         self.bytes_since_checkpoint = 0;
         let excess = self.log_bytes.checked_sub(limits.log_bytes_max);
         if let Some(through) = excess.and_then(|excess| self.entry_after_bytes(0, excess)) {
-            self.plan_moves(through, limits, level);
+            self.plan_moves(through, limits);
         }
         self.store.plan.request_checkpoint();
         true
     }
 
     /// Plans the moves and the checkpoint after which the entries up to `through` are purged.
-    pub fn plan_release(&mut self, through: u64, limits: ShardLogLimits, level: FeatureLevel) {
-        self.plan_moves(through, limits, level);
+    pub fn plan_release(&mut self, through: u64, limits: ShardLogLimits) {
+        self.plan_moves(through, limits);
         self.store.plan.request_checkpoint();
     }
 
     /// Like [`Self::plan_release`], but also purges entries that other replicas have yet to receive.
-    pub fn plan_release_despite_peers(
-        &mut self,
-        through: u64,
-        limits: ShardLogLimits,
-        level: FeatureLevel,
-    ) {
+    pub fn plan_release_despite_peers(&mut self, through: u64, limits: ShardLogLimits) {
         self.store.plan.refused_entry = self.store.plan.refused_entry.max(through);
-        self.plan_release(through, limits, level);
+        self.plan_release(through, limits);
     }
 
     /// Records log bytes that the leader read but did not need, because it wanted only a few of the
@@ -132,7 +127,7 @@ impl ShardReplica {
     /// When the waste equals the cost of moving the oldest entries' messages to the store, where
     /// they are in delivery order, they are moved. This keeps the cost of any read order within
     /// a constant factor of the message bytes.
-    pub fn record_wasted_reads(&mut self, bytes: u64, limits: ShardLogLimits, level: FeatureLevel) {
+    pub fn record_wasted_reads(&mut self, bytes: u64, limits: ShardLogLimits) {
         let plan = &mut self.store.plan;
         plan.wasted_bytes += bytes;
         if plan.wasted_bytes < MOVE_COST * MOVE_BYTES || plan.running.is_some() {
@@ -148,14 +143,14 @@ impl ShardReplica {
                 .entry_after_bytes(oldest, bytes)
                 .or_else(|| entries.rfind(|entry| self.recent.get(*entry).is_none()))
                 .unwrap_or(oldest);
-            self.plan_moves(through, limits, level);
+            self.plan_moves(through, limits);
             self.bytes_since_checkpoint += bytes;
         }
     }
 
     /// Looks for garbage in the log, which holds `log_bytes` on disk, and in the store. Returns
     /// whether another tick is needed even if no entry is applied.
-    pub fn tick(&mut self, log_bytes: u64, limits: ShardLogLimits, level: FeatureLevel) -> bool {
+    pub fn tick(&mut self, log_bytes: u64, limits: ShardLogLimits) -> bool {
         if self.is_paused() {
             return !self.failed;
         }
@@ -183,14 +178,11 @@ impl ShardReplica {
         drop(catalog);
 
         let needed = self.needed_log_bytes().min(log_bytes);
-        let live: u64 = self
-            .move_sizes(u64::MAX, level)
-            .map(|size| size.bytes)
-            .sum();
+        let live: u64 = self.move_sizes(u64::MAX).map(|size| size.bytes).sum();
         let is_sparse = needed > 2 * live + slack;
         // Messages that arrived since the last tick will probably be consumed soon.
         let old = std::mem::replace(&mut self.store.plan.applied_at_tick, self.state.applied());
-        self.plan_moves(if is_sparse { old } else { 0 }, limits, level);
+        self.plan_moves(if is_sparse { old } else { 0 }, limits);
         let plan = &mut self.store.plan;
         let frees_space = frees_stored || is_sparse || log_bytes - needed > slack;
         if frees_space {
@@ -209,14 +201,13 @@ impl ShardReplica {
     pub fn next_job<C>(
         &mut self,
         limits: ShardLogLimits,
-        level: FeatureLevel,
         mut claim: impl FnMut(SpaceRequest) -> Option<C>,
     ) -> Option<(StoreJob, C)> {
         if self.store.plan.running.is_some() || self.is_paused() {
             return None;
         }
         let (kind, running, claim) = self
-            .next_move(limits, level, &mut claim)
+            .next_move(limits, &mut claim)
             .or_else(|| self.next_rewrite(limits, &mut claim))?;
         self.store.plan.running = Some(running);
         let number = self.store.next_chunk;
@@ -290,9 +281,9 @@ impl ShardReplica {
     }
 
     /// Estimates the size of a snapshot of the current state.
-    pub fn snapshot_bytes(&self, limits: ShardLogLimits, level: FeatureLevel) -> u64 {
+    pub fn snapshot_bytes(&self, limits: ShardLogLimits) -> u64 {
         let per_queue = self.state.record_bytes();
-        if self.store.uses_chunks(level) && self.store.keyed.is_empty() {
+        if self.store.keyed.is_empty() {
             (self.store.catalog.read().bytes() + limits.log_bytes_max).min(per_queue)
         } else {
             per_queue
@@ -300,18 +291,13 @@ impl ShardReplica {
     }
 
     /// Plans to move all messages out of the log, or the oldest `bytes_max` of them.
-    pub(crate) fn plan_moves_of_whole_log(
-        &mut self,
-        mut bytes_max: u64,
-        limits: ShardLogLimits,
-        level: FeatureLevel,
-    ) {
-        let fitting = self.move_sizes(u64::MAX, level).map_while(|size| {
+    pub(crate) fn plan_moves_of_whole_log(&mut self, mut bytes_max: u64, limits: ShardLogLimits) {
+        let fitting = self.move_sizes(u64::MAX).map_while(|size| {
             bytes_max = bytes_max.checked_sub(size.bytes)?;
             Some(size.entry)
         });
         if let Some(through) = fitting.last() {
-            self.plan_moves(through, limits, level);
+            self.plan_moves(through, limits);
         }
     }
 
@@ -338,13 +324,13 @@ impl ShardReplica {
     ///
     /// A move's memory grows with its extents, and after a restart all shards have several moves' worth
     /// of them. A step therefore also ends at the usual number, unless fewer would remain for the next.
-    pub(crate) fn plan_moves(&mut self, through: u64, limits: ShardLogLimits, level: FeatureLevel) {
+    pub(crate) fn plan_moves(&mut self, through: u64, limits: ShardLogLimits) {
         if self.incoming.holds_moves() {
             return;
         }
         let planned = self.store.plan.moves.back().map_or(0, |(last, _)| *last);
         let mut moves: VecDeque<(u64, u64)> = VecDeque::new();
-        let sizes = Vec::from_iter(self.move_sizes(through.max(planned), level));
+        let sizes = Vec::from_iter(self.move_sizes(through.max(planned)));
         let extents_max = self.index_memory.extents_per_move();
         let mut extents_left: u64 = sizes.iter().map(|size| size.extents).sum();
         let mut step_extents = 0;
@@ -367,7 +353,7 @@ impl ShardReplica {
     }
 
     /// Returns the size of each entry up to `through` that holds live messages.
-    fn move_sizes(&self, through: u64, level: FeatureLevel) -> impl Iterator<Item = MoveSize> {
+    fn move_sizes(&self, through: u64) -> impl Iterator<Item = MoveSize> {
         let oldest = self.state.oldest_entry().unwrap_or(u64::MAX);
         let entries = (through.min(self.state.applied()) + 1).saturating_sub(oldest);
         let mut sizes = vec![(0u64, 0u64); entries as usize];
@@ -376,15 +362,14 @@ impl ShardReplica {
             *bytes += share.bytes + share.extents * EXTENT_BYTES;
             *extents += share.extents;
         }
-        // A chunk stores a body once, so it needs no more than the entry did.
-        let is_shared = self.store.uses_chunks(level);
         let live = sizes
             .into_iter()
             .enumerate()
             .filter(|(_, (bytes, _))| *bytes > 0);
         live.map(move |(n, (bytes, extents))| {
             let entry = oldest + n as u64;
-            let bytes_max = self.entry_bytes(entry).filter(|_| is_shared);
+            // A chunk stores a body once, so it needs no more than the entry did.
+            let bytes_max = self.entry_bytes(entry);
             MoveSize {
                 entry,
                 bytes: bytes_max.map_or(bytes, |bytes_max| bytes.min(bytes_max)),
@@ -396,7 +381,6 @@ impl ShardReplica {
     fn next_move<C>(
         &mut self,
         limits: ShardLogLimits,
-        level: FeatureLevel,
         claim: &mut impl FnMut(SpaceRequest) -> Option<C>,
     ) -> Option<(JobKind, RunningJob, C)> {
         loop {
@@ -406,33 +390,23 @@ impl ShardReplica {
                 .moves
                 .front()
                 .filter(|_| !self.incoming.holds_moves())?;
-            let uses_chunks = self.store.uses_chunks(level);
-            // Without chunks, each queue gets its own copy of a message.
-            let (space, purpose) = if uses_chunks {
-                (limits.chunk_space(bytes), Purpose::Reclaim)
-            } else {
-                (DiskSpace::state(bytes), Purpose::Growth)
-            };
-            let mut space = claim(SpaceRequest { space, purpose })?;
+            let space = claim(SpaceRequest {
+                space: limits.chunk_space(bytes),
+                purpose: Purpose::Reclaim,
+            })?;
             self.store.plan.moves.pop_front();
             let entries = extents_by_entry(&self.state, through);
             if entries.is_empty() {
                 continue;
             }
-            let kind = if uses_chunks {
-                let (packer, larger_space) = self.packer_for(&entries, bytes, limits, claim);
-                space = larger_space.unwrap_or(space);
-                JobKind::MoveToChunks(entries, packer)
-            } else {
-                JobKind::MoveToKeys(entries)
-            };
+            let (packer, larger_space) = self.packer_for(&entries, bytes, limits, claim);
             return Some((
-                kind,
+                JobKind::Move(entries, packer),
                 RunningJob {
                     is_move: true,
                     bytes,
                 },
-                space,
+                larger_space.unwrap_or(space),
             ));
         }
     }

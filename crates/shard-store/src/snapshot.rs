@@ -1,9 +1,8 @@
 //! Reads a snapshot of a shard's state, for a replica that needs entries that the log no longer has.
 //! Reading blocks on the disk, but [`SnapshotReader::new`] does not.
 //!
-//! A snapshot is a sequence of key-value records, which [`state_keys`] describes. From feature
-//! level 7, messages travel as whole chunks, so a body is sent and stored once. From level 8, it has
-//! only those that the receiver [lacks](base).
+//! A snapshot is a sequence of key-value records, which [`state_keys`] describes. Messages travel as
+//! whole chunks, so a body is sent and stored once. It has only those that the receiver [lacks](base).
 //!
 //! Invariant: each queue's messages are sent in ascending order of position. The chunks of an
 //! interrupted transfer are therefore a valid base for the next one.
@@ -17,7 +16,7 @@ pub mod staging;
 
 use crate::checkpoint::state_keys;
 use crate::chunk::{ChunkBuilder, ChunkSummary};
-use crate::reclaim::jobs::{ExtentsByEntry, extents_by_entry, read_entry, records_of, value_of};
+use crate::reclaim::jobs::{ExtentsByEntry, extents_by_entry, read_entry};
 use crate::reclaim::packer::ChunkPacker;
 use crate::reclaim::rewrite::LiveChunk;
 use crate::{ChunkLayout, Generation, LogReader, ShardLogLimits, ShardReplica, corrupt_messages};
@@ -26,7 +25,7 @@ use bytes::Bytes;
 use pins::{PinnedData, SnapshotPin};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use warren_model::{FeatureLevel, QueueId, mutant};
+use warren_model::{QueueId, mutant};
 use warren_queue::index::{Extent, ExtentLocation};
 use warren_queue::removed::RemovedSet;
 use warren_queue::shard::ShardState;
@@ -52,10 +51,8 @@ pub struct SnapshotReader {
     generation: Generation,
     log: LogReader,
     layout: ChunkLayout,
-    level: FeatureLevel,
-    /// The size of the chunks into which log entries are packed, or `None` if the receiver cannot
-    /// read chunks.
-    chunk_bytes: Option<u64>,
+    /// The size of the chunks into which log entries are packed.
+    chunk_bytes: u64,
     state: ShardState,
     /// The messages that the receiver has, which are omitted.
     base: SnapshotBase,
@@ -65,8 +62,6 @@ pub struct SnapshotReader {
     steps: VecDeque<Step>,
     ready: VecDeque<Record>,
     next_chunk: u64,
-    /// The log entry read last, cached because it can hold many extents of a queue.
-    entry: Option<(u64, Bytes)>,
     /// An upper bound for the size of the log entries that hold messages.
     log_bytes: u64,
     pin: SnapshotPin,
@@ -74,7 +69,7 @@ pub struct SnapshotReader {
 
 enum Step {
     Index(QueueId),
-    /// Sends the messages of a queue in `from..until` one by one.
+    /// Sends the keyed messages of a queue in `from..until` one by one.
     Messages {
         queue: QueueId,
         from: u64,
@@ -93,10 +88,9 @@ impl SnapshotReader {
         replica: &mut ShardReplica,
         generation: Generation,
         log: LogReader,
-        (limits, level): (ShardLogLimits, FeatureLevel),
+        limits: ShardLogLimits,
     ) -> Self {
         let has_keyed_messages = !replica.store.keyed.is_empty();
-        let uses_chunks = replica.store.uses_chunks(level);
         let (state, catalog) = (replica.state.clone(), replica.store.catalog.read());
         let mut steps = VecDeque::new();
         for (queue, _) in state.queues() {
@@ -104,13 +98,13 @@ impl SnapshotReader {
             steps.extend([Step::Index(queue), Step::Messages { queue, from, until }]);
         }
         steps.extend(catalog.summaries().cloned().map(Step::Chunk));
-        steps.extend(uses_chunks.then_some(Step::Log(None)));
+        steps.push_back(Step::Log(None));
         let pin = replica.pins.add(PinnedData {
             index: state.applied(),
             chunks: catalog.summaries().map(|chunk| chunk.number).collect(),
             has_keyed_messages,
             oldest_entry: state.oldest_entry(),
-            is_resumable: level >= FeatureLevel::SNAPSHOT_OFFERS && !has_keyed_messages,
+            is_resumable: !has_keyed_messages,
             ..PinnedData::default()
         });
         let log_bytes_max = limits.log_bytes_max.saturating_add(limits.checkpoint_bytes);
@@ -118,8 +112,7 @@ impl SnapshotReader {
             generation,
             log,
             layout: replica.store.layout.clone(),
-            level,
-            chunk_bytes: uses_chunks.then(|| limits.chunk_bytes()),
+            chunk_bytes: limits.chunk_bytes(),
             ready: first_records(&state),
             streams: separable_streams(&state, limits),
             state,
@@ -127,34 +120,21 @@ impl SnapshotReader {
             base: SnapshotBase::default(),
             has_keyed_messages,
             next_chunk: 0,
-            entry: None,
             log_bytes: replica.needed_log_bytes().min(log_bytes_max),
             pin,
         }
     }
 
-    /// Whether the receiver can report a base. A stream proves that the cluster is at level 8, even if
-    /// this node's routing table does not say so yet.
-    pub fn wants_base(&self) -> bool {
-        self.level >= FeatureLevel::STREAMS
-            || self
-                .state
-                .queues()
-                .any(|(_, index)| index.stream().is_some())
-    }
-
     /// Returns the encoded set of the messages that the receiver may free before the transfer.
     pub fn offer(&self) -> Option<Bytes> {
-        let is_supported = self.level >= FeatureLevel::SNAPSHOT_OFFERS;
-        let removed = is_supported.then(|| RemovedSet::of(&self.state))??;
-        Some(removed.encode().into())
+        Some(RemovedSet::of(&self.state)?.encode().into())
     }
 
     /// Omits the messages that the receiver has, and announces the size of the others. Must be called
     /// before the first record is read.
     pub fn for_receiver(mut self, base: SnapshotBase, is_urgent: bool) -> Self {
         // A queue's keyed messages must precede all its chunks, including those that are kept.
-        if !base.is_empty() && !self.has_keyed_messages && self.chunk_bytes.is_some() {
+        if !base.is_empty() && !self.has_keyed_messages {
             let mut pin = self.pin.lock();
             self.steps.retain(|step| match step {
                 Step::Chunk(chunk) if !base.lacks_any(chunk) => {
@@ -172,12 +152,10 @@ impl SnapshotReader {
                 .push_back(record(state_keys::BASE, &[], base.encode()));
             (self.next_chunk, self.base) = (base.next_order, base);
         }
-        if self.level >= FeatureLevel::SNAPSHOT_OFFERS {
-            let bytes = self.steps.iter().map(|step| self.estimate(step)).sum();
-            let size = SnapshotSize { bytes, is_urgent };
-            self.ready
-                .push_back(record(state_keys::SIZE, &[], size.encode()));
-        }
+        let bytes = self.steps.iter().map(|step| self.estimate(step)).sum();
+        let size = SnapshotSize { bytes, is_urgent };
+        self.ready
+            .push_back(record(state_keys::SIZE, &[], size.encode()));
         self
     }
 
@@ -235,7 +213,7 @@ impl SnapshotReader {
                 let index = self
                     .state
                     .queue(queue)
-                    .map(|index| index.all_stored().encode(self.level));
+                    .map(|index| index.all_stored().encode());
                 self.ready
                     .extend(index.map(|index| record(state_keys::QUEUE, &[queue.0], index)));
             }
@@ -279,7 +257,7 @@ impl SnapshotReader {
     /// Packs about one chunk's worth of the oldest entries, and schedules the rest.
     fn pack_log(&mut self, mut entries: ExtentsByEntry) -> Result<(), StorageError> {
         let (mut packer, mut bytes) = (ChunkPacker::new(self.streams.iter().copied()), 0);
-        while bytes < self.chunk_bytes.unwrap_or(0).max(1)
+        while bytes < self.chunk_bytes.max(1)
             && let Some((entry, extents)) = entries.pop_first()
         {
             let payload = read_entry(&self.generation, &self.log, entry);
@@ -302,8 +280,7 @@ impl SnapshotReader {
         Ok(())
     }
 
-    /// Reads the next keyed message, or the next extent in the log unless chunks will carry it.
-    /// Returns the position at which to continue.
+    /// Reads the next keyed message. Returns the position at which to continue.
     fn read_messages(
         &mut self,
         queue: QueueId,
@@ -314,25 +291,9 @@ impl SnapshotReader {
             .state
             .queue(queue)
             .and_then(|index| index.extents_from(from).next());
-        let Some(extent) = extent else {
+        let Some(extent) = extent.filter(|extent| extent.location == ExtentLocation::Stored) else {
             return Ok(None);
         };
-        let message = |position, value| record(state_keys::MESSAGE, &[queue.0, position], value);
-        if let ExtentLocation::Entry { index, .. } = extent.location {
-            if self.chunk_bytes.is_some() {
-                return Ok(None);
-            }
-            let payload = match self.entry.take() {
-                Some((cached, payload)) if cached == index => payload,
-                Some(_) | None => read_entry(&self.generation, &self.log, index)?,
-            };
-            for (position, range) in records_of(extent, &payload) {
-                self.ready
-                    .push_back(message(position, value_of(extent, &payload, range)));
-            }
-            self.entry = Some((index, payload));
-            return Ok(Some(extent.end()));
-        }
         let is_live = |position: &u64| extent.is_live((position - extent.first) as u32);
         let Some(position) = (from.max(extent.first)..extent.end().min(until)).find(is_live) else {
             return Ok(Some(extent.end()).filter(|end| *end < until));
@@ -349,7 +310,8 @@ impl SnapshotReader {
                 "message {position} of queue {queue} of shard {shard} is missing"
             ))
         })?;
-        self.ready.push_back(message(position, value));
+        self.ready
+            .push_back(record(state_keys::MESSAGE, &[queue.0, position], value));
         Ok(Some(position + 1))
     }
 }

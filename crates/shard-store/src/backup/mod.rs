@@ -49,7 +49,7 @@ pub enum SelectedKind {
     Stream,
     /// The history of an exchange.
     History,
-    /// The retained MQTT messages of a virtual host. Requires feature level 11.
+    /// The retained MQTT messages of a virtual host.
     Retained,
 }
 

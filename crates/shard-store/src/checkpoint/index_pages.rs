@@ -6,7 +6,7 @@ use super::state_keys;
 use crate::Generation;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
-use warren_model::{FeatureLevel, QueueId};
+use warren_model::QueueId;
 use warren_queue::index::QueueIndex;
 use warren_queue::stream::StreamIndex;
 use warren_storage::Write;
@@ -30,11 +30,10 @@ impl IndexPages {
         &mut self,
         generation: &Generation,
         (id, index): (QueueId, &mut QueueIndex),
-        level: FeatureLevel,
         writes: &mut Vec<Write>,
     ) {
         let (shard, number) = (generation.shard, generation.number);
-        let journal = index.take_journal_update(level);
+        let journal = index.take_journal_update();
         if journal.replaces {
             self.delete(generation, id, writes);
         }
@@ -47,7 +46,7 @@ impl IndexPages {
             pages.push_back(end);
         }
         let update = |stream| self.update_stream(generation, (id, stream), writes);
-        let encoded = index.encode_without_pages(level, index.stream().map_or(0, update));
+        let encoded = index.encode_without_pages(index.stream().map_or(0, update));
         writes.push(state_keys::put_queue(shard, number, id, encoded.into()));
     }
 

@@ -6,7 +6,6 @@
 
 use super::packer::ChunkPacker;
 use super::rewrite::LiveChunk;
-use crate::checkpoint::state_keys;
 use crate::chunk::{ChunkBuilder, ChunkSummary};
 use crate::{ChunkLayout, Generation, LogReader, ShardLogLimits, ShardReplica};
 use bytes::Bytes;
@@ -17,10 +16,8 @@ use warren_queue::entry::record_at;
 use warren_queue::index::{Extent, ExtentLocation};
 use warren_queue::shard::ShardState;
 use warren_queue::stored;
-use warren_storage::{Space, StorageError, StorageLocation, Write};
+use warren_storage::{StorageError, StorageLocation};
 
-/// Bytes to accumulate per write batch of keyed messages.
-const WRITE_BYTES: usize = 4 << 20;
 /// A move is planned from average message sizes, which are far too low if only large messages remain.
 /// It therefore ends once its records would fill this many chunks, and leaves the rest to the next.
 const MOVE_CHUNKS_MAX: u64 = 4;
@@ -39,9 +36,7 @@ pub struct StoreJob {
 
 pub(crate) enum JobKind {
     /// Copies the live messages of log entries to chunks.
-    MoveToChunks(ExtentsByEntry, ChunkPacker),
-    /// Copies them to one key per queue and position, as feature levels below 7 require.
-    MoveToKeys(ExtentsByEntry),
+    Move(ExtentsByEntry, ChunkPacker),
     /// Replaces chunks, given with their orders, by one that holds their live messages.
     Rewrite(Vec<(u64, LiveChunk)>),
 }
@@ -50,8 +45,8 @@ impl JobKind {
     /// Returns how many chunk numbers the job may use.
     pub(crate) fn chunks(&self) -> u64 {
         match self {
-            Self::MoveToChunks(_, packer) => packer.chunks(),
-            Self::MoveToKeys(_) | Self::Rewrite(_) => 1,
+            Self::Move(_, packer) => packer.chunks(),
+            Self::Rewrite(_) => 1,
         }
     }
 }
@@ -63,7 +58,6 @@ enum Outcome {
     Moved {
         through: u64,
         chunks: Vec<ChunkSummary>,
-        keyed: Vec<(QueueId, Range<u64>)>,
     },
     Rewritten {
         orders: Vec<u64>,
@@ -84,7 +78,7 @@ impl StoreJob {
             Ok(Some(summary))
         };
         let outcome = match self.kind {
-            JobKind::MoveToChunks(entries, mut packer) => {
+            JobKind::Move(entries, mut packer) => {
                 let bytes_max = MOVE_CHUNKS_MAX * self.limits.chunk_bytes();
                 let mut through = 0;
                 for (entry, extents) in &entries {
@@ -101,13 +95,8 @@ impl StoreJob {
                 for (number, builder) in (self.number..).zip(packer.into_builders()) {
                     chunks.extend(write(number, builder)?);
                 }
-                Outcome::Moved {
-                    through,
-                    chunks,
-                    keyed: Vec::new(),
-                }
+                Outcome::Moved { through, chunks }
             }
-            JobKind::MoveToKeys(entries) => move_to_keys(generation, log, &entries)?,
             JobKind::Rewrite(chunks) => {
                 rewrite(generation, &chunks, |builder| write(self.number, builder))?
             }
@@ -122,16 +111,9 @@ impl JobResult {
         replica.index_memory.invalidate();
         let mut catalog = replica.store.catalog.write();
         match self.0 {
-            Outcome::Moved {
-                through,
-                chunks,
-                keyed,
-            } => {
+            Outcome::Moved { through, chunks } => {
                 for chunk in chunks {
                     catalog.insert(chunk.number, chunk);
-                }
-                for (queue, positions) in keyed {
-                    replica.store.keyed.entry(queue).or_default().add(positions);
                 }
                 replica.state.moved_to_store(through);
                 false
@@ -149,43 +131,6 @@ impl JobResult {
             }
         }
     }
-}
-
-fn move_to_keys(
-    generation: &Generation,
-    log: &LogReader,
-    entries: &ExtentsByEntry,
-) -> Result<Outcome, StorageError> {
-    let Generation {
-        store,
-        shard,
-        number,
-    } = generation;
-    let (mut writes, mut bytes, mut keyed) = (Vec::new(), 0, Vec::new());
-    for (entry, extents) in entries {
-        let payload = read_entry(generation, log, *entry)?;
-        for (queue, extent) in extents {
-            keyed.push((*queue, extent.span()));
-            for (position, record) in records_of(extent, &payload) {
-                let key = state_keys::message_key(*shard, *number, *queue, position);
-                bytes += record.len();
-                writes.push(Write::Put(key.into(), value_of(extent, &payload, record)));
-                if mutant!(StoredMessagesLost) {
-                    writes.clear();
-                }
-                if bytes >= WRITE_BYTES {
-                    store.write(Space::Message, std::mem::take(&mut writes))?;
-                    bytes = 0;
-                }
-            }
-        }
-    }
-    store.write(Space::Message, writes)?;
-    Ok(Outcome::Moved {
-        through: last_entry(entries),
-        chunks: Vec::new(),
-        keyed,
-    })
 }
 
 fn rewrite(
@@ -220,10 +165,6 @@ pub(crate) fn extents_by_entry(state: &ShardState, through: u64) -> ExtentsByEnt
         }
     }
     entries
-}
-
-fn last_entry(entries: &ExtentsByEntry) -> u64 {
-    entries.keys().next_back().copied().unwrap_or(0)
 }
 
 pub(crate) fn read_entry(

@@ -23,7 +23,6 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use warren_model::FeatureLevel;
 use warren_queue::removed::RemovedSet;
 use warren_storage::{
     DiskBudget, DiskSpace, Purpose, Reservation, Space, StorageError, StorageLocation,
@@ -111,7 +110,7 @@ impl ShardReplica {
         &mut self,
         offer: Option<&RemovedSet>,
         log_bytes: u64,
-        (limits, level): (ShardLogLimits, FeatureLevel),
+        limits: ShardLogLimits,
         budget: &DiskBudget,
     ) -> StagingTask {
         let room = budget
@@ -123,7 +122,7 @@ impl ShardReplica {
         let has_ample_room = self.refused_snapshots == 0
             && room.is_some_and(|room| room / AMPLE_ROOM_FACTOR >= own_bytes);
         if !has_ample_room && offer.is_some_and(|removed| self.state.prune(removed)) {
-            self.tick(log_bytes, limits, level);
+            self.tick(log_bytes, limits);
             self.store.plan.request_checkpoint();
         }
         let is_outdated = |offer: &RemovedSet| offer.applied() < self.chunks_valid_from();
@@ -136,9 +135,9 @@ impl ShardReplica {
             self.incoming.end_transfer(offer)
         };
         self.incoming.offered = offer.map_or(0, RemovedSet::applied);
-        if self.can_keep_chunks() && self.store.uses_chunks(level) {
+        if self.can_keep_chunks() {
             // The log keeps its copy for a while, which must not raise the disk alarm.
-            self.plan_moves_of_whole_log(room.unwrap_or(u64::MAX), limits, level);
+            self.plan_moves_of_whole_log(room.unwrap_or(u64::MAX), limits);
         }
         task
     }

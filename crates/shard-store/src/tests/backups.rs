@@ -11,7 +11,7 @@ const FIRST: QueueId = QueueId(1);
 impl Harness {
     fn for_backups(seed: u64, queues: u64, streams: u64) -> Self {
         let mut harness = Self::with_streams(seed, queues, streams);
-        (harness.level, harness.has_ordered_messages) = (FeatureLevel::NEWEST, true);
+        (harness.format, harness.has_ordered_messages) = (Format::Chunks, true);
         harness
     }
 
@@ -93,8 +93,8 @@ fn backup_holds_every_message_that_was_live_between_copy_and_seal() {
     for seed in 0..12 {
         let mut harness = Harness::for_backups(seed, 4, 0);
         // Some messages stay under keys of their own.
-        for level in [BEFORE_CHUNKS, FeatureLevel::NEWEST] {
-            harness.level = level;
+        for format in [Format::Keys, Format::Chunks] {
+            harness.format = format;
             (0..300).for_each(|_| harness.random_step());
         }
         harness.settle();
@@ -172,7 +172,7 @@ fn history_follows_later_removals() {
 
 #[test]
 fn pending_dead_letter_keeps_its_phase_and_a_later_one_stays_in_its_queue() {
-    let mut harness = Harness::new(1, FeatureLevel::NEWEST, 1);
+    let mut harness = Harness::new(1, Format::Chunks, 1);
     harness.publish(&[FIRST], &[10, 10, 10]);
     let set_phase = |harness: &mut Harness, position, phase| {
         let (mut entry, span) = (

@@ -7,8 +7,6 @@ use std::sync::Arc;
 use warren_queue::shard::ShardState;
 use warren_storage::{StorageError, Write};
 
-const LEVEL: FeatureLevel = FeatureLevel::STATE_CHECKSUMS;
-
 impl Harness {
     /// Returns the checksum of a replica that has applied the first entries and done nothing else.
     fn replayed_checksum(&self, entries: u64) -> u64 {
@@ -29,21 +27,29 @@ impl Harness {
 fn checkpoints_snapshots_crashes_and_upgrade_change_no_checksum() {
     for seed in 0..8 {
         println!("seed {seed}");
-        let (mut leader, first_level) = match seed % 2 {
-            0 => (Harness::with_streams(seed, 4, 2), FeatureLevel::STREAMS),
-            _ => (Harness::new(seed, BEFORE_CHUNKS, 4), BEFORE_CHUNKS),
+        let (mut leader, first_format) = match seed % 2 {
+            0 => (Harness::with_streams(seed, 4, 2), Format::UnorderedChunks),
+            _ => (Harness::new(seed, Format::Keys, 4), Format::Keys),
         };
-        let mut follower = Harness::new(seed + 100, first_level, 4);
-        for level in [first_level, FeatureLevel::STREAMS, LEVEL, LEVEL] {
-            assert!(level == LEVEL || !leader.has_stored_checksum());
-            (leader.level, follower.level) = (level, level);
+        let mut follower = Harness::new(seed + 100, first_format, 4);
+        for format in [
+            first_format,
+            Format::UnorderedChunks,
+            Format::Chunks,
+            Format::Chunks,
+        ] {
+            (leader.format, follower.format) = (format, format);
             (0..150).for_each(|_| leader.random_step());
             follower.follow(&leader);
             follower.crash();
             (0..60).for_each(|_| leader.random_step());
+            // Only the nodes of old releases moved messages to keys before a transfer.
+            if format == Format::Keys {
+                follower.format = Format::UnorderedChunks;
+            }
             while follower.catch_up(&mut leader).is_none() {}
-            follower.generation().add_checksum(level).unwrap();
-            assert_eq!(follower.has_stored_checksum(), level == LEVEL);
+            follower.generation().add_checksum().unwrap();
+            assert!(follower.has_stored_checksum());
             for replica in [&leader, &follower] {
                 let state = &replica.replica.state;
                 assert_eq!(state.checksum(), leader.replayed_checksum(state.applied()));
@@ -53,19 +59,8 @@ fn checkpoints_snapshots_crashes_and_upgrade_change_no_checksum() {
 }
 
 #[test]
-fn checksum_is_maintained_while_routing_table_lags() {
-    let mut harness = Harness::new(1, LEVEL, 1);
-    for level in [LEVEL, FeatureLevel::CHUNKS] {
-        harness.level = level;
-        (0..20).for_each(|_| harness.publish(&[QueueId(1)], &[4000]));
-        harness.settle();
-        assert!(harness.has_stored_checksum());
-    }
-}
-
-#[test]
 fn loss_of_any_record_fails_load_and_deletes_no_chunk() {
-    let mut harness = Harness::new(1, LEVEL, 2);
+    let mut harness = Harness::new(1, Format::Chunks, 2);
     for size in [4000, 20] {
         for _ in 0..40 {
             harness.publish(&[QueueId(1), QueueId(2)], &[size]);
@@ -136,7 +131,7 @@ fn loss_of_any_record_fails_load_and_deletes_no_chunk() {
 
 #[test]
 fn lost_checkpoint_of_purged_log_deletes_no_chunk() {
-    let mut harness = Harness::new(1, LEVEL, 1);
+    let mut harness = Harness::new(1, Format::Chunks, 1);
     (0..20).for_each(|_| harness.publish(&[QueueId(1)], &[4000]));
     harness.settle();
     let store = harness.storage.state();
@@ -148,9 +143,9 @@ fn lost_checkpoint_of_purged_log_deletes_no_chunk() {
 
 #[test]
 fn only_the_first_read_of_a_chunk_file_queries_the_state_store() {
-    let mut harness = Harness::new(1, LEVEL, 1);
+    let mut harness = Harness::new(1, Format::Chunks, 1);
     harness.publish(&[QueueId(1)], &[3000]);
-    harness.replica.plan_release(1, LIMITS, LEVEL);
+    harness.replica.plan_release(1, LIMITS);
     harness.settle();
     harness.check();
     let store = harness.storage.state();

@@ -1,7 +1,7 @@
 //! Tests of checkpoints that store an index as a journal.
 
-use super::{Harness, SHARD, state_keys};
-use warren_model::{FeatureLevel, QueueId};
+use super::{Format, Harness, SHARD, state_keys};
+use warren_model::QueueId;
 use warren_queue::delivery_state::DeliveryState;
 use warren_queue::entry::{EntryBuilder, MessageSpan};
 use warren_storage::Storage;
@@ -37,7 +37,7 @@ impl Harness {
 #[test]
 fn journal_survives_crashes_and_snapshots_and_is_deleted_with_its_queue() {
     for seed in 0..4 {
-        let (mut harness, mut pages_max) = (Harness::new(seed, FeatureLevel::NEWEST, 1), 0);
+        let (mut harness, mut pages_max) = (Harness::new(seed, Format::Chunks, 1), 0);
         for round in 1..=40 {
             harness.publish(&[QUEUE], &[400; 20]);
             let position = harness.below(u64::from(round) * 20);

@@ -1,12 +1,12 @@
 //! Tests that the memory of indexes and of moves stays bounded.
 
-use super::{BEFORE_CHUNKS, Harness, LIMITS, LogReader};
+use super::{Format, Harness, LIMITS, LogReader};
 use crate::ShardLogLimits;
 use crate::reclaim::packer::ChunkPacker;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use warren_model::{FeatureLevel, QueueId};
+use warren_model::QueueId;
 
 /// Returns the extents that are in the log.
 fn log_extents(harness: &Harness) -> u64 {
@@ -15,7 +15,7 @@ fn log_extents(harness: &Harness) -> u64 {
 
 #[test]
 fn single_messages_leave_the_log_by_their_number_of_extents() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 20);
+    let mut harness = Harness::new(1, Format::UnorderedChunks, 20);
     let mut most = 0;
     for n in 0..100 {
         harness.publish(&harness.queues.clone(), &[8]);
@@ -34,11 +34,11 @@ fn single_messages_leave_the_log_by_their_number_of_extents() {
 
 #[test]
 fn scarce_memory_lowers_the_limit_on_extents() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 1);
+    let mut harness = Harness::new(1, Format::UnorderedChunks, 1);
     (0..40).for_each(|_| harness.publish(&[QueueId(1)], &[8]));
     harness.finish_work();
     assert_eq!(log_extents(&harness), 40);
-    assert!(harness.replica.review_indexes(LIMITS, harness.level, true));
+    assert!(harness.replica.review_indexes(LIMITS, true));
     harness.execute_plan();
     harness.finish_work();
     assert_eq!(log_extents(&harness), 0);
@@ -47,7 +47,7 @@ fn scarce_memory_lowers_the_limit_on_extents() {
 
 #[test]
 fn extents_that_cannot_move_count_towards_the_alarm_until_consumed() {
-    let mut harness = Harness::new(1, BEFORE_CHUNKS, 100);
+    let mut harness = Harness::new(1, Format::Chunks, 100);
     harness.has_room = false;
     (0..250).for_each(|_| harness.publish(&harness.queues.clone(), &[8]));
     let required = harness.replica.index_memory.memory().required;
@@ -58,13 +58,13 @@ fn extents_that_cannot_move_count_towards_the_alarm_until_consumed() {
 
 #[test]
 fn accumulated_extents_move_in_steps_without_a_small_remainder() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 100);
+    let mut harness = Harness::new(1, Format::UnorderedChunks, 100);
     harness.has_room = false;
     (0..200).for_each(|_| harness.publish(&harness.queues.clone(), &[8]));
-    let (limits, level) = (ShardLogLimits::default(), harness.level);
-    harness.replica.plan_release(200, limits, level);
+    let limits = ShardLogLimits::default();
+    harness.replica.plan_release(200, limits);
     let mut remaining = Vec::new();
-    while let Some((job, ())) = harness.replica.next_job(limits, level, |_| Some(())) {
+    while let Some((job, ())) = harness.replica.next_job(limits, |_| Some(())) {
         let result = job.run(&harness.generation(), &harness.log_reader());
         harness.replica.finish_job(Some(result.unwrap()));
         remaining.push(log_extents(&harness));
@@ -75,7 +75,7 @@ fn accumulated_extents_move_in_steps_without_a_small_remainder() {
 
 #[test]
 fn packer_does_not_keep_sparse_entries_alive() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 2);
+    let mut harness = Harness::new(1, Format::UnorderedChunks, 2);
     harness.publish(&harness.queues.clone(), &[100; 50]);
     harness.remove_where(|_, position| position != 7);
     let entries = crate::reclaim::jobs::extents_by_entry(&harness.replica.state, 1);
@@ -88,7 +88,7 @@ fn packer_does_not_keep_sparse_entries_alive() {
 
 #[test]
 fn move_of_underestimated_messages_ends_early_and_continues() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 1);
+    let mut harness = Harness::new(1, Format::UnorderedChunks, 1);
     let mut sizes = [8; 100];
     sizes[99] = 6000;
     harness.has_room = false;
@@ -103,14 +103,11 @@ fn move_of_underestimated_messages_ends_early_and_continues() {
 
 #[test]
 fn move_of_sparse_log_holds_one_entry_at_a_time() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 1);
+    let mut harness = Harness::new(1, Format::UnorderedChunks, 1);
     (0..5).for_each(|_| harness.publish(&[QueueId(1)], &[100; 10]));
     harness.remove_where(|_, position| position % 10 != 1);
-    harness.replica.plan_release(5, LIMITS, harness.level);
-    let (job, ()) = harness
-        .replica
-        .next_job(LIMITS, harness.level, |_| Some(()))
-        .unwrap();
+    harness.replica.plan_release(5, LIMITS);
+    let (job, ()) = harness.replica.next_job(LIMITS, |_| Some(())).unwrap();
     let payloads = harness
         .history
         .iter()

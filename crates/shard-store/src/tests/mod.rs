@@ -12,19 +12,19 @@ mod transfers;
 
 use crate::checkpoint::{self, Checkpoint, state_keys};
 use crate::chunk::chunk_io::list_chunks;
-use crate::reclaim::jobs::{JobKind, StoreJob, records_of, value_of};
+use crate::reclaim::jobs::{JobKind, StoreJob, extents_by_entry, records_of, value_of};
 use crate::snapshot::{SnapshotReader, staging};
 use crate::{Generation, JobResult, LogReader, ShardLogLimits, ShardReplica, log_group};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
+use warren_model::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 use warren_queue::entry::{EntryBuilder, MessageSpan};
 use warren_queue::index::ExtentLocation;
 use warren_queue::stored;
 use warren_storage::memory::{Disk, MemoryStorage};
-use warren_storage::{LogEntry, Purpose, Space, Storage};
+use warren_storage::{LogEntry, Purpose, Space, Storage, Write};
 
 const SHARD: ShardId = ShardId(3);
 const LIMITS: ShardLogLimits = ShardLogLimits {
@@ -36,7 +36,15 @@ const SESSION: SessionId = SessionId {
     incarnation: Incarnation(1),
     number: 1,
 };
-const BEFORE_CHUNKS: FeatureLevel = FeatureLevel(FeatureLevel::CHUNKS.0 - 1);
+
+/// How the harness stores the messages that leave the log. The first two are those of old releases,
+/// whose data must stay usable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Format {
+    Keys,
+    UnorderedChunks,
+    Chunks,
+}
 
 /// The stored value of each live message.
 type Messages = BTreeMap<(QueueId, u64), Bytes>;
@@ -54,7 +62,7 @@ struct Harness {
     disk: Disk,
     storage: MemoryStorage,
     replica: ShardReplica,
-    level: FeatureLevel,
+    format: Format,
     /// Whether messages have priorities, delays and TTLs.
     has_ordered_messages: bool,
     has_room: bool,
@@ -70,14 +78,14 @@ struct Harness {
 }
 
 impl Harness {
-    fn new(seed: u64, level: FeatureLevel, queues: u64) -> Self {
+    fn new(seed: u64, format: Format, queues: u64) -> Self {
         let disk = Disk::new();
         Self {
             random: StdRng::seed_from_u64(seed),
             storage: disk.open(),
             disk,
             replica: ShardReplica::default(),
-            level,
+            format,
             has_ordered_messages: false,
             has_room: true,
             has_room_for_streams: true,
@@ -136,7 +144,7 @@ impl Harness {
             .unwrap();
         self.replica
             .record_applied(index, payload, LIMITS.log_bytes_max);
-        if self.replica.plan_after_apply(LIMITS, self.level) {
+        if self.replica.plan_after_apply(LIMITS) {
             self.execute_plan();
         }
         self.review_indexes();
@@ -198,22 +206,52 @@ impl Harness {
     }
 
     fn execute_plan(&mut self) {
-        if self.level >= FeatureLevel::ORDERED_CHUNKS {
+        if self.format == Format::Chunks {
             self.replica.store.layout = ordering::layout();
         }
-        let job = self.replica.next_job(LIMITS, self.level, |space| {
+        let job = self.replica.next_job(LIMITS, |space| {
             let may_grow = self.has_room_for_streams || space.purpose != Purpose::Streams;
             (self.has_room && may_grow).then_some(())
         });
-        self.tasks.extend(job.map(|(job, ())| Task::Job(job)));
+        // A queue's keyed messages precede its chunks, which a snapshot may have brought.
+        let uses_keys =
+            self.format == Format::Keys && self.replica.store.catalog.read().bytes() == 0;
+        match job {
+            Some((job, ())) if uses_keys && matches!(job.kind, JobKind::Move(..)) => {
+                self.move_to_keys()
+            }
+            job => self.tasks.extend(job.map(|(job, ())| Task::Job(job))),
+        }
         self.released = self
             .released
             .max(self.replica.take_release(LIMITS, |_| None));
     }
 
+    /// Replaces the running move by that of a release without chunks.
+    fn move_to_keys(&mut self) {
+        let (log, through) = (self.log_reader(), self.replica.state.applied());
+        let mut writes = Vec::new();
+        for (entry, extents) in extents_by_entry(&self.replica.state, through) {
+            let payload = log(entry).unwrap().unwrap();
+            for (queue, extent) in extents {
+                let ranges = self.replica.store.keyed.entry(queue).or_default();
+                ranges.add(extent.span());
+                for (position, record) in records_of(&extent, &payload) {
+                    let key =
+                        state_keys::message_key(SHARD, self.replica.generation, queue, position);
+                    writes.push(Write::Put(key.into(), value_of(&extent, &payload, record)));
+                }
+            }
+        }
+        self.storage.state().write(Space::Message, writes).unwrap();
+        self.replica.state.moved_to_store(through);
+        self.replica.index_memory.invalidate();
+        self.replica.finish_job(None);
+    }
+
     fn tick(&mut self) -> bool {
         let log_bytes = self.storage.log().entry_bytes(log_group(SHARD));
-        let again = self.replica.tick(log_bytes, LIMITS, self.level);
+        let again = self.replica.tick(log_bytes, LIMITS);
         self.execute_plan();
         again
     }
@@ -221,7 +259,7 @@ impl Harness {
     fn start_checkpoint(&mut self) {
         if let Some(through) = self.released.take() {
             let generation = self.generation();
-            let checkpoint = Checkpoint::new(&mut self.replica, generation, &[], self.level);
+            let checkpoint = Checkpoint::new(&mut self.replica, generation, &[]);
             self.tasks.push_back(Task::Checkpoint(checkpoint, through));
         }
     }
@@ -255,7 +293,7 @@ impl Harness {
     }
 
     fn review_indexes(&mut self) {
-        if self.replica.review_indexes(LIMITS, self.level, false) {
+        if self.replica.review_indexes(LIMITS, false) {
             self.execute_plan();
         }
     }
@@ -308,7 +346,7 @@ impl Harness {
 
     fn begin_snapshot(&mut self) {
         let (generation, log) = (self.generation(), self.log_reader());
-        let reader = SnapshotReader::new(&mut self.replica, generation, log, (LIMITS, self.level));
+        let reader = SnapshotReader::new(&mut self.replica, generation, log, LIMITS);
         self.sending = Some((reader, self.expected.clone()));
     }
 
@@ -319,8 +357,6 @@ impl Harness {
             return;
         };
         let records: Vec<_> = reader.map(Result::unwrap).collect();
-        let has_chunks = records.iter().any(|(key, _)| key[0] == state_keys::CHUNK);
-        assert!(!has_chunks || self.level >= FeatureLevel::CHUNKS);
         while !self.tasks.is_empty() {
             assert!(self.run_task());
         }
@@ -438,9 +474,7 @@ impl Harness {
             73..83 => self.start_checkpoint(),
             83..90 => drop(self.tick()),
             90 => self.has_room = self.below(3) > 0,
-            91 => self
-                .replica
-                .record_wasted_reads(u64::MAX >> 8, LIMITS, self.level),
+            91 => self.replica.record_wasted_reads(u64::MAX >> 8, LIMITS),
             92 => self.begin_snapshot(),
             93..96 => self.finish_snapshot(),
             96..98 => self.crash(),
@@ -454,15 +488,15 @@ fn no_message_is_lost_and_space_returns_under_random_crashes() {
     for seed in 0..60 {
         println!("seed {seed}");
         // A third of the runs use chunks throughout, a third upgrade halfway, and a third never do.
-        let levels = [
-            FeatureLevel::CHUNKS,
-            FeatureLevel::CHUNKS,
-            BEFORE_CHUNKS,
-            BEFORE_CHUNKS,
+        let formats = [
+            Format::UnorderedChunks,
+            Format::UnorderedChunks,
+            Format::Keys,
+            Format::Keys,
         ];
-        let mut harness = Harness::new(seed, BEFORE_CHUNKS, 5);
-        for level in levels[seed as usize % 3..][..2].iter().rev() {
-            harness.level = *level;
+        let mut harness = Harness::new(seed, Format::Keys, 5);
+        for format in formats[seed as usize % 3..][..2].iter().rev() {
+            harness.format = *format;
             (0..400).for_each(|_| harness.random_step());
         }
         harness.settle();
@@ -480,7 +514,7 @@ fn no_message_is_lost_and_space_returns_under_random_crashes() {
 
 #[test]
 fn fanout_stores_each_body_once_also_after_snapshot() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 40);
+    let mut harness = Harness::new(1, Format::UnorderedChunks, 40);
     for _ in 0..40 {
         harness.publish(&harness.queues.clone(), &[4000; 2]);
         harness.finish_work();
@@ -502,7 +536,7 @@ fn fanout_stores_each_body_once_also_after_snapshot() {
 
 #[test]
 fn scattered_survivors_do_not_pin_chunks_or_log() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 1);
+    let mut harness = Harness::new(1, Format::UnorderedChunks, 1);
     for _ in 0..300 {
         harness.publish(&[QueueId(1)], &[50, 50, 50, 3000]);
         harness.finish_work();
@@ -520,10 +554,10 @@ fn scattered_survivors_do_not_pin_chunks_or_log() {
 
 #[test]
 fn no_merge_is_planned_while_a_rewrite_runs() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 1);
+    let mut harness = Harness::new(1, Format::UnorderedChunks, 1);
     for entry in 1..=4 {
         harness.publish(&[QueueId(1)], &[8]);
-        harness.replica.plan_release(entry, LIMITS, harness.level);
+        harness.replica.plan_release(entry, LIMITS);
         harness.execute_plan();
         harness.finish_work();
     }
@@ -546,23 +580,18 @@ fn no_merge_is_planned_while_a_rewrite_runs() {
 
 #[test]
 fn moves_wait_for_disk_space_and_count_as_unwritten() {
-    for (level, copies) in [(BEFORE_CHUNKS, 20), (FeatureLevel::CHUNKS, 1)] {
-        let mut harness = Harness::new(1, level, 20);
-        harness.has_room = false;
-        for _ in 0..50 {
-            harness.publish(&harness.queues.clone(), &[4000]);
-            harness.finish_work();
-        }
-        let unwritten = harness.replica.unwritten_bytes();
-        assert!(
-            (150_000 * copies..250_000 * copies).contains(&unwritten),
-            "{unwritten}"
-        );
-        assert!(harness.disk.used_bytes() < 300_000);
-        harness.remove_where(|_, _| true);
-        harness.tick();
+    let mut harness = Harness::new(1, Format::Chunks, 20);
+    harness.has_room = false;
+    for _ in 0..50 {
+        harness.publish(&harness.queues.clone(), &[4000]);
         harness.finish_work();
-        assert_eq!(harness.replica.unwritten_bytes(), 0);
-        harness.check_store_is_empty();
     }
+    let unwritten = harness.replica.unwritten_bytes();
+    assert!((150_000..250_000).contains(&unwritten), "{unwritten}");
+    assert!(harness.disk.used_bytes() < 300_000);
+    harness.remove_where(|_, _| true);
+    harness.tick();
+    harness.finish_work();
+    assert_eq!(harness.replica.unwritten_bytes(), 0);
+    harness.check_store_is_empty();
 }

@@ -1,6 +1,6 @@
 //! Tests of chunks in delivery order, and of the bytes that draining them reads.
 
-use super::{Harness, LIMITS, Messages};
+use super::{Format, Harness, LIMITS, Messages};
 use crate::ChunkLayout;
 use crate::chunk::{ChunkBuilder, ChunkSummary, Run};
 use crate::reader::{Wanted, read_section};
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordMetadata;
-use warren_model::{FeatureLevel, QueueId, QueueSettings};
+use warren_model::{QueueId, QueueSettings};
 use warren_queue::{OrderProperties, stored};
 
 const QUEUE: QueueId = QueueId(1);
@@ -269,11 +269,11 @@ impl Harness {
 fn ordered_chunks_lose_no_message_under_random_crashes() {
     for seed in 0..6 {
         println!("seed {seed}");
-        let (mut harness, mut had_lists) = (Harness::new(seed, super::BEFORE_CHUNKS, 5), false);
+        let (mut harness, mut had_lists) = (Harness::new(seed, Format::Keys, 5), false);
         harness.has_ordered_messages = true;
         for round in 0..8 {
             if round >= seed % 2 {
-                harness.level = FeatureLevel::NEWEST;
+                harness.format = Format::Chunks;
             }
             (0..80).for_each(|_| harness.random_step());
             harness.check_batches();
@@ -287,11 +287,9 @@ fn ordered_chunks_lose_no_message_under_random_crashes() {
 
 #[test]
 fn wasted_reads_move_the_whole_log_but_its_newest_entries() {
-    let mut harness = Harness::new(1, FeatureLevel::NEWEST, 1);
+    let mut harness = Harness::new(1, Format::Chunks, 1);
     (0..12).for_each(|_| harness.publish(&[QUEUE], &[1000]));
-    harness
-        .replica
-        .record_wasted_reads(1 << 30, LIMITS, harness.level);
+    harness.replica.record_wasted_reads(1 << 30, LIMITS);
     harness.execute_plan();
     harness.finish_work();
     assert_eq!(harness.replica.state.oldest_entry(), Some(12));
@@ -300,7 +298,7 @@ fn wasted_reads_move_the_whole_log_but_its_newest_entries() {
 
 #[test]
 fn ordered_chunks_are_rewritten_only_once_their_drain_slows_down() {
-    let mut harness = Harness::new(1, FeatureLevel::NEWEST, 1);
+    let mut harness = Harness::new(1, Format::Chunks, 1);
     harness.has_ordered_messages = true;
     for _ in 0..100 {
         harness.publish(&[QUEUE], &[100; 10]);

@@ -7,7 +7,6 @@ use std::time::Duration;
 use warren_storage::memory::ChunkFault;
 use warren_storage::{CHUNK_BLOCK_BYTES, ChunkId, StorageError};
 
-const LEVEL: FeatureLevel = FeatureLevel::MESSAGE_REPAIR;
 const QUEUE: QueueId = QueueId(1);
 const BLOCK: u64 = CHUNK_BLOCK_BYTES as u64;
 const HOUR: u64 = 3600;
@@ -18,7 +17,7 @@ type Outcome = (Vec<MessageKey>, bool);
 impl Harness {
     /// Returns a replica with several chunks, each of which holds `sizes` for all queues.
     fn filled(queues: u64, sizes: &[u64]) -> Self {
-        let mut harness = Self::new(1, LEVEL, queues);
+        let mut harness = Self::new(1, Format::Chunks, queues);
         while harness.file_ids().len() < 4 {
             harness.publish(&harness.queues.clone(), sizes);
             harness.settle();
@@ -28,7 +27,7 @@ impl Harness {
 
     /// Returns a replica that has all messages in its log.
     fn peer_with_log(&self) -> Self {
-        let mut peer = Self::new(2, LEVEL, 0);
+        let mut peer = Self::new(2, Format::Chunks, 0);
         peer.has_room = false;
         peer.follow(self);
         peer
@@ -225,7 +224,7 @@ fn loss_of_most_files_is_never_permanent() {
 
 #[test]
 fn loss_of_the_only_file_is_never_permanent() {
-    let mut harness = Harness::new(1, LEVEL, 1);
+    let mut harness = Harness::new(1, Format::Chunks, 1);
     harness.publish(&[QUEUE], &[1000; 40]);
     harness.settle();
     let [only] = harness.file_ids()[..] else {
@@ -285,11 +284,11 @@ fn damaged_chunk_does_not_stop_other_rewrites() {
 #[test]
 fn damaged_entry_moves_out_of_the_log_with_a_stand_in() {
     for seed in 0..4 {
-        let [mut harness, mut peer] = [seed, 9].map(|seed| Harness::new(seed, LEVEL, 3));
+        let [mut harness, mut peer] = [seed, 9].map(|seed| Harness::new(seed, Format::Chunks, 3));
         harness.publish(&harness.queues.clone(), &[400, 1, 500]);
         harness.remove_where(|queue, position| queue.0 == position);
         peer.follow(&harness);
-        peer.replica.plan_release(1, LIMITS, LEVEL);
+        peer.replica.plan_release(1, LIMITS);
         peer.settle();
         assert_eq!(peer.replica.state.oldest_entry(), None);
 
@@ -305,7 +304,7 @@ fn damaged_entry_moves_out_of_the_log_with_a_stand_in() {
         assert_eq!(harness.repair(None, 0).0.len(), 6);
         assert!(harness.replica.store.damage.stand_ins().is_empty());
         assert_eq!(harness.repair(Some(&peer), 2), (vec![], true));
-        harness.replica.plan_release(1, LIMITS, LEVEL);
+        harness.replica.plan_release(1, LIMITS);
         harness.execute_plan();
         let Some(Task::Job(job)) = harness.tasks.pop_front() else {
             panic!("no move is planned")
@@ -323,9 +322,9 @@ fn damaged_entry_moves_out_of_the_log_with_a_stand_in() {
 
 #[test]
 fn message_that_may_be_in_unapplied_entries_is_not_declared_missing() {
-    let mut leader = Harness::new(1, LEVEL, 1);
+    let mut leader = Harness::new(1, Format::Chunks, 1);
     (0..3).for_each(|_| leader.publish(&[QUEUE], &[10, 10]));
-    let mut peer = Harness::new(2, LEVEL, 1);
+    let mut peer = Harness::new(2, Format::Chunks, 1);
     peer.append(leader.history[0].clone());
     let unapplied = vec![LogEntry {
         index: 2,
@@ -349,7 +348,10 @@ fn message_that_may_be_in_unapplied_entries_is_not_declared_missing() {
 
 #[test]
 fn snapshot_that_is_not_installed_yet_supplies_messages() {
-    let (mut leader, mut peer) = (Harness::filled(2, &[1000; 20]), Harness::new(2, LEVEL, 2));
+    let (mut leader, mut peer) = (
+        Harness::filled(2, &[1000; 20]),
+        Harness::new(2, Format::Chunks, 2),
+    );
     peer.stage_from(&mut leader);
     leader.damage(leader.file_ids()[1], ChunkFault::Deleted);
     assert_eq!(leader.repair(Some(&peer), 0).0, []);
@@ -360,7 +362,7 @@ fn snapshot_that_is_not_installed_yet_supplies_messages() {
 fn entry_on_bad_sector_is_lost_after_confirmation_but_inaccessible_one_never() {
     let (input_output_error, permission_denied) = (5, 13);
     for (number, is_lost) in [(input_output_error, true), (permission_denied, false)] {
-        let mut harness = Harness::new(1, LEVEL, 1);
+        let mut harness = Harness::new(1, Format::Chunks, 1);
         harness.publish(&[QUEUE], &[10]);
         harness.replica.recent = Default::default();
         harness.report(DamagedSource::Entry(1));
@@ -387,7 +389,7 @@ fn entry_on_bad_sector_is_lost_after_confirmation_but_inaccessible_one_never() {
 
 #[test]
 fn replacement_keeps_delivery_order() {
-    let mut harness = Harness::new(1, LEVEL, 1);
+    let mut harness = Harness::new(1, Format::Chunks, 1);
     harness.has_ordered_messages = true;
     while harness.file_ids().is_empty() {
         harness.publish(&[QUEUE], &[10; 50]);

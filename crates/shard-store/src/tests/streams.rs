@@ -6,7 +6,7 @@ use warren_queue::stream::{StreamChange, StreamLayout};
 impl Harness {
     /// Returns a replica whose first `streams` queues are streams.
     pub(super) fn with_streams(seed: u64, queues: u64, streams: u64) -> Self {
-        let mut harness = Self::new(seed, FeatureLevel::STREAMS, queues);
+        let mut harness = Self::new(seed, Format::UnorderedChunks, queues);
         // Each message opens a block, so that the index grows quickly.
         let layout = StreamChange::Layout(StreamLayout::default());
         let mut entry = EntryBuilder::default();
@@ -52,7 +52,7 @@ fn streams_survive_random_crashes_and_incremental_snapshots() {
     for seed in 0..20 {
         println!("seed {seed}");
         let mut leader = Harness::with_streams(seed, 5, 4);
-        let mut follower = Harness::new(seed + 100, FeatureLevel::STREAMS, 5);
+        let mut follower = Harness::new(seed + 100, Format::UnorderedChunks, 5);
         for round in 0..4 {
             leader.has_room_for_streams = round % 2 == 0;
             (0..120).for_each(|_| leader.random_step());

@@ -9,7 +9,6 @@ use warren_queue::removed::RemovedSet;
 use warren_storage::{BudgetLimits, DiskSpace};
 
 const QUEUE: QueueId = QueueId(1);
-const OFFERS: FeatureLevel = FeatureLevel::SNAPSHOT_OFFERS;
 const MESSAGE_BYTES: u64 = 2000;
 
 /// A snapshot for one receiver.
@@ -50,7 +49,7 @@ impl Harness {
         let task = self.replica.prepare_for_snapshot(
             offer.as_ref(),
             self.storage.log().entry_bytes(log_group(SHARD)),
-            (LIMITS, self.level),
+            LIMITS,
             self.storage.budget(),
         );
         self.run_staging_task(task);
@@ -177,7 +176,7 @@ impl Harness {
 
 /// Returns a leader and a follower that both have a backlog of `messages` messages.
 fn replicas_with_backlog(messages: u64) -> [Harness; 2] {
-    let [mut leader, mut follower] = [1, 2].map(|seed| Harness::new(seed, OFFERS, 2));
+    let [mut leader, mut follower] = [1, 2].map(|seed| Harness::new(seed, Format::Chunks, 2));
     leader.add_backlog(QUEUE, messages);
     follower.follow(&leader);
     follower.settle();
@@ -187,16 +186,16 @@ fn replicas_with_backlog(messages: u64) -> [Harness; 2] {
 #[test]
 fn interrupted_transfers_and_crashes_lose_no_message_and_leave_no_file() {
     let upgrades = [
-        (OFFERS, OFFERS),
-        (OFFERS, OFFERS),
-        (BEFORE_CHUNKS, OFFERS),
-        (BEFORE_CHUNKS, FeatureLevel::STREAMS),
+        (Format::Chunks, Format::Chunks),
+        (Format::Chunks, Format::Chunks),
+        (Format::Keys, Format::Chunks),
+        (Format::Keys, Format::UnorderedChunks),
     ];
     for seed in 0..20 {
         println!("seed {seed}");
-        let (first_level, level) = upgrades[seed as usize % 4];
+        let (first_format, format) = upgrades[seed as usize % 4];
         let [mut leader, mut follower] =
-            [seed, seed + 100].map(|n| Harness::new(n, first_level, 4));
+            [seed, seed + 100].map(|n| Harness::new(n, first_format, 4));
         if seed % 4 == 0 {
             leader = Harness::with_streams(seed, 4, 2);
         }
@@ -208,7 +207,7 @@ fn interrupted_transfers_and_crashes_lose_no_message_and_leave_no_file() {
                 follower.replica.state.checksum(),
                 leader.replica.state.checksum()
             );
-            (leader.level, follower.level) = (level, level);
+            (leader.format, follower.format) = (format, format);
             loop {
                 (0..40).for_each(|_| leader.random_step());
                 if follower.catch_up(&mut leader).is_some() {
@@ -297,7 +296,7 @@ fn pruned_state_stays_marked_across_restart_and_snapshot() {
     follower.crash();
     follower.expected = leader.expected.clone();
     follower.check();
-    let mut third = Harness::new(3, OFFERS, 2);
+    let mut third = Harness::new(3, Format::Chunks, 2);
     third.transfer_from(&mut follower, false).unwrap();
     for replica in [&mut follower, &mut third] {
         assert!(replica.replica.state.is_pruned());
@@ -309,7 +308,7 @@ fn pruned_state_stays_marked_across_restart_and_snapshot() {
 #[test]
 fn earlier_snapshot_does_not_build_on_chunks_that_a_later_one_has_pruned() {
     let [mut leader, mut follower] = replicas_with_backlog(100);
-    let mut successor = Harness::new(3, OFFERS, 2);
+    let mut successor = Harness::new(3, Format::Chunks, 2);
     leader.add_backlog(QUEUE, 100);
     successor.follow(&leader);
     leader.remove_where(|_, position| position % 100 < 50);
