@@ -6,7 +6,7 @@
 
 use super::Alarms;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use warren_admission::{Reason, TableShortage, Writer};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{Command, Definition, Refusal};
@@ -51,13 +51,13 @@ impl Alarms {
     /// # Errors
     /// Refuses the change if it still has to wait after `timeout`.
     pub async fn admit(&self, command: &Command, timeout: Duration) -> Result<(), Refusal> {
-        let until = Instant::now() + timeout;
+        let (until, mut changes) = (Instant::now() + timeout, self.changes());
         loop {
             let result = self.admission(false).admit(command);
             if result.is_ok() || Instant::now() >= until {
                 return result;
             }
-            sleep(ADMISSION_INTERVAL).await;
+            let _ = tokio::time::timeout(ADMISSION_INTERVAL, changes.next()).await;
         }
     }
 

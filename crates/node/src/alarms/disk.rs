@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_admission::{BlockedShards, DiskRoom, NodeResources};
+use warren_admission::{BlockedShards, DiskRoom};
 use warren_model::ShardId;
 use warren_storage::{BudgetLimits, BudgetStatus};
 
@@ -146,18 +146,8 @@ pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
     let (before, budget) = (alarms.own(), alarms.storage.budget());
     let is_exhausted =
         status.is_some_and(|status| budget.check_exhaustion(&status, before.is_exhausted));
-    let after = NodeResources {
-        is_short_for_streams: for_streams.is_none(),
-        has_disk_alarm: headroom.is_none() || shortages.held_at.is_some(),
-        room: DiskRoom {
-            is_full: headroom.is_none(),
-            is_overridden,
-            shards_without_room: shortages.refused_at.keys().copied().collect(),
-        },
-        is_exhausted,
-        ..before
-    };
-    match (before.has_disk_alarm, after.has_disk_alarm, status) {
+    let has_alarm = headroom.is_none() || shortages.held_at.is_some();
+    match (before.has_disk_alarm, has_alarm, status) {
         (false, true, Some(status)) => log_alarm(alarms, &status),
         (true, false, _) => tracing::info!(
             node = alarms.cluster.local.config.name,
@@ -167,13 +157,15 @@ pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
         ),
         (false, false, _) | (true, true, _) | (false, true, None) => {}
     }
-    // The memory alarm may have changed since `before`.
     alarms.update_own(|own| {
-        *own = NodeResources {
-            memory: own.memory,
-            is_memory_forced: own.is_memory_forced,
-            ..after
+        own.is_short_for_streams = for_streams.is_none();
+        own.has_disk_alarm = has_alarm;
+        own.room = DiskRoom {
+            is_full: headroom.is_none(),
+            is_overridden,
+            shards_without_room: shortages.refused_at.keys().copied().collect(),
         };
+        own.is_exhausted = is_exhausted;
     });
     if headroom.is_none() && alarms.is_own_disk_unneeded() {
         shortages.held_at = Some(now);

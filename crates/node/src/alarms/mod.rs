@@ -38,7 +38,7 @@ use warren_admission::{ClusterResources, NodeResources, Verdict, Writer};
 use warren_consensus::NodeHealth;
 use warren_memory::Ledger;
 use warren_model::command::QueueLocation;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_storage::Storage;
 
 /// How often a write that waits for resources asks again without an event, because its destinations may
@@ -57,6 +57,8 @@ pub struct Alarms {
     admits_all: AtomicBool,
     /// The version of the routing table whose placements the resources have.
     placements_version: Mutex<Option<u64>>,
+    /// The number of changes that were announced to the sessions.
+    announcements: AtomicU64,
     broadcaster: StateBroadcaster<NodeResources>,
     is_withdrawn: AtomicBool,
     allowances: Mutex<allowances::Allowances>,
@@ -89,6 +91,7 @@ impl Alarms {
             resources: watch::Sender::new(ClusterResources::new(cluster.id()).into()),
             admits_all: AtomicBool::new(true),
             placements_version: Mutex::default(),
+            announcements: AtomicU64::new(0),
             broadcaster: StateBroadcaster::default(),
             is_withdrawn: AtomicBool::new(false),
             allowances: allowances::Allowances::new(cluster.settings().table_allowance_bytes)
@@ -141,11 +144,34 @@ impl Alarms {
     ) -> Verdict {
         let mut changes = self.changes();
         let admitted = async {
+            let mut wait = None;
             while decide().is_err() {
+                wait = Some(self.begin_wait());
                 changes.next().await;
+            }
+            if let Some(wait) = wait {
+                self.end_wait(wait);
             }
         };
         timeout(wait_max, admitted).await.or_else(|_| decide())
+    }
+
+    /// Marks the moment from which a write that a verdict holds back relies on an event.
+    pub(crate) fn begin_wait(&self) -> WaitStart {
+        WaitStart(self.announcements.load(Ordering::Relaxed))
+    }
+
+    /// Records that the same write may now proceed.
+    ///
+    /// # Panics
+    /// In a simulation, if no event has announced that, so that [`RECHECK_INTERVAL`] cannot hide a missed
+    /// wake-up. With several threads, the event may still be on its way.
+    pub(crate) fn end_wait(&self, start: WaitStart) {
+        let is_simulated = self.cluster.local.config.seed.is_some();
+        assert!(
+            !is_simulated || self.begin_wait() != start,
+            "a blocked write was released without an event"
+        );
     }
 
     /// Returns whether a shard does without this node's full disk.
@@ -186,8 +212,7 @@ impl Alarms {
         let is_outdated = self.placements_version.lock().replace(version) != Some(version);
         let placements = is_outdated.then(|| {
             let table = shared.read();
-            let has_level = table.level() >= FeatureLevel::DISK_MAJORITIES;
-            let shards = (0..table.shard_count()).map(ShardId).filter(|_| has_level);
+            let shards = (0..table.shard_count()).map(ShardId);
             let placed = |shard| Some((shard, table.placement(shard)?.replicas.clone()));
             shards.filter_map(placed).collect()
         });
@@ -223,6 +248,7 @@ impl Alarms {
             true
         });
         if concerns_sessions {
+            self.announcements.fetch_add(1, Ordering::Relaxed);
             self.messenger
                 .broadcast_to_sessions(|| InboxMessage::AlarmsChanged);
         }
@@ -236,6 +262,10 @@ impl Alarms {
         self.resources.borrow().of_node(self.cluster.id())
     }
 }
+
+/// See [`Alarms::begin_wait`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct WaitStart(u64);
 
 /// The changes of the cluster's resources.
 pub(crate) struct Changes(watch::Receiver<Arc<ClusterResources>>);
@@ -281,7 +311,9 @@ mod tests {
             (decide(), waiting.as_mut().now_or_never()),
             (Err(Reason::Buffers), None)
         );
+        let start = alarms.begin_wait();
         alarms.remove_peer(peer);
+        assert_ne!(alarms.begin_wait(), start, "the change is announced");
         assert_eq!(waiting.now_or_never(), Some(Ok(())));
         assert!(alarms.admits_all_messages());
     }

@@ -8,7 +8,7 @@ use crate::cluster::wire::{self, NodeMessage};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use warren_admission::{DiskRoom, MemoryLevel, NodeResources};
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::NodeId;
 
 impl Alarms {
     /// Records a peer's message about its resources.
@@ -52,24 +52,18 @@ impl Alarms {
         );
     }
 
-    /// Returns the part of this node's resources that its peers should know, and can decode.
+    /// Returns the part of this node's resources that its peers should know.
     fn report(&self) -> NodeResources {
-        let (mut own, level) = (self.own(), self.cluster.level());
+        let mut own = self.own();
         if self.is_withdrawn() {
             own = NodeResources {
                 room: own.room,
                 ..NodeResources::default()
             };
         }
-        own.is_short_for_streams &= level >= FeatureLevel::STREAMS;
-        own.is_exhausted &= level >= FeatureLevel::ROOM_REPORTS;
-        if own.memory == MemoryLevel::Buffers
-            && (own.has_disk_alarm || level < FeatureLevel::BUFFER_ALARMS)
-        {
+        // The message for a buffer alarm cannot carry a disk alarm.
+        if own.memory == MemoryLevel::Buffers && own.has_disk_alarm {
             own.memory = MemoryLevel::Full;
-        }
-        if level < FeatureLevel::DISK_MAJORITIES {
-            own.room = DiskRoom::default();
         }
         own
     }

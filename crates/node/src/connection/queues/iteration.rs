@@ -50,6 +50,7 @@ impl SessionHost {
         now: Instant,
         is_reading: bool,
     ) {
+        self.review_awaited_event();
         self.now_ms = self.handles.cluster.local.started.elapsed().as_millis() as u64;
         self.lease.refresh();
         if self.identity.expire_answers(now) {

@@ -170,8 +170,21 @@ impl SessionHost {
     pub(crate) fn retry_at(&self) -> Option<Instant> {
         // No event announces the lease, which may have returned since the last attempt.
         let awaits_event = self.lease.is_held() && self.verdict().is_err();
+        let start = awaits_event.then(|| self.handles.alarms.begin_wait());
+        self.wait.replace_awaited_event(start);
         self.wait
             .retry_at(awaits_event, || self.publisher.has_room_for_items())
+    }
+
+    /// Reports the end of a wait for an event. Must precede all other work of an iteration.
+    pub(super) fn review_awaited_event(&self) {
+        // A redeemed drain ticket changes the verdict too, and has an event of its own.
+        if let Some(start) = self.wait.replace_awaited_event(None)
+            && self.drained_node.get().is_none()
+            && self.verdict().is_ok()
+        {
+            self.handles.alarms.end_wait(start);
+        }
     }
 
     /// Returns whether a publish has had to wait since the last call, and must be retried.

@@ -1,7 +1,8 @@
 //! The reasons why a session's publish waits, and the time of its retry.
 
-use crate::alarms::RECHECK_INTERVAL;
+use crate::alarms::{RECHECK_INTERVAL, WaitStart};
 use crate::connection::driver::BLOCKED_RETRY_DELAY;
+use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_admission::Reason;
@@ -28,6 +29,8 @@ pub(super) struct PublishWait {
     /// Whether a publish waits for the session's earlier ones, and whether any of those has finished.
     awaits_order: bool,
     has_order_advanced: bool,
+    /// Set between two iterations, if only the announcement of a new verdict ends the wait.
+    event_awaited: Cell<Option<WaitStart>>,
 }
 
 impl PublishWait {
@@ -108,6 +111,11 @@ impl PublishWait {
         }
         let is_in_turn = self.awaits_order && self.has_order_advanced;
         (is_in_turn || (self.awaits_window && window_has_room())).then(Instant::now)
+    }
+
+    /// Replaces the start of the wait for an event, and returns the previous one.
+    pub(super) fn replace_awaited_event(&self, start: Option<WaitStart>) -> Option<WaitStart> {
+        self.event_awaited.replace(start)
     }
 
     /// Clears the reasons. Returns whether a publish has had to wait since the last call.
