@@ -48,7 +48,7 @@ pub struct Config {
     /// Number of shards, if this node bootstraps the cluster.
     pub shards: u16,
     /// Highest feature level that this node supports. This is [`FeatureLevel::NEWEST`] except when
-    /// simulating an older release.
+    /// simulating the previous release.
     pub max_feature_level: FeatureLevel,
     /// Certificates for peer links.
     pub tls: Tls,

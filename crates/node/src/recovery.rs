@@ -150,7 +150,7 @@ impl PlacementView {
         // overwrite committed entries on the learners.
         let has_voting_peer =
             |report: &QuorumReport| report.voters == 2 || report.voters == 1 && peer_routes;
-        if peers_have_quorums(&reports, &self.placed_shards()) {
+        if peers_have_quorums(&reports) {
             Dependence::None
         } else if all_reports().next().is_some() && all_reports().all(has_voting_peer) {
             Dependence::Permanent

@@ -23,14 +23,9 @@ fn tls() -> Tls {
     issued.unwrap().load(Tls::from_pem).unwrap()
 }
 
-/// Starts a single-node cluster and waits until the node leads its shard and has the user `guest`.
-pub(crate) async fn start() -> Arc<Node> {
-    start_at_level(FeatureLevel::NEWEST).await
-}
-
 /// Returns the configuration of a single node. Its certificate is also valid for the names `a`, `b`
 /// and `c`.
-pub(crate) fn config(max_level: FeatureLevel) -> Config {
+pub(crate) fn config() -> Config {
     let address = "127.0.0.1:1".to_owned();
     Config {
         name: "n".into(),
@@ -52,17 +47,17 @@ pub(crate) fn config(max_level: FeatureLevel) -> Config {
         seed: None,
         settings: Settings::default(),
         log: None,
-        max_feature_level: max_level,
+        max_feature_level: FeatureLevel::NEWEST,
         first_user: Some(crate::FirstUser::default()),
         first_vhost: "/".into(),
         event_vhost: None,
     }
 }
 
-/// Like [`start`], for a release that supports feature levels up to `max_level`.
-pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
+/// Starts a single-node cluster and waits until the node leads its shard and has the user `guest`.
+pub(crate) async fn start() -> Arc<Node> {
     let node = Node::start(
-        config(max_level),
+        config(),
         Arc::new(Disk::new().open()),
         Arc::new(TokioNetwork::default()),
         crate::Runtimes::current(3),
@@ -73,7 +68,6 @@ pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
         let table = node.cluster.metadata().table().read();
         !node.cluster.leaders().led_by(node.cluster.id()).is_empty()
             && table.permission("guest", "/").is_some()
-            && table.level() == max_level
     };
     let until = Instant::now() + TEST_TIMEOUT;
     while !is_ready() {

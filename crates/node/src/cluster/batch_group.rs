@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 use warren_consensus::{BatchId, BodyCache, BodySpan, SharedBody};
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_queue::entry::{EntryOp, EntryReader};
 use warren_transport::Frame;
 
@@ -105,7 +105,7 @@ impl BatchGroup {
                 spans: placed,
             });
         }
-        let prefix = vec![GROUP_TAG, FeatureLevel::SHARED_BODIES.0];
+        let prefix = vec![GROUP_TAG, super::wire::VERSION];
         let head = rkyv::api::high::to_bytes_in::<_, rancor::Error>(&head, prefix)?;
         bodies.append(&mut others);
         Ok(Frame::new(head, bodies.concat()))

@@ -3,20 +3,12 @@
 use super::Cluster;
 use std::time::Duration;
 use warren_model::ring::RingCommand;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId, QueueId};
+use warren_model::{Command, Incarnation, NodeId, QueueId};
 
 /// Callers check their condition again after this time.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Returns the grace period, which is zero until all nodes support it.
-    pub(crate) fn grace_period(&self) -> Duration {
-        match self.level() >= FeatureLevel::GRACE_PERIODS {
-            true => self.settings().grace_period,
-            false => Duration::ZERO,
-        }
-    }
-
     /// Returns whether a peer is silent according to a current routing table. It will then return or be
     /// marked down, so a wait for either needs no timeout.
     pub(crate) fn is_in_grace_period(&self, peer: NodeId) -> bool {
@@ -25,16 +17,7 @@ impl Cluster {
 
     /// Tries once to delete a silent peer's temporary queue, which a client wants to declare here. A peer
     /// that has returned meanwhile keeps it.
-    pub(crate) async fn take_over_queue(
-        &self,
-        node: NodeId,
-        incarnation: Incarnation,
-        queue: QueueId,
-    ) {
-        if self.level() < FeatureLevel::QUEUE_TAKEOVERS {
-            let reason = "a client has declared one of its queues on another node";
-            return self.end_grace_period(node, incarnation, reason).await;
-        }
+    pub(crate) async fn take_over_queue(&self, node: NodeId, queue: QueueId) {
         let command = Command::Ring(Box::new(RingCommand::TakeOverQueue { node, queue }));
         if let Err(error) = self.metadata().propose(command, PROPOSAL_TIMEOUT).await {
             tracing::warn!(%node, %error, "failed to take over a queue of a silent node");

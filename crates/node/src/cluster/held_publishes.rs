@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::FeatureLevel;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -51,9 +50,6 @@ impl Cluster {
     /// Whether any node may have a held publish that is older than `age`. A node that is up and does
     /// not respond may have one.
     pub(crate) async fn may_hold_publishes_older_than(&self, age: Duration) -> bool {
-        if self.level() < FeatureLevel::HELD_BATCHES {
-            return false;
-        }
         let (request, until) = (
             AdminRequest::HeldPublishes,
             Instant::now() + REQUEST_TIMEOUT,

@@ -114,11 +114,10 @@ impl Messenger {
         {
             return Err(Unreachable);
         }
-        let frame =
-            encode_to_worker(address.worker, &message, self.cluster.level()).map_err(|error| {
-                tracing::error!(%error, "failed to encode a message to a queue leader");
-                Unreachable
-            })?;
+        let frame = encode_to_worker(address.worker, &message).map_err(|error| {
+            tracing::error!(%error, "failed to encode a message to a queue leader");
+            Unreachable
+        })?;
         self.cluster
             .transport()
             .ok_or(Unreachable)?
@@ -147,14 +146,12 @@ impl Messenger {
 
     /// Sends a batch to a peer's worker, now or once the peer is reachable.
     pub(crate) fn send_retained(&self, to: WorkerAddress, batch: PublishBatch) -> Dispatch {
-        let (level, send) = (self.cluster.level(), |frame| {
-            self.send_retained_frame(to.node, frame)
-        });
+        let send = |frame| self.send_retained_frame(to.node, frame);
         let dispatch = self
             .retained
             .of(to.node)
             .lock()
-            .push(to.worker, batch, level, send);
+            .push(to.worker, batch, send);
         self.retained.changed.notify_one();
         dispatch
     }
@@ -264,7 +261,7 @@ impl Messenger {
             }
             return;
         }
-        match encode_to_session(session, events, self.cluster.level()) {
+        match encode_to_session(session, events) {
             Ok(frame) => {
                 if let Some(transport) = self.cluster.transport() {
                     let _ =

@@ -6,7 +6,6 @@
 //! and [`inbox`]. [`clock`] keeps the time on which the nodes agree.
 
 pub(crate) mod batch_group;
-mod batched_deletion;
 pub(crate) mod broadcast;
 pub(crate) mod clock;
 pub(crate) mod directory;
@@ -97,7 +96,7 @@ impl Cluster {
     ) -> Self {
         let config = &local.config;
         Self {
-            clock: ClusterClock::new(config.settings.wall_clock_ms, config.max_feature_level),
+            clock: ClusterClock::new(config.settings.wall_clock_ms),
             timing: Timing::new(config.settings.round_trip_max),
             local,
             events: Events::new(),
@@ -197,7 +196,7 @@ impl Cluster {
         if to == self.id() {
             return self.loopback.node_message(message);
         }
-        match encode_to_node(&message, self.level()) {
+        match encode_to_node(&message) {
             Ok(frame) => {
                 if let Some(transport) = self.transport.get() {
                     // If the link is down, any relevant state is resent when it comes back up.

@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_consensus::{ProposeError, Proposed};
-use warren_model::{Command, FeatureLevel};
+use warren_model::Command;
 
 /// A client may give up on a change long before its proposal times out.
 const SLOW_CHANGE: Duration = Duration::from_millis(100);
@@ -71,9 +71,7 @@ impl PendingChange {
     fn notify_nodes(&self) {
         if self.may_remove {
             self.cluster.metadata().table().note_pending_change();
-            if self.cluster.level() >= FeatureLevel::PENDING_CHANGES {
-                self.cluster.send_to_linked(&NodeMessage::PendingChange);
-            }
+            self.cluster.send_to_linked(&NodeMessage::PendingChange);
         }
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use warren_memory::Pool;
-use warren_model::{FeatureLevel, Incarnation, NodeId, mutant};
+use warren_model::{Incarnation, NodeId, mutant};
 use warren_transport::Frame;
 
 /// The bookkeeping for a batch and for each of its items, here and in its session.
@@ -125,7 +125,6 @@ impl PeerBatches {
         &mut self,
         slot: u8,
         batch: PublishBatch,
-        level: FeatureLevel,
         send: impl FnOnce(Frame),
     ) -> Dispatch {
         let is_reachable = self.is_reachable();
@@ -149,7 +148,7 @@ impl PeerBatches {
             completed_below: oldest.map_or(number, |((_, oldest), _)| *oldest),
             batch,
         }));
-        let frame = match encode_to_worker(slot, &message, level) {
+        let frame = match encode_to_worker(slot, &message) {
             Ok(frame) => frame,
             Err(error) => {
                 tracing::error!(%error, "failed to encode a batch for a queue leader");
@@ -288,7 +287,7 @@ mod tests {
             items: Vec::new(),
             block: vec![0; 10_000].into(),
         };
-        peer.push(0, batch, FeatureLevel::NEWEST, drop)
+        peer.push(0, batch, drop)
     }
 
     /// Returns the `number` and `completed_below` of each batch that a new link carries.

@@ -28,16 +28,16 @@ pub(crate) enum AdminRequest {
         after: u64,
         #[serde(default)]
         detail: ConnectionDetail,
-        /// The numbers of the only connections to list. An older release lists all.
+        /// The numbers of the only connections to list.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         only: Option<BTreeSet<u64>>,
-        /// Applies unless `only` is set. An older release ignores it.
+        /// Applies unless `only` is set.
         #[serde(default)]
         filter: Box<ConnectionFilter>,
-        /// Whether to count the connections instead. An older release lists them.
+        /// Whether to count the connections instead.
         #[serde(default)]
         count: bool,
-        /// Whether to return only their outlines. An older release lists them.
+        /// Whether to return only their outlines.
         #[serde(default)]
         outline: bool,
     },
@@ -58,16 +58,14 @@ pub(crate) enum AdminRequest {
     SetWatermarks {
         new: WatermarkUpdate,
     },
-    /// The node's wall clock and its view of the cluster's time. Sent only to peers that support
-    /// feature level 9.
+    /// The node's wall clock and its view of the cluster's time.
     Clock,
-    /// Whether the node holds its lease and is not shutting down. Sent only to peers that support
-    /// feature level 9.
+    /// Whether the node holds its lease and is not shutting down.
     IsServing,
-    /// Whether a lagging node is shutting down. Sent only from feature level 9.
+    /// Whether a lagging node is shutting down.
     IsStopping,
     /// Whether an incarnation is up, and the access digest of each user and virtual host. Only a node
-    /// with a lease responds. Sent only from feature level 9.
+    /// with a lease responds.
     Standing {
         node: u64,
         incarnation: u64,
@@ -92,8 +90,7 @@ pub(crate) enum AdminRequest {
     },
     /// The node's totals per virtual host.
     Vhosts,
-    /// The totals of the node's queues in the given virtual hosts, per shard. Sent only from feature
-    /// level 9.
+    /// The totals of the node's queues in the given virtual hosts, per shard.
     QueueTotals {
         vhosts: BTreeSet<String>,
     },
@@ -101,13 +98,13 @@ pub(crate) enum AdminRequest {
     StoredMessages {
         shards: BTreeSet<u16>,
     },
-    /// Sets the node's log level on behalf of `user`. Sent to peers only from feature level 7.
+    /// Sets the node's log level on behalf of `user`.
     SetLogLevel {
         level: String,
         user: String,
     },
     /// Waits until the node has applied the beginning of a round of replay, and its writes to the history
-    /// queue have outcomes. Sent only from feature level 8.
+    /// queue have outcomes.
     DrainHistory {
         history: u64,
         round: u64,
@@ -118,16 +115,13 @@ pub(crate) enum AdminRequest {
         node: u64,
         incarnation: u64,
     },
-    /// The disk space and memory that the node has for replaying histories. Sent only from feature
-    /// level 9.
+    /// The disk space and memory that the node has for replaying histories.
     ReplayRoom,
-    /// The age of the node's oldest publish that a busy leader holds, in milliseconds. Sent only from
-    /// feature level 11.
+    /// The age of the node's oldest publish that a busy leader holds, in milliseconds.
     HeldPublishes,
-    /// The node's last count of the bytes in virtual hosts with a byte limit. Sent only from feature
-    /// level 11.
+    /// The node's last count of the bytes in virtual hosts with a byte limit.
     VhostBytes,
-    /// A request of [`crate::admin::traffic`]. Sent only to peers that support feature level 11.
+    /// A request of [`crate::admin::traffic`].
     Traffic {
         request: serde_json::Value,
     },
@@ -142,34 +136,29 @@ pub(crate) enum AdminRequest {
     },
     /// The routing table's digest.
     Digest,
-    /// The checksums of the node's replicas of the given shards. Sent only from feature level 9.
+    /// The checksums of the node's replicas of the given shards.
     ShardChecksums {
         shards: BTreeSet<u16>,
     },
-    /// Whether the node is about to quarantine its data, or needs its peers' data for a repair. Sent
-    /// only from feature level 9.
+    /// Whether the node is about to quarantine its data, or needs its peers' data for a repair.
     IsQuarantining,
     /// Stored messages for a repair, as runs of a queue, a first position and a count. `term` is the
-    /// newest of the shard that the sender knows. The response is binary. Sent only from feature
-    /// level 9.
+    /// newest of the shard that the sender knows. The response is binary.
     Messages {
         shard: u16,
         term: u64,
         runs: Vec<(u64, u64, u32)>,
     },
-    /// Ends the node's sessions that have used a shard, because its log has lost entries. Sent only
-    /// from feature level 9.
+    /// Ends the node's sessions that have used a shard, because its log has lost entries.
     EndSessions {
         shard: u16,
     },
-    /// Offers the later entries of a shard's damaged log on the node `from`. Sent only from feature
-    /// level 9.
+    /// Offers the later entries of a shard's damaged log on the node `from`.
     AdoptEntries {
         shard: u16,
         from: u64,
     },
-    /// A request of the coordinator of the backup with this id. The response is binary. Sent only from
-    /// feature level 9.
+    /// A request of the coordinator of the backup with this id. The response is binary.
     Backup {
         backup: String,
         request: serde_json::Value,
@@ -186,8 +175,7 @@ pub(crate) enum AdminRequest {
     DescribeRecords {
         hashes: BTreeSet<u64>,
     },
-    /// The state of the node's replica of one shard, or of all its replicas. Sent only to nodes that
-    /// support feature level 9.
+    /// The state of the node's replica of one shard, or of all its replicas.
     Replicas {
         #[serde(default)]
         shard: Option<u16>,

@@ -11,7 +11,8 @@
 //! to a session   archive [version]
 //! ```
 //!
-//! The version is the cluster's feature level as known to the sender, and is present from level 4.
+//! The version is the feature level of the format. Release 1.1.0 sends the level of its own table
+//! instead, and no version while that is below 4.
 //! A format that gains a field is decoded according to this version. Versions newer than this
 //! release supports are rejected.
 
@@ -49,33 +50,30 @@ pub(crate) enum NodeMessage {
     },
     /// The sender's connection and channel counts for vhosts and users that have limits.
     Usage(Usage),
-    /// Whether the sender is short of disk space for streams. Requires feature level 8.
+    /// Whether the sender is short of disk space for streams.
     StreamSpace { is_short: bool },
-    /// Changes to the open client objects, for the event exchange. Requires feature level 8.
+    /// Changes to the open client objects, for the event exchange.
     Presence(Vec<crate::events::PresenceUpdate>),
-    /// The state of the sender's disk and links. Requires feature level 9. It is boxed because a
+    /// The state of the sender's disk and links. It is boxed because a
     /// larger variant would change the archived size of all others.
     Condition(Box<NodeCondition>),
-    /// Whether the sender's disk has no room for dead letters. Requires feature level 9.
+    /// Whether the sender's disk has no room for dead letters.
     DiskExhausted { is_exhausted: bool },
-    /// Like `Alarms`, if the sender's only alarm is a [buffer alarm](crate::alarms::buffers). Requires
-    /// feature level 9.
+    /// Like `Alarms`, if the sender's only alarm is a [buffer alarm](crate::alarms::buffers).
     BufferAlarm,
-    /// The peers to which the sender keeps losing packets. Requires feature level 10.
+    /// The peers to which the sender keeps losing packets.
     LossyLinks(Vec<NodeId>),
     /// All of the sender's sessions have attached their consumers to the recipient's non-replicated
-    /// queues again, over a new link. Requires feature level 10.
+    /// queues again, over a new link.
     Resubscribed,
-    /// The room on the sender's disk. Requires feature level 11.
+    /// The room on the sender's disk.
     DiskRoom(Box<DiskRoom>),
-    /// The sender has proposed a [change that may commit late](super::pending_changes). Requires feature
-    /// level 11.
+    /// The sender has proposed a [change that may commit late](super::pending_changes).
     PendingChange,
     /// The [counts](crate::publish::replies::counts) of the direct replies that the sender has sent to
-    /// the recipient. Requires feature level 11.
+    /// the recipient.
     ReplyCounts(Vec<u32>),
-    /// The slots of the replies that the sender dropped before its first link to the recipient. Requires
-    /// feature level 11.
+    /// The slots of the replies that the sender dropped before its first link to the recipient.
     RepliesLost(Vec<u8>),
 }
 
@@ -139,15 +137,13 @@ impl From<rancor::Error> for MalformedFrame {
 const TO_NODE: u8 = u8::MAX;
 /// Value of the first byte indicating that a version byte and the worker byte follow.
 const VERSIONED: u8 = 253;
+/// The version of the frames that this release sends.
+pub(super) const VERSION: u8 = FeatureLevel::OLDEST_SERVED.0;
 /// A received block of this size or more fills most of its buffer, and is not copied.
 const COPIED_BLOCK_MAX: usize = 1 << 20;
 
-fn encode_head(worker: u8, level: FeatureLevel, archive: &[u8]) -> Vec<u8> {
-    if level >= FeatureLevel::VERSIONED_CALLS {
-        [&[VERSIONED, level.0, worker], archive].concat()
-    } else {
-        [&[worker], archive].concat()
-    }
+fn encode_head(worker: u8, archive: &[u8]) -> Vec<u8> {
+    [&[VERSIONED, VERSION, worker], archive].concat()
 }
 
 pub(super) fn check_version(version: u8) -> Result<(), MalformedFrame> {
@@ -172,9 +168,8 @@ pub(crate) enum PeerMessage {
 pub(crate) fn encode_to_worker(
     worker: u8,
     message: &ToQueueLeader,
-    level: FeatureLevel,
 ) -> Result<Frame, MalformedFrame> {
-    let head = encode_head(worker, level, &rkyv::to_bytes::<rancor::Error>(message)?);
+    let head = encode_head(worker, &rkyv::to_bytes::<rancor::Error>(message)?);
     let bulk = match message {
         ToQueueLeader::Publish(batch) => batch.block.clone(),
         ToQueueLeader::Shard(batch) => batch.block.clone(),
@@ -190,11 +185,8 @@ pub(crate) fn encode_to_worker(
     })
 }
 
-pub(crate) fn encode_to_node(
-    message: &NodeMessage,
-    level: FeatureLevel,
-) -> Result<Frame, MalformedFrame> {
-    let head = encode_head(TO_NODE, level, &rkyv::to_bytes::<rancor::Error>(message)?);
+pub(crate) fn encode_to_node(message: &NodeMessage) -> Result<Frame, MalformedFrame> {
+    let head = encode_head(TO_NODE, &rkyv::to_bytes::<rancor::Error>(message)?);
     Ok(Frame {
         head: head.into(),
         bulk: Bytes::new(),
@@ -259,7 +251,6 @@ pub(super) fn check_items(items: &[PublishItem], block: &[u8]) -> Result<(), Mal
 pub(crate) fn encode_to_session(
     session: SessionId,
     mut events: Vec<ToSession>,
-    level: FeatureLevel,
 ) -> Result<Frame, MalformedFrame> {
     let items = events
         .iter_mut()
@@ -288,9 +279,8 @@ pub(crate) fn encode_to_session(
         events,
     };
     let archive = rkyv::to_bytes::<rancor::Error>(&envelope)?;
-    let version = (level >= FeatureLevel::VERSIONED_CALLS).then_some(level.0);
     Ok(Frame {
-        head: [&archive, version.as_slice()].concat().into(),
+        head: [&archive[..], &[VERSION]].concat().into(),
         bulk: bulk.into(),
     })
 }
@@ -367,8 +357,7 @@ mod tests {
             }],
             block: Bytes::from_static(b"hello"),
         };
-        let frame =
-            encode_to_worker(2, &ToQueueLeader::Publish(batch), FeatureLevel::NEWEST).unwrap();
+        let frame = encode_to_worker(2, &ToQueueLeader::Publish(batch)).unwrap();
         let PeerMessage::Worker(worker, ToQueueLeader::Publish(back)) =
             decode_from_peer(frame.clone()).unwrap()
         else {
@@ -411,8 +400,9 @@ mod tests {
             NodeMessage::Usage(usage),
         ];
         let hex = |message| -> String {
-            let head = encode_to_node(&message, FeatureLevel::FIRST).unwrap().head;
-            head.iter().map(|byte| format!("{byte:02x}")).collect()
+            let head = encode_to_node(&message).unwrap().head;
+            assert_eq!(head[..2], [253, 11]);
+            head[2..].iter().map(|byte| format!("{byte:02x}")).collect()
         };
         let expected = [
             "ff0006000500000000000000000000000000",
@@ -427,28 +417,25 @@ mod tests {
     }
 
     #[test]
-    fn frames_carry_version_from_level_4_and_newer_version_is_rejected() {
-        let call =
-            |level| encode_to_worker(2, &ToQueueLeader::SessionGone(session()), level).unwrap();
-        let events = |level| {
-            encode_to_session(session(), vec![ToSession::Cancelled { consumer: 4 }], level).unwrap()
-        };
-        assert_eq!(call(FeatureLevel(3)).head[..2], [2, 5]);
-        assert_eq!(
-            call(FeatureLevel(4)).head,
-            [&[253, 4], &call(FeatureLevel(3)).head[..]].concat()
-        );
-        assert_eq!(
-            events(FeatureLevel(4)).head,
-            [&events(FeatureLevel(3)).head[..], &[4]].concat()
-        );
-        for level in (1..=FeatureLevel::NEWEST.0 + 1).map(FeatureLevel) {
-            let is_read = matches!(decode_from_peer(call(level)), Ok(PeerMessage::Worker(2, _)));
-            let are_read = decode_to_session(events(level)).is_ok_and(|e| e.session == 9);
+    fn frames_without_a_version_are_read_and_a_newer_version_is_rejected() {
+        let call = encode_to_worker(2, &ToQueueLeader::SessionGone(session()))
+            .unwrap()
+            .head;
+        let events = vec![ToSession::Cancelled { consumer: 4 }];
+        let events = encode_to_session(session(), events).unwrap().head;
+        let (&version, archive) = events.split_last().unwrap();
+        assert_eq!((&call[..4], version), (&[253, 11, 2, 5][..], 11));
+        let newest = FeatureLevel::NEWEST.0;
+        for version in (4..=newest + 1).map(Some).chain([None]) {
+            let prefix = version.map_or(Vec::new(), |version| vec![253, version]);
+            let call = Frame::from_head([&prefix[..], &call[2..]].concat());
+            let events = Frame::from_head([archive, version.as_slice()].concat());
+            let is_read = matches!(decode_from_peer(call), Ok(PeerMessage::Worker(2, _)));
+            let are_read = decode_to_session(events).is_ok_and(|e| e.session == 9);
             assert_eq!(
                 [is_read, are_read],
-                [level <= FeatureLevel::NEWEST; 2],
-                "{level}"
+                [version <= Some(newest); 2],
+                "{version:?}"
             );
         }
     }
@@ -478,7 +465,6 @@ mod tests {
                 ToSession::Deliveries(deliveries),
                 ToSession::Cancelled { consumer: 4 },
             ],
-            FeatureLevel::NEWEST,
         )
         .unwrap();
         assert_eq!(&frame.bulk[..], b"cde78");

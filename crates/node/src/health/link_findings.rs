@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
-use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
+use warren_model::{NodeId, ShardId, mutant};
 
 /// Interval between two searches for in-memory queues, each of which scans the routing table.
 const QUEUE_SCAN_INTERVAL: Duration = Duration::from_secs(2);
@@ -90,10 +90,6 @@ impl Health {
 
     /// Reports this node's lossy links, and returns whether it should stop leading because of them.
     fn examine_loss(&self, examiner: &mut LinkExaminer, peers: &[NodeId], now: Instant) -> bool {
-        // Without the peers' reports, each node would blame itself.
-        if self.cluster.level() < FeatureLevel::LOSS_REPORTS {
-            return false;
-        }
         let me = self.cluster.id();
         self.loss_broadcaster.update(
             || self.cluster.packet_loss.read().keys().copied().collect(),

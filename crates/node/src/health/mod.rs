@@ -37,7 +37,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{DiskState, HeartbeatSchedule, NodeHealth, TransferReason};
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_storage::Storage;
 use warren_transport::ShardThreads;
 
@@ -270,9 +270,7 @@ impl Health {
     /// Reports at once that this node is stopping, so that it gets no more leaderships or queues.
     pub(crate) fn announce_stop(&self) {
         self.cluster.local.announce_stop();
-        if self.cluster.level() >= FeatureLevel::NODE_CONDITIONS {
-            self.broadcast();
-        }
+        self.broadcast();
     }
 
     /// Examines the node until it is dropped. Must run on a thread that never waits for the disk.
@@ -293,7 +291,8 @@ impl Health {
             let local = &health.cluster.local;
             threads.examine(&health.shared, |thread| local.is_opening_queues(thread));
             health.examine_links(&mut examiner, now);
-            if health.cluster.level() >= FeatureLevel::NODE_CONDITIONS {
+            // A node that has yet to join has no work to hand over.
+            if health.cluster.metadata().table().has_served_level() {
                 health.broadcast();
                 if !health.cluster.local.is_stopping() {
                     health.disk.probe_if_idle(&*health.storage, now);

@@ -126,14 +126,13 @@ mod tests {
     use std::time::Duration;
     use tokio::time::{sleep, timeout};
     use warren_consensus::has_stored_cluster;
-    use warren_model::FeatureLevel;
     use warren_model::command::PasswordHashing;
     use warren_storage::Storage;
     use warren_storage::memory::Disk;
     use warren_transport::TokioNetwork;
 
     async fn start(disk: &Disk, seed: u64) -> Arc<Node> {
-        let mut config = testing::config(FeatureLevel::NEWEST);
+        let mut config = testing::config();
         // With a seed, storage work takes simulated time, so the test controls where a start ends.
         config.seed = Some(seed);
         config.settings.password_hashing = PasswordHashing::Argon2id;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{LogPosition, ProposeError};
 use warren_model::ring::{RecoveryEpoch, RingCommand};
-use warren_model::{Command, FeatureLevel, NodeId, Refusal, ShardId};
+use warren_model::{Command, NodeId, Refusal, ShardId};
 
 /// How long a shard must stay lost. The reports of one survey are not simultaneous, and an election
 /// takes less than this.
@@ -58,9 +58,6 @@ pub enum LostShardError {
     /// No replica remains.
     #[error("shard {} has no surviving replica; `warrenctl ring retire` replaces it", .0.0)]
     NoSurvivor(ShardId),
-    /// Some node's release cannot recover a shard.
-    #[error("a shard can be recovered only after all nodes are upgraded")]
-    NotUpgraded,
     /// The routing table refused the change.
     #[error("{}", .0.text)]
     Refused(Refusal),
@@ -135,9 +132,6 @@ impl Node {
         shard: ShardId,
         lost_for: Duration,
     ) -> Result<RecoveryPlan, LostShardError> {
-        if self.cluster.level() < FeatureLevel::SHARD_RECOVERY {
-            return Err(LostShardError::NotUpgraded);
-        }
         // Read first, so that a recovery during the check makes the routing table refuse this one.
         let epoch = self.metadata().table().read().recovery(shard).epoch.next();
         let health = self.await_loss(shard, lost_for, Result::is_ok).await?;
@@ -221,10 +215,6 @@ impl Node {
             ),
             NotLost::RolledBack(nodes) => format!(
                 "may have its newest messages on nodes whose data was rolled back ({}); follow `warrenctl doctor`, or replace those nodes to give up their data",
-                names(nodes)
-            ),
-            NotLost::OlderRelease(nodes) => format!(
-                "may have replicas on nodes of an older release ({}), which cannot describe them; upgrade those nodes",
                 names(nodes)
             ),
         };

@@ -63,7 +63,8 @@ pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatS
 /// Returns the part of the grace period that follows the end of this node's lease.
 fn grace_after_lease(node: &Node) -> Duration {
     node.cluster
-        .grace_period()
+        .settings()
+        .grace_period
         .saturating_sub(node.cluster.timing().routing_lease)
 }
 

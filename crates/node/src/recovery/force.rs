@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::io;
 use warren_consensus::offline::{discard_shard, make_sole_voter};
 use warren_model::command::NodeUp;
-use warren_model::{FeatureLevel, Incarnation, ShardId};
+use warren_model::{Incarnation, ShardId};
 use warren_shard_store::checkpoint;
 use warren_storage::Storage;
 
@@ -39,7 +39,7 @@ impl StoredCluster {
 
     async fn rewrite(self, address: &str, random: u32, now_ms: u64) -> io::Result<()> {
         let founder = self.founder(address)?;
-        let (storage, level) = (&*self.survivors[0].1.storage, self.table().level());
+        let storage = &*self.survivors[0].1.storage;
         fence::store(storage, Some(INTERRUPTED.into()), None).map_err(io::Error::other)?;
         store_incarnation(storage, founder.incarnation).map_err(io::Error::other)?;
         if recorded_steps(&*storage.log()).map_err(io::Error::other)? != self.clock_steps {
@@ -49,7 +49,7 @@ impl StoredCluster {
         // newest one if the recovery had to be repeated.
         let mut positions = Vec::new();
         for (shard, replica) in self.metadata.shards().zip(self.replicas) {
-            positions.push((shard, adopt(storage, shard, replica, level).await?));
+            positions.push((shard, adopt(storage, shard, replica).await?));
         }
         for (shard, position) in positions {
             make_sole_voter(storage, shard, position.as_deref(), founder.node).await?;
@@ -86,13 +86,12 @@ async fn adopt(
     storage: &dyn Storage,
     shard: ShardId,
     newest: Option<(usize, StoredShard)>,
-    level: FeatureLevel,
 ) -> io::Result<Option<Bytes>> {
     if let Some((0, own)) = newest {
         return Ok(own.checkpoint);
     }
     let delete_state = || checkpoint::delete_shard(&*storage.state(), shard);
     discard_shard(storage, shard, delete_state).await?;
-    let copied = newest.map(|(_, replica)| replica.copy_to(storage, level));
+    let copied = newest.map(|(_, replica)| replica.copy_to(storage));
     copied.transpose()
 }

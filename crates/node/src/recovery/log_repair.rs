@@ -11,8 +11,6 @@
 //! | is not applied, and no other node has a log of the shard | The entry is quarantined, and the rest of the log is replayed without it. |
 //! | otherwise | Nothing is discarded, and the next round asks again. |
 //!
-//! Below [`FeatureLevel::LOG_REPAIR`], such an entry counts as corruption instead.
-//!
 //! A replay without an entry undoes the acknowledgements of later messages. The task therefore has
 //! each sole replica checkpoint soon after it has changed, so that few entries need a replay.
 //!
@@ -32,7 +30,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{HeartbeatSchedule, RepairOutcome, RollbackStatus};
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_shard_store::repair::{DamagedSource, is_entry_lost};
 use warren_storage::StorageError;
 
@@ -139,17 +137,7 @@ impl LogRepairer {
                 "Raft log has damaged entries; fetching them from the peers; check the disk"
             );
         }
-        let can_send = |node: &NodeId| {
-            let level = cluster
-                .transport()
-                .and_then(|links| links.peer_level(*node));
-            level.is_some_and(|level| level >= FeatureLevel::LOG_REPAIR)
-        };
-        let peers: Vec<NodeId> = cluster
-            .linked_peers()
-            .into_iter()
-            .filter(can_send)
-            .collect();
+        let peers = Vec::from_iter(cluster.linked_peers());
         let repair = async |group: Group| match group {
             Some(shard) => admin.shards.repair_log(shard, &peers).await,
             None => metadata.repair_log(&peers).await,
@@ -185,18 +173,6 @@ impl LogRepairer {
         }
         if !std::mem::replace(&mut log.has_logged_missing, true) {
             tracing::error!(shard, %cause, "no reachable peer has a damaged Raft log entry; keeping all data that is still needed");
-        }
-        if self.admin.cluster.level() < FeatureLevel::LOG_REPAIR {
-            // After a crash, the local table may date from before the level rose.
-            let peers = self.admin.placement.intact_copies().await;
-            match peers.has_level(FeatureLevel::LOG_REPAIR) {
-                Some(true) => {}
-                Some(false) => {
-                    self.admin.cluster.metadata().report_corruption(&cause);
-                    return Ok(());
-                }
-                None => return Ok(()),
-            }
         }
         let is_corrupt = matches!(cause, StorageError::Corrupt { .. });
         let has_failing_disk = !is_corrupt && waited >= IO_ERROR_WAIT;

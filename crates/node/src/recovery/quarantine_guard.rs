@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, ShardId};
+use warren_model::ShardId;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Nodes that have both withdrawn wait for a random time up to this, so that one of them is first.
@@ -32,7 +32,7 @@ pub(crate) async fn resolve_deadlocks(admin: Arc<Admin>) {
         let schedule = &admin.cluster.local.schedule;
         schedule.sleep_aligned(DEADLOCK_POLL_INTERVAL).await;
         let corrupt = admin.placement.corrupt_replicas();
-        if corrupt.is_empty() || admin.cluster.level() < FeatureLevel::LOG_REPAIR {
+        if corrupt.is_empty() {
             continue;
         }
         let copies = admin.placement.intact_copies().await;
@@ -51,9 +51,6 @@ impl Admin {
     pub(crate) async fn claim_quarantine(&self) -> bool {
         if !self.can_peers_take_over().await {
             return false;
-        }
-        if self.cluster.level() < FeatureLevel::STATE_CHECKSUMS {
-            return true;
         }
         self.integrity.is_quarantining.store(true, Ordering::SeqCst);
         // Check the quorum again, because a peer may have left before it saw the intent.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{StateComparison, StateDifference, StateSample, Verdict};
-use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
+use warren_model::{NodeId, ShardId, mutant};
 use warren_storage::{Space, StorageError, StorageLocation};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -37,9 +37,7 @@ pub(crate) async fn compare_shards(admin: Arc<Admin>) {
         witnesses: Witnesses::default(),
     };
     while !comparer.admin.cluster.local.is_stopping() {
-        if comparer.admin.cluster.level() >= FeatureLevel::STATE_CHECKSUMS {
-            comparer.run_round().await;
-        }
+        comparer.run_round().await;
         let schedule = &comparer.admin.cluster.local.schedule;
         schedule.sleep_aligned(ROUND_INTERVAL).await;
     }

@@ -6,7 +6,7 @@ use std::io;
 use warren_consensus::offline::StoredShardLog;
 use warren_model::metadata::RecordFlags;
 use warren_model::stream::StreamPayload;
-use warren_model::{FeatureLevel, QueueId, ShardId};
+use warren_model::{QueueId, ShardId};
 use warren_queue::delivery_state::DeliveryPhase;
 use warren_queue::entry::record_at;
 use warren_queue::index::{Extent, ExtentLocation, QueueIndex};
@@ -136,11 +136,7 @@ impl StoredShard {
 
     /// Installs this replica as a snapshot in `storage`, which must have no state for the shard.
     /// Returns the log position of the installed state.
-    pub(super) fn copy_to(
-        mut self,
-        storage: &dyn Storage,
-        level: FeatureLevel,
-    ) -> io::Result<Bytes> {
+    pub(super) fn copy_to(mut self, storage: &dyn Storage) -> io::Result<Bytes> {
         let position = self.log.position()?;
         let staged = Generation {
             store: storage.state(),
@@ -149,7 +145,7 @@ impl StoredShard {
         };
         let log = Box::new(move |index| self.log.payload(index));
         let limits = ShardLogLimits::default();
-        SnapshotReader::new(&mut self.replica, self.generation, log, (limits, level))
+        SnapshotReader::new(&mut self.replica, self.generation, log, limits)
             .try_for_each(|record| staging::stage(&staged, vec![record?], limits))
             .and_then(|()| staging::install(&staged, &position))
             .map_err(io::Error::other)?;

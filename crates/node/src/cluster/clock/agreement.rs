@@ -8,8 +8,7 @@
 //! 2. Otherwise the time that a majority confirmed most recently counts, on whichever node.
 //! 3. If no majority has ever agreed, a running node's time counts before a starting node's, and
 //!    then the earliest, because a message that expires late is not lost. A clock that is
-//!    evidently behind, because the last node to stop recorded a later time, comes last. While a
-//!    member runs an older release, each node follows its own wall clock instead, as that release does.
+//!    evidently behind, because the last node to stop recorded a later time, comes last.
 
 use super::recorded::TimeRecord;
 use super::signed;
@@ -64,8 +63,6 @@ pub(super) struct Round<'a> {
     pub(super) members: Option<usize>,
     /// Whether a starting node has waited long enough for further readings.
     pub(super) is_final: bool,
-    /// Whether a member runs a release that cannot report its clock.
-    pub(super) has_older_member: bool,
 }
 
 /// An offset with its greatest error.
@@ -119,11 +116,7 @@ impl Estimate {
             round.is_plausible(self.offset_ms),
             Reverse(self.offset_ms),
         );
-        let best = round
-            .peers
-            .iter()
-            .filter(|peer| peer.confirmed_at_ms.is_some() || !round.has_older_member)
-            .max_by_key(|peer| peer.rank(round));
+        let best = round.peers.iter().max_by_key(|peer| peer.rank(round));
         if let Some(peer) = best.filter(|peer| peer.rank(round) > own_rank) {
             if !peer.cluster().agrees(Measurement::exact(self.offset_ms)) {
                 self.offset_ms = peer.cluster_offset_ms;
@@ -132,11 +125,6 @@ impl Estimate {
             self.is_settled |= peer.is_settled;
         }
         let own = Measurement::exact(round.wall_offset_ms);
-        // No majority may be able to form until the upgrade continues. A clock that was wrong at
-        // startup would stay in force for that long, even after its correction.
-        if round.has_older_member && self.confirmed_at_ms.is_none() {
-            self.offset_ms = own.offset_ms;
-        }
         self.follows_wall_clock = own.agrees(Measurement::exact(self.offset_ms));
         // A wall clock that runs too fast never steps. It must not drag the estimate along once a
         // peer contradicts it.
@@ -236,7 +224,6 @@ mod tests {
         estimates: Vec<Estimate>,
         recorded: Vec<Option<TimeRecord>>,
         monotonic_ms: i64,
-        has_older_member: bool,
     }
 
     impl Nodes {
@@ -246,7 +233,6 @@ mod tests {
                 estimates: walls.iter().copied().map(Estimate::at_start).collect(),
                 recorded: vec![None; walls.len()],
                 monotonic_ms: 0,
-                has_older_member: false,
             }
         }
 
@@ -288,7 +274,6 @@ mod tests {
                 peers: &peers,
                 members: Some(self.walls.len()),
                 is_final,
-                has_older_member: self.has_older_member,
             });
             self.time(node)
         }
@@ -397,29 +382,6 @@ mod tests {
     }
 
     #[test]
-    fn first_upgraded_node_follows_the_correction_of_its_clock() {
-        let mut nodes = Nodes::start(&[HOUR, 0, 0]);
-        nodes.has_older_member = true;
-        assert_eq!(nodes.compare(0, &[], true), HOUR);
-        nodes.walls[0] = 0;
-        assert_eq!(nodes.compare(0, &[], true), 0);
-    }
-
-    #[test]
-    fn only_a_confirmed_time_spreads_during_an_upgrade() {
-        let mut nodes = Nodes::start(&[HOUR, 0, 0]);
-        nodes.has_older_member = true;
-        nodes.compare(0, &[], true);
-        assert_eq!(nodes.compare(1, &[0], false), 0);
-        assert!(!nodes.estimates[1].is_settled);
-
-        nodes.walls[0] = 0;
-        nodes.compare(0, &[1], true);
-        nodes.restart(1, HOUR);
-        assert_eq!(nodes.compare(1, &[0], false), 0);
-    }
-
-    #[test]
     fn node_that_reaches_no_majority_learns_of_a_step_from_a_peer() {
         let mut nodes = Nodes::running(3);
         nodes.walls = vec![0, HOUR, HOUR];
@@ -456,7 +418,6 @@ mod tests {
             peers: &[slow, slow],
             members: Some(3),
             is_final: false,
-            has_older_member: false,
         });
         assert_eq!(estimate.current_offset_ms(0), 0);
     }

@@ -1,9 +1,6 @@
 //! The task that reads the peers' clocks, updates this node's [`ClusterClock`], and logs clocks
 //! that disagree.
 //!
-//! A peer of an older release cannot report its clock. It counts as a member that agrees with no
-//! one, and is not reported.
-//!
 //! Cost: one small request to each peer per second.
 
 use super::agreement::{PeerReading, Round, TOLERANCE_MS};
@@ -17,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::NodeId;
 use warren_storage::LogStore;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -33,17 +30,13 @@ const STARTUP_GRACE: Duration = Duration::from_secs(1);
 struct Comparison {
     /// Since when the node has been in contact with a quorum.
     quorum_since: Option<Instant>,
-    has_older_member: bool,
     has_warned: bool,
 }
 
 /// Compares clocks until the node stops, and records the agreed time in `log`.
 pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore>) {
     let mut comparison = Comparison::default();
-    while let Some(cluster) = cluster
-        .upgrade()
-        .filter(|cluster| cluster.clock.is_compared)
-    {
+    while let Some(cluster) = cluster.upgrade() {
         if cluster.local.is_stopping() {
             return;
         }
@@ -51,9 +44,7 @@ pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore
         comparison.run_round(&cluster).await;
         comparison.log_disagreement(clock);
         let (time_ms, steps) = (clock.now_ms(), clock.steps());
-        let is_due = clock.status().has_majority
-            && cluster.level() >= FeatureLevel::CLOCK_COMPARISON
-            && clock.recorded.is_due(time_ms);
+        let is_due = clock.status().has_majority && clock.recorded.is_due(time_ms);
         if is_due || steps != earlier_steps {
             let index = cluster.metadata().table().read().index();
             clock
@@ -73,11 +64,8 @@ pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore
 impl Comparison {
     async fn run_round(&mut self, cluster: &Cluster) {
         let links = cluster.links();
-        let asked = links
-            .iter()
-            .map(|link| &link.hello)
-            .filter(|peer| peer.level >= FeatureLevel::CLOCK_COMPARISON);
-        let responses = join_all(asked.map(|peer| read_peer(cluster, peer.node))).await;
+        let responses =
+            join_all(links.iter().map(|link| read_peer(cluster, link.hello.node))).await;
         let (peers, steps): (Vec<_>, Vec<_>) = responses.iter().flatten().cloned().unzip();
 
         // Count names, because a replacement shares its name with the node that it replaces. The
@@ -97,9 +85,6 @@ impl Comparison {
         let has_waited = self
             .quorum_since
             .is_some_and(|since| since.elapsed() >= STARTUP_GRACE);
-        // An older member still counts while it is down for its own upgrade.
-        self.has_older_member =
-            responses.len() < links.len() || (self.has_older_member && !has_all);
 
         let clock = &cluster.clock;
         let monotonic_ms = clock.monotonic_ms();
@@ -110,9 +95,8 @@ impl Comparison {
             peers: &peers,
             members,
             is_final: has_all || has_waited,
-            has_older_member: self.has_older_member,
         };
-        update(clock, &round, steps, cluster.level());
+        update(clock, &round, steps);
     }
 
     fn log_disagreement(&mut self, clock: &ClusterClock) {
@@ -156,12 +140,7 @@ async fn read_peer(cluster: &Cluster, peer: NodeId) -> Option<(PeerReading, Cloc
 }
 
 /// Applies a round. `peer_steps` has the steps of each of its peers.
-fn update(
-    clock: &ClusterClock,
-    round: &Round<'_>,
-    peer_steps: Vec<ClockSteps>,
-    level: FeatureLevel,
-) {
+fn update(clock: &ClusterClock, round: &Round<'_>, peer_steps: Vec<ClockSteps>) {
     let mut steps = clock.steps.write();
     let before = *clock.estimate.read();
     let after = before.after(round);
@@ -184,8 +163,7 @@ fn update(
                 recorded: peer.recorded,
             });
         let nodes: Vec<_> = peers.chain([own]).collect();
-        let may_add = level >= FeatureLevel::STEADY_CLOCKS;
-        *steps = ClockSteps::after(&nodes, time_ms(after.offset_ms), may_add);
+        *steps = ClockSteps::after(&nodes, time_ms(after.offset_ms));
     }
     *clock.estimate.write() = after;
     drop(steps);
@@ -223,14 +201,13 @@ mod tests {
             peers: &[],
             members: Some(members),
             is_final: false,
-            has_older_member: false,
         };
-        update(clock, &round, Vec::new(), FeatureLevel::NEWEST);
+        update(clock, &round, Vec::new());
     }
 
     #[tokio::test(start_paused = true)]
     async fn time_follows_the_monotonic_clock_until_a_step_is_confirmed() {
-        let clock = ClusterClock::new(|| WALL_MS.get(), FeatureLevel::NEWEST);
+        let clock = ClusterClock::new(|| WALL_MS.get());
         tokio::time::advance(Duration::from_secs(5)).await;
         WALL_MS.set(START_MS + 5000 + HOUR_MS);
         compare_alone(&clock, 3);

@@ -28,7 +28,7 @@ use std::time::Duration;
 use steps::{ClockSteps, shifted};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, mutant};
+use warren_model::mutant;
 use warren_storage::{LogStore, StorageError};
 
 /// Limits times from peers and from the wall clock, so that sums of them cannot overflow.
@@ -38,8 +38,6 @@ const TIME_MAX_MS: u64 = 1 << 53;
 pub(crate) struct ClusterClock {
     wall_clock_ms: fn() -> u64,
     origin: Instant,
-    /// False if the node behaves like a release that trusts its wall clock.
-    is_compared: bool,
     estimate: RwLock<Estimate>,
     /// Locked before `estimate`, and held while that changes, so that a step is seen in both or neither.
     steps: RwLock<ClockSteps>,
@@ -81,16 +79,14 @@ pub(crate) struct ClockReport {
 }
 
 impl ClusterClock {
-    pub(crate) fn new(wall_clock_ms: fn() -> u64, max_level: FeatureLevel) -> Self {
-        let is_compared = max_level >= FeatureLevel::CLOCK_COMPARISON;
+    pub(crate) fn new(wall_clock_ms: fn() -> u64) -> Self {
         Self {
             wall_clock_ms,
             origin: Instant::now(),
-            is_compared,
             estimate: RwLock::new(Estimate::at_start(signed(wall_clock_ms()))),
             steps: RwLock::default(),
             recorded: RecordedTime::default(),
-            settled: watch::Sender::new(!is_compared),
+            settled: watch::Sender::new(false),
             wakeup: Notify::new(),
         }
     }
@@ -126,9 +122,6 @@ impl ClusterClock {
     fn read(&self) -> (u64, u64) {
         let wall_ms = (self.wall_clock_ms)().min(TIME_MAX_MS);
         if mutant!(WallClockTrusted) {
-            return (wall_ms, wall_ms);
-        }
-        if !self.is_compared {
             return (wall_ms, wall_ms);
         }
         let monotonic_ms = self.monotonic_ms();

@@ -47,8 +47,8 @@ pub(super) struct NodeSteps {
 
 impl ClockSteps {
     /// Returns the steps that keep the queue time of `nodes` continuous, given that the cluster's time is
-    /// now `cluster_ms`. Without `may_add`, it only selects one of the nodes' lists.
-    pub(super) fn after(nodes: &[NodeSteps], cluster_ms: i64, may_add: bool) -> Self {
+    /// now `cluster_ms`.
+    pub(super) fn after(nodes: &[NodeSteps], cluster_ms: i64) -> Self {
         let mut running: Vec<(i64, &NodeSteps)> = nodes
             .iter()
             .filter_map(|node| Some((node.cluster_ms? - node.steps.total_ms(), node)))
@@ -56,7 +56,7 @@ impl ClockSteps {
         running.sort_by_key(|(queue_ms, _)| *queue_ms);
         // Of two times the later one counts, because a suspended machine loses time.
         let Some(&(queue_ms, median)) = running.get(running.len() / 2) else {
-            return Self::after_downtime(nodes, cluster_ms, may_add);
+            return Self::after_downtime(nodes, cluster_ms);
         };
         let is_continuous = |steps: &&Self| {
             (cluster_ms - steps.total_ms() - queue_ms).abs() <= STEP_MIN_MS + median.error_ms
@@ -64,12 +64,11 @@ impl ClockSteps {
         let known = running.iter().map(|(_, node)| &node.steps);
         match known.filter(is_continuous).max() {
             Some(steps) => steps.clone(),
-            None if may_add => median.steps.with_step(queue_ms, cluster_ms),
-            None => median.steps.clone(),
+            None => median.steps.with_step(queue_ms, cluster_ms),
         }
     }
 
-    fn after_downtime(nodes: &[NodeSteps], cluster_ms: i64, may_add: bool) -> Self {
+    fn after_downtime(nodes: &[NodeSteps], cluster_ms: i64) -> Self {
         let newest = nodes
             .iter()
             .filter_map(|node| Some((&node.steps, node.recorded?)))
@@ -82,7 +81,7 @@ impl ClockSteps {
         // A clock that went back may have been corrected while the nodes were stopped. In doubt,
         // messages expire late.
         let may_be_corrected = behind_ms > 0 && downtime_ms >= behind_ms - STEP_MIN_MS;
-        if may_add && (may_be_corrected || downtime_ms < -STEP_MIN_MS) {
+        if may_be_corrected || downtime_ms < -STEP_MIN_MS {
             let elapsed_ms = (downtime_ms - behind_ms).max(0);
             return steps.with_step(recorded_ms - steps.total_ms() + elapsed_ms, cluster_ms);
         }
@@ -185,7 +184,7 @@ mod tests {
     }
 
     fn queue_time(nodes: &[NodeSteps], cluster_ms: i64) -> i64 {
-        cluster_ms - ClockSteps::after(nodes, cluster_ms, true).total_ms()
+        cluster_ms - ClockSteps::after(nodes, cluster_ms).total_ms()
     }
 
     #[test]
@@ -194,7 +193,6 @@ mod tests {
         assert_eq!(queue_time(&nodes, NOW + HOUR), NOW);
         assert_eq!(queue_time(&nodes, NOW - HOUR), NOW);
         assert_eq!(queue_time(&nodes, NOW + 500), NOW + 500);
-        assert!(ClockSteps::after(&nodes, NOW + HOUR, false).is_empty());
     }
 
     #[test]
@@ -202,7 +200,7 @@ mod tests {
         let (none, steps) = (ClockSteps::default(), stepped(HOUR + 3));
         for own in [running(&none, NOW), stopped_at(&none, NOW - HOUR)] {
             let nodes = [own, running(&steps, NOW + HOUR)];
-            assert_eq!(ClockSteps::after(&nodes, NOW + HOUR, true), steps);
+            assert_eq!(ClockSteps::after(&nodes, NOW + HOUR), steps);
         }
     }
 
@@ -210,7 +208,7 @@ mod tests {
     fn resumed_machine_takes_the_queue_time_of_its_peer() {
         let none = ClockSteps::default();
         let nodes = [running(&none, NOW - HOUR), running(&none, NOW)];
-        assert_eq!(ClockSteps::after(&nodes, NOW, true), none);
+        assert_eq!(ClockSteps::after(&nodes, NOW), none);
     }
 
     #[test]

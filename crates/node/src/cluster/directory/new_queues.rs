@@ -28,7 +28,7 @@ impl RingAssignment {
     ) -> Option<QueueLocation> {
         let (vhost, name) = (&queue.vhost, &queue.name);
         let locator = table.locator(queue);
-        if table.needs_disk(queue) {
+        if warren_routing::needs_disk(queue) {
             let shards = self.shards_for(table, queue, is_led)?;
             let located = locator.and_then(|strategy| {
                 let leader = |shard: &ShardId| Some((*shard, self.preferred_leader(*shard)?));

@@ -20,12 +20,11 @@ struct Host {
 }
 
 impl QueueHosts {
-    /// Records a new link. A peer that `sends_reports` may be stopping, so it gets no queues before
-    /// its first report.
-    pub(crate) fn link_up(&self, peer: NodeId, incarnation: Incarnation, sends_reports: bool) {
+    /// Records a new link. The peer may be stopping, so it gets no queues before its first report.
+    pub(crate) fn link_up(&self, peer: NodeId, incarnation: Incarnation) {
         let host = Host {
             incarnation,
-            accepts_queues: !sends_reports,
+            accepts_queues: false,
         };
         self.0.write().insert(peer, host);
     }
@@ -61,11 +60,12 @@ mod tests {
     fn relinked_peer_gets_queues_only_after_its_report() {
         let hosts = QueueHosts::default();
         let accepts = || hosts.accepts_queues(PEER, Incarnation(1));
-        hosts.link_up(PEER, Incarnation(1), false);
+        hosts.link_up(PEER, Incarnation(1));
+        hosts.record_report(PEER, true);
         assert!(accepts());
         hosts.link_down(PEER);
         assert!(!accepts());
-        hosts.link_up(PEER, Incarnation(1), true);
+        hosts.link_up(PEER, Incarnation(1));
         assert!(!accepts());
         hosts.record_report(PEER, true);
         assert!(accepts());
@@ -74,7 +74,8 @@ mod tests {
     #[test]
     fn previous_incarnation_of_restarted_peer_gets_no_queues() {
         let hosts = QueueHosts::default();
-        hosts.link_up(PEER, Incarnation(2), false);
+        hosts.link_up(PEER, Incarnation(2));
+        hosts.record_report(PEER, true);
         let accepts = |number| hosts.accepts_queues(PEER, Incarnation(number));
         assert_eq!([1, 2, 3].map(accepts), [false, true, true]);
     }

@@ -3,7 +3,7 @@
 //!
 //! Such a node gives up the work that others can do, and keeps its clients and queues. Its links move first. It then
 //! hands its shards over, refuses new connections, and closes those of consumer group members so that their
-//! turns pass on. Below feature level 9, it is marked down like a silent node.
+//! turns pass on.
 
 use std::time::Duration;
 use warren_transport::Timing;

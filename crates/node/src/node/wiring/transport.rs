@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_consensus::RollbackStatus;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::NodeId;
 use warren_routing::NodeRecord;
 use warren_transport::{
     AdmitError, Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState,
@@ -157,23 +157,17 @@ impl Handler for NodeCallbacks {
             node.cluster.metadata().on_link_up(peer);
             node.shards.on_link_up(peer.node);
             node.cluster.linked_peers.write().insert(peer.node);
-            let sends_reports = node.cluster.level() >= FeatureLevel::NODE_CONDITIONS;
             node.cluster
                 .queue_hosts
-                .link_up(peer.node, peer.incarnation, sends_reports);
+                .link_up(peer.node, peer.incarnation);
             node.messenger.resend_retained(peer);
-            // The peer may already know of a feature level that this node has yet to apply.
-            if peer.level.min(node.config().max_feature_level) >= FeatureLevel::GRACE_PERIODS {
-                let guard = Arc::new(ResubscribeGuard {
-                    cluster: Arc::downgrade(&node.cluster),
-                    peer: peer.node,
-                });
-                node.messenger
-                    .broadcast_to_sessions(|| InboxMessage::NodeLinked(guard.clone()));
-            }
-            if peer.level.min(node.config().max_feature_level) >= FeatureLevel::REPLY_COUNTS {
-                replies::send_counts(&node.publish, peer.node);
-            }
+            let guard = Arc::new(ResubscribeGuard {
+                cluster: Arc::downgrade(&node.cluster),
+                peer: peer.node,
+            });
+            node.messenger
+                .broadcast_to_sessions(|| InboxMessage::NodeLinked(guard.clone()));
+            replies::send_counts(&node.publish, peer.node);
             // Resend state that may have been lost with an earlier link. Announcing the shards led
             // here also makes the peer's sessions resend their pending work.
             for (shard, term) in node.cluster.leaders().led_by(node.id()) {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use warren_consensus::StateSample;
-use warren_model::{FeatureLevel, ShardId};
+use warren_model::ShardId;
 use warren_queue::entry::{EntryBuilder, MessageSpan};
 use warren_storage::memory::Disk;
 use warren_storage::{Space, Storage, Write};
@@ -64,7 +64,7 @@ async fn three_nodes() -> Vec<Arc<Node>> {
 
 /// Like [`three_nodes`], and also returns their disks.
 async fn three_nodes_with(shards: u16) -> (Vec<Arc<Node>>, [Disk; 3]) {
-    let base = testing::config(FeatureLevel::NEWEST);
+    let base = testing::config();
     let sockets = ["a", "b", "c"].map(|name| (name, UdpSocket::bind("127.0.0.1:0").unwrap()));
     let peers = sockets.map(|(name, socket)| PeerAddress {
         name: name.into(),
@@ -83,7 +83,7 @@ async fn three_nodes_with(shards: u16) -> (Vec<Arc<Node>>, [Disk; 3]) {
                 round_trip_max: RoundTripMax::from_millis(ROUND_TRIP_MAX_MS).unwrap(),
                 ..Settings::default()
             },
-            ..testing::config(FeatureLevel::NEWEST)
+            ..testing::config()
         };
         nodes.push(start_on(disk, config).await.unwrap());
     }
@@ -191,7 +191,7 @@ async fn only_one_node_at_a_time_may_quarantine() {
 
 #[tokio::test]
 async fn lost_incarnation_is_not_reused_and_lost_identity_is_corruption() {
-    let (disk, config) = (Disk::new(), || testing::config(FeatureLevel::NEWEST));
+    let (disk, config) = (Disk::new(), || testing::config());
     let delete = |key: &'static str| {
         let storage = disk.open();
         storage
