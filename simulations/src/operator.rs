@@ -13,7 +13,7 @@ use warren_links::LinkId;
 use warren_model::author::{Author, Authored, AuthoredChange};
 use warren_model::command::{ApplyTo, PasswordHashing, Permission, Policy, User};
 use warren_model::link::{LinkAction, LinkChange, RestoredLink};
-use warren_model::{Command, FeatureLevel, QueueRef, QueueSettings};
+use warren_model::{Command, QueueRef, QueueSettings};
 use warren_node::browse::{self, Bookmark, Displacement, QueueBrowser};
 use warren_node::{Node, Principal};
 use warren_protocol::OwnedTable;
@@ -187,9 +187,7 @@ async fn define_shovel(node: &Node, name: &str, value: &str, author: Author) -> 
     };
     propose(node, put).await?;
     // Half of the shovels start as restored ones. A repeated definition must not lose its progress.
-    if node.metadata().table().level() >= FeatureLevel::COMPLETE_RESTORES
-        && name.bytes().fold(0, u8::wrapping_add).is_multiple_of(2)
-    {
+    if name.bytes().fold(0, u8::wrapping_add).is_multiple_of(2) {
         let action = LinkAction::Restore(Box::new(RestoredLink {
             value: value.clone(),
             remaining: None,
@@ -205,11 +203,7 @@ async fn define_shovel(node: &Node, name: &str, value: &str, author: Author) -> 
     }
     let action = LinkAction::Resume { value };
     let change = AuthoredChange::Link(LinkChange { parameter, action });
-    let start = if node.metadata().table().level() >= FeatureLevel::LINK_AUTHORS {
-        Command::Authored(Box::new(Authored { author, change }))
-    } else {
-        Command::from(change)
-    };
+    let start = Command::Authored(Box::new(Authored { author, change }));
     propose(node, start).await
 }
 
@@ -224,8 +218,7 @@ async fn preview_dropping_all(node: &Node, queue: QueueRef) {
         bytes_max: Some(0),
         ..QueueSettings::default()
     };
-    let level = node.metadata().table().level();
-    let restriction = Restriction::of(&QueueSettings::default(), Some(&limited), level);
+    let restriction = Restriction::of(&QueueSettings::default(), Some(&limited));
     let queues = Vec::from_iter(restriction.map(|restriction| (queue, restriction)));
     let losses = node
         .admin()

@@ -260,7 +260,7 @@ impl<'a> Run<'a> {
         if let Some(to) = placement.and_then(|checks| checks.pinned_to) {
             self.cluster.send_command(0, NodeCommand::Pin(to));
         }
-        if self.options.has_fixed_placement() && self.options.level >= FeatureLevel::HELD_BATCHES {
+        if self.options.has_fixed_placement() {
             self.oracle.state().overload.begin();
         }
         self.oracle.enter(Phase::Working);

@@ -298,7 +298,6 @@ impl Client {
         durable: bool,
         exclusive: bool,
     ) -> ClientResult<()> {
-        self.oracle.record_declare(name);
         if !exclusive {
             return self.declare_as(name, durable, &OwnedTable::new()).await;
         }

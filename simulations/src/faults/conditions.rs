@@ -4,7 +4,6 @@
 use super::{Fault, FaultKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use warren_model::FeatureLevel;
 
 /// The effect of the active faults.
 #[derive(Clone, Debug, Default)]
@@ -115,12 +114,11 @@ impl Conditions {
         conditions
     }
 
-    /// Returns the conditions for a cluster at the given feature level, whose smallest shard has
-    /// `voters_min` voters.
-    pub(crate) fn in_cluster(&self, level: FeatureLevel, voters_min: usize) -> Self {
-        let blocks_publishers =
-            self.has_lone_disk_alarm && (level < FeatureLevel::DISK_MAJORITIES || voters_min < 3);
-        let is_undetected = self.needs_reports && level < FeatureLevel::NODE_CONDITIONS;
+    /// Returns the conditions for a cluster whose smallest shard has `voters_min` voters. A node
+    /// that has yet to join sends no reports.
+    pub(crate) fn in_cluster(&self, has_joining_node: bool, voters_min: usize) -> Self {
+        let blocks_publishers = self.has_lone_disk_alarm && (has_joining_node || voters_min < 3);
+        let is_undetected = self.needs_reports && has_joining_node;
         Self {
             may_stall: self.may_stall || is_undetected || blocks_publishers,
             ..self.clone()

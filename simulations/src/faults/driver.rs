@@ -122,19 +122,9 @@ impl FaultDriver {
         if fault.kind == FaultKind::ZoneLoss {
             fault.parameter = cluster.roster().zone_of(fault.node);
         }
-        (fault.kind != FaultKind::WrongClock || self.tolerates_wrong_clock(cluster))
-            .then_some(fault)
-    }
-
-    /// Returns whether all members compare their clocks, and all clocks are right. Until an upgrade
-    /// is complete, each node follows its own clock.
-    fn tolerates_wrong_clock(&self, cluster: &Cluster) -> bool {
-        let interferes =
-            |fault: &Fault| matches!(fault.kind, FaultKind::WrongClock | FaultKind::Upgrade);
-        let roster = cluster.roster();
-        let mut members = roster.nodes.iter().filter(|node| node.is_member);
-        members.all(|node| node.level >= FeatureLevel::CLOCK_COMPARISON)
-            && !self.active.iter().any(interferes)
+        // The right clocks must remain a majority.
+        let is_wrong_clock = |fault: &Fault| fault.kind == FaultKind::WrongClock;
+        (!is_wrong_clock(&fault) || !self.active.iter().any(is_wrong_clock)).then_some(fault)
     }
 
     fn publish_conditions(&self, sim: &turmoil::Sim<'_>, cluster: &Cluster, oracle: &Oracle) {
@@ -184,7 +174,7 @@ impl FaultDriver {
         let spares_majority = is_alone
             && !self.has_operator
             && cluster.members().len() > 2
-            && oracle.level() >= FeatureLevel::DISK_MAJORITIES;
+            && oracle.have_all_joined();
         let alarms = self.active.iter().filter(|fault| fault.reserve_bytes() > 0);
         for fault in alarms.filter(|_| !spares_majority) {
             let until = self.base + fault.at + fault.duration + RECOVERY_GRACE;
@@ -206,7 +196,7 @@ impl FaultDriver {
         let is_evident = fault.kind == FaultKind::OlderDisk
             && is_alone
             && fault.duration >= MIN_BACKUP_AGE
-            && oracle.level() >= FeatureLevel::DATA_GENERATIONS;
+            && oracle.have_all_joined();
         cluster.set_evident_rollback(is_evident.then_some(fault.node));
         oracle.record_disturbance(format_args!("{fault}"));
         // Taking a backup has no effect, and its restore may be skipped.

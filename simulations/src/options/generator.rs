@@ -23,8 +23,6 @@ use warren_model::FeatureLevel;
 pub(super) const SMALL_ALLOWANCE_BYTES: u64 = 4 << 10;
 /// A time after which replicas move off a node, and which a lasting fault exceeds.
 pub(super) const SHORT_ABSENCE: Duration = Duration::from_secs(5);
-/// The oldest feature level from which the random operator upgrades.
-const OLDEST_LEVEL: u8 = 8;
 /// The faults that a cluster must ride out without any node being restarted.
 const LASTING_FAULTS: [FaultKind; 8] = [
     FaultKind::HungDisk,
@@ -192,8 +190,7 @@ impl Options {
     fn draw_clock_step(&mut self) {
         // A step counts as downtime if the operator is restarting a node that the majority needs, and it
         // ages a backup, which has Unix times.
-        let is_harmless = self.level >= FeatureLevel::STEADY_CLOCKS
-            && (self.operator.is_none() || self.nodes > 2)
+        let is_harmless = (self.operator.is_none() || self.nodes > 2)
             && !self.workloads.contains(&Workload::Backup);
         let hours = [None, None, None, Some(-5), Some(5)];
         self.clock_step_hours = self
@@ -263,12 +260,7 @@ impl Options {
         self.shards = self.shards.min(4);
         let hosts = (self.nodes + draws.within("spare hosts", 0..=2)).clamp(3, HOSTS_MAX);
         let newest = FeatureLevel::NEWEST;
-        // Most clusters are upgraded from the previous level.
-        let older = FeatureLevel(match draws.chance("previous level", 0.4) {
-            true => newest.0 - 1,
-            false => draws.within("older level", OLDEST_LEVEL..newest.0 - 1),
-        });
-        self.level = draws.pick("level", &[older, newest, newest]);
+        self.level = draws.pick("level", &[FeatureLevel::OLDEST_SERVED, newest, newest]);
         let zones = draws.pick("zones", &[0, 0, 2, 3, 3]);
         for (host, machine) in self.machines.iter_mut().enumerate() {
             machine.ring.profile.zone = host.checked_rem(zones).map(zone_name);
@@ -397,9 +389,9 @@ impl Options {
         self.faults.sort_by_key(|fault| fault.at);
     }
 
-    /// Starts the nodes at the first feature level, and upgrades them one at a time.
+    /// Starts the nodes on the previous release, and upgrades them one at a time.
     pub(super) fn add_upgrade(&mut self) {
-        self.level = FeatureLevel::FIRST;
+        self.level = FeatureLevel::OLDEST_SERVED;
         let rng = &mut self.draws().stream("upgrade order");
         faults::plan_upgrades(rng, &mut self.faults, self.nodes, self.work);
     }
@@ -427,9 +419,9 @@ mod tests {
 
     /// The operator upgrades every node before it finishes.
     #[test]
-    fn operator_starts_at_every_recent_level() {
+    fn operator_starts_at_every_served_level() {
         let runs = Vec::from_iter((0..500).map(|seed| Options::from_seed(seed, None)));
-        for level in (OLDEST_LEVEL..=FeatureLevel::NEWEST.0).map(FeatureLevel) {
+        for level in [FeatureLevel::OLDEST_SERVED, FeatureLevel::NEWEST] {
             let starts_there = |run: &Options| run.level == level && run.operator.is_some();
             assert!(runs.iter().any(starts_there), "level {level}");
         }

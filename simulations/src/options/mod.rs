@@ -147,20 +147,14 @@ impl Options {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
 
-    /// Returns whether the initial cluster has the nodes, replicas and feature level for `subject`.
+    /// Returns whether the initial cluster has the nodes and replicas for `subject`.
     #[must_use]
     pub fn suits(&self, subject: Subject) -> bool {
         let has_one_replica = self.machines.iter().any(|m| m.ring.replicas == Some(1));
         match subject {
-            Subject::Fault(kind) => {
-                kind.fits(self.nodes)
-                    && !has_one_replica
-                    && self.level >= FeatureLevel::STATE_CHECKSUMS
-            }
+            Subject::Fault(kind) => kind.fits(self.nodes) && !has_one_replica,
             // The shard must lose its majority while the metadata group keeps its own.
-            Subject::Operation(Operation::LoseShard) => {
-                self.nodes > 2 && has_one_replica && self.level >= FeatureLevel::SHARD_RECOVERY
-            }
+            Subject::Operation(Operation::LoseShard) => self.nodes > 2 && has_one_replica,
             Subject::Workload(_) | Subject::Operation(_) | Subject::Rule(_) | Subject::Case(_) => {
                 true
             }

@@ -1,26 +1,11 @@
-//! Passes the roster, the disks and the clients' declares to the `deletions` invariant.
+//! Passes the roster and the disks to the `deletions` invariant.
 
 use super::{Oracle, OracleState};
-use crate::client::OPERATION_TIMEOUT;
 use crate::cluster::Cluster;
 use crate::invariants::Deletions;
 use crate::options::node_name;
 
 impl Oracle {
-    /// Records that a client declares a queue, which takes it over if it belongs to a silent node.
-    pub(crate) fn record_declare(&self, queue: &str) {
-        let until = self.now() + OPERATION_TIMEOUT;
-        for (_, node) in self.running() {
-            let table = node.metadata().table().read();
-            if let Some(from) = table.temporary_queue_node("/", queue) {
-                self.state()
-                    .deletions
-                    .incarnations
-                    .record_takeover(from, until);
-            }
-        }
-    }
-
     /// Returns whether a node has a link to a stopping peer whose announcement may not have arrived.
     pub(crate) fn may_be_unaware_of_stop(&self, number: usize) -> bool {
         let (now, state) = (self.now(), self.state());

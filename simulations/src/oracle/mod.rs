@@ -227,6 +227,11 @@ impl Oracle {
         levels.min().unwrap_or(FeatureLevel::FIRST)
     }
 
+    /// Returns whether a node is running, and every running node has received its cluster's table.
+    pub(crate) fn have_all_joined(&self) -> bool {
+        self.level() >= FeatureLevel::OLDEST_SERVED
+    }
+
     /// Adds an event to the timeline only if a detailed trace was requested.
     pub(crate) fn trace(&self, source: &str, text: impl fmt::Display) {
         if self.inner.timeline.is_detailed() {

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 use warren_model::command::QueueLocation;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_node::audit::Actor;
 
 /// The invariant that a destructive command is refused while the data is intact.
@@ -38,9 +38,6 @@ impl Operator {
 
     async fn destroy_majority(&mut self, shard: ShardId, began: Duration) -> Option<()> {
         let victims = self.choose_victims(shard)?;
-        let can_recover =
-            self.best_informed()?.metadata().status().level >= FeatureLevel::SHARD_RECOVERY;
-        can_recover.then_some(())?;
         let (mut lost, mut retired) = (Vec::new(), BTreeSet::new());
         for shard in self.active_shards() {
             let replicas = self.replicas_of(shard);

@@ -127,12 +127,8 @@ impl Operator {
 
     pub(super) async fn damage(&mut self, node: usize) -> Option<()> {
         self.survives_disk_loss().then_some(())?;
-        let mut kinds = Operation::Damage.destructive_faults().to_vec();
-        // Records that an earlier release has written have no sum.
-        if self.initial_level < FeatureLevel::STATE_CHECKSUMS {
-            kinds.retain(|kind| *kind != FaultKind::LostState);
-        }
-        let kind = *pick(&mut self.rng, &kinds);
+        let kinds = Operation::Damage.destructive_faults();
+        let kind = *pick(&mut self.rng, kinds);
         let duration = MIN_BACKUP_AGE + self.pause(0..3000);
         self.inject(kind, node, duration).await;
         self.await_ready().await;

@@ -13,7 +13,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
-use warren_model::FeatureLevel;
 use warren_node::{Config, Node};
 use warren_storage::memory::Disk;
 
@@ -33,11 +32,10 @@ pub(super) struct Snapshot {
 impl Operator {
     /// Makes a mistake that needs a healthy cluster, so that its outcome is known.
     pub(super) async fn make_mistake(&mut self, mistake: Operation, node: usize) -> Option<()> {
-        let level = self.best_informed()?.metadata().status().level;
+        self.best_informed()?;
         let mut others = self.cluster.members();
         others.retain(|other| *other != node);
         let other = *others.choose(&mut self.rng)?;
-        (level >= FeatureLevel::VERIFIED_IDENTITY).then_some(())?;
         self.suspend_faults().await;
         let made = if mistake == Operation::Rename {
             self.rename(node).await

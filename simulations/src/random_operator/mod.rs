@@ -206,8 +206,6 @@ struct Operator {
     oracle: Oracle,
     rng: StdRng,
     plan: OperatorPlan,
-    /// The highest feature level that the initial nodes support.
-    initial_level: FeatureLevel,
 }
 
 /// Operates the cluster for the run's working time, and then leaves every member undrained and on
@@ -221,7 +219,6 @@ pub(crate) async fn run(options: Options, cluster: Cluster, oracle: Oracle) {
         oracle,
         rng: options.draws().stream("operator's choices"),
         plan,
-        initial_level: options.level,
     };
     while operator.oracle.phase() < Phase::Working {
         sleep(POLL_INTERVAL).await;

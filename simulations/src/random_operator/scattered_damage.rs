@@ -15,7 +15,6 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
-use warren_model::FeatureLevel;
 use warren_node::Node;
 use warren_storage::ChunkId;
 use warren_storage::memory::ChunkFault;
@@ -91,11 +90,7 @@ impl DamagePlan {
 
 impl Operator {
     pub(super) async fn scatter_damage(&mut self) -> Option<()> {
-        let repairs = |level| level == FeatureLevel::NEWEST;
-        let running = self.oracle.running();
-        let mut levels = running.iter().map(|(_, n)| n.metadata().status().level);
-        (running.len() > 1 && levels.all(repairs)).then_some(())?;
-        drop(running);
+        (self.oracle.running().len() > 1 && self.oracle.have_all_joined()).then_some(())?;
         self.suspend_faults().await;
         let plan = self.plan_damage();
         sleep(SPREAD_DELAY).await;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
-use warren_model::{Command, Definition, FeatureLevel, SessionId, ShardId};
+use warren_model::{Command, Definition, SessionId, ShardId};
 use warren_node::audit::Actor;
 use warren_node::{AppliedTopology, ApplyError, Node, UndoError};
 use warren_protocol::OwnedTable;
@@ -184,7 +184,6 @@ impl Round {
     }
 
     async fn apply(self, node: Arc<Node>, bound: &'static str) -> Verdict<AppliedTopology> {
-        (node.metadata().table().level() >= FeatureLevel::TOPOLOGY_CHANGES).then_some(())?;
         node.metadata().barrier(TIMEOUT).await.ok()?;
         let change = match self.plan(&node, bound) {
             Ok(plan) => plan.change,

@@ -16,8 +16,8 @@ use crate::oracle::STEADY_AFTER;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_model::Command;
 use warren_model::command::{Permission, VhostLimit};
-use warren_model::{Command, FeatureLevel};
 use warren_node::Node;
 
 const LARGE_FLOOD_BYTES: usize = 3 << 20;
@@ -58,10 +58,9 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             return;
         }
         let (is_large, now) = (ctx.oracle.has_saturated_disks(), ctx.oracle.now());
-        let has_limits = ctx.oracle.level() >= FeatureLevel::VHOST_BYTE_LIMITS;
         let mut round = Round {
             name: format!("tenant.{}.{number}", ctx.host),
-            is_limited: !is_large && has_limits && ctx.chance(0.3),
+            is_limited: !is_large && ctx.chance(0.3),
             is_durable: is_large || ctx.chance(0.4),
             began: now,
             published_at: now,

@@ -201,22 +201,6 @@ impl Workload {
     pub(crate) fn needs_amqp10(self) -> bool {
         matches!(self, Self::DeadLetter | Self::Detach | Self::DynamicQueue)
     }
-
-    /// Returns the feature level for which the workload waits. From the level of streams on, each
-    /// workload of the older protocols copes with the features that are still missing.
-    fn level_min(self) -> FeatureLevel {
-        use Workload::{Consume, Contend, Exclusive, Hash, Publish, Topology};
-        match matches!(
-            self,
-            Topology | Publish | Consume | Exclusive | Hash | Contend
-        ) {
-            true => FeatureLevel::FIRST,
-            false if matches!(self, Self::MqttFleet | Self::StompClient) => {
-                FeatureLevel::MQTT_AND_STOMP
-            }
-            false => FeatureLevel::STREAMS,
-        }
-    }
 }
 
 /// How a client receives messages from a queue.
@@ -266,9 +250,7 @@ impl WorkloadContext {
 
     /// Waits for the working phase, then runs the client's workload until the run stops.
     pub(crate) async fn run(mut self) {
-        while self.oracle.phase() < crate::oracle::Phase::Working
-            || self.oracle.level() < self.workload.level_min()
-        {
+        while self.oracle.phase() < crate::oracle::Phase::Working {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         match self.workload {
@@ -436,10 +418,10 @@ impl WorkloadContext {
         }
     }
 
-    /// Connects to a random node over AMQP 1.0. Fails while the feature level is too low.
+    /// Connects to a random node over AMQP 1.0.
     pub(crate) async fn connect_amqp10(&mut self) -> Result<Client, ClientError> {
         let node = self.any_node();
-        if !Client::may_use_amqp10(&self.oracle, node) {
+        if !Client::may_serve(&self.oracle, node) {
             return Err(ClientError::Disconnected);
         }
         let client = self.connect_to(node).await?;

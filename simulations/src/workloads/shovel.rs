@@ -13,7 +13,6 @@ use rand::RngExt;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_links::{LinkId, Phase, Status};
-use warren_model::FeatureLevel;
 use warren_protocol::OwnedTable;
 
 /// How long the destination may stay empty at the end while messages are missing. It covers the
@@ -256,18 +255,6 @@ async fn start(
     source: &str,
 ) -> Result<(), ClientError> {
     let (scenario, destination) = (ctx.shovel_scenario, destination_of(source));
-    // An older release stores no offset, so its shovel skips messages when another node takes over.
-    while scenario == ShovelScenario::StreamSource
-        && ctx.oracle.level() < FeatureLevel::LINK_PROGRESS
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    while scenario.uses_amqp10() && ctx.oracle.level() < FeatureLevel::AMQP_1_0_LINKS {
-        if ctx.oracle.is_stopping() {
-            return Ok(());
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
     let (mut of_source, mut of_destination) = (OwnedTable::new(), OwnedTable::new());
     match scenario {
         ShovelScenario::Plain

@@ -8,7 +8,7 @@ use crate::options::node_name;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
-use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, SessionId, ShardId};
+use warren_model::{Command, CommandOutcome, Definition, SessionId, ShardId};
 use warren_node::audit::Actor;
 use warren_node::{Node, UndoError};
 
@@ -108,7 +108,6 @@ impl Round {
     /// Creates the objects and changes them. Also returns the id of the change.
     async fn make(self, node: Arc<Node>) -> Option<(ClusterShape, Option<u64>)> {
         let metadata = node.metadata();
-        (metadata.table().level() >= FeatureLevel::ROUTING_HISTORY).then_some(())?;
         let cluster = metadata.table().read().cluster()?;
         let definitions = self.definitions(&node)?;
         let ends = definitions[..2].to_vec();

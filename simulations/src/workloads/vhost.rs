@@ -1,5 +1,5 @@
-//! The virtual host workload: imports private virtual hosts, replaces an exchange in them, and deletes them as
-//! the HTTP API deletes a large one. Meanwhile, another node may delete the same virtual host and create it again.
+//! The virtual host workload: imports private virtual hosts, replaces an exchange in them, and deletes them.
+//! Some are created again while they are being swept.
 //! The event exchange moves to each new virtual host.
 
 use super::WorkloadContext;
@@ -11,7 +11,6 @@ use warren_model::command::{
 };
 use warren_model::{Command, CommandOutcome, Definition, QueueId};
 use warren_node::Node;
-use warren_node::audit::Actor;
 use warren_protocol::{OwnedTable, OwnedValue};
 
 const NAME: &str = "read-your-declares";
@@ -27,7 +26,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         let vhost = format!("v.{}.{round}", ctx.host);
         let (node, name) = (ctx.any_node(), vhost.clone());
         let created = run_on(&ctx.cluster, node, move |node| create(node, name.clone()));
-        if let Some(queues) = created.await {
+        if created.await.is_some() {
             ctx.cover_workload();
             let (node, name) = (ctx.any_node(), vhost.clone());
             let task = move |node| replace_exchange(node, name.clone());
@@ -36,7 +35,9 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
                     format_args!("a new exchange in '{vhost}' has {inherited} bindings");
                 ctx.oracle.report_violation(NAME, description);
             }
-            empty_and_replace(ctx, &vhost, queues).await;
+            if ctx.chance(0.5) {
+                replace_and_check(ctx, &vhost).await;
+            }
         }
         let (node, swept) = (ctx.any_node(), vhost.clone());
         run_on(&ctx.cluster, node, move |node| delete(node, vhost.clone())).await;
@@ -49,32 +50,15 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     }
 }
 
-async fn empty_and_replace(ctx: &mut WorkloadContext, vhost: &str, queues: Vec<QueueId>) {
-    let (emptier, replacer) = (ctx.any_node(), ctx.any_node());
-    let (replaces, delay_ms) = (ctx.chance(0.5), ctx.below(50) as u64);
-    let name = vhost.to_owned();
-    let emptied = run_on(&ctx.cluster, emptier, move |node| {
-        empty(node, name.clone(), queues.clone())
-    });
-    let replaced = async {
-        replaces.then_some(())?;
-        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-        let name = vhost.to_owned();
-        let task = move |node| replace(node, name.clone());
-        run_on(&ctx.cluster, replacer, task).await
-    };
-    let (left, replacements) = futures::future::join(emptied, replaced).await;
-    if let Some(left @ 1..) = left {
-        let description =
-            format_args!("emptying virtual host '{vhost}' left {left} queues too many");
-        ctx.oracle.report_violation(NAME, description);
-    }
+async fn replace_and_check(ctx: &mut WorkloadContext, vhost: &str) {
+    let (node, name) = (ctx.any_node(), vhost.to_owned());
+    let replacements = run_on(&ctx.cluster, node, move |node| replace(node, name.clone())).await;
     for (_, node) in ctx.oracle.running() {
         let table = node.metadata().table().read();
         let is_lost =
             |id: &QueueId| id.created_at() <= table.index() && table.queue_by_id(*id).is_none();
         if node.metadata().may_route() && replacements.iter().flatten().any(is_lost) {
-            let description = format_args!("emptying '{vhost}' deleted a queue of its successor");
+            let description = format_args!("deleting '{vhost}' removed a queue of its successor");
             return ctx.oracle.report_violation(NAME, description);
         }
     }
@@ -178,20 +162,4 @@ async fn wait_swept(node: Arc<Node>, name: String) -> Option<()> {
 async fn replace(node: Arc<Node>, vhost: String) -> Option<Vec<QueueId>> {
     delete(node.clone(), vhost.clone()).await?;
     create(node, vhost).await
-}
-
-/// Empties the virtual host that has `queues` as far as an upgrade requires. If that is reported as complete,
-/// returns how many are left beyond those that one entry may delete.
-async fn empty(node: Arc<Node>, vhost: String, queues: Vec<QueueId>) -> Option<usize> {
-    let table = node.metadata().table();
-    // A task that starts after the replacement would be right to empty the new virtual host.
-    let first = table.read().queue(&vhost, "q0").map(|queue| queue.id);
-    first.filter(|id| queues.contains(id))?;
-    let actor = Actor::default();
-    let is_complete = node.admin().empty_vhost(&vhost, &actor).await.ok()?;
-    let table = table.read();
-    let left = table
-        .queue_count_of(&vhost)
-        .saturating_sub(node.settings().entry_records_max);
-    (is_complete && table.sweep_step().is_none()).then_some(left)
 }

@@ -24,7 +24,6 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout_at};
 use warren_amqp10::{OwnedMap, Role, Value, condition};
 use warren_amqp10_client::{Error, Violation};
-use warren_model::FeatureLevel;
 use warren_protocol::Method;
 
 /// The interval at which a waiting client checks for an overdue answer.
@@ -42,11 +41,11 @@ const PROTOCOL_ERRORS: [&str; 8] = [
 ];
 
 impl Client {
-    /// Replaces this connection with an AMQP 1.0 connection to the same node, if the cluster's
-    /// feature level allows it. `seed` determines the new connection's habits.
+    /// Replaces this connection with an AMQP 1.0 connection to the same node, if that is
+    /// still running. `seed` determines the new connection's habits.
     pub(crate) async fn switch_to_amqp10(mut self, seed: u64) -> ClientResult<Self> {
         let (oracle, host, node) = (self.oracle.clone(), self.host.clone(), self.node);
-        if !Self::may_use_amqp10(&oracle, node) {
+        if !Self::may_serve(&oracle, node) {
             return Ok(self);
         }
         let disconnects = self.disconnects.take();
@@ -63,10 +62,10 @@ impl Client {
         Ok(client)
     }
 
-    /// Returns whether a node is running at a feature level with AMQP 1.0.
-    pub(crate) fn may_use_amqp10(oracle: &Oracle, node: usize) -> bool {
+    /// Returns whether a node is running, and has joined its cluster.
+    pub(crate) fn may_serve(oracle: &Oracle, node: usize) -> bool {
         oracle.running().iter().any(|(number, running)| {
-            *number == node && running.metadata().table().read().level() >= FeatureLevel::AMQP_1_0
+            *number == node && running.metadata().table().has_served_level()
         })
     }
 

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_consensus::{RollbackStatus, ShardStatus};
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 use warren_node::Node;
 
 /// The time within which the cluster must adapt to a fault.
@@ -80,13 +80,15 @@ impl Availability {
         let tables = running
             .iter()
             .map(|(_, node)| node.metadata().table().read());
-        let oldest_level = tables.clone().map(|table| table.level()).min();
+        let has_joining_node = running
+            .iter()
+            .any(|(_, node)| !node.metadata().table().has_served_level());
         let newest = tables.max_by_key(|table| table.index());
         let shards: Vec<ShardId> = newest.map_or(Vec::new(), |t| t.active_shards().collect());
         let known = shards.iter().filter_map(|shard| self.shards.get(shard));
         let voter_sets = known.flat_map(|progress| &progress.membership.1);
         let conditions = &conditions.in_cluster(
-            oldest_level.unwrap_or(FeatureLevel::NEWEST),
+            has_joining_node,
             voter_sets.map(Vec::len).min().unwrap_or(0),
         );
         let hosts = running
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn full_disk_excuses_only_small_shards_and_old_levels() {
+    fn full_disk_excuses_only_small_shards_and_joining_nodes() {
         let fault = Fault {
             at: Duration::ZERO,
             duration: TIMEOUT,
@@ -272,8 +274,8 @@ mod tests {
             parameter: 1,
         };
         let conditions = Conditions::of(&[fault], 3, fault.at);
-        let may_stall = [(11, 3), (11, 2), (10, 3)]
-            .map(|(level, voters)| conditions.in_cluster(FeatureLevel(level), voters).may_stall);
+        let may_stall = [(false, 3), (false, 2), (true, 3)]
+            .map(|(is_joining, voters)| conditions.in_cluster(is_joining, voters).may_stall);
         assert_eq!(may_stall, [false, true, true]);
     }
 

@@ -4,7 +4,7 @@
 use crate::options::node_name;
 use crate::oracle::Oracle;
 use std::sync::{Arc, Weak};
-use warren_model::{FeatureLevel, Incarnation};
+use warren_model::Incarnation;
 use warren_node::Node;
 
 /// A node that was routing when its network became slow.
@@ -22,7 +22,7 @@ impl LaggingNode {
         let (_, node) = oracle.running().into_iter().find(|(n, _)| *n == number)?;
         let table = node.metadata().table().read();
         let incarnation = table.node(node.id())?.incarnation;
-        (oracle.routes(number) && table.level() >= FeatureLevel::LAGGING_NODES).then(|| Self {
+        oracle.routes(number).then(|| Self {
             process: Arc::downgrade(&node),
             incarnation,
         })

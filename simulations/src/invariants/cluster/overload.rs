@@ -2,8 +2,7 @@
 //!
 //! No client that reads its socket loses its connection, no publish to a queue without limits is
 //! nacked, and elections end while the overload lasts. All of this holds until the run's first
-//! fault of another kind, and not in runs that change the placement or begin below feature level
-//! 11.
+//! fault of another kind, and not in runs that change the placement.
 //!
 //! A shard may still return to its preferred leader once, because a node with a slow disk takes its shards
 //! back one at a time, and repeats a failed attempt after a pause. Packet loss that a node reports is a

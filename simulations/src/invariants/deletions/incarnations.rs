@@ -6,7 +6,7 @@
 use crate::options::node_name;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_model::{Incarnation, NodeId};
 use warren_node::{Node, Settings};
 use warren_routing::Table;
 use warren_transport::Timing;
@@ -24,8 +24,6 @@ pub(crate) struct Incarnations {
     quorum_time: Duration,
     /// The `quorum_time` at which each node last routed.
     routed_at: BTreeMap<NodeId, Duration>,
-    /// The latest time at which a pending declare can take over one of a node's queues.
-    takeover_until: BTreeMap<NodeId, Duration>,
     /// The size of all publishes, which bounds that of the messages that wait for one node.
     published_bytes: u64,
     observed_at: Duration,
@@ -38,11 +36,6 @@ impl Incarnations {
     pub(crate) fn process_ended(&mut self, number: usize, now: Duration) {
         self.watched.remove(&number);
         self.last_end = now;
-    }
-
-    /// Records a declare of one of a node's exclusive or auto-delete queues, which waits up to `until`.
-    pub(crate) fn record_takeover(&mut self, from: NodeId, until: Duration) {
-        self.takeover_until.insert(from, until);
     }
 
     pub(crate) fn record_publish(&mut self, body_bytes: u64) {
@@ -88,10 +81,7 @@ impl Incarnations {
         });
         for (number, (id, _)) in Vec::from_iter(ended) {
             self.last_end = self.observed_at;
-            let may_skip_grace = table.level() < FeatureLevel::GRACE_PERIODS
-                || (table.level() < FeatureLevel::QUEUE_TAKEOVERS
-                    && self.takeover_until.get(&id) >= Some(&self.observed_at))
-                || self.published_bytes > settings.retained_bytes_max;
+            let may_skip_grace = self.published_bytes > settings.retained_bytes_max;
             let timing = Timing::new(settings.round_trip_max);
             let grace = match may_skip_grace {
                 true => Duration::ZERO,

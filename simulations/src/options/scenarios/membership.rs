@@ -118,7 +118,6 @@ fn placement(options: &mut Options) {
         // The oracle expects queues to survive the failure of a node.
         options.faults.clear();
     } else if draws.chance("upgrade", 0.3) {
-        // The first feature level's placement is not balanced.
         options.add_upgrade();
     } else if draws.chance("leave", 0.3) {
         options.add_faults(FaultKind::Leave, 1);

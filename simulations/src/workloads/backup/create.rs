@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub(super) enum Failure {
-    Refused(BackupError),
+    Refused,
     Aborted,
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) -> Option<Result<SavedBackup,
             ctx.oracle
                 .record(&ctx.host, format_args!("backup refused: {error}"));
             tokio::time::sleep(super::RETRY_DELAY).await;
-            return Some(Err(Failure::Refused(error)));
+            return Some(Err(Failure::Refused));
         }
     };
     let last = frames.iter().flatten().next_back();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_model::command::{ApplyTo, DeclareQueue, Policy, QueueLocation};
 use warren_model::queue_settings::RESTORED_COPY;
-use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, ShardId};
+use warren_model::{Command, CommandOutcome, Definition, ShardId};
 use warren_node::Node;
 use warren_protocol::OwnedTable;
 
@@ -22,7 +22,6 @@ pub(super) async fn declare(ctx: &mut WorkloadContext, names: &[String]) -> Opti
 
 async fn import(node: Arc<Node>, names: Vec<String>) -> Option<()> {
     let metadata = node.metadata();
-    (metadata.table().level() >= FeatureLevel::COMPLETE_RESTORES).then_some(())?;
     let mut definitions = vec![Definition::Policy(Policy {
         vhost: "/".into(),
         operator: true,

@@ -19,8 +19,6 @@ use crate::message::MessageId;
 use create::SavedBackup;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
-use warren_model::FeatureLevel;
-use warren_node::backup::BackupError;
 use warren_protocol::OwnedTable;
 
 const RING_QUEUES: usize = 3;
@@ -52,8 +50,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         }
         delete(ctx, &ring.queues).await;
         let names = ["", ".restored"].map(|suffix| format!("b.{}.{round}{suffix}", ctx.host));
-        let has_mqtt = ctx.oracle.level() >= FeatureLevel::MQTT_AND_STOMP;
-        match ctx.below(2 + usize::from(has_mqtt)) {
+        match ctx.below(3) {
             0 => stream::run(ctx, &names).await,
             1 => grouped_queue::run(ctx, &names).await,
             _ => retained::run(ctx, &names).await,
@@ -188,7 +185,7 @@ async fn check_final_backup(ctx: &mut WorkloadContext) {
     let until = ctx.oracle.now() + RECOVERY_TIMEOUT;
     loop {
         match create::run(ctx).await.map(Result::err) {
-            Some(None | Some(create::Failure::Refused(BackupError::Level { .. }))) => return,
+            Some(None) => return,
             failure if ctx.oracle.now() > until => {
                 let description = format_args!("no backup succeeds after the faults: {failure:?}");
                 return ctx.oracle.report_violation(Backups::NAME, description);

@@ -31,7 +31,6 @@ pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
         };
         let mut arguments = OwnedTable::new();
         if ctx.chance(0.3) {
-            // A cluster with an older node refuses this queue, which only costs the round.
             arguments.put("x-group-by", "routing-key");
         }
         if client.declare_with(&round.queue, &arguments).await.is_ok() {

@@ -19,7 +19,6 @@ pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
         if ctx.chance(0.5) {
             arguments.put("x-cache-ttl", 3_600_000);
         }
-        // A cluster with an older node refuses this queue, which only costs the round.
         let header = if round % 4 == 3 {
             arguments.put("x-deduplication-header", "job");
             "job"

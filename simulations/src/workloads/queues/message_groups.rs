@@ -39,7 +39,6 @@ pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     let (queue, may_drop) = (format!("g.{}", ctx.host), ctx.chance(0.25));
     let (arguments, mut model) = (draw_arguments(ctx, may_drop), MessageGroups::new(may_drop));
     while let Some(mut client) = ctx.connect().await {
-        // A cluster with an older node refuses the queue.
         if client.declare_with(&queue, &arguments).await.is_err() {
             drop(client);
             tokio::time::sleep(Duration::from_millis(500)).await;

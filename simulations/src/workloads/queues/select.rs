@@ -17,7 +17,6 @@ use crate::workloads::stream::running_node;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::FeatureLevel;
 use warren_model::message::Message;
 use warren_node::Node;
 use warren_node::browse::{Bookmark, Displacement, QueueBrowser, ReadyId, Selection};
@@ -204,12 +203,6 @@ async fn remove_on(
 ) -> Option<()> {
     let mut browser = open(&node, &name).await?;
     let (target, purpose) = match target {
-        // Before this level, only the HTTP API checks for room.
-        Some((_, Displacement::Forbidden))
-            if node.metadata().table().level() < FeatureLevel::DISPLACEMENT_CHECKS =>
-        {
-            return None;
-        }
         Some((name, displacement)) => {
             let target = find(&node, &name).await?;
             (Some((target, displacement)), SearchPurpose::Move)

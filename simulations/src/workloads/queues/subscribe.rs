@@ -11,7 +11,6 @@ use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use warren_model::FeatureLevel;
 
 const EXCHANGE: &str = "amq.direct";
 /// Longer than the grace period, so that a round can span a pause.
@@ -21,7 +20,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     while let Some(subscriber) = ctx.connect().await {
-        if ctx.oracle.level() >= FeatureLevel::PENDING_CHANGES && ctx.chance(0.15) {
+        if ctx.chance(0.15) {
             let _ = super::redeclare::run(ctx, subscriber).await;
             continue;
         }
@@ -29,8 +28,7 @@ pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
         let durable = ctx.chance(0.2);
         let may_choose_stopping_node =
             !durable && ctx.oracle.may_be_unaware_of_stop(subscriber.node());
-        if ctx.oracle.level() >= FeatureLevel::GRACE_PERIODS
-            && let Ok(Some(problem)) = subscribe(ctx, subscriber, durable).await
+        if let Ok(Some(problem)) = subscribe(ctx, subscriber, durable).await
             && !may_choose_stopping_node
         {
             // The oracle may observe the end of an incarnation a moment after the client.

@@ -21,7 +21,6 @@ use crate::invariants::Verdict;
 use crate::oracle::Oracle;
 use cases::Case;
 use std::time::Duration;
-use warren_model::FeatureLevel;
 use warren_protocol::OwnedTable;
 
 /// The duration that scenarios use for TTLs, delays and timeouts.
@@ -87,17 +86,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     let mut round = 0;
     while !ctx.oracle.is_stopping() {
         round += 1;
-        let mut rules = ctx.habits.rules.clone();
-        let has_others = rules.iter().any(|rule| *rule != DeletedSource);
-        if ctx.oracle.level() < FeatureLevel::DEAD_LETTER_SOURCES && has_others {
-            rules.retain(|rule| *rule != DeletedSource);
-        }
-        if ctx.oracle.level() < FeatureLevel::FIXED_DEADLINES {
-            let late = rules
-                .iter_mut()
-                .filter(|rule| **rule == Trace(Case::LateTtl));
-            late.for_each(|rule| *rule = Trace(Case::Ttl));
-        }
+        let rules = ctx.habits.rules.clone();
         let scenario = Scenario {
             kind: *ctx.pick(&rules),
             queue: format!("r.{}.{round}", ctx.host),

@@ -9,7 +9,6 @@ use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use warren_model::FeatureLevel;
 use warren_protocol::{OwnedTable, Properties, ShortStr};
 
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -20,7 +19,6 @@ const RELINK_TIME: Duration = Duration::from_secs(5);
 pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
     let mut server = scenario.client(ctx, &OwnedTable::new()).await?;
     let (node, since) = (ctx.node_other_than(server.node()), scenario.oracle.now());
-    let detects_losses = scenario.oracle.level() >= FeatureLevel::REPLY_COUNTS;
     let mut caller = ctx.connect_to(node).await?;
     caller.consume_no_ack(REPLY_TO).await?;
     let mut awaited = BTreeSet::new();
@@ -61,7 +59,7 @@ pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> Scena
                 let Some(id) = awaited.first() else { break };
                 let description = format!("reply {id} never arrived");
                 let last_end = scenario.oracle.state().deletions.incarnations.last_end;
-                if !detects_losses || last_end >= since || scenario.oracle.is_stopping() {
+                if last_end >= since || scenario.oracle.is_stopping() {
                     scenario.report(Breach::in_steady_state(since, description));
                     break;
                 }

@@ -8,7 +8,6 @@ use crate::client::{Client, Event};
 use crate::invariants::{Breach, Deadline};
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
-use warren_model::FeatureLevel;
 use warren_protocol::OwnedTable;
 
 /// The time after which a queue may skip a consumer whose node has not answered.
@@ -99,10 +98,13 @@ async fn subscribe(
     scenario: &Scenario,
     ctx: &mut WorkloadContext,
 ) -> ScenarioResult<(Client, Share)> {
-    let mut kinds = vec![Prefetch::None, Prefetch::Consumer];
-    if ctx.oracle.level() >= FeatureLevel::CONSUMER_TURNS {
-        kinds.extend([Prefetch::Channel, Prefetch::Channel, Prefetch::LinkCredit]);
-    }
+    let kinds = [
+        Prefetch::None,
+        Prefetch::Consumer,
+        Prefetch::Channel,
+        Prefetch::Channel,
+        Prefetch::LinkCredit,
+    ];
     let (prefetch, limit) = (*ctx.pick(&kinds), *ctx.pick(&[1, 3, 20]));
     let mut share = Share {
         prefetch,
