@@ -19,7 +19,7 @@ mod reach;
 mod restore;
 pub(super) mod routes;
 mod settings;
-mod stranded;
+mod unroutable;
 mod waiting;
 
 use crate::api::links::backlogs;
@@ -115,14 +115,14 @@ async fn forecast(
     proposals: &[Arc<Proposal>],
     report: &mut SettingsReport,
 ) -> Vec<QueueLoss> {
-    let (mut candidates, mut by_vhost, mut stranded) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut candidates, mut by_vhost, mut unroutable) = (Vec::new(), Vec::new(), Vec::new());
     for proposal in proposals {
         let (found, may_release) = proposal.compare(node, report).await;
         let released = match may_release {
             true => waiting::released(node, proposal, changes, report).await,
             false => waiting::Released::default(),
         };
-        stranded.extend(stranded::forecast(node, proposal, changes, &released, report).await);
+        unroutable.extend(unroutable::forecast(node, proposal, changes, &released, report).await);
         let queues = Vec::from_iter(found.iter().map(|one| one.queue.id));
         by_vhost.push((queues, released.sources));
         candidates.extend(found);
@@ -149,7 +149,7 @@ async fn forecast(
         }
     }
     rows.extend(losses.into_values().filter_map(losses::to_row));
-    stranded::merge(&mut rows, stranded);
+    unroutable::merge(&mut rows, unroutable);
     rows
 }
 

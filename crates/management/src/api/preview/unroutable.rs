@@ -1,5 +1,10 @@
-//! Predicts the losses among [released](super::waiting) dead letters that cannot be followed to a queue:
-//! their new route reaches none, or their leader has not said how many there are.
+//! Predicts the loss of dead letters that a change leaves without a target queue.
+//!
+//! A queue holds its dead letters while their target is full. If a change removes their route, the queue
+//! parks them, and drops those beyond its limit on parked messages. If the queue's leader has not responded,
+//! their number is unknown, and so is the loss: in this queue, or in a target that drops its oldest messages.
+//!
+//! [`super::waiting`] finds these queues. [`super::displacement`] counts the losses in their targets.
 
 use super::ChangeSet;
 use super::proposal::Proposal;
@@ -11,7 +16,7 @@ use warren_api_types::preview::{Accuracy, QueueLoss};
 use warren_model::command::Destination;
 use warren_node::Node;
 
-/// Returns a row for each queue that may lose waiting dead letters, and warns of those that it parks.
+/// Returns a row for each queue that may lose dead letters, and warns of each queue that will park some.
 pub(super) async fn forecast(
     node: &Node,
     proposal: &Proposal,
@@ -31,26 +36,27 @@ pub(super) async fn forecast(
         let mut queues = route.queues.iter().cloned().map(Destination::Queue);
         let has_route = proposal.will_have_exchange(node, exchange)
             && queues.any(|queue| proposal.will_have(node, &queue));
-        let is_stranded = waiting.keeps_dead_letters && !has_route;
+        let is_unroutable = waiting.keeps_dead_letters && !has_route;
+        let may_displace = !route.queues.is_disjoint(&released.dropping_queues);
         let row = QueueLoss {
             vhost: proposal.vhost.clone(),
             name: waiting.queue.clone(),
             ..QueueLoss::default()
         };
         match &waiting.counts {
-            None if is_stranded || !route.queues.is_disjoint(&released.dropping_queues) => {
+            None if is_unroutable || may_displace => {
                 rows.push(QueueLoss {
                     accuracy: Accuracy::Unknown,
                     ..row
                 });
             }
-            Some(counts) if is_stranded => {
-                let fate = match counts.unparkable {
+            Some(counts) if is_unroutable => {
+                let outcome = match counts.unparkable {
                     0 => "parks them",
                     _ => "drops those that it cannot park",
                 };
                 let effect =
-                    format!("has waiting dead letters that will reach no queue, so it {fate}");
+                    format!("has waiting dead letters that will reach no queue, so it {outcome}");
                 report.warn_of_queue(&proposal.vhost, &waiting.queue, effect);
                 rows.extend((counts.unparkable > 0).then_some(QueueLoss {
                     messages: counts.messages,
@@ -65,14 +71,15 @@ pub(super) async fn forecast(
     rows
 }
 
-/// Adds the rows of [`forecast`] to the other `rows`, so that each queue has one.
-pub(super) fn merge(rows: &mut Vec<QueueLoss>, stranded: Vec<QueueLoss>) {
-    if stranded.is_empty() {
+/// Adds the rows of [`forecast`] to the other `rows`, so that each queue has one. An unknown loss
+/// replaces a counted one.
+pub(super) fn merge(rows: &mut Vec<QueueLoss>, forecast: Vec<QueueLoss>) {
+    if forecast.is_empty() {
         return;
     }
     let key = |row: &QueueLoss| (row.vhost.clone(), row.name.clone());
     let mut indexes = BTreeMap::from_iter(rows.iter().map(key).zip(0..));
-    for added in stranded {
+    for added in forecast {
         let index = *indexes.entry(key(&added)).or_insert(rows.len());
         match rows.get_mut(index) {
             None => rows.push(added),
