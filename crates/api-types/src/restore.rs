@@ -4,14 +4,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The queues that a restore loads.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, PartialEq, Eq, Debug)]
+#[derive(Serialize, Deserialize, JsonSchema, Clone, PartialEq, Eq, Debug, Default)]
 pub struct RestoreTargets {
     /// The cluster's time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The cluster's feature level.
     pub feature_level: u32,
     /// The total size of the uploads that the node should get at a time.
-    #[serde(default)]
     pub upload_bytes: u64,
     /// One row for each queue of the request, in the same order.
     pub queues: Vec<RestoreTarget>,
@@ -35,16 +34,12 @@ pub struct RestoreTarget {
     /// The same limit in body bytes, or the size of the closed segments that a stream keeps.
     pub bytes_max: Option<u64>,
     /// Whether the queue has a dead-letter exchange.
-    #[serde(default)]
     pub has_dead_letter_exchange: bool,
     /// Whether a declaration without a type may create something other than a classic queue.
-    #[serde(default)]
     pub needs_explicit_type: bool,
     /// Whether the conflict is the claim of another restore.
-    #[serde(default)]
     pub is_claimed_by_other: bool,
     /// Whether a restore has created it under another name.
-    #[serde(default)]
     pub is_copy: bool,
     /// The usage of its virtual host, if that has a `max-bytes`.
     pub vhost_bytes: Option<VhostBytes>,

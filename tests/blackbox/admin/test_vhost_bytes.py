@@ -311,6 +311,39 @@ def test_restore_into_an_empty_virtual_host_completes_even_if_repeated(cluster, 
     assert length(cluster, "saved") == 15
 
 
+def test_empty_virtual_host_exempts_no_other_from_waiting(cluster, tmp_path):
+    api = cluster.api(1)
+    api.put("vhosts", "empty")
+    try:
+        api.put("permissions", "empty", "guest", body=dict.fromkeys(("configure", "write", "read"), ".*"))
+        with connect(cluster, 1, "empty") as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            channel.queue_declare("saved")
+            for _ in range(15):
+                assert channel.routed("", "saved", BODY)
+        fill(cluster, 1, "saved", 2)
+        warrenctl(cluster.nodes[0], "backup", "create", tmp_path / "backup")
+        for vhost in "empty", "team":
+            api.delete("queues", vhost, "saved")
+        api.put("vhost-limits", "empty", "max-bytes", body={"value": LIMIT})
+        eventually(lambda: api.get("vhost-limits", "empty")[0].get("usage", {}).get("bytes") == 0, TIMEOUT_S, "no bytes are counted")
+        fill(cluster, 1, "live", 1)
+        await_state(cluster, is_blocked=False, messages=1)
+        restore = "backup", "restore", tmp_path / "backup", "--skip-conflicts"
+        interrupt_after_claim(cluster, restore)
+        fill(cluster, 1, "live", 9)
+        await_state(cluster, is_blocked=True, messages=10)
+        with start(cluster, restore) as command:
+            is_waiting = any("waiting for an alarm" in line and "max-bytes" in line for line in command.stderr)
+            api.delete("queues", "team", "live", "contents")
+            assert (is_waiting, command.wait(TIMEOUT_S)) == (True, 0)
+        assert length(cluster, "saved") == 2
+        eventually(lambda: api.get("queues", "empty", "saved")["messages"] == 15, TIMEOUT_S, "the empty virtual host has all messages")
+    finally:
+        api.delete("vhosts", "empty")
+
+
 def test_repeated_restore_still_skips_a_virtual_host_that_it_does_not_fit(cluster, tmp_path):
     fill(cluster, 1, "saved", 8)
     with connect(cluster, 1, "/") as connection:

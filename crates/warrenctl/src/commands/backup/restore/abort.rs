@@ -41,7 +41,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         "Abort the restore of {description}, so that it cannot be continued"
     ))?;
     Frame::Queue(queue).encode(&mut body);
-    RestoreApi::new(context, String::new(), Vec::new()).send_frames(Step::Abort, &body)?;
+    RestoreApi::new(context, String::new(), Vec::new()).send_frames(Step::Abort, false, &body)?;
     context.print_status(&format!("aborted the restore of {description}"));
     Ok(())
 }

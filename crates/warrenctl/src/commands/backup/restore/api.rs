@@ -1,14 +1,19 @@
 //! The requests of a restore. All are idempotent, so they are repeated while the cluster is
 //! unavailable, on another node if `--url` lists several.
+//!
+//! The queues of the virtual hosts that are [exempt](super::byte_limits) from `max-bytes` have another id than
+//! the rest, so no request has queues of both kinds.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use warren_api_types::restore::RestoreTargets;
+use warren_api_types::restore::{RestoreTarget, RestoreTargets};
 use warren_backup::{CONTENT_TYPE, Frame, StoredQueue};
 
+use super::source::Source;
 use crate::client::{Client, Method, Request, Typed};
 use crate::commands::Context;
 use crate::commands::backup::TIMEOUT;
@@ -19,6 +24,7 @@ pub(super) const PAGE_QUEUES: usize = 1000;
 /// How long a request is repeated, unless it waits for the end of an alarm.
 const RETRY_TIME: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+const EXEMPT: (&str, &str) = ("ignore_max_bytes", "true");
 
 /// A route of a restore.
 #[derive(Clone, Copy)]
@@ -52,6 +58,8 @@ pub(super) struct RestoreApi<'a> {
     client: Mutex<Client>,
     id: String,
     flags: Vec<(&'a str, &'a str)>,
+    exempt_id: String,
+    exempt_vhosts: BTreeSet<String>,
     /// Until a node has responded, a failure is more likely a wrong address than an outage.
     has_response: AtomicBool,
 }
@@ -63,6 +71,8 @@ impl<'a> RestoreApi<'a> {
             client: Mutex::new(context.client.clone()),
             id,
             flags,
+            exempt_id: String::new(),
+            exempt_vhosts: BTreeSet::new(),
             has_response: AtomicBool::new(false),
         }
     }
@@ -79,6 +89,16 @@ impl<'a> RestoreApi<'a> {
             has_response: AtomicBool::new(true),
             ..Self::new(self.context, id, vec![(flag, "true")])
         }
+    }
+
+    /// Sets the virtual hosts whose loads ignore `max-bytes`.
+    pub(super) fn exempt(&mut self, source: &Source, vhosts: BTreeSet<String>) {
+        self.exempt_id = source.restore_id(&[&self.flags[..], &[EXEMPT]].concat());
+        self.exempt_vhosts = vhosts;
+    }
+
+    pub(super) fn is_exempt(&self, vhost: &str) -> bool {
+        self.exempt_vhosts.contains(vhost)
     }
 
     /// Returns the state of any number of queues.
@@ -99,16 +119,31 @@ impl<'a> RestoreApi<'a> {
         page: &[StoredQueue],
         definitions: Option<&str>,
     ) -> Result<RestoreTargets, Failure> {
-        let response = self.send_frames(step, &encode_page(page, definitions))?;
-        let targets = Typed::<RestoreTargets>::parse(response, "/api/restores")?.body;
-        if targets.queues.len() != page.len() {
-            return Err(Failure::Protocol(format!(
-                "the node reported on {} queues instead of {}",
-                targets.queues.len(),
-                page.len()
-            )));
+        let (mut rows, mut all) = (
+            vec![RestoreTarget::default(); page.len()],
+            RestoreTargets::default(),
+        );
+        for (is_exempt, queues) in self.divide(page) {
+            let response = self.send_frames(step, is_exempt, &encode_page(&queues, definitions))?;
+            all = Typed::<RestoreTargets>::parse(response, "/api/restores")?.body;
+            if all.queues.len() != queues.len() {
+                return Err(Failure::Protocol(format!(
+                    "the node reported on {} queues instead of {}",
+                    all.queues.len(),
+                    queues.len()
+                )));
+            }
+            let own = page
+                .iter()
+                .zip(&mut rows)
+                .filter(|(queue, _)| self.is_exempt(&queue.info.vhost) == is_exempt);
+            own.zip(all.queues.drain(..))
+                .for_each(|((_, row), target)| *row = target);
         }
-        Ok(targets)
+        Ok(RestoreTargets {
+            queues: rows,
+            ..all
+        })
     }
 
     /// Sends any number of queues. The last request also carries `definitions`.
@@ -118,18 +153,41 @@ impl<'a> RestoreApi<'a> {
         queues: &[StoredQueue],
         definitions: Option<&str>,
     ) -> Result<(), Failure> {
-        let (rest, last) = queues.split_at(queues.len().saturating_sub(PAGE_QUEUES));
-        for page in rest.chunks(PAGE_QUEUES) {
-            self.send_frames(step, &encode_page(page, None))?;
+        let mut groups = self.divide(queues).into_iter().peekable();
+        while let Some((is_exempt, queues)) = groups.next() {
+            let (rest, last) = queues.split_at(queues.len().saturating_sub(PAGE_QUEUES));
+            for page in rest.chunks(PAGE_QUEUES) {
+                self.send_frames(step, is_exempt, &encode_page(page, None))?;
+            }
+            let definitions = definitions.filter(|_| groups.peek().is_none());
+            self.send_frames(step, is_exempt, &encode_page(last, definitions))?;
         }
-        self.send_frames(step, &encode_page(last, definitions))
-            .map(drop)
+        Ok(())
     }
 
-    pub(super) fn send_frames(&self, step: Step, frames: &[u8]) -> Result<Value, Failure> {
-        let path = step.path(&self.id);
+    /// Groups queues by whether they are exempt. Returns one empty group if there are none.
+    fn divide<'q>(&self, queues: &'q [StoredQueue]) -> Vec<(bool, Vec<&'q StoredQueue>)> {
+        let (exempt, others): (Vec<_>, Vec<_>) = queues
+            .iter()
+            .partition(|queue| self.is_exempt(&queue.info.vhost));
+        match (exempt.is_empty(), others.is_empty()) {
+            (true, _) => vec![(false, others)],
+            (false, true) => vec![(true, exempt)],
+            (false, false) => vec![(true, exempt), (false, others)],
+        }
+    }
+
+    /// Sends frames whose queues are either all exempt, or all not.
+    pub(super) fn send_frames(
+        &self,
+        step: Step,
+        is_exempt: bool,
+        frames: &[u8],
+    ) -> Result<Value, Failure> {
+        let path = step.path(if is_exempt { &self.exempt_id } else { &self.id });
+        let query = [&self.flags[..], is_exempt.then_some(EXEMPT).as_slice()].concat();
         let request = Request {
-            query: &self.flags,
+            query: &query,
             ..Request::new(Method::Post, &path)
         };
         self.send(request, Some((CONTENT_TYPE, frames)))
@@ -180,7 +238,7 @@ fn alarm_reason(response: &str) -> Option<String> {
     reason.map(str::to_owned)
 }
 
-fn encode_page(page: &[StoredQueue], definitions: Option<&str>) -> Vec<u8> {
+fn encode_page(page: &[&StoredQueue], definitions: Option<&str>) -> Vec<u8> {
     let definitions = definitions.map(|text| Frame::Definitions(text.to_owned().into()));
     let queues = page.iter().map(|queue| Frame::Queue(queue.info.clone()));
     let mut body = Vec::new();

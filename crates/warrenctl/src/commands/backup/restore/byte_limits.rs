@@ -1,8 +1,8 @@
 //! Applies the `max-bytes` of the cluster's virtual hosts to a restore.
 //!
 //! A restore must fit beside the messages that a virtual host has, and its loads wait while that is blocked.
-//! A virtual host without messages is exempt, so that a disaster recovery completes. The exemption is a part
-//! of the restore's id, so a repeated command finds it in the queues' progress.
+//! A virtual host without messages is exempt, so that a disaster recovery completes. Its queues are
+//! claimed under an id of their own, so a repeated command finds the exemption in their progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,30 +17,43 @@ use super::source::{Skip, Source};
 use crate::failure::Failure;
 use crate::output::{cell_of, format_size, write_status};
 
-const EXEMPT: (&str, &str) = ("ignore_max_bytes", "true");
-
-/// Returns the requests of the restore with `flags`, to which it adds the exemption if that applies.
-pub(super) fn select_api<'a>(
+/// Exempts the limited virtual hosts that had no messages when the restore first began.
+pub(super) fn exempt_empty_vhosts(
     source: &Source,
-    mut flags: Vec<(&'a str, &'a str)>,
-    open: impl Fn(Vec<(&'a str, &'a str)>) -> RestoreApi<'a>,
-) -> Result<RestoreApi<'a>, Failure> {
-    let limited = open(flags.clone());
-    let targets = limited.check_all(&source.queues)?.queues;
-    if targets.iter().any(is_claimed) {
-        return Ok(limited);
-    }
-    flags.push(EXEMPT);
-    let exempt = open(flags);
-    let additions = additions(source.queues.iter().zip(&targets));
-    let is_exempt = additions.values().any(|(usage, _)| usage.bytes == 0)
-        || (targets.iter().any(|target| target.is_claimed_by_other)
-            && exempt
-                .check_all(&source.queues)?
-                .queues
+    api: &mut RestoreApi<'_>,
+) -> Result<(), Failure> {
+    let check = |api: &RestoreApi<'_>, queues: &[StoredQueue]| {
+        let targets = api.check_all(queues)?.queues;
+        Ok::<_, Failure>(Claims::from_iter(queues.iter().cloned().zip(targets)))
+    };
+    let all = check(api, &source.queues)?;
+    let limited = claimed_vhosts(&all);
+    let undecided = all.filter(|queue, _| !limited.contains(&queue.info.vhost));
+    let empty = additions(undecided.iter())
+        .into_iter()
+        .filter(|(_, (usage, _))| usage.bytes == 0);
+    let mut exempt = BTreeSet::from_iter(empty.map(|(vhost, _)| vhost.to_owned()));
+    // The claims of an earlier attempt with the exemption look like those of another restore.
+    let foreign = undecided
+        .filter(|_, target| target.is_claimed_by_other)
+        .queues;
+    if !foreign.is_empty() {
+        api.exempt(
+            source,
+            foreign
                 .iter()
-                .any(is_claimed));
-    Ok(if is_exempt { exempt } else { limited })
+                .map(|queue| queue.info.vhost.clone())
+                .collect(),
+        );
+        exempt.extend(claimed_vhosts(&check(api, &foreign)?));
+    }
+    api.exempt(source, exempt);
+    Ok(())
+}
+
+fn claimed_vhosts(claims: &Claims) -> BTreeSet<String> {
+    let claimed = claims.iter().filter(|(_, target)| is_claimed(target));
+    claimed.map(|(queue, _)| queue.info.vhost.clone()).collect()
 }
 
 /// Returns the queues of the virtual hosts in which a new restore does not fit. Warns of those that are exempt.
@@ -50,8 +63,7 @@ pub(super) fn conflicts(
     loads: &Claims,
 ) -> Result<Vec<Skip>, Failure> {
     // An earlier attempt has admitted these. It may have skipped the others because they did not fit.
-    let claimed = loads.iter().filter(|(_, target)| is_claimed(target));
-    let admitted = BTreeSet::from_iter(claimed.map(|(queue, _)| &*queue.info.vhost));
+    let admitted = claimed_vhosts(loads);
     let bounded = bounded_logs(source, api, loads)?;
     let loads = loads
         .filter(|queue, target| target.conflict.is_none() && !bounded.contains(&queue.info.number));
@@ -61,7 +73,7 @@ pub(super) fn conflicts(
             continue;
         }
         let [held, added, limit] = [bytes, added, limit].map(format_size);
-        if bytes == 0 {
+        if bytes == 0 && api.is_exempt(vhost) {
             write_status(&format!(
                 "warning: vhost '{}' gets {added}, so its max-bytes of {limit} will block its publishers",
                 cell_of(&vhost)

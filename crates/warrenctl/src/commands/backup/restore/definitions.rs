@@ -163,11 +163,7 @@ impl<'a> Importer<'a> {
     }
 
     /// Gives the imported shovels and upstreams the progress that they had.
-    pub(super) fn restore_link_progress(
-        &self,
-        is_supported: bool,
-        total: &mut ImportReport,
-    ) -> Result<(), Failure> {
+    pub(super) fn restore_link_progress(&self) -> Result<(), Failure> {
         let send = |document: Document| match document.lists.is_empty() {
             true => Ok(()),
             false => self
@@ -177,13 +173,7 @@ impl<'a> Importer<'a> {
         let mut document = Document::default();
         self.source.read_definitions(&mut |list, row| {
             if list == List::Parameters && row.progress.is_some() {
-                match is_supported {
-                    true => document.push(list, &row),
-                    false => total.without_effect.push(WithoutEffect {
-                        object: format!("{} '{}' in vhost '{}'", row.component, row.name, row.vhost),
-                        what: "its progress is not restored: that requires a newer release on all nodes".to_owned(),
-                    }),
-                }
+                document.push(list, &row);
             }
             match document.is_full() {
                 true => send(std::mem::take(&mut document)),

@@ -22,7 +22,6 @@ mod source;
 mod upload;
 
 use warren_api_types::definitions::ImportReport;
-use warren_model::FeatureLevel;
 
 use super::{STANDARD_STREAM, Selection};
 use crate::commands::Context;
@@ -79,17 +78,12 @@ pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         .filter(|flag| flag.1)
         .map(|flag| (flag.0, "true"))
         .collect();
-    let open = |flags: Vec<_>| RestoreApi::new(context, source.restore_id(&flags), flags);
-    let api = byte_limits::select_api(&source, flags, open)?;
+    let mut api = RestoreApi::new(context, source.restore_id(&flags), flags);
+    byte_limits::exempt_empty_vhosts(&source, &mut api)?;
     let make_plan = |source: &mut Source| {
         context.with_progress("checking the cluster", || Plan::new(source, &api, options))
     };
     let mut plan = make_plan(&mut source)?;
-    if plan.definitions.preview.is_none() {
-        output::write_status(
-            "warning: the node's release cannot check whether the restore drops live messages; upgrade it first if the cluster is in use",
-        );
-    }
     plan.forecast.warn();
     let report = Report::new(&source, &plan);
     let (summary, preview) = (report.summary(), report.preview(options.append));
@@ -212,10 +206,7 @@ impl Restore<'_> {
             "the messages were restored, but not the parameters and users",
         )?;
         self.import(&[Stage::Parameters])?;
-        self.importer.restore_link_progress(
-            plan.feature_level >= FeatureLevel::COMPLETE_RESTORES.0.into(),
-            &mut self.report,
-        )?;
+        self.importer.restore_link_progress()?;
         self.import(&[Stage::Users, Stage::Permissions])?;
         Ok(own_user)
     }

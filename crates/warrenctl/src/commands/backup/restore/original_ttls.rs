@@ -1,4 +1,4 @@
-//! Gives deadlines to the messages of a backup from before feature level 10. It stores no TTLs, because
+//! Gives deadlines to the messages of a backup in format 1. It stores no TTLs, because
 //! its cluster applied a queue's present TTL to all messages. That TTL follows from its definitions.
 
 use std::collections::BTreeMap;

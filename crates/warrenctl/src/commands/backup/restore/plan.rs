@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use warren_api_types::definitions::ImportReport;
 use warren_api_types::restore::{RestoreState, RestoreTarget};
 use warren_backup::{QueueKind, StoredQueue};
-use warren_model::FeatureLevel;
 
 use super::Options;
 use super::api::RestoreApi;
@@ -35,7 +34,6 @@ pub(super) struct Plan {
     /// Whether an earlier attempt has put all queues in service. It may have cleared the progress of
     /// some, which then look untouched.
     pub(super) is_loaded: bool,
-    pub(super) feature_level: u32,
     pub(super) upload_bytes: u64,
 }
 
@@ -49,9 +47,7 @@ impl Plan {
         let cluster = api.check_all(&source.queues)?;
         check_level(source, cluster.feature_level)?;
         source.adapt_to(&cluster.queues);
-        if cluster.feature_level >= u32::from(FeatureLevel::FIXED_DEADLINES.0) {
-            original_ttls::add(source, api, options.restart_ttl)?;
-        }
+        original_ttls::add(source, api, options.restart_ttl)?;
         let (loads, state_loads) = select_loads(source, cluster.queues);
         // A queue that was deleted since is loaded again, unless others may have lost their progress.
         let is_loaded = loads.has(RestoreState::Loaded)
@@ -110,7 +106,6 @@ impl Plan {
             added_routes,
             forecast,
             is_loaded,
-            feature_level: cluster.feature_level,
             upload_bytes: cluster.upload_bytes,
         })
     }

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Scope, ScopedJoinHandle};
 
 use warren_api_types::restore::RestoreState;
-use warren_backup::{Frame, MessageFrame, QueueInfo, QueueNumber};
+use warren_backup::{Frame, MessageFrame, QueueInfo, QueueNumber, StoredQueue};
 
 use super::api::{PAGE_QUEUES, RestoreApi, Step};
 use super::claims::Claims;
@@ -34,8 +34,10 @@ struct Upload<'a> {
     api: &'a RestoreApi<'a>,
     /// The queues to load, each with the first position that it lacked at the start.
     queues: BTreeMap<QueueNumber, (&'a QueueInfo, u64)>,
+    /// Whether they are exempt from `max-bytes`.
+    is_exempt: bool,
     in_flight_bytes: usize,
-    shared: Mutex<Shared>,
+    shared: &'a Mutex<Shared>,
 }
 
 /// The state of all workers.
@@ -56,53 +58,64 @@ pub(super) fn run(
     budget: u64,
     quiet: bool,
 ) -> Result<(), Failure> {
-    let unfinished = claims.filter(|_, target| target.state != RestoreState::Loaded);
-    let (mut waiting, in_flight_bytes) = (
-        partitions::divide(&unfinished.queues),
-        budget.min(IN_FLIGHT_BYTES_MAX) as usize,
-    );
-    let largest = claims
-        .queues
-        .iter()
-        .map(|queue| queue.record_bytes_max)
-        .fold(REQUEST_BYTES_MIN, usize::max);
-    let workers = (in_flight_bytes / largest).max(1).min(waiting.len());
-    let first_partitions = waiting.split_off(waiting.len() - workers);
     let (messages, mut progress) = (
         claims.loaded_messages(),
         Progress::new("loading", source.messages(), quiet),
     );
     progress.update(messages);
-    let upload = Upload {
-        source,
-        api,
-        queues: unfinished
-            .iter()
-            .map(|(queue, target)| (queue.info.number, (&queue.info, target.next_position)))
-            .collect(),
-        in_flight_bytes,
-        shared: Mutex::new(Shared {
-            waiting,
-            workers,
-            messages,
-            progress,
-            failure: None,
-        }),
-    };
-    thread::scope(|scope| {
-        for partition in first_partitions {
-            scope.spawn(|| upload.work(partition));
-        }
+    let shared = Mutex::new(Shared {
+        waiting: Vec::new(),
+        workers: 0,
+        messages,
+        progress,
+        failure: None,
     });
-    upload.shared().failure.take().map_or(Ok(()), Err)?;
-    upload.with_requests(|requests| {
-        source
-            .backup
-            .read_state(&mut |frame| requests.add_state(&frame))
-    })
+    for is_exempt in [true, false] {
+        let unfinished = claims.filter(|queue, target| {
+            target.state != RestoreState::Loaded && api.is_exempt(&queue.info.vhost) == is_exempt
+        });
+        let upload = Upload {
+            source,
+            api,
+            queues: unfinished
+                .iter()
+                .map(|(queue, target)| (queue.info.number, (&queue.info, target.next_position)))
+                .collect(),
+            is_exempt,
+            in_flight_bytes: budget.min(IN_FLIGHT_BYTES_MAX) as usize,
+            shared: &shared,
+        };
+        if !unfinished.queues.is_empty() {
+            upload.load(&unfinished.queues)?;
+        }
+    }
+    Ok(())
 }
 
 impl Upload<'_> {
+    fn load(&self, queues: &[StoredQueue]) -> Result<(), Failure> {
+        let mut waiting = partitions::divide(queues);
+        let largest = queues
+            .iter()
+            .map(|queue| queue.record_bytes_max)
+            .fold(REQUEST_BYTES_MIN, usize::max);
+        let workers = (self.in_flight_bytes / largest).max(1).min(waiting.len());
+        let first_partitions = waiting.split_off(waiting.len() - workers);
+        self.shared().waiting = waiting;
+        self.shared().workers = workers;
+        thread::scope(|scope| {
+            for partition in first_partitions {
+                scope.spawn(|| self.work(partition));
+            }
+        });
+        self.shared().failure.take().map_or(Ok(()), Err)?;
+        self.with_requests(|requests| {
+            self.source
+                .backup
+                .read_state(&mut |frame| requests.add_state(&frame))
+        })
+    }
+
     fn work(&self, first: Partition) {
         let next_partition = || self.shared().waiting.pop();
         let result = self.with_requests(|requests| {
@@ -152,7 +165,7 @@ impl Upload<'_> {
     }
 
     fn send(&self, frames: &[u8], messages: u64) -> Result<(), Failure> {
-        let sent = self.api.send_frames(Step::Load, frames);
+        let sent = self.api.send_frames(Step::Load, self.is_exempt, frames);
         // The refusal may look like a broken connection, because the node stops reading.
         if sent.is_err() && frames.len() > ALWAYS_ACCEPTED_BYTES {
             output::write_status(&format!(

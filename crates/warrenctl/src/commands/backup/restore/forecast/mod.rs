@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use warren_api_types::preview::Accuracy;
 use warren_api_types::restore::RestoreState;
-use warren_api_types::restore_preview::{RestorePreview, RestoredQueue, SavedQueue, SavedState};
+use warren_api_types::restore_preview::{RestoredQueue, SavedQueue};
 use warren_backup::QueueKind;
 
 use super::Options;
@@ -20,7 +20,7 @@ use super::definitions::{RowsByVhost, Stage, rows_by_vhost};
 use super::object::Object;
 use super::settings::{self, CheckedQueue};
 use super::source::{Skip, Source, describe_queue};
-use crate::client::{Method, Request, is_missing_route, segment};
+use crate::client::{Method, Request, segment};
 use crate::failure::Failure;
 use crate::output;
 use batch::Batch;
@@ -72,7 +72,7 @@ impl Forecast {
         };
         for (checked, saved) in checked.into_iter().zip(summaries) {
             let conflict = (source.is_copy && checked.target.has_dead_letter_exchange).then(|| {
-                "a policy would give the copy a dead-letter exchange; choose a name that it does not match, or upgrade all nodes".to_owned()
+                "a policy would give the copy a dead-letter exchange; choose a name that it does not match".to_owned()
             });
             let (object, losses) = (
                 Object::of_queue(&checked.queue.info),
@@ -135,13 +135,11 @@ impl Forecast {
                     Some((object.clone(), self.queues.get(object)?.summary()?.clone()))
                 })
                 .unzip();
-            let fallback = overdue_only(&saved);
             let preview = match batch.send(api, &document, saved) {
                 Err(Failure::Data(cause)) if batch.follows_dead_letters => {
                     self.give_up_following(api, &batch.vhost, &cause)?;
                     continue;
                 }
-                Err(failure) if is_missing_route(&failure) => fallback,
                 response => response?,
             };
             if batch.extend(&preview) {
@@ -353,20 +351,4 @@ fn may_lose_messages(
             .ttl_ms
             .is_some_and(|ttl_ms| queue.oldest_ms.saturating_add(ttl_ms) <= *now_ms)
         || matches!(queue.info.kind, QueueKind::Stream(offsets) if offsets.start < offsets.first)
-}
-
-/// Returns the counts that are known without a preview, which a node of an earlier release lacks.
-fn overdue_only(queues: &[SavedQueue]) -> RestorePreview {
-    let mut preview = RestorePreview::default();
-    for saved in queues {
-        let overdue = saved
-            .runs
-            .iter()
-            .filter(|run| run.class.state == SavedState::Overdue);
-        preview.queues.push(RestoredQueue {
-            expired: overdue.map(|run| run.messages).sum(),
-            ..RestoredQueue::default()
-        });
-    }
-    preview
 }
