@@ -84,6 +84,9 @@ pub trait Host: Send + Sync {
     /// Returns a number that changes whenever the routing table does.
     fn table_version(&self) -> u64;
 
+    /// Waits until [`Self::table_version`] exceeds `version`.
+    fn table_changed(&self, version: u64) -> BoxFuture<'_, ()>;
+
     /// Returns the cluster's name. The routing table must not be locked.
     fn cluster_name(&self) -> String;
 

@@ -45,7 +45,6 @@ pub use authority::{
 };
 pub use client::ConnectionPool;
 pub use definition::credentials::hide_credentials;
-pub use definition::level::unsupported_form;
 pub use definition::shovel::{Destination, Shovel, Source};
 pub use definition::upstream::{POLICY_KEYS, Upstream};
 pub use definition::uri::{Address, Uri, Uris};

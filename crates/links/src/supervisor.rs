@@ -54,6 +54,8 @@ pub struct Supervisor {
     former_queues: FormerQueues,
     /// The allowance of each virtual host that has limited links, and that of the other links.
     allowances: Mutex<BTreeMap<Option<String>, Allowance>>,
+    /// Each task holds a receiver, so the channel closes when the last one ends.
+    live_tasks: watch::Sender<()>,
     wake: Notify,
     is_stopping: AtomicBool,
 }
@@ -69,6 +71,7 @@ impl Supervisor {
             batches: Batches::default(),
             former_queues: FormerQueues::default(),
             allowances: Mutex::default(),
+            live_tasks: watch::Sender::new(()),
             wake: Notify::new(),
             is_stopping: AtomicBool::new(false),
         }
@@ -192,10 +195,15 @@ impl Supervisor {
             former_queues: self.former_queues.clone(),
             allowance: self.allowance_of(link.authority.is_limited.then(|| id.vhost.clone())),
         });
-        let handle = match link.definition.clone() {
-            Ok(definition) => tokio::spawn(task.clone().run_while_permitted(definition)),
-            Err(error) => tokio::spawn(task.clone().report_invalid(error)),
-        };
+        let (own, definition) = (task.clone(), link.definition.clone());
+        let live = self.live_tasks.subscribe();
+        let handle = tokio::spawn(async move {
+            match definition {
+                Ok(definition) => own.run_while_permitted(definition).await,
+                Err(error) => own.report_invalid(error).await,
+            }
+            drop(live);
+        });
         Running {
             handle,
             definition: link.definition.clone(),
@@ -228,15 +236,10 @@ impl Supervisor {
         for link in self.running.lock().values() {
             link.task.request_stop(Stop::Suspended);
         }
-        let until = Instant::now() + SHUTDOWN_TIMEOUT;
-        let has_tasks = || {
-            let mut running = self.running.lock();
-            running.retain(|_, link| !link.handle.is_finished());
-            !running.is_empty()
-        };
-        while has_tasks() && Instant::now() < until {
-            sleep(TICK / 10).await;
-        }
+        let ended = timeout(SHUTDOWN_TIMEOUT, self.live_tasks.closed()).await;
+        self.running
+            .lock()
+            .retain(|_, link| ended.is_err() && !link.handle.is_finished());
         self.abort_all();
     }
 

@@ -85,6 +85,13 @@ impl Host for LinkHost {
         self.connections.cluster.metadata().table().version()
     }
 
+    fn table_changed(&self, version: u64) -> BoxFuture<'_, ()> {
+        let metadata = self.connections.cluster.metadata();
+        Box::pin(async move {
+            metadata.wait_applied(version + 1, Duration::MAX).await;
+        })
+    }
+
     fn cluster_name(&self) -> String {
         self.connections.cluster.cluster_name()
     }

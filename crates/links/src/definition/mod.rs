@@ -5,7 +5,6 @@ pub(crate) mod amqp10;
 pub(crate) mod credentials;
 mod error;
 mod fields;
-pub(crate) mod level;
 pub(crate) mod overrides;
 pub(crate) mod section_overrides;
 pub(crate) mod shovel;

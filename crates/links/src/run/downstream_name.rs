@@ -67,10 +67,9 @@ impl DownstreamName {
             .ok_or_else(|| failed("the upstream was deleted"))
     }
 
-    /// Stores the name of an earlier release, once the feature level allows that.
+    /// Stores the name that an earlier release has used.
     pub(super) fn store_in_background(&mut self, task: &Task) {
         if !self.is_stored
-            && task.can_store()
             && let Some(name) = self.name.clone()
         {
             // After a failure, the link's next task tries again.

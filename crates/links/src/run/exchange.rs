@@ -477,9 +477,7 @@ impl Transfer for ExchangeTransfer<'_> {
             return self.withdraw(upstream, objection).await;
         }
         let arguments = &self.link.upstream.queue_arguments;
-        self.queues
-            .declare(upstream, arguments, task.can_store())
-            .await?;
+        self.queues.declare(upstream, arguments).await?;
         self.ensure_exchange(upstream).await?;
         self.replace_gate(upstream).await?;
         self.gate_checked = Instant::now();

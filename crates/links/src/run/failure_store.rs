@@ -4,7 +4,6 @@
 use super::{Stop, Task};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use warren_model::FeatureLevel;
 use warren_model::link::{ProgressChange, SourceFailures};
 
 /// How long a proposal may delay the link, and the minimum time between refreshes.
@@ -38,9 +37,7 @@ impl<'a> FailureStore<'a> {
     }
 
     pub(super) async fn write(&mut self, failures: SourceFailures) {
-        if self.stored == Some(failures)
-            || self.task.host.table().level() < FeatureLevel::AMQP_1_0_LINKS
-        {
+        if self.stored == Some(failures) {
             return;
         }
         let link = self.task.id.short();

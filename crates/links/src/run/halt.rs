@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 use warren_model::link::{Halt, ProgressChange};
 
-/// How often a halted link reads the table, and repeats a failed proposal.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause before a failed proposal is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Longer reasons are cut. A broker's reply text has at most 255 bytes.
 const REASON_BYTES_MAX: usize = 1024;
 
@@ -27,8 +27,8 @@ pub(super) async fn store(task: &Task, failure: &Failure) {
         },
     };
     let store = async {
-        while !task.can_store() || task.store(change.clone()).await.is_err() {
-            sleep(POLL_INTERVAL).await;
+        while task.store(change.clone()).await.is_err() {
+            sleep(RETRY_DELAY).await;
         }
     };
     if failure.is_permanent {
@@ -42,7 +42,7 @@ pub(super) async fn store(task: &Task, failure: &Failure) {
         );
         // The first attempt is awaited before the halt is reported, and even if the task must stop.
         // Otherwise a restart would find nothing to clear, and the proposal would halt its task.
-        if !task.can_store() || task.store(change.clone()).await.is_err() {
+        if task.store(change.clone()).await.is_err() {
             task.status.lock().is_halted = true;
             task.unless_stopped(store).await;
         }
@@ -68,8 +68,10 @@ pub(super) async fn wait_while_stored(task: &Task) -> bool {
     };
     set_status(Phase::Failed(end.permanent_failure(halt.reason)), true);
     let cleared = async {
+        let mut version = task.host.table_version();
         while read(task).is_some() {
-            sleep(POLL_INTERVAL).await;
+            task.host.table_changed(version).await;
+            version = task.host.table_version();
         }
     };
     if task.unless_stopped(cleared).await.is_some() {

@@ -52,8 +52,8 @@ use std::time::Duration;
 use subscription::Subscription;
 use tokio::sync::watch;
 use warren_client::{Delivery, Message};
+use warren_model::Refusal;
 use warren_model::link::{LinkAction, LinkChange, ProgressChange};
-use warren_model::{FeatureLevel, Refusal};
 use warren_routing::LinkProgress;
 
 /// Why a link's task must end.
@@ -227,11 +227,6 @@ impl Task {
     fn propose(&self, action: LinkAction) -> BoxFuture<'static, Result<(), Refusal>> {
         let parameter = self.id.parameter();
         self.host.propose(LinkChange { parameter, action })
-    }
-
-    /// Returns whether the cluster's feature level allows [`Self::store`].
-    fn can_store(&self) -> bool {
-        self.host.table().level() >= FeatureLevel::LINK_PROGRESS
     }
 
     /// Stores something for the link's successors.

@@ -233,8 +233,7 @@ impl<'a> PositionTracker<'a> {
 
     /// Returns the position if it must be stored.
     fn unstored(&self) -> Option<StreamPosition> {
-        self.current
-            .filter(|_| self.current != self.stored && self.task.can_store())
+        self.current.filter(|_| self.current != self.stored)
     }
 
     /// Proposes a changed position, unless a proposal is in flight.

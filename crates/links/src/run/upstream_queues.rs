@@ -87,13 +87,11 @@ impl UpstreamQueues {
         self.is_outdated && self.retirement.is_none()
     }
 
-    /// Finds or declares the current queue. Nodes of earlier releases know only the first name, so
-    /// the second is used only if the link `may_replace` its queue.
+    /// Finds or declares the current queue.
     pub(super) async fn declare(
         &mut self,
         upstream: &mut Connection,
         arguments: &[u8],
-        may_replace: bool,
     ) -> Result<(), Failure> {
         let declare = |index: usize| QueueDeclare {
             queue: short(&self.names[index]),
@@ -102,11 +100,7 @@ impl UpstreamQueues {
             ..QueueDeclare::default()
         };
         let mut found = [None; 2];
-        for (index, found) in found
-            .iter_mut()
-            .enumerate()
-            .take(1 + usize::from(may_replace))
-        {
+        for (index, found) in found.iter_mut().enumerate() {
             if let Some(counts) = upstream.queue_counts(declare(index).queue).await? {
                 let reply = upstream
                     .try_call(declare(index), PRECONDITION_FAILED)
@@ -117,19 +111,12 @@ impl UpstreamQueues {
                 });
             }
         }
-        let current = if may_replace { choose(found) } else { 0 };
+        let current = choose(found);
         if found[current].is_none() {
             upstream.call(CHANNEL, declare(current)).await?;
         }
         let is_outdated = found[current].is_some_and(|queue| !queue.has_arguments);
-        if is_outdated && !may_replace {
-            let queue = &self.names[0];
-            tracing::warn!(
-                queue,
-                "a federation link's upstream queue keeps its old arguments; restart the link once all nodes are upgraded"
-            );
-        }
-        (self.current, self.is_outdated) = (current, is_outdated && may_replace);
+        (self.current, self.is_outdated) = (current, is_outdated);
         self.retirement = found[1 - current].map(|_| Retirement {
             has_backlog: true,
             idle_since: Instant::now(),
