@@ -34,7 +34,7 @@ use tokio::time::{sleep, timeout};
 use warren_admission::Writer;
 use warren_model::metadata::{RecordMetadata, forbid_displacement};
 use warren_model::queue_settings::Overflow;
-use warren_model::{FeatureLevel, QueueRef, Refusal};
+use warren_model::{QueueRef, Refusal};
 use warren_queue::protocol::search::ScanOrder;
 
 /// Delay between attempts to reach a queue's leader.
@@ -43,9 +43,6 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The reason why a queue operation failed or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum QueueOperationError {
-    /// The cluster's feature level is too low, because an upgrade is incomplete.
-    #[error("this operation requires a newer release on all nodes")]
-    Unsupported,
     /// The queue no longer exists.
     #[error("the queue was deleted during the operation")]
     Deleted,
@@ -72,11 +69,6 @@ pub enum QueueOperationError {
         "a target queue has become full or unreachable; the messages that it did not accept stay where they were"
     )]
     TargetFull,
-    /// A target queue could drop the messages as duplicates.
-    #[error(
-        "the target queue could drop these messages as duplicates; finish the upgrade of all nodes first"
-    )]
-    TargetDeduplicates,
 }
 
 /// Whether added messages may make a full queue drop or dead-letter any.
@@ -84,7 +76,7 @@ pub enum QueueOperationError {
 pub enum Displacement {
     /// The queue treats them like publishes.
     Allowed,
-    /// The queue's leader refuses them. Before feature level 11 it cannot, and accepts them.
+    /// The queue's leader refuses them.
     Forbidden,
 }
 
@@ -97,12 +89,12 @@ impl Displacement {
         handles: &PublishHandles,
         target: QueueRef,
     ) -> Option<Overflow> {
+        if self == Self::Allowed {
+            return None;
+        }
         let table = handles.cluster.metadata().table().read();
         let queue = table.queue_by_id(target.id)?;
         let settings = table.queue_settings(&queue);
-        if self == Self::Allowed || table.level() < FeatureLevel::DISPLACEMENT_CHECKS {
-            return None;
-        }
         if let Some(stream) = settings.stream {
             return stream.bytes_max.map(|_| Overflow::DropHead);
         }
@@ -283,11 +275,8 @@ impl QueueBrowser {
     /// See [`QueueOperationError`].
     pub async fn remove(&self, positions: Vec<u64>) -> Result<u64, QueueOperationError> {
         let set = self.set;
-        let operation = match self.handles.cluster.level() >= FeatureLevel::DISCARD_COUNTS {
-            true => QueueOperation::Delete { set, positions },
-            false => QueueOperation::Remove { set, positions },
-        };
-        self.execute_counted(operation).await
+        self.execute_counted(QueueOperation::Delete { set, positions })
+            .await
     }
 
     /// Makes parked messages ready and returns their number. If the queue limits its size, they need
@@ -338,7 +327,6 @@ impl QueueBrowser {
         let mut checked: BTreeMap<QueueRef, Overflow> = BTreeMap::new();
         let targets: BTreeSet<QueueRef> = messages.iter().map(|(.., target)| *target).collect();
         for target in targets {
-            check_keeps_moved_messages(&self.handles, target)?;
             let verdict = self
                 .handles
                 .alarms
@@ -406,22 +394,6 @@ fn digest_of(queue: QueueRef, message: &BrowsedMessage) -> u64 {
     u64::from_be_bytes(digest.unwrap_or_default())
 }
 
-/// Fails if an earlier release may lead `target`, and take moved messages for duplicates.
-pub(super) fn check_keeps_moved_messages(
-    handles: &PublishHandles,
-    target: QueueRef,
-) -> Result<(), QueueOperationError> {
-    let table = handles.cluster.metadata().table().read();
-    let may_drop = table.level() < FeatureLevel::DEDUPLICATION_EXEMPTIONS
-        && table
-            .queue_by_id(target.id)
-            .is_some_and(|queue| table.queue_settings(&queue).deduplication.is_some());
-    match may_drop {
-        true => Err(QueueOperationError::TargetDeduplicates),
-        false => Ok(()),
-    }
-}
-
 /// Executes an operation on the queue leader. All operations are idempotent, so they are retried
 /// whenever a response may have been lost.
 pub(super) async fn execute(
@@ -439,9 +411,6 @@ async fn execute_since(
     operation: QueueOperation,
     recoveries: u64,
 ) -> Result<QueueResponse, QueueOperationError> {
-    if handles.cluster.level() < required_level(&operation) {
-        return Err(QueueOperationError::Unsupported);
-    }
     let attempts = async {
         loop {
             let kind = QueueRequestKind::Admin(Box::new(operation.clone()));
@@ -458,27 +427,4 @@ async fn execute_since(
     timeout(COMMAND_TIMEOUT, attempts)
         .await
         .unwrap_or(Err(QueueOperationError::TimedOut))
-}
-
-/// Returns the feature level from which every leader can decode an operation.
-fn required_level(operation: &QueueOperation) -> FeatureLevel {
-    match operation {
-        QueueOperation::Browse { set, .. } | QueueOperation::Remove { set, .. } => match set {
-            MessageSet::Ready | MessageSet::Parked => FeatureLevel::QUEUE_SETTINGS,
-            MessageSet::Delayed => FeatureLevel::DELAYED_BROWSING,
-        },
-        QueueOperation::Pause(_) | QueueOperation::Unpark { .. } => FeatureLevel::QUEUE_SETTINGS,
-        QueueOperation::Groups { .. } => FeatureLevel::MESSAGE_GROUPS,
-        QueueOperation::Progress => FeatureLevel::MESSAGE_GROUPS,
-        QueueOperation::LastValue { .. } => FeatureLevel::EXCHANGE_HISTORY,
-        QueueOperation::Survey(_) => FeatureLevel::PREVIEWS,
-        QueueOperation::Search(_) => FeatureLevel::MESSAGE_SEARCH,
-        QueueOperation::Delete { .. } => FeatureLevel::DISCARD_COUNTS,
-        QueueOperation::UnparkIfRoom { .. } => FeatureLevel::DISPLACEMENT_CHECKS,
-        QueueOperation::ReadStore(_) => FeatureLevel::MQTT_AND_STOMP,
-        QueueOperation::ReadInOrder(_) | QueueOperation::AwaitRouting(_) => {
-            FeatureLevel::ORDERED_RETAINED
-        }
-        QueueOperation::Load(_) => FeatureLevel::BACKUPS,
-    }
 }

@@ -1,7 +1,6 @@
 //! Lists and counts the client connections of the cluster.
 //!
-//! Each node applies the request's filter, so the cost follows the selected connections. A node of an
-//! older release lists all of its connections, which the requester then filters or counts.
+//! Each node applies the request's filter, so the cost follows the selected connections.
 
 use crate::admin::Admin;
 use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
@@ -68,11 +67,9 @@ impl Admin {
     ) -> NodeResponses<Vec<ConnectionOutline>> {
         let until = Instant::now() + timeout;
         let list = |node| async move {
-            let mut all = self
+            let all = self
                 .read_pages(node, filter, ReportKind::Outlines(detail), until)
                 .await?;
-            all.outlines
-                .extend(all.items.iter().map(ConnectionInfo::outline));
             Some(all.outlines)
         };
         self.cluster.request_all(list).await
@@ -88,13 +85,8 @@ impl Admin {
         let count = |node| self.read_pages(node, filter, ReportKind::Count, until);
         let mut sum = ConnectionCounts::default();
         for (_, all) in self.cluster.request_all(count).await.responses {
-            let listed = all
-                .items
-                .iter()
-                .filter(|info| info.protocol == ClientProtocol::Amqp091)
-                .filter_map(|info| Some(info.live.as_ref()?.channel_count));
-            sum.channels += all.counted.channels + listed.sum::<u64>();
-            sum.connections += all.counted.connections + all.items.len() as u64;
+            sum.channels += all.counted.channels;
+            sum.connections += all.counted.connections;
         }
         sum
     }
@@ -121,7 +113,7 @@ impl Admin {
                 outline: matches!(kind, ReportKind::Outlines(_)),
             };
             let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
-            items.extend(page.items.into_iter().filter(|info| filter.matches(info)));
+            items.extend(page.items);
             outlines.extend(page.outlines);
             match page.more {
                 Some(more) if more > after => after = more,
@@ -155,31 +147,22 @@ impl Admin {
     pub async fn numbered_connections(
         &self,
         node: NodeId,
-        mut numbers: BTreeSet<u64>,
+        numbers: BTreeSet<u64>,
         detail: ConnectionDetail,
         timeout: Duration,
     ) -> Option<Vec<ConnectionInfo>> {
         let (mut items, until) = (Vec::new(), Instant::now() + timeout);
-        while let Some(&first) = numbers.first() {
-            let only: BTreeSet<u64> = numbers.iter().copied().take(CONNECTIONS_PER_PAGE).collect();
-            let last = only.last().copied().unwrap_or(first);
+        for only in Vec::from_iter(numbers).chunks(CONNECTIONS_PER_PAGE) {
             let request = AdminRequest::Connections {
-                after: first.saturating_sub(1),
+                after: 0,
                 detail,
-                only: Some(only),
+                only: Some(only.iter().copied().collect()),
                 filter: Box::default(),
                 count: false,
                 outline: false,
             };
             let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
-            // A release that ignores `only` may end its page before or after the last number.
-            let end = page.more.unwrap_or(last).clamp(first, last);
-            items.extend(
-                page.items
-                    .into_iter()
-                    .filter(|info| numbers.remove(&info.number)),
-            );
-            numbers.retain(|number| *number > end);
+            items.extend(page.items);
         }
         Some(items)
     }

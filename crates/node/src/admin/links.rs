@@ -19,7 +19,6 @@ impl Admin {
 
     /// Returns the reports of the nodes that respond within `timeout`, by node and link.
     pub async fn link_reports(&self, timeout: Duration) -> BTreeMap<(NodeId, LinkId), Report> {
-        // States exist only from the feature level at which all nodes know the request.
         if !self.cluster.metadata().table().read().has_link_states() {
             return BTreeMap::new();
         }

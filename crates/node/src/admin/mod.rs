@@ -20,7 +20,6 @@ pub(crate) mod table_diff;
 pub mod traffic;
 pub(crate) mod undo;
 pub(crate) mod vhost_bytes;
-mod vhost_deletion;
 pub(crate) mod vhosts;
 
 use crate::alarms::Alarms;

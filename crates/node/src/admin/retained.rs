@@ -80,7 +80,7 @@ impl<'a> RetainedMessages<'a> {
         };
         let operation = QueueOperation::ReadStore(read.into());
         let QueueResponse::Stored(mut page) = execute(self.handles, queue, operation).await? else {
-            return Err(QueueOperationError::Unsupported);
+            return Err(QueueOperationError::TimedOut);
         };
         if self.filter.is_none() {
             // The permission for `#` does not cover these topics.

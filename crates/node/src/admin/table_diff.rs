@@ -43,8 +43,8 @@ pub struct TableDigest {
     pub index: u64,
     /// Sum over the hashes of all records.
     pub digest: Vec<u8>,
-    /// The ring epoch. Older releases do not report it.
-    pub ring_epoch: Option<u64>,
+    /// The ring epoch.
+    pub ring_epoch: u64,
 }
 
 /// A record that is present on some nodes, and missing or different on others.
@@ -289,7 +289,7 @@ fn are_equal(digests: &ByNode<TableDigest>) -> bool {
 
 pub(crate) fn digest(table: &Table) -> TableDigest {
     TableDigest {
-        ring_epoch: Some(table.epoch()),
+        ring_epoch: table.epoch(),
         index: table.index(),
         digest: table.digest().to_vec(),
     }

@@ -96,9 +96,8 @@ impl Admin {
         if queues.is_empty() {
             return Ok(true);
         }
-        let (metadata, session) = (self.cluster.metadata(), self.cluster.local.own_session());
-        let barrier = Command::barrier_at(self.cluster.level(), "/", session);
-        metadata.propose(barrier, UNDO_TIMEOUT).await?;
+        let metadata = self.cluster.metadata();
+        metadata.propose(Command::Barrier, UNDO_TIMEOUT).await?;
         self.await_pending_deletions(queues, UNDO_TIMEOUT).await?;
         let table = metadata.table().read();
         Ok(queues.iter().all(|definition| {

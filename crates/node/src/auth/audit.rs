@@ -19,7 +19,7 @@ use warren_model::change::{Cause, Origin};
 use warren_model::command::{Destination, Policy};
 use warren_model::link::LinkAction;
 use warren_model::ring::RingCommand;
-use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, NodeId, QueueId};
+use warren_model::{Command, CommandOutcome, Definition, NodeId};
 use warren_routing::{Table, changed_arguments, user_limit_name, vhost_limit_name};
 
 /// The tracing target of audit records.
@@ -60,9 +60,9 @@ impl Actor {
     }
 
     /// Returns the `peer` of a request to a queue's leader. Those requests have no field for the
-    /// protocol, so it precedes the address once all nodes expect that.
-    pub(crate) fn forwarded_peer(&self, level: FeatureLevel) -> String {
-        match level >= FeatureLevel::FORWARDED_PROTOCOLS && FORWARDED_VIAS.contains(&self.via) {
+    /// protocol, so it precedes the address.
+    pub(crate) fn forwarded_peer(&self) -> String {
+        match FORWARDED_VIAS.contains(&self.via) {
             true => format!("{} {}", self.via, self.peer),
             false => self.peer.clone(),
         }
@@ -173,17 +173,6 @@ pub(crate) fn exchange_watched(actor: &Actor, vhost: &str, exchange: &str) {
         exchange
     };
     record_change(actor, "exchange.watch", (vhost, name), "", ("started", ""));
-}
-
-/// Records that an operator has begun to delete a virtual host in batches.
-pub(crate) fn vhost_deletion_started(actor: &Actor, vhost: &str) {
-    record_change(
-        actor,
-        "vhost.delete",
-        (vhost, vhost),
-        "in batches",
-        ("started", ""),
-    );
 }
 
 /// Records the start or the end of a backup, with the outcome and its reason.
@@ -390,11 +379,10 @@ impl AuditAction {
             | Command::Barrier
             | Command::Attributed(_)
             | Command::CreateStore(_)
+            | Command::RecordExposures(_)
             | Command::Replay(_)
             | Command::Sweep(_)
             | Command::RaiseLevel { .. } => None,
-            // The encoding of a barrier at older feature levels.
-            Command::DeleteQueue { only: Some(id), .. } if *id == QueueId::default() => None,
             Command::NodeForgotten { node } => {
                 Self::new("node.forget", "", &node.to_string(), nothing())
             }
@@ -678,10 +666,10 @@ mod tests {
     }
 
     #[test]
-    fn forwarded_peer_names_protocol_from_level_11() {
+    fn forwarded_peer_names_protocol() {
         let actor = Actor::of_client("u", ([10, 0, 0, 1], 5).into(), "mqtt");
-        for (level, peer, via) in [(10, "10.0.0.1:5", "amqp"), (11, "mqtt 10.0.0.1:5", "mqtt")] {
-            assert_eq!(actor.forwarded_peer(FeatureLevel(level)), peer);
+        assert_eq!(actor.forwarded_peer(), "mqtt 10.0.0.1:5");
+        for (peer, via) in [("10.0.0.1:5", "amqp"), ("mqtt 10.0.0.1:5", "mqtt")] {
             let received = Actor::from_forwarded("u", peer, "amqp");
             assert_eq!((received.peer.as_str(), received.via), ("10.0.0.1:5", via));
         }

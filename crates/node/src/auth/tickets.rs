@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::NodeId;
 
 /// Maximum tickets per user on one node. Issuing another evicts the one that expires first.
 const TICKETS_PER_USER_MAX: usize = 64;
@@ -58,38 +58,26 @@ impl Ticket {
         blake3::keyed_hash(&self.key, b"id").into()
     }
 
-    /// Encrypts a password in the newest format that all nodes can read at `level`.
-    fn seal(&self, user: &[u8], password: &[u8], level: FeatureLevel) -> TicketStub {
-        let mut encrypted_password = password.to_vec();
-        let is_aead = level >= FeatureLevel::AEAD_TICKETS;
-        if is_aead {
-            let (key, nonce) = self.aead_key();
-            let sealed =
-                key.seal_in_place_append_tag(nonce, Aad::from(user), &mut encrypted_password);
-            if sealed.is_err() {
-                unreachable!("a password is shorter than the cipher's limit of 256 GiB");
-            }
-        } else {
-            self.apply_legacy_keystream(&mut encrypted_password);
+    /// Encrypts a password.
+    fn seal(&self, user: &[u8], password: &[u8]) -> TicketStub {
+        let (mut encrypted_password, (key, nonce)) = (password.to_vec(), self.aead_key());
+        let sealed = key.seal_in_place_append_tag(nonce, Aad::from(user), &mut encrypted_password);
+        if sealed.is_err() {
+            unreachable!("a password is shorter than the cipher's limit of 256 GiB");
         }
         TicketStub {
             user: user.to_vec(),
             encrypted_password,
-            is_aead,
+            is_aead: true,
         }
     }
 
     /// Returns the user and password of a stub, or `None` if it fails authentication.
     fn open(&self, stub: TicketStub) -> Option<(Vec<u8>, Vec<u8>)> {
-        let mut password = stub.encrypted_password;
-        if stub.is_aead {
-            let (key, nonce) = self.aead_key();
-            let opened = key.open_in_place(nonce, Aad::from(&stub.user), &mut password);
-            let length = opened.ok()?.len();
-            password.truncate(length);
-        } else {
-            self.apply_legacy_keystream(&mut password);
-        }
+        let (mut password, (key, nonce)) = (stub.encrypted_password, self.aead_key());
+        let opened = key.open_in_place(nonce, Aad::from(&stub.user), &mut password);
+        let length = opened.ok()?.len();
+        password.truncate(length);
         Some((stub.user, password))
     }
 
@@ -103,17 +91,6 @@ impl Ticket {
             LessSafeKey::new(key),
             Nonce::assume_unique_for_key([0; NONCE_LEN]),
         )
-    }
-
-    /// Encrypts or decrypts in the format of older releases, which issue and redeem tickets during
-    /// a rolling upgrade.
-    fn apply_legacy_keystream(&self, bytes: &mut [u8]) {
-        let mut stream = vec![0; bytes.len()];
-        let mut hasher = blake3::Hasher::new_keyed(&self.key);
-        hasher.update(b"seal").finalize_xof().fill(&mut stream);
-        for (byte, mask) in bytes.iter_mut().zip(stream) {
-            *byte ^= mask;
-        }
     }
 }
 
@@ -134,8 +111,7 @@ pub(crate) struct TicketStub {
     user: Vec<u8>,
     #[serde(rename = "sealed_password")]
     encrypted_password: Vec<u8>,
-    /// Whether the cipher is ChaCha20-Poly1305. Older releases omit this field.
-    #[serde(default)]
+    /// Always set, because release 1.1.0 would otherwise use another cipher than ChaCha20-Poly1305.
     is_aead: bool,
 }
 
@@ -211,7 +187,7 @@ impl AccessControl {
             owner: (owner.backend(), owner.name().to_owned()),
             password_hash,
             expires_at: Instant::now() + lifetime,
-            stub: ticket.seal(user, password, self.cluster.level()),
+            stub: ticket.seal(user, password),
         };
         self.tickets.insert(ticket.id(), issued);
         Ok(ticket)
@@ -303,26 +279,12 @@ mod tests {
 
     #[test]
     fn modified_stub_is_rejected() {
-        let stub = TICKET.seal(b"ann", b"secret", FeatureLevel::AEAD_TICKETS);
+        let stub = TICKET.seal(b"ann", b"secret");
         assert_eq!(TICKET.open(stub.clone()), credentials());
         let (mut other_user, mut other_password) = (stub.clone(), stub);
         other_user.user = b"bob".to_vec();
         other_password.encrypted_password[0] ^= 1;
         assert_eq!(TICKET.open(other_user), None);
         assert_eq!(TICKET.open(other_password), None);
-    }
-
-    #[test]
-    fn stubs_are_exchanged_with_older_releases() {
-        let stream = blake3::keyed_hash(&TICKET.key, b"seal");
-        let pairs = b"secret".iter().zip(stream.as_bytes());
-        let sealed: Vec<u8> = pairs.map(|(byte, mask)| byte ^ mask).collect();
-        let old = serde_json::json!({"user": b"ann", "sealed_password": sealed});
-        let issued = serde_json::json!(TICKET.seal(b"ann", b"secret", FeatureLevel(6)));
-        assert_eq!(issued["sealed_password"], old["sealed_password"]);
-        assert_eq!(
-            TICKET.open(serde_json::from_value(old).unwrap()),
-            credentials()
-        );
     }
 }

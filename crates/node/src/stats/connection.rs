@@ -71,7 +71,7 @@ pub struct ChannelInfo {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConsumerInfo {
-    /// The number by which its queue's leader knows it. Earlier releases do not report it.
+    /// The number by which its queue's leader knows it. The stream protocol has none.
     pub number: Option<u32>,
     /// The host's channel; see [`crate::ClientProtocol::channel_number`].
     pub channel: u16,

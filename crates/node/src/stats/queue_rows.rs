@@ -1,8 +1,8 @@
 //! Per-queue statistics for listings, and their encoding between nodes.
 //!
-//! The requesting node selects the row format with a tag. An empty tag selects the original format,
-//! which is the only one that releases before feature level 3 support. From feature level 9, a second
-//! byte may restrict the rows to a [`QueueSelection`].
+//! The requesting node selects the row format with a tag, whose second byte may restrict the rows to a
+//! [`QueueSelection`]. This release requests only the newest format. It still encodes the others, which a
+//! node of release 1.1.0 requests while its routing table lags.
 
 use crate::stats::meter::{MessageStats, count_and_rate};
 use crate::stats::queue_totals::MessageTotals;
@@ -13,7 +13,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{FeatureLevel, QueueId, ShardId};
+use warren_model::{QueueId, ShardId};
 use warren_queue::MessageCounts;
 use warren_queue::discard::DiscardReason;
 use warren_queue::load::LoadProgress;
@@ -134,7 +134,7 @@ struct Row<S> {
 
 /// The original format: publishes, deliveries, redeliveries and acknowledgements, in total and
 /// during the last `over_ms`.
-#[derive(Archive, Serialize, Deserialize)]
+#[derive(Archive, Serialize)]
 struct StatsV1 {
     flows: [[u64; 4]; 2],
     over_ms: u64,
@@ -154,25 +154,7 @@ impl From<FlowStats> for StatsV1 {
     }
 }
 
-impl From<StatsV1> for FlowStats {
-    fn from(StatsV1 { flows, over_ms }: StatsV1) -> Self {
-        let [total, recent] = flows.map(|[publish, deliver, redeliver, ack]| Flow {
-            publish,
-            deliver,
-            redeliver,
-            ack,
-            ..Flow::default()
-        });
-        Self {
-            total,
-            recent,
-            over_ms,
-            ..Self::default()
-        }
-    }
-}
-
-/// The format from feature level 7.
+/// Adds the timestamp of the first message.
 #[derive(Archive, Serialize, Deserialize)]
 struct StatsV3 {
     stats: FlowStats,
@@ -195,7 +177,7 @@ impl From<StatsV3> for FlowStats {
     }
 }
 
-/// The format from feature level 8.
+/// Adds deduplication.
 #[derive(Archive, Serialize, Deserialize)]
 struct StatsV4 {
     stats: StatsV3,
@@ -219,7 +201,7 @@ impl From<StatsV4> for FlowStats {
     }
 }
 
-/// The format from feature level 9.
+/// Adds restores and message groups.
 #[derive(Archive, Serialize, Deserialize)]
 struct StatsV5 {
     stats: StatsV4,
@@ -246,7 +228,7 @@ impl From<StatsV5> for FlowStats {
     }
 }
 
-/// The format from feature level 10.
+/// Adds the consumer capacity.
 #[derive(Archive, Serialize, Deserialize)]
 struct StatsV6 {
     stats: StatsV5,
@@ -270,7 +252,7 @@ impl From<StatsV6> for FlowStats {
     }
 }
 
-/// The format from feature level 11.
+/// Adds the discarded messages.
 #[derive(Archive, Serialize, Deserialize)]
 struct StatsV7 {
     stats: StatsV6,
@@ -302,7 +284,7 @@ impl From<StatsV7> for FlowStats {
     }
 }
 
-impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
+impl<S: From<FlowStats>> Row<S> {
     fn all(queues: &[(QueueId, MessageCounts, QueueStats)]) -> Vec<Self> {
         let row = |(id, counts, stats): &(QueueId, MessageCounts, QueueStats)| Self {
             queue: id.0,
@@ -314,49 +296,15 @@ impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
         };
         queues.iter().map(row).collect()
     }
-
-    fn read(rows: Vec<Self>) -> Vec<(QueueId, MessageCounts, QueueStats)> {
-        let read = |row: Self| {
-            let counts = MessageCounts {
-                ready: row.ready,
-                unacked: row.unacked,
-                bytes: row.bytes,
-                consumers: row.consumers,
-            };
-            (QueueId(row.queue), counts, QueueStats(row.stats.into()))
-        };
-        rows.into_iter().map(read).collect()
-    }
 }
 
-/// Returns the tag of the newest row format that the cluster's feature level allows.
-pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
-    Bytes::from_static(if level >= FeatureLevel::DISCARD_COUNTS {
-        &[7]
-    } else if level >= FeatureLevel::CONSUMER_CAPACITY {
-        &[6]
-    } else if level >= FeatureLevel::MESSAGE_GROUPS {
-        &[5]
-    } else if level >= FeatureLevel::DEDUPLICATION {
-        &[4]
-    } else if level >= FeatureLevel::HEAD_TIMESTAMPS {
-        &[3]
-    } else if level >= FeatureLevel::QUEUE_SETTINGS {
-        &[2]
-    } else {
-        &[]
+/// Returns the tag that requests at least the selected rows, in the format that [`decode`] reads.
+pub(crate) fn selection_tag(selection: QueueSelection) -> Bytes {
+    Bytes::from_static(match selection {
+        QueueSelection::All | QueueSelection::Active => &[7],
+        QueueSelection::Parked => &[7, 1],
+        QueueSelection::Notable => &[7, 2],
     })
-}
-
-/// Returns the tag that requests at least the selected rows.
-pub(crate) fn selection_tag(level: FeatureLevel, selection: QueueSelection) -> Bytes {
-    let code = match selection {
-        QueueSelection::All | QueueSelection::Active => None,
-        QueueSelection::Parked => Some(1),
-        QueueSelection::Notable => Some(2),
-    };
-    let code = code.filter(|_| level >= FeatureLevel::QUEUE_TOTALS);
-    format_tag(level).into_iter().chain(code).collect()
 }
 
 /// Returns the row format and the selection of a tag.
@@ -384,19 +332,18 @@ pub(crate) fn encode(
     }
 }
 
-pub(crate) fn decode(
-    format: &[u8],
-    bytes: &[u8],
-) -> Result<Vec<(QueueId, MessageCounts, QueueStats)>, rancor::Error> {
-    match format {
-        [] => rkyv::from_bytes(bytes).map(Row::<StatsV1>::read),
-        [3] => rkyv::from_bytes(bytes).map(Row::<StatsV3>::read),
-        [4] => rkyv::from_bytes(bytes).map(Row::<StatsV4>::read),
-        [5] => rkyv::from_bytes(bytes).map(Row::<StatsV5>::read),
-        [6] => rkyv::from_bytes(bytes).map(Row::<StatsV6>::read),
-        [7] => rkyv::from_bytes(bytes).map(Row::<StatsV7>::read),
-        _ => rkyv::from_bytes(bytes).map(Row::<FlowStats>::read),
-    }
+pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<QueueStatsEntry>, rancor::Error> {
+    let read = |row: Row<StatsV7>| {
+        let counts = MessageCounts {
+            ready: row.ready,
+            unacked: row.unacked,
+            bytes: row.bytes,
+            consumers: row.consumers,
+        };
+        (QueueId(row.queue), counts, QueueStats(row.stats.into()))
+    };
+    let rows: Vec<Row<StatsV7>> = rkyv::from_bytes::<_, rancor::Error>(bytes)?;
+    Ok(rows.into_iter().map(read).collect())
 }
 
 #[cfg(test)]
@@ -404,70 +351,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selection_is_sent_only_from_its_feature_level() {
+    fn tag_names_format_and_selection() {
         for selection in [QueueSelection::Parked, QueueSelection::Notable] {
-            assert_eq!(selection_tag(FeatureLevel(8), selection), [4][..]);
-            let tag = selection_tag(FeatureLevel::QUEUE_TOTALS, selection);
-            assert_eq!(split_tag(&tag), (&[5][..], selection));
+            assert_eq!(split_tag(&selection_tag(selection)), (&[7][..], selection));
         }
         assert_eq!(split_tag(&[]), (&[][..], QueueSelection::All));
     }
 
     #[test]
-    fn groups_are_sent_only_from_their_feature_level() -> Result<(), rancor::Error> {
+    fn requested_format_keeps_all_details() -> Result<(), rancor::Error> {
         let mut stats = FlowStats::default();
+        stats.details.head_timestamp = Some(9);
+        stats.details.capacity_permille = Some(250);
         stats.details.groups = Some(GroupStats {
             blocked: 9,
             ..GroupStats::default()
         });
-        let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
-        for (level, expected) in [(8, None), (9, stats.details.groups)] {
-            let format = format_tag(FeatureLevel(level));
-            let rows = decode(&format, &encode(&format, &queues)?)?;
-            assert_eq!(rows[0].2.details().groups, expected);
-        }
-        Ok(())
-    }
-
-    #[test]
-    fn consumer_capacity_is_sent_only_from_its_feature_level() -> Result<(), rancor::Error> {
-        let mut stats = FlowStats::default();
-        stats.details.has_capacity = true;
-        stats.details.capacity_permille = Some(250);
-        let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
-        for (level, expected) in [(9, 1.0), (10, 0.25)] {
-            let format = format_tag(FeatureLevel(level));
-            let rows = decode(&format, &encode(&format, &queues)?)?;
-            assert_eq!(rows[0].2.details().consumer_capacity(), expected);
-        }
-        Ok(())
-    }
-
-    #[test]
-    fn discards_are_sent_only_from_their_feature_level() -> Result<(), rancor::Error> {
-        let mut stats = FlowStats::default();
         for (count, reason) in (1..).zip(DiscardReason::ALL) {
             stats.details.discarded.record(reason, count);
         }
         let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
-        for (level, expected) in [(10, FlowStats::default()), (11, stats)] {
-            let format = format_tag(FeatureLevel(level));
-            let rows = decode(&format, &encode(&format, &queues)?)?;
-            assert_eq!(rows[0].2.details().discarded, expected.details.discarded);
-        }
-        Ok(())
-    }
-
-    #[test]
-    fn head_timestamp_is_sent_only_from_its_feature_level() -> Result<(), rancor::Error> {
-        let mut stats = FlowStats::default();
-        stats.details.head_timestamp = Some(9);
-        let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
-        for (level, expected) in [(6, None), (7, Some(9))] {
-            let format = format_tag(FeatureLevel(level));
-            let rows = decode(&format, &encode(&format, &queues)?)?;
-            assert_eq!(rows[0].2.details().head_timestamp, expected);
-        }
+        let format = selection_tag(QueueSelection::All);
+        assert_eq!(decode(&encode(&format, &queues)?)?, queues);
         // The released row: 36 bytes of counts, 21 counters, 8 gauges and 2 flags.
         assert_eq!(size_of::<rkyv::Archived<Row<FlowStats>>>(), 270);
         Ok(())

@@ -5,16 +5,6 @@ use std::time::Duration;
 /// Why a backup was refused or aborted.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BackupError {
-    /// A member runs a release without backups.
-    #[error(
-        "backups need feature level {needed}, but the cluster is at level {level}; upgrade all nodes first"
-    )]
-    Level {
-        /// The level that backups need.
-        needed: u8,
-        /// The cluster's level.
-        level: u8,
-    },
     /// The selected virtual host does not exist.
     #[error("vhost '{0}' not found")]
     NoVhost(String),

@@ -37,7 +37,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use transfer::Transfer;
 use warren_admission::Writer;
 use warren_backup::{BackupHeader, Frame, Scope};
-use warren_model::FeatureLevel;
 use warren_routing::Table;
 
 /// The most backups that a node coordinates at a time. Each has a copy of the routing table.
@@ -57,7 +56,6 @@ pub struct Backup {
     definitions: TableCopy,
     scope: BackupScope,
     actor: Actor,
-    includes_ttls: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -95,10 +93,6 @@ impl Backup {
         scope: &BackupScope,
         actor: &Actor,
     ) -> Result<Self, BackupError> {
-        let (needed, level) = (FeatureLevel::BACKUPS.0, admin.cluster.level().0);
-        if level < needed {
-            return Err(BackupError::Level { needed, level });
-        }
         check_disks(admin)?;
         let permit = admin.backups.permits.clone().try_acquire_owned();
         let _permit = permit.map_err(|_| BackupError::Busy(COORDINATED_MAX))?;
@@ -110,14 +104,8 @@ impl Backup {
             definitions,
             scope: scope.clone(),
             actor: actor.clone(),
-            includes_ttls: true,
             _permit,
         })
-    }
-
-    /// Leaves out the TTLs of the queues, for a client that reads only format 1.
-    pub fn omit_ttls(&mut self) {
-        self.includes_ttls = false;
     }
 
     /// Sends the backup to `client` in parts that consist of whole frames. `export` renders the
@@ -139,7 +127,7 @@ impl Backup {
         let sent = tokio::select! {
             biased;
             () = client.closed() => Err(BackupError::Disconnected),
-            sent = Transfer::new(&self.sources, client, self.includes_ttls).run(self.header, definitions) => sent,
+            sent = Transfer::new(&self.sources, client).run(self.header, definitions) => sent,
         };
         let (actor, names) = (&self.actor, self.scope.names());
         match sent {

@@ -75,18 +75,6 @@ fn failure(error: BackupError) -> Frame {
 }
 
 #[tokio::test]
-async fn backup_is_refused_below_its_feature_level() {
-    let node = testing::start_at_level(FeatureLevel(8)).await;
-    assert_eq!(
-        begin(&node).await.err(),
-        Some(BackupError::Level {
-            needed: 9,
-            level: 8
-        })
-    );
-}
-
-#[tokio::test]
 async fn concurrent_backups_are_limited() {
     let node = node_with_messages().await;
     let running = [begin(&node).await.unwrap(), begin(&node).await.unwrap()];

@@ -22,22 +22,16 @@ pub(super) struct Transfer<'a> {
     /// The number of each shard's last part.
     parts: BTreeMap<ShardId, u64>,
     part_bytes: usize,
-    includes_ttls: bool,
 }
 
 impl<'a> Transfer<'a> {
-    pub(super) fn new(
-        sources: &'a Sources,
-        client: &'a mpsc::Sender<Bytes>,
-        includes_ttls: bool,
-    ) -> Self {
+    pub(super) fn new(sources: &'a Sources, client: &'a mpsc::Sender<Bytes>) -> Self {
         let part_bytes = PART_BYTES_MAX.min(sources.admin().shards.snapshot_burst_bytes());
         Self {
             sources,
             client,
             parts: BTreeMap::new(),
             part_bytes,
-            includes_ttls,
         }
     }
 
@@ -62,12 +56,9 @@ impl<'a> Transfer<'a> {
     async fn send_pass(&mut self, pass: Pass) -> Result<(), BackupError> {
         for (shard, (node, _)) in self.sources.pins() {
             let mut section = pass.section(shard);
-            while let Some(mut frames) = self.next_part(shard, node, pass).await? {
+            while let Some(frames) = self.next_part(shard, node, pass).await? {
                 if let Some(section) = section.take() {
                     self.send_frame(&section).await?;
-                }
-                if matches!(pass, Pass::Queues) && !self.includes_ttls {
-                    frames = without_ttls(frames);
                 }
                 self.send(frames).await?;
             }
@@ -104,21 +95,6 @@ impl<'a> Transfer<'a> {
         let sent = sent.map_err(|_| BackupError::Stalled(STALL_MAX))?;
         sent.map_err(|_| BackupError::Disconnected)
     }
-}
-
-fn without_ttls(part: Bytes) -> Bytes {
-    // The client reports an invalid part.
-    let Ok(frames) = Frame::decode_all(part.clone()) else {
-        return part;
-    };
-    let mut bytes = Vec::new();
-    for mut frame in frames {
-        if let Frame::Queue(queue) = &mut frame {
-            queue.ttls.clear();
-        }
-        frame.encode(&mut bytes);
-    }
-    bytes.into()
 }
 
 /// Encodes a frame as a part of its own.

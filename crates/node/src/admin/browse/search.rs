@@ -4,8 +4,6 @@
 use super::{QueueBrowser, QueueOperationError, digest_of, execute_since};
 use crate::cluster::wire::{BrowsedMessage, QueueOperation, QueueResponse};
 use std::fmt;
-use warren_model::FeatureLevel;
-use warren_queue::protocol::matcher::Matcher;
 use warren_queue::protocol::search::{SearchPurpose, SearchRequest, SearchStep, Selector};
 
 /// Identifies a ready message on all nodes. Like a [`DelayedId`](super::DelayedId) it includes a
@@ -38,7 +36,7 @@ impl fmt::Display for ReadyId {
 pub struct Selection {
     /// The conditions on each message.
     pub selector: Selector,
-    /// A further condition, which needs a higher feature level than the others.
+    /// A further condition, for which a [`Selector`] has no field.
     pub correlation_id: Option<String>,
     /// The only message to consider.
     pub id: Option<ReadyId>,
@@ -53,26 +51,6 @@ impl QueueBrowser {
         }
     }
 
-    /// Whether all nodes understand a [`Selection`].
-    pub fn supports_selection(&self) -> bool {
-        self.handles.cluster.level() >= FeatureLevel::MESSAGE_SEARCH
-    }
-
-    /// Returns the selector that the leader applies for `selection`.
-    ///
-    /// # Errors
-    /// [`QueueOperationError::Unsupported`] if a node may not know the condition on the correlation id.
-    pub fn selector_for(&self, selection: &Selection) -> Result<Selector, QueueOperationError> {
-        let selector = selection.selector.clone();
-        match &selection.correlation_id {
-            None => Ok(selector),
-            Some(id) if self.handles.cluster.level() >= FeatureLevel::CORRELATION_SEARCH => {
-                Ok(selector.with_correlation_id(id))
-            }
-            Some(_) => Err(QueueOperationError::Unsupported),
-        }
-    }
-
     /// Examines a bounded number of further messages, and returns up to `count` selected ones.
     ///
     /// # Errors
@@ -83,10 +61,10 @@ impl QueueBrowser {
         purpose: SearchPurpose,
         count: u32,
     ) -> Result<SearchStep, QueueOperationError> {
-        let selector = self.selector_for(selection)?;
-        if !self.supports_selection() && selection.id.is_none() {
-            return self.search_copies(&selector, count).await;
-        }
+        let selector = match &selection.correlation_id {
+            Some(id) => selection.selector.clone().with_correlation_id(id),
+            None => selection.selector.clone(),
+        };
         let operation = QueueOperation::Search(Box::new(SearchRequest {
             set: self.set,
             after: self.at.after,
@@ -110,23 +88,6 @@ impl QueueBrowser {
         step.messages
             .retain(|found| selection.id.is_none_or(|id| id == self.id_of(found)));
         Ok(*step)
-    }
-
-    /// Searches on this node, because the leader may run an earlier release.
-    async fn search_copies(
-        &mut self,
-        selector: &Selector,
-        count: u32,
-    ) -> Result<SearchStep, QueueOperationError> {
-        let mut messages = self.next(count).await?;
-        let (examined, matcher) = (messages.len() as u64, Matcher::new(selector));
-        messages.retain(|found| matcher.matches(&found.record, found.age_ms));
-        Ok(SearchStep {
-            messages,
-            examined,
-            is_complete: examined == 0,
-            ..SearchStep::default()
-        })
     }
 
     /// Goes back, so that the browser continues after a message that it has returned.

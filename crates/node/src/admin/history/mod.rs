@@ -26,7 +26,7 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::NodeId;
 
 const PERIOD: Duration = Duration::from_secs(5);
 const BUSIEST: usize = 100;
@@ -146,8 +146,7 @@ pub struct HistorySample {
     /// Totals of each node that responded: the rates of its clients and the lengths of the queues
     /// that it leads.
     pub nodes: BTreeMap<NodeId, QueueMetrics>,
-    /// Further metrics of those nodes. An older release reports neither these nor the rates of
-    /// acknowledgements and redeliveries.
+    /// Further metrics of those nodes.
     pub node_metrics: BTreeMap<NodeId, NodeMetrics>,
     /// The load of each node that responded. Empty in a summary.
     pub loads: Vec<(NodeId, NodeLoad)>,
@@ -216,18 +215,10 @@ impl Admin {
 
     async fn sample(&self) -> HistorySample {
         let at = Instant::now();
-        let is_supported = self.cluster.level() >= FeatureLevel::HISTORY;
-        let request = |node| async move {
-            if !is_supported && node != self.cluster.id() {
-                return None;
-            }
+        let (request, until) = (&AdminRequest::HistoryReading, at + READING_TIMEOUT);
+        let request = |node| {
             self.cluster
-                .admin_request::<NodeReading>(
-                    node,
-                    &AdminRequest::HistoryReading,
-                    at + READING_TIMEOUT,
-                )
-                .await
+                .admin_request::<NodeReading>(node, request, until)
         };
         let collected = self.cluster.request_all(request).await;
         let readings = collected.responses.iter();

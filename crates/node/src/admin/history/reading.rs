@@ -26,7 +26,7 @@ pub(crate) struct NodeReading {
     all: QueueMetrics,
     vhosts: TopObjects<String>,
     queues: TopObjects<u64>,
-    node: Option<NodeMetrics>,
+    node: NodeMetrics,
     pub(super) load: NodeLoad,
     /// The shards whose queues were counted.
     #[serde(rename = "led")]
@@ -36,9 +36,7 @@ pub(crate) struct NodeReading {
 impl NodeReading {
     pub(super) fn add_to(&self, node: NodeId, sample: &mut HistorySample) {
         sample.nodes.insert(node, self.all);
-        if let Some(metrics) = &self.node {
-            sample.node_metrics.insert(node, metrics.clone());
-        }
+        sample.node_metrics.insert(node, self.node.clone());
         sample.all += self.all;
         sample.vhosts.add(&self.vhosts);
         sample.queues.add(&self.queues);
@@ -129,7 +127,7 @@ impl Admin {
                 all,
                 vhosts: TopObjects::select(vhosts.into_iter().collect()),
                 queues: TopObjects::select(queues),
-                node: Some(node),
+                node,
                 led_shards: led_shards.map(|shard| shard.0).collect(),
                 load: NodeLoad {
                     cpu_usage: ticks as f32 / TICKS_PER_SECOND / seconds,

@@ -11,7 +11,6 @@ use super::{HistorySample, HistorySeries, NodeMetrics, PERIOD, QueueMetrics, Top
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::NodeId;
 
 /// The step and the span of each resolution, finest first.
 const RESOLUTIONS: [(Duration, Duration); 3] = [
@@ -103,10 +102,13 @@ fn summarize(samples: &[Arc<HistorySample>]) -> Option<Arc<HistorySample>> {
                 .filter_map(|sample| sample.nodes.get(id).copied()),
         )
     };
-    let node_metrics = nodes
-        .iter()
-        .filter_map(|id| Some((**id, merge_node(samples, **id)?)))
-        .collect();
+    let metrics_of = |id| {
+        let all = samples
+            .iter()
+            .filter_map(|sample| sample.node_metrics.get(id));
+        NodeMetrics::merge(&Vec::from_iter(all))
+    };
+    let node_metrics = nodes.iter().map(|id| (**id, metrics_of(*id))).collect();
     Some(Arc::new(HistorySample {
         at: last.at,
         partial: samples.iter().any(|sample| sample.partial),
@@ -117,17 +119,6 @@ fn summarize(samples: &[Arc<HistorySample>]) -> Option<Arc<HistorySample>> {
         node_metrics,
         loads: Vec::new(),
     }))
-}
-
-/// Returns `None` if the node ran an older release during any of the samples.
-fn merge_node(samples: &[Arc<HistorySample>], id: NodeId) -> Option<NodeMetrics> {
-    let responded = samples
-        .iter()
-        .filter(|sample| sample.nodes.contains_key(&id));
-    let all: Option<Vec<_>> = responded
-        .map(|sample| sample.node_metrics.get(&id))
-        .collect();
-    Some(NodeMetrics::merge(&all?))
 }
 
 /// Merges each object over the samples in which its metrics are known, and keeps the busiest.

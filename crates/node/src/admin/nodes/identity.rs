@@ -9,7 +9,7 @@ use warren_transport::Transport;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IdentityReport {
-    /// The cluster name that the node shows to clients; `None` from a release that does not report it.
+    /// The cluster name that the node shows to clients.
     pub cluster_name: Option<String>,
     /// Whether a peer has shown that the node's data is an older copy.
     pub is_rolled_back: bool,

@@ -6,14 +6,11 @@ use crate::cluster::rpc::AdminRequest;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::Level;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::NodeId;
 
 /// Why a node's log level was not changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SetLogLevelError {
-    /// The cluster's feature level does not allow the request between nodes.
-    #[error("not all nodes are upgraded yet; send the request to the node itself")]
-    FeatureLevel,
     /// The node has no [`crate::LogControl`].
     #[error("the node does not control its process's log")]
     NoLog,
@@ -34,9 +31,6 @@ impl Admin {
         level: Level,
         timeout: Duration,
     ) -> Result<(), SetLogLevelError> {
-        if node != self.cluster.id() && self.cluster.level() < FeatureLevel::LOG_LEVEL_REQUESTS {
-            return Err(SetLogLevelError::FeatureLevel);
-        }
         let request = AdminRequest::SetLogLevel {
             level: level_name(level),
             user: actor.user.clone(),

@@ -15,8 +15,8 @@ use warren_consensus::ProposeError;
 use warren_model::{Command, CommandOutcome, NodeId, Refusal};
 use warren_routing::Table;
 
-/// Interval for polling the routing table and the metadata group's membership.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause before the nodes are queried again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a command to commit, or for a failed node to be marked down.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -177,13 +177,15 @@ impl Admin {
         }
         self.commit_change::<MembershipError>(actor, Command::NodeForgotten { node })
             .await?;
-        // The node counts towards the quorum until it loses its vote. An operator who assumed that
-        // it was gone could stop one node too many.
+        let mut version = metadata.table().version();
         while metadata.status().members.iter().any(|m| m.node == node) {
-            if Instant::now() >= deadline {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
                 return Err(MembershipError::StillMember { name });
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            // A change of the membership is a log entry too.
+            metadata.wait_applied(version + 1, left).await;
+            version = metadata.table().version();
         }
         Ok(Forgotten {
             node,
@@ -236,7 +238,7 @@ impl Admin {
             if is_settled {
                 return true;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         false
     }

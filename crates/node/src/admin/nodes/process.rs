@@ -53,8 +53,8 @@ pub struct NodeInfo {
     pub queued_bytes: u64,
     /// The value of `queued_bytes` that raises the memory alarm.
     pub queued_bytes_limit: u64,
-    /// The limit on all memory pools together. Older releases report none.
-    pub memory_ceiling: Option<u64>,
+    /// The limit on all memory pools together.
+    pub memory_ceiling: u64,
     /// The state of each memory pool.
     pub memory_pools: Vec<PoolUsage>,
     /// Open client connections.
@@ -90,9 +90,8 @@ pub struct NodeInfo {
     pub shards_led: u64,
     /// Replicas of those shards that are not yet where the ring places them.
     pub replica_moves: Vec<ReplicaMove>,
-    /// Replicas of those shards that lack log entries; `None` from a release that does not report
-    /// them.
-    pub replica_lags: Option<Vec<ReplicaLag>>,
+    /// Replicas of those shards that lack log entries.
+    pub replica_lags: Vec<ReplicaLag>,
     /// Exchanges to which the node's clients recently published unroutable messages.
     pub unroutable: Vec<UnroutableMessages>,
     /// Exchanges that did not exist when the node's clients recently published to them.
@@ -137,7 +136,7 @@ pub struct NodeInfo {
     pub links: Vec<LinkTraffic>,
     /// Paths that the process reads and writes.
     pub files: ProcessFiles,
-    /// The current log level; `None` from a release that cannot change it.
+    /// The current log level, unless the node does not control its process's log.
     pub log_level: Option<String>,
     /// The certificates that the node presents.
     pub certificates: Vec<Certificate>,
@@ -287,7 +286,7 @@ impl Admin {
             disk_alarm_scope: self.alarms.disk_alarm_scope(),
             queued_bytes: self.alarms.memory.message_bytes(),
             queued_bytes_limit: self.alarms.memory.alarm_threshold(),
-            memory_ceiling: Some(self.alarms.memory.ceiling()),
+            memory_ceiling: self.alarms.memory.ceiling(),
             memory_pools: self.alarms.memory.usage(),
             connections: self.registry.len() as u64,
             churn: self.counters.churn.stats(),
@@ -307,7 +306,7 @@ impl Admin {
             replicas: unopened.map(|more| (self.shards.shards().len() + more) as u64),
             shards_led: self.cluster.leaders().led_by(self.cluster.id()).len() as u64,
             replica_moves: self.placement.replica_moves(),
-            replica_lags: Some(self.placement.replica_lags()),
+            replica_lags: self.placement.replica_lags(),
             stuck_dead_letters: self.counters.deleted_queues.stuck(),
             discarded: (self.counters.discarded().nonzero())
                 .map(|(reason, messages)| (reason.name().to_owned(), messages))

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
-use warren_model::{FeatureLevel, NodeId, QueueId, ShardId};
+use warren_model::{NodeId, QueueId, ShardId};
 use warren_queue::MessageCounts;
 use warren_queue::stats::QueueSelection;
 use warren_routing::Table;
@@ -295,12 +295,11 @@ impl Admin {
         timeout: Duration,
     ) -> Option<QueueStatsReport> {
         let (cluster, is_local) = (&self.cluster, node == self.cluster.id());
-        let has_totals = cluster.level() >= FeatureLevel::QUEUE_TOTALS;
         match query {
             Query::Rows(rows) if is_local => Some(self.local_report(rows).await),
             Query::Rows(rows) => queue_reports::remote_report(cluster, node, rows, timeout).await,
             Query::Totals(vhosts) if is_local => Some(self.local_totals_by_shard(vhosts).await),
-            Query::Totals(vhosts) if has_totals => {
+            Query::Totals(vhosts) => {
                 let vhosts = vhosts.clone();
                 let (request, until) = (
                     AdminRequest::QueueTotals { vhosts },
@@ -308,12 +307,6 @@ impl Admin {
                 );
                 let response: TotalsResponse = cluster.admin_request(node, &request, until).await?;
                 Some(response.into())
-            }
-            Query::Totals(vhosts) => {
-                let all = WantedRows::Selected(QueueSelection::All);
-                let mut report = queue_reports::remote_report(cluster, node, all, timeout).await?;
-                self.sum_rows(&mut report, vhosts).await;
-                Some(report)
             }
         }
     }

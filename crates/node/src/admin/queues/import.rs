@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use warren_admission::Writer;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata, forbid_displacement};
-use warren_model::{FeatureLevel, QueueRef, Refusal};
+use warren_model::{QueueRef, Refusal};
 use warren_session::check_properties;
 
 impl Admin {
@@ -32,9 +32,6 @@ impl Admin {
         let vhost = vhost.as_deref();
         self.alarms
             .decide(Writer::Load { vhost }, || [to.location])?;
-        crate::admin::browse::check_keeps_moved_messages(&self.publish, to).map_err(|error| {
-            PublishError::Refused(Refusal::precondition_failed(error.to_string()))
-        })?;
         let records = messages
             .iter()
             .map(|(message, due_ms)| self.import_record(message, *due_ms));
@@ -75,7 +72,11 @@ impl Admin {
         check_properties(message.properties, "", || true)?;
         let mut record = Vec::new();
         let stored = Message::from(*message);
-        self.check_native_part(&stored)?;
+        if !stored.native.is_empty() && !warren_amqp10::has_valid_native_part(&stored) {
+            return Err(Refusal::precondition_failed(
+                "native_base64 is malformed or does not match the payload; remove it to import the AMQP 0-9-1 form",
+            ));
+        }
         stored.append(&mut record);
         RecordFlags::MOVED.set_in(&mut record);
         let metadata = RecordMetadata {
@@ -84,27 +85,9 @@ impl Admin {
                 .saturating_sub(self.cluster.clock.now_ms()),
             ..RecordMetadata::from_properties(message.properties, RecordFlags::default())
         };
-        let level = self.cluster.level();
-        if metadata.delay_ms > 0 && level >= FeatureLevel::HEADER_EXTENSIONS {
+        if metadata.delay_ms > 0 {
             metadata.write(&mut record, 0);
         }
         Ok(record)
-    }
-
-    fn check_native_part(&self, message: &Message<'_>) -> Result<(), Refusal> {
-        if message.native.is_empty() {
-            return Ok(());
-        }
-        if self.cluster.level() < FeatureLevel::AMQP_1_0 {
-            return Err(Refusal::precondition_failed(
-                "AMQP 1.0 messages can be imported once all nodes of the cluster are upgraded",
-            ));
-        }
-        if !warren_amqp10::has_valid_native_part(message) {
-            return Err(Refusal::precondition_failed(
-                "native_base64 is malformed or does not match the payload; remove it to import the AMQP 0-9-1 form",
-            ));
-        }
-        Ok(())
     }
 }

@@ -39,7 +39,7 @@ impl Admin {
             {
                 let response =
                     execute(&self.publish, queue, QueueOperation::Survey(request.into()));
-                // After a failure, as during an upgrade, the forecast is an estimate.
+                // After a failure, the forecast is an estimate.
                 let Ok(Ok(QueueResponse::Survey(survey))) = timeout_at(deadline, response).await
                 else {
                     break;

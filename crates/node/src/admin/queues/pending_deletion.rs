@@ -56,11 +56,9 @@ impl Admin {
             if queues.iter().all(Vec::is_empty) {
                 break;
             }
-            let session = self.cluster.local.own_session();
-            let barrier = Command::barrier_at(self.cluster.level(), "/", session);
             self.cluster
                 .metadata()
-                .propose(barrier, commit_timeout)
+                .propose(Command::Barrier, commit_timeout)
                 .await?;
         }
         Ok(())

@@ -7,8 +7,6 @@ use crate::stats::queue_rows::{GroupReport, QueueStatsEntry, QueueStatsReport};
 use crate::stats::queue_totals::{MessageTotals, NodeQueueTotals};
 use crate::worker::queue_reports;
 use std::collections::{BTreeMap, BTreeSet};
-use warren_model::ShardId;
-use warren_model::command::QueueLocation;
 use warren_queue::stats::{QueueMaxima, QueueSelection, QueueSums};
 use warren_routing::QueueView;
 
@@ -82,26 +80,6 @@ impl Admin {
         }
         report.totals.push((None, outcomes));
         report
-    }
-
-    /// Replaces the rows of a report by their totals in `vhosts`, for a peer that cannot sum them.
-    pub(crate) async fn sum_rows(&self, report: &mut QueueStatsReport, vhosts: &BTreeSet<String>) {
-        let led = report.led_shards.iter();
-        let mut totals: BTreeMap<Option<ShardId>, MessageTotals> = led
-            .map(|shard| (Some(*shard), Default::default()))
-            .collect();
-        let rows = std::mem::take(&mut report.queues);
-        self.visit_rows(&rows, |queue, (_, counts, stats)| {
-            let shard = match queue.place {
-                QueueLocation::Shard(shard) => Some(shard),
-                QueueLocation::Node(..) => None,
-            };
-            if vhosts.contains(queue.vhost) {
-                totals.entry(shard).or_default().add_queue(counts, stats);
-            }
-        })
-        .await;
-        report.totals = totals.into_iter().collect();
     }
 
     /// Passes each row whose queue still exists to `visit`, yielding between chunks.

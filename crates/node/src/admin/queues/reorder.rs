@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::Destination;
 use warren_model::queue_settings::PriorityScale;
-use warren_model::{Definition, FeatureLevel, NodeId, QueueRef};
+use warren_model::{Definition, NodeId, QueueRef};
 use warren_queue::protocol::survey::{Survey, SurveyRequest};
 
 /// The time for each of the check's stages: message counts, surveys and memory reports.
@@ -73,8 +73,7 @@ impl Admin {
             tokio::task::consume_budget().await;
             reorders.extend(self.reorder_of(definition));
         }
-        // Below this level, the update itself is refused.
-        if reorders.is_empty() || self.cluster.level() < FeatureLevel::ARGUMENT_UPDATES {
+        if reorders.is_empty() {
             return Ok(());
         }
         let reorders = self.with_backlogs(reorders).await;
@@ -111,9 +110,9 @@ impl Admin {
         };
         let table = self.cluster.metadata().table().read();
         let view = table.queue(&update.vhost, name)?;
-        let scale = table.priority_scale(&update.arguments);
+        let scale = warren_routing::priority_scale(&update.arguments);
         scale
-            .separates_more_than(table.priority_scale(view.arguments))
+            .separates_more_than(warren_routing::priority_scale(view.arguments))
             .then(|| Reorder {
                 label: update.to_string(),
                 queue: QueueRef {

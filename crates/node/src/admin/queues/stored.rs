@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{NodeId, ShardId};
 
 /// Number of queues looked up per acquisition of the routing table lock.
 const CHUNK: usize = 512;
@@ -41,10 +41,9 @@ impl Admin {
         timeout: Duration,
     ) -> ByShard {
         let until = Instant::now() + timeout;
-        let is_supported = self.cluster.level() >= FeatureLevel::STORED_COUNTS;
         let request = &AdminRequest::StoredMessages { shards };
         let request = |node| async move {
-            if unresponsive.contains(&node) || !is_supported && node != self.cluster.id() {
+            if unresponsive.contains(&node) {
                 return None;
             }
             self.cluster

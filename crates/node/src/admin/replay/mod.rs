@@ -40,7 +40,6 @@ const TAKEOVER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 /// The shortest pause after a round that failed for some binding.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a node waits for its writes before it reports that some remain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The rounds that may hold pages of a recent history at once. Each holds a few MiB.
@@ -292,11 +291,7 @@ async fn drain_all_nodes(handles: &PublishHandles, round: &ReplayRound) -> Optio
 /// Waits until this node has applied the beginning of a round, and its writes to the history queue
 /// have outcomes. Returns false on timeout.
 pub(super) async fn drain(handles: &PublishHandles, history: QueueId, round: u64) -> bool {
-    let drained = async {
-        while handles.histories.is_writing(history) {
-            sleep(DRAIN_POLL_INTERVAL).await;
-        }
-    };
+    let drained = handles.histories.writes_finished(history);
     // A node without a lease starts no write, and must apply the beginning before it gets one.
     let cluster = &handles.cluster;
     (cluster.standing.is_catching_up()

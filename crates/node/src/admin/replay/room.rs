@@ -18,7 +18,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_admission::Writer;
 use warren_memory::pools::low_mark;
-use warren_model::FeatureLevel;
 use warren_model::command::QueueLocation;
 use warren_storage::Purpose;
 
@@ -132,17 +131,14 @@ impl Room {
         }
     }
 
-    /// Returns the least room of any node. Below its feature level, only the peers' alarms are known.
+    /// Returns the least room of any node.
     async fn of_cluster(handles: &PublishHandles) -> Self {
         let (cluster, mut room) = (&handles.cluster, Self::of_node(&handles.alarms));
-        if cluster.level() >= FeatureLevel::ROOM_REPORTS {
-            let (request, until) = (&AdminRequest::ReplayRoom, Instant::now() + REQUEST_TIMEOUT);
-            let rooms =
-                cluster.request_all(|node| cluster.admin_request::<Self>(node, request, until));
-            for (_, other) in rooms.await.responses {
-                room.large = room.large.combine(other.large, u64::min);
-                room.small = room.small.combine(other.small, u64::min);
-            }
+        let (request, until) = (&AdminRequest::ReplayRoom, Instant::now() + REQUEST_TIMEOUT);
+        let rooms = cluster.request_all(|node| cluster.admin_request::<Self>(node, request, until));
+        for (_, other) in rooms.await.responses {
+            room.large = room.large.combine(other.large, u64::min);
+            room.small = room.small.combine(other.small, u64::min);
         }
         room
     }

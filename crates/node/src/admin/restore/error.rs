@@ -5,9 +5,6 @@ use warren_queue::load::InvalidLoad;
 /// Why a step of a restore failed. Strings describe the queue concerned.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The cluster's feature level is too low.
-    #[error("a restore requires a newer release on all nodes; finish the upgrade first")]
-    Unsupported,
     /// The node's routing table may be stale.
     #[error("this node is not in contact with a quorum; retry, or use another node")]
     NoLease,
@@ -51,9 +48,7 @@ impl RestoreError {
             | Self::Alarm(_)
             | Self::NoSpace
             | Self::Replaying(_) => true,
-            Self::Unsupported | Self::NotLoading(_) | Self::Invalid(..) | Self::UnexpectedFrame => {
-                false
-            }
+            Self::NotLoading(_) | Self::Invalid(..) | Self::UnexpectedFrame => false,
         }
     }
 }

@@ -30,16 +30,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use targets::{Target, Targets, describe};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use upload::Upload;
 use warren_admission::Writer;
 use warren_backup::{Frame, QueueInfo, QueueKind};
 use warren_memory::Pool;
 use warren_model::command::{QueueLocation, VhostLimit};
 use warren_model::mqtt::Store;
-use warren_model::{FeatureLevel, QueueId, QueueRef};
+use warren_model::{QueueId, QueueRef};
 use warren_queue::load::{LoadItem, LoadRequest, LoadResponse, LoadStep, LoadTarget};
 use warren_queue::protocol::{MessageSet, QueueOperation, QueueResponse};
+use warren_routing::Table;
 
 /// Maximum shards that one call uses at a time.
 const CONCURRENT_SHARDS_MAX: usize = 8;
@@ -47,7 +48,6 @@ const CONCURRENT_SHARDS_MAX: usize = 8;
 const IN_FLIGHT_BYTES: usize = 16 << 20;
 /// How long a load waits for an alarm or a replay to end, before it tells its caller.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One restore. The value holds only its options.
 pub struct Restore {
@@ -182,9 +182,6 @@ impl Restore {
             .iter()
             .filter(|info| info.kind == QueueKind::Retained)
         {
-            if cluster.level() < FeatureLevel::MQTT_AND_STOMP {
-                return Err(RestoreError::Unsupported);
-            }
             let created = stores::create(cluster, &info.vhost, Store::Retained).await;
             // Without its virtual host, the store is reported as missing.
             if created.is_err() && cluster.metadata().table().read().vhost_exists(&info.vhost) {
@@ -211,16 +208,10 @@ impl Restore {
         is_known.then_some(()).ok_or(RestoreError::Counting)
     }
 
+    /// A stale table could report a queue as missing, so that the restore skips it.
     fn check_table(&self) -> Result<(), RestoreError> {
-        let cluster = &self.handles.cluster;
-        // A stale table would lack the level, or report a queue as missing so that the restore skips it.
-        if !cluster.metadata().may_route() {
-            return Err(RestoreError::NoLease);
-        }
-        if cluster.level() < FeatureLevel::BACKUPS {
-            return Err(RestoreError::Unsupported);
-        }
-        Ok(())
+        let has_lease = self.handles.cluster.metadata().may_route();
+        has_lease.then_some(()).ok_or(RestoreError::NoLease)
     }
 
     /// Runs a step on the selected targets. Returns a state for every queue of the call, which is
@@ -319,16 +310,19 @@ impl Restore {
         };
         let verdict = alarms.wait_for(WAIT_MAX, decide).await;
         verdict.map_err(|reason| RestoreError::Alarm(reason.text()))?;
-        while let Some(error) = self.find_replay(targets).await {
-            if Instant::now() >= deadline {
-                return Err(error);
+        let metadata = self.handles.cluster.metadata();
+        while let Some(history) = self.find_replay(targets).await {
+            let has_ended =
+                |table: &Table| table.pending_replays().all(|id| id != history.load.queue);
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() || !metadata.wait_until(left, has_ended).await {
+                return Err(RestoreError::Replaying(describe(history.info)));
             }
-            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn find_replay(&self, targets: &Targets<'_>) -> Option<RestoreError> {
+    async fn find_replay<'a>(&self, targets: &'a Targets<'a>) -> Option<&'a Target<'a>> {
         // The restored bindings must not receive the history, since their queues already did. The
         // replays of a history that has messages are for the bindings of clients.
         let replaying: Vec<_> = {
@@ -340,7 +334,7 @@ impl Restore {
         };
         for history in replaying {
             if !self.has_messages(history).await {
-                return Some(RestoreError::Replaying(describe(history.info)));
+                return Some(history);
             }
         }
         None

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use warren_backup::{QueueInfo, QueueKind, QueueNumber, StreamOffsets};
 use warren_model::command::QueueLocation;
 use warren_model::mqtt::Store;
-use warren_model::{FeatureLevel, QueueId, QueueRef, ShardId};
+use warren_model::{QueueId, QueueRef, ShardId};
 use warren_queue::TtlHistory;
 use warren_queue::load::{InvalidLoad, LoadConflict, LoadTarget, LoadedOffsets, TargetState};
 use warren_routing::Table;
@@ -120,9 +120,7 @@ impl<'a> Target<'a> {
             info,
             index,
             shard,
-            ttls: TtlHistory::from_steps(&info.ttls).filter(|_| {
-                !info.ttls.is_empty() && table.level() >= FeatureLevel::FIXED_DEADLINES
-            }),
+            ttls: TtlHistory::from_steps(&info.ttls).filter(|_| !info.ttls.is_empty()),
             load: LoadTarget {
                 queue: view.id,
                 is_paused: info.is_paused && info.kind == QueueKind::Queue,

@@ -10,10 +10,10 @@ use warren_storage::memory::Disk;
 use warren_transport::{PeerAddress, TokioNetwork};
 
 #[tokio::test]
-async fn node_with_empty_table_reports_no_lease_instead_of_old_release() {
+async fn node_with_empty_table_reports_no_lease() {
     // The only peer never answers, so the table stays as empty as that of a node that has just joined.
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut config = testing::config(FeatureLevel::NEWEST);
+    let mut config = testing::config();
     config.peers.push(PeerAddress {
         name: "a".into(),
         address: silent.local_addr().unwrap().to_string(),
@@ -21,7 +21,7 @@ async fn node_with_empty_table_reports_no_lease_instead_of_old_release() {
     let (storage, network) = (Disk::new().open(), Arc::new(TokioNetwork::default()));
     let node = Node::start(config, Arc::new(storage), network, Runtimes::current(1));
     let node = node.await.unwrap();
-    assert!(node.metadata().table().level() < FeatureLevel::MQTT_AND_STOMP);
+    assert!(node.metadata().table().level() < FeatureLevel::OLDEST_SERVED);
 
     let (vhost, name) = ("/".into(), "mqtt-retained".into());
     let store = QueueInfo::new(QueueNumber(0), vhost, name, QueueKind::Retained);

@@ -2,8 +2,7 @@
 //! messages of a watched exchange. Callers check the permissions.
 //!
 //! Each node counts only the messages that it routes, and only since it started. Every result therefore
-//! comes with an [`Observation`]. A node that is down, does not respond or runs release 1.0.0 is not
-//! observed.
+//! comes with an [`Observation`]. A node that is down or does not respond is not observed.
 
 mod bindings;
 mod exchanges;
@@ -25,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId};
+use warren_model::NodeId;
 
 /// A request to one node. Variant and field names are part of the wire format.
 #[derive(Serialize, Deserialize)]
@@ -144,12 +143,6 @@ impl Admin {
         request: TrafficRequest,
         timeout: Duration,
     ) -> Option<TrafficResponse<T>> {
-        // An older release would let the request time out.
-        if node != self.cluster.id()
-            && self.cluster.transport()?.peer_level(node)? < FeatureLevel::ROUTING_TRAFFIC
-        {
-            return None;
-        }
         let request = AdminRequest::Traffic {
             request: serde_json::to_value(request).ok()?,
         };
