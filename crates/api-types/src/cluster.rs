@@ -12,9 +12,8 @@ pub struct Cluster {
     pub cluster: Option<String>,
     /// The node that responded.
     pub node: String,
-    /// The cluster's availability. Older releases omit it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub verdict: Option<Verdict>,
+    /// The cluster's availability.
+    pub verdict: Verdict,
     /// The metadata leader, if it is up and has a quorum.
     pub leader: Option<String>,
     /// The Raft term of the metadata group.
@@ -27,13 +26,11 @@ pub struct Cluster {
     pub level: u8,
     /// Whether the node may route.
     pub lease_held: bool,
-    /// SHA-256 fingerprints of the CAs that the node trusts for peers. Older releases omit them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub authorities: Option<Vec<String>>,
+    /// SHA-256 fingerprints of the CAs that the node trusts for peers.
+    pub authorities: Vec<String>,
     /// The node's values of the configuration keys that all members should share, unless they are the
-    /// defaults. `cluster.name` is always present. Older releases omit the field.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub shared_settings: Option<BTreeMap<String, serde_json::Value>>,
+    /// defaults. `cluster.name` is always present.
+    pub shared_settings: BTreeMap<String, serde_json::Value>,
     /// The members, in no particular order.
     pub members: Vec<ClusterMember>,
 }
@@ -53,11 +50,9 @@ pub struct ClusterMember {
     pub http: Option<String>,
     /// Whether the node responded, or is known to run and is not marked down.
     pub up: bool,
-    /// Whether the node accepts clients. Older releases omit it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub serves_clients: Option<bool>,
+    /// Whether the node accepts clients.
+    pub serves_clients: bool,
     /// Whether the node has been down for so long that its replicas move to other nodes.
-    #[serde(default)]
     pub absent: bool,
     /// Whether the responding node has a peer connection to it.
     pub linked: bool,
@@ -65,14 +60,14 @@ pub struct ClusterMember {
     pub voter: bool,
     /// The highest feature level that the node supports.
     pub level: Option<u8>,
-    /// The node's version, if it responded. Older releases omit it.
+    /// The node's version, if it responded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// A number that changes when the node restarts.
     pub incarnation: Option<u64>,
     /// The time since the responding node last heard from it.
     pub last_seen_ms: Option<u64>,
-    /// The node's own report, if `health=true` was requested. Older releases omit it.
+    /// The node's own report, if `health=true` was requested and it responded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<MemberHealth>,
     /// The shards and queues on the node.

@@ -4,7 +4,7 @@ use crate::preview::Preview;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The effects of an import or its dry run. Older releases omit some parts.
+/// The effects of an import or its dry run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImportReport {

@@ -53,7 +53,7 @@ pub enum Severity {
 }
 
 /// A summary of the cluster's availability.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Verdict {
     /// `available`, `degraded`, `blocked` or `unavailable`.
     pub state: String,

@@ -37,7 +37,7 @@ pub struct Sample {
     pub partial: bool,
     /// Further rates per second, named as in `message_stats` and `churn_rates`: `ack` and
     /// `redeliver`; except for a queue, confirms and unroutable messages; and for the cluster or a
-    /// node, churn. Empty if a node runs a release that does not record them.
+    /// node, churn.
     pub rates: BTreeMap<String, f64>,
     /// In the history of a node, its resident memory in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -7,9 +7,9 @@
 //!
 //! # Compatibility
 //!
-//! `warrenctl` also reads the responses of older and newer releases.
+//! `warrenctl` also reads the responses of other releases, from 1.1.0 on.
 //!
-//! - A field that any release omits is an `Option` or has a default. Any other missing field is an
+//! - A field that one of them omits is an `Option` or has a default. Any other missing field is an
 //!   error.
 //! - Unknown fields are ignored. A set of names that may grow is a `String`, or an enum with a
 //!   variant for unknown names.

@@ -25,16 +25,13 @@ pub struct DefinitionsPlan {
     pub pruned: Vec<PrunedStore>,
     /// The objects that the file lacks and pruning keeps, other than built-in ones.
     pub kept: Vec<KeptObject>,
-    /// The `keep` patterns that the node has applied. Release 1.0.0 ignores them.
-    #[serde(default)]
+    /// The `keep` patterns that the node has applied.
     pub keep: Vec<String>,
     /// The settings that objects outside `match` lose. They need `allow_loss`.
-    #[serde(default)]
     pub outside_match: Vec<String>,
     /// The parts of the file that are left out, or stored without effect.
     pub without_effect: Vec<WithoutEffect>,
-    /// The effect of the change on recently seen routing keys. Release 1.0.0 omits it.
-    #[serde(default)]
+    /// The effect of the change on recently seen routing keys.
     pub traffic: TrafficCheck,
     /// The effects that an undo does not reverse.
     pub irreversible: Vec<String>,

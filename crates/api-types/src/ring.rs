@@ -11,11 +11,9 @@ pub struct Ring {
     pub epoch: u64,
     /// The number of shards.
     pub shards: usize,
-    /// The replicas of a queue that does not request a number. Older releases omit it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub default_replicas: Option<u8>,
+    /// The replicas of a queue that does not request a number.
+    pub default_replicas: u8,
     /// The shards that the cluster keeps for each node as it grows.
-    #[serde(default)]
     pub shards_per_node: u16,
     /// The nodes.
     pub members: Vec<RingMember>,
@@ -44,14 +42,12 @@ pub struct RingMember {
     pub incarnation: u64,
     /// The node's failure zone.
     pub zone: Option<String>,
-    /// The node's relative capacity. Older releases omit it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub weight: Option<u16>,
+    /// The node's relative capacity.
+    pub weight: u16,
     /// The number of shards that the node leads.
     pub shards_owned: usize,
-    /// The number of shards that are assigned a replica on the node. Older releases omit it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub shards_placed: Option<usize>,
+    /// The number of shards that are assigned a replica on the node.
+    pub shards_placed: usize,
 }
 
 /// A shard and its replicas.
@@ -59,11 +55,9 @@ pub struct RingMember {
 pub struct Placement {
     /// The shard's number.
     pub shard: u16,
-    /// Whether the shard serves its queues. Older releases omit it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub state: Option<ShardState>,
+    /// Whether the shard serves its queues.
+    pub state: ShardState,
     /// Whether the shard has lost a majority of its replicas for good.
-    #[serde(default)]
     pub lost: bool,
     /// The node that leads the shard.
     pub leader: Option<String>,
@@ -71,9 +65,8 @@ pub struct Placement {
     pub preferred_leader: Option<String>,
     /// The nodes that are assigned a replica. A node that has been forgotten is null.
     pub replicas: Option<Vec<Option<String>>>,
-    /// The replicas that exist or should exist. Older releases omit them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub members: Option<Vec<ShardMember>>,
+    /// The replicas that exist or should exist.
+    pub members: Vec<ShardMember>,
     /// The node to which the leadership is pinned.
     pub pinned_to: Option<String>,
     /// The log entries that the slowest running replica lacks, if the leader reports them.
@@ -92,13 +85,13 @@ impl Placement {
 
     /// Returns a node's replica, if it has or should have one.
     pub fn member(&self, node: &str) -> Option<&ShardMember> {
-        let mut members = self.members.iter().flatten();
+        let mut members = self.members.iter();
         members.find(|member| member.node == node)
     }
 }
 
 /// Whether a shard serves its queues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ShardState {
     /// The shard has a leader and all its replicas.
@@ -112,6 +105,7 @@ pub enum ShardState {
     /// Too few replicas are running to elect a leader.
     NoQuorum,
     /// A state that only a newer release has.
+    #[default]
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
@@ -254,7 +248,6 @@ pub struct QuorumStatus {
     /// The node that responded.
     pub asked: String,
     /// The log entries that each replica lacks, by node.
-    #[serde(default)]
     pub lags: BTreeMap<String, u64>,
     /// The shard's replicas.
     #[serde(flatten)]

@@ -19,7 +19,7 @@ pub struct Observation {
 pub struct ObservedNode {
     /// The node's name.
     pub name: String,
-    /// The seconds for which it has counted. Null if it is unreachable or runs an older release.
+    /// The seconds for which it has counted. Null if it is unreachable.
     pub seconds: Option<u64>,
 }
 

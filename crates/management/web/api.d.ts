@@ -544,12 +544,12 @@ export type ObservedNode = {
 };
 export type Placement = {
   shard: number;
-  state?: ShardState;
+  state: ShardState;
   lost: boolean;
   leader: string | null;
   preferred_leader: string | null;
   replicas: (string | null)[] | null;
-  members?: ShardMember[];
+  members: ShardMember[];
   pinned_to: string | null;
   lag: number | null;
   queues?: number;
@@ -618,7 +618,7 @@ export type Replica = {
 export type Ring = {
   epoch: number;
   shards: number;
-  default_replicas?: number;
+  default_replicas: number;
   shards_per_node: number;
   members: RingMember[];
   owners: (string | null)[];
@@ -633,9 +633,9 @@ export type RingMember = {
   up: boolean;
   incarnation: number;
   zone: string | null;
-  weight?: number;
+  weight: number;
   shards_owned: number;
-  shards_placed?: number;
+  shards_placed: number;
 };
 export type RoutedQueue = {
   name: string;

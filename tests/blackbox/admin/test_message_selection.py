@@ -268,14 +268,6 @@ def test_scan_resumes_reports_progress_and_stops_on_interrupt(node, ch):
     assert ["".join(peek(node, name, "--truncate", "1")) for name in (target, queue)] == ["01234567"[:count], "01234567"[count:]]
 
 
-def test_selective_move_is_not_sent_to_earlier_release(node, ch):
-    queue, target = declare(ch, bodies=[b"a"]), declare(ch)
-    with stepping_proxy(node, lambda path: path.endswith("/search") and (404, {})) as proxy:
-        for words in ("move", queue, target, "--key", queue), ("move", queue, target, "--dry-run"), ("return", queue, "--message-id", "m"):
-            assert warrenctl(proxy, "message", *words, status=None).returncode != 0
-        assert ctl(proxy, "move", queue, target)["messages"] == 1
-
-
 @pytest.mark.suite("scenarios")
 def test_deletion_survives_failover_and_restart(tmp_path):
     with Cluster(tmp_path, 3, shards=1) as cluster:

@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from backups import STREAM, confirming, create, intercepted, restore
+from backups import STREAM, confirming, create, intercepted, restore, without_ttls
 from launcher import TIMEOUT_S, Node
 from programs import warrenctl
 from replicated import bodies, fill
@@ -210,13 +210,10 @@ def test_summary_of_many_different_messages_misses_no_conflict(tmp_path, node, v
     eventually(lambda: abs(40_000 - row["overflowed"] - channel.exists("source").message_count) <= 2, TIMEOUT_S, "the queue overflows")
 
 
-def test_node_without_previews_is_explained(tmp_path, node, vhost, channel, back_up):
-    assert channel.routed("", "q", b"4", properties={"expiration": "1"})
-    back_up()
+def test_missing_route_is_explained(node):
     with intercepted(node, lambda _: None, rewrite=lambda path: path.replace("/preview", "/unknown")) as earlier_release:
         command = ("policy", "declare", "p", "--pattern", "q", "--set", "max-length=1", "--dry-run")
         assert "earlier release" in warrenctl(earlier_release, *command, status=65).stderr
-        assert report(earlier_release, tmp_path)["messages_expired"] == 1
 
 
 def test_queue_whose_messages_are_skipped_gets_its_bindings(tmp_path, node, vhost, channel):
@@ -238,7 +235,7 @@ def test_messages_of_format_1_keep_their_deadlines(node):
 
 @pytest.mark.parametrize("selection", [[], ["--queue", "q"]])
 def test_messages_of_format_1_keep_their_deadlines_under_any_name(tmp_path, node, vhost, channel, selection):
-    with intercepted(node, lambda _: None, rewrite=lambda path: path.replace("ttls=true", "ttls=false")) as earlier_release:
+    with intercepted(node, lambda _: None, edit=without_ttls) as earlier_release:
         assert create(earlier_release, tmp_path, "--vhost", vhost, *selection)["format"] == 1
     channel.queue_delete("q")
     channel.queue_declare("declared")
@@ -251,7 +248,7 @@ def test_messages_of_format_1_keep_their_deadlines_under_any_name(tmp_path, node
 
 def test_policy_of_format_1_counts_from_the_arrival_unless_restarted(tmp_path, node, vhost, channel):
     put_policy(node, vhost, "original", "^q$", {"message-ttl": 1})
-    with intercepted(node, lambda _: None, rewrite=lambda path: path.replace("ttls=true", "ttls=false")) as earlier_release:
+    with intercepted(node, lambda _: None, edit=without_ttls) as earlier_release:
         create(earlier_release, tmp_path, "--vhost", vhost)
     channel.queue_declare("declared")
     put_policy(node, vhost, "present", "^declared", {"message-ttl": 1})

@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import struct
 import subprocess
 import threading
+import zlib
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from pathlib import Path
@@ -72,10 +74,12 @@ def await_exit(process: subprocess.Popen[str], status: int = 0) -> str:
 
 
 @contextlib.contextmanager
-def intercepted(node: HttpNode, after: Callable[[list[str]], int | None], concurrent: bool = False, rewrite: Callable[[str], str] = str) -> Iterator[HttpNode]:
+def intercepted(node: HttpNode, after: Callable[[list[str]], int | None], concurrent: bool = False, rewrite: Callable[[str], str] = str,
+                edit: Callable[[bytes], bytes] = bytes) -> Iterator[HttpNode]:
     """Yields a proxy for a node's API. After each of the node's responses, it calls `after` with the last
     path segments of all requests so far. If that returns a status, the client gets it instead.
-    Requests wait for each other unless `concurrent` is set. `rewrite` changes their paths and queries."""
+    Requests wait for each other unless `concurrent` is set. `rewrite` changes their paths and queries, and
+    `edit` the frames of a new backup."""
     steps: list[str] = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -84,6 +88,8 @@ def intercepted(node: HttpNode, after: Callable[[list[str]], int | None], concur
                 upstream.request(self.command, rewrite(self.path), self.rfile.read(int(self.headers.get("Content-Length", 0))), dict(self.headers))
                 response = upstream.getresponse()
                 body = response.read()
+            if self.path.startswith("/api/backup"):
+                body = edit(body)
             steps.append(self.path.split("?")[0].rsplit("/", 1)[1])
             self.send_response_only(after(steps) or response.status)
             self.send_header("Content-Length", str(len(body)))
@@ -99,6 +105,24 @@ def intercepted(node: HttpNode, after: Callable[[list[str]], int | None], concur
             yield SimpleNamespace(http=server.server_port)
         finally:
             server.shutdown()
+
+
+def without_ttls(backup: bytes) -> bytes:
+    """Converts the frames of a backup to format 1, whose queues have no TTLs."""
+    frames = b""
+    while backup:
+        end = 12 + int.from_bytes(backup[:4], "little")
+        body, backup = backup[12:end], backup[end:]
+        if body[0] == 3:
+            # A queue: its number, two names, its kind, a stream's offsets, and the flags. The TTLs follow.
+            at = 9
+            for _ in range(2):
+                at += 4 + int.from_bytes(body[at:at + 4], "little")
+            at += 25 if body[at] == 1 else 1
+            body = body[:at] + bytes([body[at] & 3])
+        header = struct.pack("<II", len(body), zlib.crc32(body))
+        frames += header + struct.pack("<I", zlib.crc32(header)) + body
+    return frames
 
 
 @contextlib.contextmanager

@@ -17,9 +17,10 @@ const DEFINITIONS: &str = r#"{"users":[{"name":"u"}],"vhosts":[{"name":"/"},{"na
 
 fn write(scope: Scope, frames: &[Frame]) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
+    let definitions = scope.narrow(DEFINITIONS.into()).unwrap();
     let mut writer = BackupWriter::new(directory.path(), BackupHeader::default(), scope);
     let first = [
-        Frame::Definitions(DEFINITIONS.into()),
+        Frame::Definitions(definitions.into()),
         queue(1, "q", QueueKind::Queue),
     ];
     for frame in first.iter().chain(frames) {

@@ -19,8 +19,6 @@ pub struct BackupWriter<'a> {
     /// The directory, or the archive's name in errors.
     directory: PathBuf,
     archive: Option<&'a mut ArchiveWriter>,
-    /// The definitions of a partial backup. An earlier release sends those of other scopes too.
-    unfiltered_definitions: Vec<u8>,
     manifest: Manifest,
     /// The hash of each file that has been created.
     files: BTreeMap<FileName, blake3::Hasher>,
@@ -33,12 +31,11 @@ pub struct BackupWriter<'a> {
 }
 
 impl<'a> BackupWriter<'a> {
-    /// Starts a backup. Definitions outside `scope` are left out of it.
+    /// Starts a backup of `scope`.
     pub fn new(directory: &Path, header: BackupHeader, scope: Scope) -> Self {
         Self {
             directory: directory.to_owned(),
             archive: None,
-            unfiltered_definitions: Vec::new(),
             manifest: Manifest {
                 format: BASE_VERSION,
                 created_ms: header.created_ms,
@@ -88,9 +85,6 @@ impl<'a> BackupWriter<'a> {
     /// Adds one of the frames between `Begin` and `End`.
     pub fn write(&mut self, frame: &Frame) -> Result<(), WriteError> {
         match frame {
-            Frame::Definitions(text) if self.manifest.scope != Scope::default() => {
-                self.unfiltered_definitions.extend_from_slice(text);
-            }
             Frame::Definitions(text) => self
                 .buffer_for(FileName::Definitions)?
                 .extend_from_slice(text),
@@ -120,15 +114,6 @@ impl<'a> BackupWriter<'a> {
 
     /// Completes the backup. The manifest is written once all other files are durable.
     pub fn finish(&mut self) -> Result<(), WriteError> {
-        if self.manifest.scope != Scope::default() {
-            let all = std::mem::take(&mut self.unfiltered_definitions);
-            let selected = self
-                .manifest
-                .scope
-                .narrow(all)
-                .map_err(|error| WriteError::Invalid(error.to_string()))?;
-            self.buffer_for(FileName::Definitions)?.extend(selected);
-        }
         for name in FileName::REQUIRED {
             self.buffer_for(name)?;
         }

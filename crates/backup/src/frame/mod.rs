@@ -120,7 +120,7 @@ pub enum QueueKind {
     Stream(StreamOffsets),
     /// The history of an exchange.
     History,
-    /// The retained MQTT messages of a virtual host. Requires feature level 11.
+    /// The retained MQTT messages of a virtual host.
     Retained,
 }
 

@@ -74,10 +74,6 @@ impl HistoryScope {
 
     /// Returns [`Sample::rates`], given the scope's `figures`.
     fn rates(&self, sample: &HistorySample, figures: QueueMetrics) -> BTreeMap<String, f64> {
-        // The sums would lack the share of the older nodes during an upgrade.
-        if sample.node_metrics.len() < sample.nodes.len() {
-            return BTreeMap::new();
-        }
         let nodes: Vec<&NodeMetrics> = match self {
             Self::Cluster => sample.node_metrics.values().collect(),
             Self::Node(_) | Self::Vhosts(_) | Self::Queue(_) => {

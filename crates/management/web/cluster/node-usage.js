@@ -59,7 +59,7 @@ export function memoryCard({ memory_pools: pools, memory_ceiling: ceiling }) {
     .filter((pool) => pool.used_bytes > 0)
     .sort((a, b) => +isReserved(a) - +isReserved(b) || b.used_bytes - a.used_bytes);
   const total = pools.reduce((sum, pool) => sum + pool.used_bytes, 0);
-  const body = table(inUse, "This node runs a release that does not report its pools.", [
+  const body = table(inUse, "No pool is in use.", [
     { title: "Pool", cell: (pool) => pool.name },
     { title: "Contents", cell: (pool) => POOL_CONTENTS[pool.name], wide: true },
     { title: "Used", cell: (pool) => bytes(pool.used_bytes), end: true },

@@ -81,7 +81,7 @@ export class RingView extends View {
     return table(members, "No members yet.", [
       {
         title: "Node",
-        cell: ({ name, up, zone, weight = 1 }) =>
+        cell: ({ name, up, zone, weight }) =>
           h(
             "span",
             "row",

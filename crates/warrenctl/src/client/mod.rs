@@ -15,7 +15,6 @@ mod tls;
 mod typed;
 mod url;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -163,13 +162,6 @@ impl ApiResponse {
 
 /// Prefix of the error reason for a missing object.
 const NOT_FOUND: &str = "Object Not Found: ";
-/// Ends the message about a route that the node lacks.
-const MISSING_ROUTE: &str = "if it runs an earlier release than warrenctl, upgrade it first";
-
-/// Whether a request has failed because the node lacks its route.
-pub fn is_missing_route(failure: &Failure) -> bool {
-    matches!(failure, Failure::Data(reason) if reason.ends_with(MISSING_ROUTE))
-}
 
 /// Returns whether the node or a proxy has given up on a request, without judging it.
 pub fn is_overload(failure: &Failure) -> bool {
@@ -258,7 +250,7 @@ impl Client {
         };
         Ok(Self {
             timeouts,
-            addresses: Addresses::parse(&http)?,
+            addresses: Addresses::parse(http)?,
             is_other_node: true,
             local: None,
             is_anonymous: false,
@@ -320,12 +312,6 @@ impl Client {
             ..self.timeouts
         };
         Self { timeouts, ..self }
-    }
-
-    /// Subtracts `spent` from the timeout, leaving at least `MIN_TIMEOUT`.
-    pub fn with_remaining_timeout(self, spent: Duration) -> Self {
-        let left = self.timeouts.connect().saturating_sub(spent);
-        self.with_timeout(left.max(MIN_TIMEOUT))
     }
 
     /// Returns the JSON body of a successful response, or converts an error response to a
@@ -411,7 +397,7 @@ impl Client {
             )),
             // A node reports an unknown route without the name of any object.
             404 if reason.strip_prefix(NOT_FOUND) == Some("Not Found") => Failure::Data(format!(
-                "the node does not support {address}; {MISSING_ROUTE}"
+                "the node does not support {address}; if it runs an earlier release than warrenctl, upgrade it first"
             )),
             404 if reason.starts_with(NOT_FOUND) => {
                 let detail = &reason[NOT_FOUND.len()..];
@@ -507,17 +493,9 @@ fn warn_of_effect(failure: Failure, method: Method, error: &ureq::Error) -> Fail
 }
 
 /// Returns a member's HTTP address and the host of its peer link.
-///
-/// Older releases report the listen address. A wildcard such as 0.0.0.0 would connect to the local
-/// machine, so it is replaced by the peer link's host.
-fn http_and_host(member: &ClusterMember) -> Option<(String, &str)> {
+fn http_and_host(member: &ClusterMember) -> Option<(&str, &str)> {
     let (host, _) = member.address.as_deref()?.rsplit_once(':')?;
-    let http = member.http.as_deref()?;
-    let http = match http.parse::<SocketAddr>() {
-        Ok(any) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
-        Ok(_) | Err(_) => http.to_owned(),
-    };
-    Some((http, host))
+    Some((member.http.as_deref()?, host))
 }
 
 fn authorization(user: &str, password: &str) -> String {

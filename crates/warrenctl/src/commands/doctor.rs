@@ -94,17 +94,11 @@ fn fetch(context: &Context, options: &Options) -> Result<Typed<Diagnosis>, Failu
         .iter()
         .map(|v| ("vhost", v.as_str()))
         .collect();
-    let response = context.client.send_raw(&Request {
+    context.client.send_typed(&Request {
         query: &query,
         timeout: Some(RESPONSE_TIMEOUT),
         ..Request::new(Method::Get, PATH)
-    })?;
-    if response.status == 404 && options.vhost.is_none() {
-        return Err(Failure::Protocol(format!(
-            "the node has no {PATH}; if it runs an older release, use `warrenctl cluster health`"
-        )));
-    }
-    Typed::parse(context.client.parse_response(response)?, PATH)
+    })
 }
 
 /// Formats findings as paragraphs, separated by blank lines.

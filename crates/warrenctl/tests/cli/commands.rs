@@ -92,10 +92,11 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// A response with only the fields that every release sends.
-const CLUSTER: &str = r#"{"cluster":"warren","node":"node1","leader":"node2","term":3,"level":2,"applied_index":17,"committed_index":17,"lease_held":true,"members":[
-    {"name":"node1","node":"1","address":"127.0.0.1:7671","amqp":"127.0.0.1:5672","http":"{address}","up":true,"linked":false,"voter":true,"level":2,"incarnation":1,"last_seen_ms":12,
+const CLUSTER: &str = r#"{"cluster":"warren","node":"node1","leader":"node2","term":3,"level":11,"applied_index":17,"committed_index":17,"lease_held":true,
+    "verdict":{"state":"degraded","summary":"a node is down","findings":[]},"authorities":[],"shared_settings":{},"members":[
+    {"name":"node1","node":"1","address":"127.0.0.1:7671","amqp":"127.0.0.1:5672","http":"{address}","up":true,"serves_clients":true,"absent":false,"linked":false,"voter":true,"level":11,"incarnation":1,"last_seen_ms":12,
      "draining":false,"drained":false,"shards_placed":16,"shards_led":9,"shards_held":16,"queues_in_memory":0,"exclusive_queues":0},
-    {"name":"node2","node":"2","address":"127.0.0.1:7672","amqp":"127.0.0.1:5673","http":"{address}","up":false,"linked":false,"voter":true,"level":null,"incarnation":4,"last_seen_ms":90000,
+    {"name":"node2","node":"2","address":"127.0.0.1:7672","amqp":"127.0.0.1:5673","http":"{address}","up":false,"serves_clients":false,"absent":false,"linked":false,"voter":true,"level":null,"incarnation":4,"last_seen_ms":90000,
      "draining":true,"drained":false,"shards_placed":7,"shards_led":0,"shards_held":null,"queues_in_memory":0,"exclusive_queues":0}]}"#;
 
 fn canned(response: impl serde::Serialize) -> &'static str {
@@ -130,12 +131,12 @@ fn missing_field_is_an_error_and_unknown_field_is_printed() {
 #[test]
 fn cluster_status_shows_unfinished_upgrade() {
     for (level, version, expected) in [
-        (2, "1.0.0", None),
-        (10, "1.0.0", Some("level 2 on node1; level 10 on node2")),
+        (11, "1.1.0", None),
+        (12, "1.1.0", Some("level 11 on node1; level 12 on node2")),
         (
-            2,
-            "1.0.1",
-            Some("version 1.0.0 on node1; version 1.0.1 on node2"),
+            11,
+            "1.1.1",
+            Some("version 1.1.0 on node1; version 1.1.1 on node2"),
         ),
     ] {
         let running = |name: &str, level: u8, version: &str| ClusterMember {
@@ -145,7 +146,7 @@ fn cluster_status_shows_unfinished_upgrade() {
         };
         let cluster = Cluster {
             members: vec![
-                running("node1", 2, "1.0.0"),
+                running("node1", 11, "1.1.0"),
                 running("node2", level, version),
                 ClusterMember::default(),
             ],
@@ -167,8 +168,8 @@ fn cluster_status_shows_leader_and_nodes() {
     let shown = text(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     assert!(
-        shown.starts_with(
-            "cluster warren, leader node2, term 3, level 2, applied index 17, this node may route: yes\n"
+        shown.contains(
+            "\ncluster warren, leader node2, term 3, level 11, applied index 17, this node may route: yes\n"
         ),
         "{shown}"
     );
@@ -208,12 +209,11 @@ fn join_warns_about_untrusted_ca() {
     let cluster = Cluster {
         node: "node1".into(),
         leader: Some("node1".into()),
-        authorities: Some(vec!["00".into()]),
+        authorities: vec!["00".into()],
         members: vec![member("node1", "127.0.0.1:1")],
         ..Cluster::default()
     };
     let server = MockServer::start([
-        ("/api/cluster-name", 200, r#"{"name":"c"}"#),
         ("/api/cluster", 200, canned(cluster)),
         ("/api/ring", 200, canned(Ring::default())),
     ]);
@@ -558,12 +558,12 @@ fn failed_login_hints_at_intended_password_option() {
 
 #[test]
 fn unfinished_upgrade_does_not_suggest_another_node() {
-    let refusal = r#"{"reason":"this operation requires feature level 11"}"#;
+    let refusal = r#"{"reason":"this operation requires feature level 12"}"#;
     let server = MockServer::start([("/api/", 503, refusal)]);
     let output = server.run(&["limit", "set", "max-bytes", "1", "--vhost", "team"]);
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(69), "{stderr}");
-    assert!(stderr.ends_with("feature level 11\n"), "{stderr}");
+    assert!(stderr.ends_with("feature level 12\n"), "{stderr}");
 }
 
 #[test]

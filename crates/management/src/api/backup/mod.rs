@@ -33,12 +33,9 @@ async fn create(
     let is_permitted = move || caller.principal.is_administrator(&table.read());
     // A disconnect cannot stop the copying of the table, so it must not release that copy's permit.
     let begun = tokio::spawn(async move { Backup::begin(node.admin(), &scope, &actor).await });
-    let mut backup = begun
+    let backup = begun
         .await
         .map_err(|error| Error::unavailable(error.to_string()))??;
-    if !parameters.is_true("ttls") {
-        backup.omit_ttls();
-    }
     let (client, parts) = mpsc::channel(1);
     tokio::spawn(async move {
         let last = backup.send(export_definitions, &client).await;
@@ -87,9 +84,7 @@ impl From<BackupError> for Error {
         let reason = error.to_string();
         match error {
             BackupError::NoVhost(_) | BackupError::NoQueue(..) => Self::not_found(reason),
-            BackupError::Level { .. }
-            | BackupError::NotDurable(_)
-            | BackupError::NamelessQueue(_) => Self::bad_request(reason),
+            BackupError::NotDurable(_) | BackupError::NamelessQueue(_) => Self::bad_request(reason),
             BackupError::Busy(_)
             | BackupError::Definitions(_)
             | BackupError::NoQuorum(_)

@@ -7,10 +7,7 @@ use crate::route::query::Query;
 use crate::route::{Budget, Route, post};
 
 const OPTIONS: [Query; 3] = [
-    Query::flag(
-        "ttls",
-        "Include the TTLs under which messages were published, as in format 2",
-    ),
+    Query::flag("ttls", "Has no effect: a backup always includes the TTLs"),
     Query::text(
         "vhost",
         "Include only the definitions and messages of this virtual host",

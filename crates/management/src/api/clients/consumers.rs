@@ -17,7 +17,7 @@ use warren_node::{
     NodeResponses,
 };
 
-/// A consumer's number, channel and tag. The stream protocol and older releases report no number.
+/// A consumer's number, channel and tag. The stream protocol reports no number.
 pub(crate) type ConsumerKey = (Option<u32>, u16, String);
 
 const CONSUMERS: ConnectionRows<ConsumerKey> = ConnectionRows {

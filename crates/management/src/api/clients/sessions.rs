@@ -24,7 +24,6 @@ pub(crate) async fn list_by_connection(
 }
 
 async fn sessions_of(node: &Node, conn: &NodeConnection) -> Result<Vec<SessionInfo>, Error> {
-    // The node of any other connection may run a release that does not know the request.
     if conn.info.protocol != ClientProtocol::Amqp10 {
         return Ok(Vec::new());
     }

@@ -16,9 +16,9 @@ impl From<LostShardError> for Error {
     fn from(error: LostShardError) -> Self {
         match error {
             LostShardError::NoSuchShard(_) => Self::not_found(error.to_string()),
-            LostShardError::NotLost { .. }
-            | LostShardError::NoSurvivor(_)
-            | LostShardError::NotUpgraded => Self::bad_request(error.to_string()),
+            LostShardError::NotLost { .. } | LostShardError::NoSurvivor(_) => {
+                Self::bad_request(error.to_string())
+            }
             LostShardError::Refused(refusal) => refusal.into(),
             LostShardError::Unavailable(_) => Self::unavailable(error.to_string()),
         }

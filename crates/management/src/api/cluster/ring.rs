@@ -34,9 +34,9 @@ pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Jso
             up: cluster.is_up(member.id),
             incarnation: member.incarnation.0,
             zone: profile.zone,
-            weight: Some(profile.weight),
+            weight: profile.weight,
             shards_owned: cluster.shards_led(member.id),
-            shards_placed: Some(table.placed_on(member.id).count()),
+            shards_placed: table.placed_on(member.id).count(),
         }
     });
     let overrides = replicas::leadership_overrides(&table)
@@ -47,7 +47,7 @@ pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Jso
     Json(Ring {
         epoch: directory.epoch(),
         shards: cluster.shards.len(),
-        default_replicas: Some(table.default_replicas()),
+        default_replicas: table.default_replicas(),
         shards_per_node: table
             .ring_settings()
             .map_or(0, |settings| settings.shards_per_node),
@@ -111,18 +111,18 @@ fn placement(
     });
     Placement {
         shard: shard.id.0,
-        state: Some(match shard.state {
+        state: match shard.state {
             ShardState::Running => ring::ShardState::Running,
             ShardState::Degraded => ring::ShardState::Degraded,
             ShardState::Unreachable => ring::ShardState::Unreachable,
             ShardState::NoLeader => ring::ShardState::NoLeader,
             ShardState::NoQuorum => ring::ShardState::NoQuorum,
-        }),
+        },
         lost: shard.loss.is_ok(),
         leader: shard.leader.and_then(name),
         preferred_leader: preferred.and_then(name),
         replicas: (!placed.is_empty()).then_some(placed),
-        members: Some(members.collect()),
+        members: members.collect(),
         pinned_to: table.pinned_leader(shard.id).map(|node| node.name.clone()),
         lag: lag(cluster, shard),
         queues: with_queues.then(|| table.queues_in(shard.id)),
@@ -132,8 +132,7 @@ fn placement(
 /// Returns the number of log entries that the slowest running replica lacks, or `None` if no leader
 /// reports it.
 fn lag(cluster: &Availability, shard: &ShardHealth) -> Option<u64> {
-    let lags = cluster.reports.get(shard.leader?)?.replica_lags.as_ref()?;
-    let lags = lags.iter();
+    let lags = cluster.reports.get(shard.leader?)?.replica_lags.iter();
     let lags = lags.filter(|lag| lag.shard == shard.id.0 && cluster.is_up(NodeId(lag.node)));
     Some(lags.map(|lag| lag.entries).max().unwrap_or(0))
 }

@@ -48,7 +48,7 @@ pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> 
             amqp: record.map(|record| reachable_address(&record.amqp, &record.address)),
             http: record.map(|record| reachable_address(&record.http, &record.address)),
             up: cluster.is_up(member.node),
-            serves_clients: Some(process.is_some_and(|process| process.is_serving)),
+            serves_clients: process.is_some_and(|process| process.is_serving),
             absent: table.is_absent(member.node),
             linked: member.linked,
             voter: member.voter,
@@ -68,15 +68,15 @@ pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> 
     Json(Cluster {
         cluster: status.cluster.map(|cluster| format!("{cluster:032x}")),
         node: status.name.clone(),
-        verdict: Some(verdict),
+        verdict,
         leader: leader.map(|leader| leader.name.clone()),
         term: status.term,
         applied_index: status.applied_index,
         committed_index: status.committed_index,
         level: status.level.0,
         lease_held: status.has_lease,
-        authorities: Some(node.peer_tls().authorities().to_vec()),
-        shared_settings: Some(shared_settings(node.config())),
+        authorities: node.peer_tls().authorities().to_vec(),
+        shared_settings: shared_settings(node.config()),
         members: members.collect(),
     })
 }

@@ -228,8 +228,10 @@ async fn commit_definitions(
     }
     for _ in 0..ATTEMPTS_MAX {
         // A deletion that is still on its way into the log must precede the comparison.
-        let barrier = Command::barrier_at(node.metadata().table().level(), "/", node.own_session());
-        let passed = node.metadata().propose(barrier, IMPORT_TIMEOUT).await;
+        let passed = node
+            .metadata()
+            .propose(Command::Barrier, IMPORT_TIMEOUT)
+            .await;
         passed.map_err(|error| Error::unavailable(format!("nothing was imported: {error}")))?;
         let (proposer, actor, listed) = (node.clone(), actor.clone(), all.clone());
         // Copying and encoding a large import would hold up the client connections of this thread.

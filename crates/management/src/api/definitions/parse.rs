@@ -159,7 +159,6 @@ pub(super) fn parse_definitions(
     });
     all.extend(policies.into_iter().flatten());
     all.extend(commands_to_definitions(limits));
-    let level = node.metadata().table().level();
     let parameters = parser.parse_list("parameters", |body| {
         let parameter = ParameterKey {
             vhost: checked_name(body, "vhost")?,
@@ -167,7 +166,7 @@ pub(super) fn parse_definitions(
             name: name_field(body)?,
         };
         let author = parse_author(parameter.clone(), body)?;
-        let commands = parameters::parse_parameter(parameter, PolicySource::Export, body, level)?;
+        let commands = parameters::parse_parameter(parameter, PolicySource::Export, body)?;
         Ok(commands_to_definitions(commands).chain(author))
     });
     all.extend(parameters.into_iter().flatten());

@@ -8,9 +8,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use warren_model::Definition;
 use warren_model::command::Destination;
 use warren_model::update::ArgumentUpdate;
-use warren_model::{Definition, FeatureLevel};
 use warren_routing::Table;
 
 /// The field that holds their AMQP encoding, in base64.
@@ -66,7 +66,7 @@ impl PreviousArguments {
 
     /// Repeats the last update of each object that the import creates. Existing objects stay as they are.
     pub(super) fn append_to(mut self, table: &Table, definitions: &mut Vec<Definition>) {
-        if self.0.is_empty() || table.level() < FeatureLevel::ARGUMENT_UPDATES {
+        if self.0.is_empty() {
             return;
         }
         let updates = Vec::from_iter(

@@ -23,7 +23,6 @@ use serde_json::{Map, Value as Json};
 use std::collections::{HashMap, HashSet};
 use warren_definitions::objects::{MQTT, QUEUE_TYPE, is_built_in, normalize_queue_type, translate};
 use warren_model::Definition;
-use warren_model::FeatureLevel;
 use warren_model::command::{Binding, DeclareExchange, Destination};
 use warren_model::mqtt::queues::{QueueKind, RABBITMQ_WILL_PREFIX};
 use warren_node::Node;
@@ -189,8 +188,7 @@ impl ImportedObjects {
         };
         let has_exchange = |name: &String| {
             is_predeclared(name)
-                || (table.level() >= FeatureLevel::SYSTEM_EXCHANGES
-                    && system_exchanges(vhost).contains(&name.as_str()))
+                || system_exchanges(vhost).contains(&name.as_str())
                 || (name == warren_routing::EVENT_EXCHANGE
                     && table.event_vhost().as_ref() == Some(vhost))
                 || is_imported(&self.exchanges, name)

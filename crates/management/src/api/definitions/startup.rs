@@ -34,7 +34,6 @@ use warren_node::audit::Actor;
 
 /// How long a node leaves an import to the node whose turn precedes its own.
 const TURN: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A definitions file that is malformed, or that the cluster refuses.
@@ -271,15 +270,18 @@ pub async fn import_files(
     for file in files {
         loop {
             while !node.metadata().wait_routable(Duration::from_secs(10)).await {}
+            let version = node.metadata().table().version();
             let pending = file.pending_links(node);
             let result = if pending.as_ref().is_some_and(BTreeSet::is_empty) {
                 tracing::info!(file = file.name, "definitions are already imported");
                 waiting_since = None;
                 file.restore_transient(node).await
-            } else if waiting_since.get_or_insert_with(Instant::now).elapsed()
-                < time_until_turn(node)
+            } else if let left = time_until_turn(node)
+                .saturating_sub(waiting_since.get_or_insert_with(Instant::now).elapsed())
+                && !left.is_zero()
             {
-                sleep(POLL_INTERVAL).await;
+                // Another node may import the file, or go down and lose its turn.
+                node.metadata().wait_applied(version + 1, left).await;
                 continue;
             } else if let Some(pending) = &pending {
                 file.complete_import(node, pending).await

@@ -95,7 +95,7 @@ async fn build_scratch_table(
     table
 }
 
-/// Records the queues and policies whose message groups would not take effect. Applying an import does
+/// Records the queues whose message groups would not take effect. Applying an import does
 /// not check that.
 pub(super) async fn check_grouping(
     node: &Node,
@@ -111,16 +111,10 @@ pub(super) async fn check_grouping(
         tokio::task::yield_now().await;
         let table = node.metadata().table().read();
         for definition in chunk {
-            let checked = if let Definition::Policy(policy) = definition {
-                table.check_policy_grouping(policy)
-            } else if let Definition::Queue(queue) = definition
+            if let Definition::Queue(queue) = definition
                 && !was_ignored(queue)
+                && let Err(refusal) = table.check_queue_grouping(queue)
             {
-                table.check_queue_grouping(queue)
-            } else {
-                continue;
-            };
-            if let Err(refusal) = checked {
                 refusals.add_definition(definition, &refusal);
             }
         }

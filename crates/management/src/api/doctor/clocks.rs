@@ -52,8 +52,7 @@ mod tests {
             },
             ..NodeInfo::default()
         };
-        let older_release = serde_json::from_str("{}").unwrap();
-        let reports = vec![report(900), report(-7_199_990), older_release];
+        let reports = vec![report(900), report(-7_199_990), NodeInfo::default()];
         let mut findings = Findings::new(false);
         check(&running(reports), &mut findings);
         let [only] = &findings.into_sorted()[..] else {

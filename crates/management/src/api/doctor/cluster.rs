@@ -206,7 +206,7 @@ fn check_links(
 
 fn check_lag(cluster: &Availability, member: &Member, findings: &mut Findings) {
     let reports = cluster.running().map(|(_, report)| report);
-    let lags = reports.flat_map(|report| report.replica_lags.iter().flatten());
+    let lags = reports.flat_map(|report| &report.replica_lags);
     let lags = lags.filter(|lag| lag.node == member.id.0 && lag.is_behind);
     let lags: Vec<u64> = lags.map(|lag| lag.entries).collect();
     let Some(&worst) = lags.iter().max() else {
@@ -290,11 +290,11 @@ pub(super) mod tests {
             is_behind,
         };
         let leader = NodeInfo {
-            replica_lags: Some(vec![
+            replica_lags: vec![
                 lag(0, 2, 900, true),
                 lag(1, 2, 70, true),
                 lag(0, 3, 5, false),
-            ]),
+            ],
             ..NodeInfo::default()
         };
         let cluster = running(vec![leader, NodeInfo::default(), NodeInfo::default()]);

@@ -5,10 +5,10 @@
 use crate::auth::access::{self, Access};
 use crate::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
-use warren_links::{Destination, POLICY_KEYS, Parameter, Uris};
+use warren_links::{POLICY_KEYS, Parameter};
+use warren_model::Command;
 use warren_model::author::{Author, Authored, AuthoredChange};
 use warren_model::command::{ParameterKey, Policy};
-use warren_model::{Command, FeatureLevel};
 use warren_node::Node;
 
 /// Fails unless `caller` may start `parameter`, which is defined in `vhost`.
@@ -22,26 +22,7 @@ pub(super) async fn check_permissions(
     let checked = node.access().check_link(&caller.principal, &requirements);
     checked
         .await
-        .map_err(|error| Error::bad_request(error.to_string()))?;
-    if !caller.is_administrator() && !records_authors(node) && uses_unknown_names(parameter) {
-        return Err(Error::unavailable(
-            "until all nodes are upgraded, only an administrator can start this link, because older nodes cannot restrict it to its author's rights",
-        ));
-    }
-    Ok(())
-}
-
-/// Returns whether messages or policies decide which objects of this cluster a link uses.
-fn uses_unknown_names(parameter: &Parameter) -> bool {
-    let has_local = |uris: &Uris| uris.iter().any(|uri| uri.address.is_none());
-    match parameter {
-        Parameter::Shovel(shovel) => {
-            matches!(shovel.destination, Destination::Exchange { .. })
-                && has_local(&shovel.destination_uris)
-        }
-        Parameter::Upstream(upstream) => has_local(&upstream.uris),
-        Parameter::UpstreamSet => false,
-    }
+        .map_err(|error| Error::bad_request(error.to_string()))
 }
 
 /// Returns the author of the current request's changes.
@@ -101,7 +82,7 @@ pub(crate) async fn put_policy(
     let author = author_of(node, caller).await?;
     let change = AuthoredChange::Policy(policy);
     check_limits(node, &author, &change).await?;
-    Ok(with_author(node, author, change))
+    Ok(with_author(author, change))
 }
 
 /// Fails if `author` is not an administrator and the change would exceed a limit on links.
@@ -116,14 +97,7 @@ pub(super) async fn check_limits(
         .map_err(|error| Error::bad_request(error.to_string()))
 }
 
-/// Returns the command that makes a change, and records its author if all nodes support that.
-pub(super) fn with_author(node: &Node, author: Author, change: AuthoredChange) -> Command {
-    match records_authors(node) {
-        true => Command::Authored(Box::new(Authored { author, change })),
-        false => change.into(),
-    }
-}
-
-fn records_authors(node: &Node) -> bool {
-    node.metadata().table().level() >= FeatureLevel::LINK_AUTHORS
+/// Returns the command that makes a change, and records its author.
+pub(super) fn with_author(author: Author, change: AuthoredChange) -> Command {
+    Command::Authored(Box::new(Authored { author, change }))
 }

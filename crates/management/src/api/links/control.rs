@@ -11,13 +11,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::Value;
-use warren_links::{
-    Link, LinkId, LinkKind, Parameter, Runner, hide_credentials, plan, unsupported_form,
-};
+use warren_links::{Link, LinkId, LinkKind, Parameter, Runner, hide_credentials, plan};
+use warren_model::Command;
 use warren_model::author::{Author, AuthoredChange};
 use warren_model::command::ParameterKey;
 use warren_model::link::{LinkAction, LinkChange, ProgressChange, is_startable};
-use warren_model::{Command, FeatureLevel};
 use warren_node::Node;
 
 /// The parameter component that a route manages.
@@ -35,19 +33,9 @@ impl Component {
 }
 
 /// Returns the command that starts a shovel or upstream with the rights of `author`.
-pub(super) fn start(
-    node: &Node,
-    author: Author,
-    parameter: ParameterKey,
-    action: LinkAction,
-) -> Command {
+pub(super) fn start(author: Author, parameter: ParameterKey, action: LinkAction) -> Command {
     let change = AuthoredChange::Link(LinkChange { parameter, action });
-    authorize::with_author(node, author, change)
-}
-
-/// Names a part of a parameter with which an older node that took over the link would not run it.
-pub(super) fn unsupported_option(node: &Node, value: &Value) -> Option<&'static str> {
-    unsupported_form(value, node.metadata().table().level())
+    authorize::with_author(author, change)
 }
 
 /// Validates and authorizes a parameter that is about to be set. If it defines links, returns the
@@ -66,9 +54,9 @@ pub(crate) async fn put_commands(
     authorize::check_limits(node, &author, &put).await?;
     Ok(Some(if is_startable(&key.component) {
         let action = LinkAction::Start { value };
-        vec![put.into(), start(node, author, key.clone(), action)]
+        vec![put.into(), start(author, key.clone(), action)]
     } else {
-        vec![authorize::with_author(node, author, put)]
+        vec![authorize::with_author(author, put)]
     }))
 }
 
@@ -88,16 +76,6 @@ async fn check_start(
         .check_allowed(&node.settings().links)
         .map_err(invalid)?;
     authorize::check_permissions(node, access, &key.vhost, &parameter).await?;
-    if node.metadata().table().level() < FeatureLevel::LINKS {
-        return Err(Error::unavailable(
-            "shovels and federation require a newer release on all nodes",
-        ));
-    }
-    if let Some(option) = unsupported_option(node, value) {
-        return Err(Error::unavailable(format!(
-            "{option} requires a newer release on all nodes; complete the upgrade first"
-        )));
-    }
     Ok(Some(parameter))
 }
 
@@ -135,7 +113,7 @@ pub(crate) async fn resume(
         if !access.is_administrator() {
             authorize::check_limits(&node, &author, &resume).await?;
         }
-        propose_change(&node, authorize::with_author(&node, author, resume)).await?;
+        propose_change(&node, authorize::with_author(author, resume)).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -172,10 +150,7 @@ pub(crate) async fn pause(
 ) -> Result<StatusCode, Error> {
     let key = component.key(names);
     stored_value(&node, &key)?;
-    // Below this level, everything is paused.
-    if node.metadata().table().level() >= FeatureLevel::LINKS {
-        propose_change(&node, pause_command(key)).await?;
-    }
+    propose_change(&node, pause_command(key)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -222,16 +197,10 @@ pub(crate) async fn edit_shovel(
     stored_value(&node, &key)?;
     let state = node.metadata().table().read().link_state(&key);
     let commands = if state.is_some_and(|state| !state.paused) {
-        [
-            put.into(),
-            start(&node, author, key, LinkAction::Start { value }),
-        ]
+        [put.into(), start(author, key, LinkAction::Start { value })]
     } else {
         // Pause first, because the new value may be an earlier one that still counts as started.
-        [
-            pause_command(key),
-            authorize::with_author(&node, author, put),
-        ]
+        [pause_command(key), authorize::with_author(author, put)]
     };
     for command in commands {
         propose_change(&node, command).await?;

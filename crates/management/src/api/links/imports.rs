@@ -9,7 +9,7 @@ use warren_links::Parameter;
 use warren_model::author::Author;
 use warren_model::command::ParameterKey;
 use warren_model::link::{LinkAction, is_startable};
-use warren_model::{Command, Definition, FeatureLevel};
+use warren_model::{Command, Definition};
 use warren_node::Node;
 use warren_node::audit::Actor;
 
@@ -82,7 +82,7 @@ impl ImportedLinks {
                     let action = LinkAction::Start {
                         value: value.clone(),
                     };
-                    let start = control::start(node, author, key.clone(), action);
+                    let start = control::start(author, key.clone(), action);
                     links.starts.insert(key.clone(), start);
                 }
             }
@@ -156,18 +156,9 @@ impl StartPolicy {
             .parameter_author(key)
             .filter(|_| is_unchanged)
             .cloned();
-        let has_links = table.level() >= FeatureLevel::LINKS;
         drop(table);
         if keeps_state || !is_startable(&key.component) {
             Decision::Leave
-        } else if !has_links {
-            Decision::Note(
-                "paused: shovels and federation require a newer release on all nodes; resume it after the upgrade".to_owned(),
-            )
-        } else if let Some(option) = control::unsupported_option(node, &json) {
-            Decision::Note(format!(
-                "paused: {option} requires a newer release on all nodes; resume it after the upgrade"
-            ))
         } else if should_start && (self.includes_unstarted || !is_unchanged) {
             Decision::Start { recorded_author }
         } else {

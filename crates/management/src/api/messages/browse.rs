@@ -26,7 +26,7 @@ use warren_model::QueueRef;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
 use warren_node::audit;
-use warren_node::browse::{self, QueueOperationError, Selection};
+use warren_node::browse::{self, Selection};
 use warren_protocol::Properties;
 use warren_queue::death::DeathOrigin;
 use warren_queue::delivery_state::DeathReason;
@@ -86,13 +86,7 @@ pub(crate) async fn search(
 ) -> Result<Json<Value>, Error> {
     let mut page = MessagePage::new(&parameters, &node)?;
     let mut scan = QueueScan::start(node, login, names, MessageSet::Ready, &parameters).await?;
-    // Clients take a successful search as proof that no node ignores the selection of a move.
-    if !scan.browser.supports_selection() {
-        return Err(QueueOperationError::Unsupported.into());
-    }
     scan.selection = selection::parse(&body, &[])?;
-    // Such a search has a count of 0, so no step of the scan would refuse a newer condition.
-    scan.browser.selector_for(&scan.selection)?;
     scan.fill(&mut page).await?;
     let from = scan.rest();
     let mut response =

@@ -6,8 +6,8 @@
 //! 0 has no room unless it has consumers.
 //!
 //! Another request or a publisher can take the measured room, so a queue's leader has the last word; see
-//! [`Displacement`]. The measurement keeps the messages in order, paces a request to the target's
-//! consumers, and is the only check before feature level 11.
+//! [`Displacement`]. The measurement keeps the messages in order, and paces a request to the
+//! target's consumers.
 //!
 //! Cost: nothing for other targets. Otherwise one request to the target's leader for each batch.
 

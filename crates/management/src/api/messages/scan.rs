@@ -39,10 +39,7 @@ impl From<QueueOperationError> for Error {
                 Self::new(StatusCode::CONFLICT, "conflict", error.to_string())
             }
             QueueOperationError::TargetFull => room::target_full(&error.to_string()),
-            // Not 503, because a retry through a node of an earlier release would lose the messages.
-            QueueOperationError::TargetDeduplicates => Self::bad_request(error.to_string()),
-            QueueOperationError::Unsupported
-            | QueueOperationError::TimedOut
+            QueueOperationError::TimedOut
             | QueueOperationError::Recovered
             | QueueOperationError::TargetRefused => Self::unavailable(error.to_string()),
         }
@@ -244,8 +241,7 @@ impl QueueScan {
 
     /// Adds the selected messages to a page, until it is full.
     pub(super) async fn fill(&mut self, page: &mut MessagePage) -> Result<(), Error> {
-        // A node of an earlier release would ignore an id, and move all messages.
-        let has_ids = self.set == MessageSet::Ready && self.browser.supports_selection();
+        let has_ids = self.set == MessageSet::Ready;
         self.limit = Some(page.count.into());
         while page.has_room()
             && let Some(batch) = self.next_batch(SearchPurpose::Read).await?

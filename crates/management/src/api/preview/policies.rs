@@ -1,7 +1,4 @@
 //! Previews setting or deleting one policy.
-//!
-//! These have routes of their own. An earlier release would ignore a `dry_run` parameter of the `PUT`
-//! or `DELETE`, and make the change.
 
 use super::{ChangeSet, preview};
 use crate::api::links::authorize;
@@ -21,7 +18,7 @@ pub(super) async fn put(
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: JsonBody,
 ) -> Result<Json<Preview>, Error> {
-    let policy = requested_policy(&node, kind, vhost, name, &body)?;
+    let policy = requested_policy(kind, vhost, name, &body)?;
     let mut proposed = node
         .metadata()
         .table()

@@ -16,7 +16,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use warren_model::command::{DeclareExchange, DeclareQueue, Destination};
 use warren_model::update::ArgumentUpdate;
-use warren_model::{Definition, FeatureLevel, QueueSettings};
+use warren_model::{Definition, QueueSettings};
 use warren_node::Node;
 use warren_queue::preview::Restriction;
 use warren_routing::{
@@ -38,7 +38,6 @@ pub(super) struct Proposal {
     extended: BTreeSet<String>,
     /// The names that the author of the change is responsible for, or `None` for all.
     scope: Option<Pattern>,
-    level: FeatureLevel,
 }
 
 /// An existing queue or exchange.
@@ -116,7 +115,6 @@ impl Proposal {
                 cut_off: BTreeSet::new(),
                 extended: BTreeSet::new(),
                 scope: scope.cloned(),
-                level: table.level(),
             }
         })
     }
@@ -328,7 +326,7 @@ impl Proposal {
             && returns_dead_letters(&after, &queue.name);
         after.dead_letters.take_if(|_| may_cycle);
         let stays = !self.deleted.contains(&target);
-        let own = Restriction::of(&before, stays.then_some(&after), self.level);
+        let own = Restriction::of(&before, stays.then_some(&after));
         let restriction = match arrivals {
             Some((messages, bytes)) => own
                 .unwrap_or_default()

@@ -11,10 +11,9 @@ use axum::http::StatusCode;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use warren_model::Command;
 use warren_model::command::ParameterKey;
 use warren_model::link::{LinkAction, LinkChange, RestoredLink, StreamPosition, is_startable};
-use warren_model::{Command, FeatureLevel};
-use warren_node::restore::RestoreError;
 use warren_routing::{LinkProgress, Table};
 
 const FIELD: &str = "progress";
@@ -55,9 +54,6 @@ pub(super) async fn restore(
     _: Options,
     list: QueueList,
 ) -> Result<StatusCode, Error> {
-    if node.metadata().table().read().level() < FeatureLevel::COMPLETE_RESTORES {
-        return Err(RestoreError::Unsupported.into());
-    }
     let rows = list
         .definitions
         .as_ref()

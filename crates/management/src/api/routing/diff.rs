@@ -54,7 +54,7 @@ pub(crate) async fn diff(
         http: table
             .node(*id)
             .map(|member| reachable_address(&member.http, &member.address)),
-        ring_epoch: summary.as_ref().and_then(|summary| summary.ring_epoch),
+        ring_epoch: summary.as_ref().map(|summary| summary.ring_epoch),
         applied_index: summary.as_ref().map(|summary| summary.index),
         digest: summary
             .as_ref()

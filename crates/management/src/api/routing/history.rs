@@ -10,10 +10,8 @@ use time::format_description::well_known::Rfc3339;
 use warren_api_types::changes::{
     ChangedObject, RoutingChange, RoutingChangeSummary, RoutingHistory, RoutingNetChange,
 };
-use warren_model::FeatureLevel;
 use warren_model::change::Cause;
 use warren_model::units::Quantity;
-use warren_node::Node;
 use warren_routing::changes::{
     Change, ChangeError, ChangeFilter, ChangeReader, ObjectChange, ObjectPage, Paging, RangeEnd,
     kind_name,
@@ -27,7 +25,6 @@ pub(crate) async fn history(
     State(node): NodeState,
     parameters: QueryParams,
 ) -> Result<Json<RoutingHistory>, Error> {
-    require_history(&node)?;
     let (filter, paging) = (
         parse_filter(&parameters, node.now_ms())?,
         parse_paging(&parameters)?,
@@ -55,15 +52,6 @@ pub(crate) async fn history(
         })
     });
     Ok(Json(response.await?))
-}
-
-pub(super) fn require_history(node: &Node) -> Result<(), Error> {
-    if node.metadata().table().level() >= FeatureLevel::ROUTING_HISTORY {
-        return Ok(());
-    }
-    Err(Error::precondition_failed(
-        "the routing history requires a newer release on all nodes",
-    ))
 }
 
 impl From<ChangeError> for Error {

@@ -1,6 +1,6 @@
 //! `POST /api/routing/history/{id}/undo`: reverses a change, or shows what that would do.
 
-use super::history::{describe_object, require_history};
+use super::history::describe_object;
 use crate::api::preview::{ChangeSet, preview};
 use crate::auth::access;
 use crate::error::Error;
@@ -18,7 +18,6 @@ pub(crate) async fn undo(
     PathParams(id): PathParams<String>,
     parameters: QueryParams,
 ) -> Result<Json<RoutingUndo>, Error> {
-    require_history(&node)?;
     let id: u64 = id
         .parse()
         .map_err(|_| Error::not_found(format!("no change '{id}' in the routing history")))?;

@@ -13,8 +13,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
+use warren_model::Command;
 use warren_model::command::{UserLimit, VhostLimit};
-use warren_model::{Command, FeatureLevel};
 use warren_node::Node;
 use warren_routing::{Limits, Table};
 
@@ -108,18 +108,13 @@ pub(crate) fn parse_vhost_limits(vhost: &str, value: &Value) -> Result<Vec<Comma
     parse_limits_object(value)?.iter().map(set).collect()
 }
 
-/// Returns commands that set the limits listed in a `vhost-limits` parameter and clear all others
-/// that a cluster at `level` can have.
-pub(crate) fn parse_limits_parameter(
-    vhost: &str,
-    value: &Value,
-    level: FeatureLevel,
-) -> Result<Vec<Command>, Error> {
+/// Returns commands that set the limits listed in a `vhost-limits` parameter and clear all others.
+pub(crate) fn parse_limits_parameter(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
     let mut all = parse_vhost_limits(vhost, value)?;
     let named = parse_limits_object(value)?;
     let others = VHOST_LIMITS
         .iter()
-        .filter(|(name, limit)| !named.contains_key(*name) && limit.level() <= level);
+        .filter(|(name, _)| !named.contains_key(*name));
     all.extend(others.map(|(_, limit)| Command::SetVhostLimit {
         vhost: vhost.to_owned(),
         limit: *limit,
@@ -237,17 +232,12 @@ pub(crate) async fn delete_vhost(
 ) -> Result<StatusCode, Error> {
     vhosts::check_exists(&node.metadata().table().read(), &vhost)?;
     let (limit, value) = (parse_limit_name(&VHOST_LIMITS, &name)?, None);
-    if limit.level() <= node.metadata().table().level() {
-        propose_change(
-            &node,
-            Command::SetVhostLimit {
-                vhost,
-                limit,
-                value,
-            },
-        )
-        .await?;
-    }
+    let clear = Command::SetVhostLimit {
+        vhost,
+        limit,
+        value,
+    };
+    propose_change(&node, clear).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -283,12 +273,12 @@ mod tests {
             std::slice::from_ref(&max_queues)
         );
         assert_eq!(
-            parse_limits_parameter("v", &input, FeatureLevel(10)).unwrap(),
-            [max_queues, set(VhostLimit::MaxConnections, None)]
-        );
-        assert_eq!(
-            parse_limits_parameter("v", &input, FeatureLevel(11)).unwrap()[2..],
-            [set(VhostLimit::MaxBytes, None)]
+            parse_limits_parameter("v", &input).unwrap(),
+            [
+                max_queues,
+                set(VhostLimit::MaxConnections, None),
+                set(VhostLimit::MaxBytes, None)
+            ]
         );
         assert!(parse_vhost_limits("v", &json!([])).unwrap().is_empty());
         for bad in [

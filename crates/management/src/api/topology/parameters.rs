@@ -23,9 +23,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
+use warren_model::Command;
 use warren_model::command::ParameterKey;
 use warren_model::link::{MIGRATION_OPTIONS, UPSTREAM_SET, is_startable};
-use warren_model::{Command, FeatureLevel};
 use warren_node::Node;
 use warren_protocol::MAX_NESTING;
 use warren_routing::{MIGRATING_QUEUE, Table};
@@ -66,7 +66,6 @@ pub(crate) fn parse_parameter(
     parameter: ParameterKey,
     origin: PolicySource,
     body: &JsonBody,
-    level: FeatureLevel,
 ) -> Result<Vec<Command>, Error> {
     let value = body.required("value")?;
     let ParameterKey {
@@ -83,7 +82,7 @@ pub(crate) fn parse_parameter(
         vhosts::COMPONENT => Err(Error::bad_request(
             "virtual host metadata is set under /api/vhosts, not as a parameter",
         )),
-        limits::COMPONENT => limits::parse_limits_parameter(vhost, value, level),
+        limits::COMPONENT => limits::parse_limits_parameter(vhost, value),
         policies::OPERATOR_COMPONENT => {
             let Value::Object(fields) = value else {
                 return Err(Error::bad_request(
@@ -119,10 +118,10 @@ pub(crate) fn check_value_depth(body: &JsonBody) -> Result<(), Error> {
 }
 
 /// Returns the commands that delete a parameter.
-fn delete_commands(parameter: ParameterKey, level: FeatureLevel) -> Result<Vec<Command>, Error> {
+fn delete_commands(parameter: ParameterKey) -> Result<Vec<Command>, Error> {
     match parameter.component.as_str() {
         limits::COMPONENT => {
-            limits::parse_limits_parameter(&parameter.vhost, &Value::Object(Map::new()), level)
+            limits::parse_limits_parameter(&parameter.vhost, &Value::Object(Map::new()))
         }
         policies::OPERATOR_COMPONENT => Ok(vec![Command::DeletePolicy {
             vhost: parameter.vhost,
@@ -221,8 +220,7 @@ pub(crate) async fn put(
     let parameter = parameter_key(names);
     let existed = authorize_and_check_exists(&node, &access, &parameter)?;
     check_value_depth(&body)?;
-    let level = node.metadata().table().level();
-    let commands = parse_parameter(parameter.clone(), PolicySource::Request, &body, level)?;
+    let commands = parse_parameter(parameter.clone(), PolicySource::Request, &body)?;
     let value = body.0.get("value").unwrap_or(&Value::Null);
     let of_link = put_commands(&node, &access, &parameter, value).await?;
     check_edit_keeps_backlog(&node, &parameter, value).await?;
@@ -241,7 +239,7 @@ pub(crate) async fn delete(
     if !authorize_and_check_exists(&node, &access, &parameter)? {
         return Err(parameter_not_found(&parameter));
     }
-    for command in delete_commands(parameter, node.metadata().table().level())? {
+    for command in delete_commands(parameter)? {
         propose_change(&node, command).await?;
     }
     Ok(StatusCode::NO_CONTENT)

@@ -117,7 +117,7 @@ pub(crate) async fn put(
     body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
     let existed = find_policy(&node, kind, &vhost, &name).is_ok();
-    let policy = requested_policy(&node, kind, vhost, name, &body)?;
+    let policy = requested_policy(kind, vhost, name, &body)?;
     let headers = effects::without_effect_header(&Definition::Policy(policy.clone()));
     let put = authorize::put_policy(&node, &access, policy).await?;
     propose_change(&node, put).await?;
@@ -127,15 +127,9 @@ pub(crate) async fn put(
 pub(crate) async fn delete(
     State(node): NodeState,
     Extension(kind): Extension<PolicyKind>,
-    Extension(access): Extension<Access>,
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     find_policy(&node, kind, &vhost, &name)?;
-    node.access().check_no_forbidden_binding(
-        &node.metadata().table().read(),
-        &access.principal,
-        &vhost,
-    )?;
     let operator = kind.is_operator();
     let delete = Command::DeletePolicy {
         vhost,
@@ -148,19 +142,13 @@ pub(crate) async fn delete(
 
 /// Parses and validates the policy that a request sets.
 pub(crate) fn requested_policy(
-    node: &Node,
     kind: PolicyKind,
     vhost: String,
     name: String,
     body: &JsonBody,
 ) -> Result<Policy, Error> {
     check_name("policy name", &name)?;
-    let policy = parse_policy(kind, PolicySource::Request, vhost, name, body)?;
-    node.metadata()
-        .table()
-        .read()
-        .check_policy_grouping(&policy)?;
-    Ok(policy)
+    parse_policy(kind, PolicySource::Request, vhost, name, body)
 }
 
 pub(crate) fn find_policy(

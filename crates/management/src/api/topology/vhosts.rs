@@ -2,8 +2,8 @@
 
 use crate::api::cluster::availability::nodes_up;
 use crate::api::cluster::nodes::find_node;
-use crate::api::{propose_change, propose_change_as, users};
-use crate::auth::access::{Access, current_actor};
+use crate::api::{propose_change, users};
+use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::growth::{GrowthTracker, RateScope};
 use crate::json::stats;
@@ -20,16 +20,14 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use warren_definitions::objects::UNSET;
 use warren_model::command::{ParameterKey, Permission, VhostDetails};
-use warren_model::{Command, FeatureLevel, NodeId};
-use warren_node::audit::Actor;
+use warren_model::{Command, NodeId};
 use warren_node::{Node, VhostTotals};
 use warren_routing::{Table, queue_types, tracing_key};
 
 /// RabbitMQ 3.11's name for `default_queue_type`, which some clients still send.
 const LEGACY_TYPE_FIELD: &str = "defaultqueuetype";
 
-/// The parameter component that stores a virtual host's deletion protection and tracing flag. A
-/// parameter is used because nodes running older releases can store it too.
+/// The parameter component that stores a virtual host's deletion protection and tracing flag.
 pub(crate) const COMPONENT: &str = warren_routing::VHOST_FLAGS_COMPONENT;
 /// The name of the deletion protection parameter and of its JSON field.
 const PROTECTED: &str = "protected_from_deletion";
@@ -78,11 +76,6 @@ pub(crate) fn parse_tracing(
         return Ok(None);
     }
     let is_on = body.flag("tracing")?;
-    if is_on && table.level() < FeatureLevel::SYSTEM_EXCHANGES {
-        return Err(Error::bad_request(
-            "tracing requires a newer release on all nodes",
-        ));
-    }
     Ok(
         (is_on != table.is_tracing(vhost)).then(|| Command::PutParameter {
             parameter: tracing_key(vhost),
@@ -342,35 +335,8 @@ pub(crate) async fn delete(
             )));
         }
     }
-    if node.admin().is_large_vhost(&name) {
-        // A client that stops waiting must not leave the virtual host half deleted.
-        let task = tokio::spawn(delete_in_batches(node, current_actor(), name));
-        task.await
-            .map_err(|_| Error::unavailable("the deletion was interrupted; retry it"))??;
-    } else {
-        propose_change(&node, Command::DeleteVhost { name }).await?;
-    }
+    propose_change(&node, Command::DeleteVhost { name }).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-async fn delete_in_batches(node: Arc<Node>, actor: Actor, name: String) -> Result<(), Error> {
-    let emptied = node.admin().empty_vhost(&name, &actor).await;
-    let is_same_vhost = emptied.map_err(|error| {
-        tracing::warn!(vhost = name, %error, "failed to finish deleting a virtual host; delete it again");
-        Error::unavailable(format!(
-            "virtual host '{name}' may be partly deleted: {error}; delete it again"
-        ))
-    })?;
-    if is_same_vhost {
-        propose_change_as(&node, actor, Command::DeleteVhost { name }).await?;
-    } else if node.metadata().table().read().vhost_exists(&name) {
-        let reason = format!(
-            "stopped deleting virtual host '{name}', because it may have been deleted and created again; check it before you retry"
-        );
-        tracing::warn!("{reason}");
-        return Err(Error::precondition_failed(reason));
-    }
-    Ok(())
 }
 
 pub(crate) async fn protect(

@@ -101,6 +101,7 @@ fn attempt(
 ) -> Result<Manifest, AttemptError> {
     let mut query = Vec::from_iter(selection.vhost.as_deref().map(|vhost| ("vhost", vhost)));
     query.extend(selection.queue.as_deref().map(|queue| ("queue", queue)));
+    // A node of release 1.1.0 omits them otherwise.
     query.push(("ttls", "true"));
     let request = Request {
         query: &query,

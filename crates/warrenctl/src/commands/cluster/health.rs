@@ -1,8 +1,7 @@
 //! `warrenctl cluster health`: checks every node and prints one verdict with its reasons.
 //!
 //! The selected node collects each member's health over its peer links, because the user may not be
-//! allowed to log in to other nodes. If it runs an older release, the members are queried directly
-//! and in parallel, so that hung nodes cost only one timeout.
+//! allowed to log in to other nodes.
 //!
 //! The cluster is unhealthy if queues are unavailable, the metadata group has no leader, a peer
 //! link between running nodes is missing, or a node is down, not serving or has an alarm. A cluster
@@ -15,7 +14,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde_json::json;
 use warren_api_types::cluster::{Cluster, ClusterMember};
-use warren_api_types::doctor::{Alarms, ParkedQueue, ParkedQueues};
+use warren_api_types::doctor::{ParkedQueue, ParkedQueues};
 use warren_api_types::ring::{Ring, ShardState};
 
 use super::check;
@@ -40,7 +39,7 @@ const HANDOVER_GRACE: Duration = Duration::from_millis(300);
 /// Leaderless shards are checked again only if the first round of requests took less than this.
 const RECHECK_BUDGET: Duration = Duration::from_secs(1);
 
-/// One node's row. The optional fields are unknown if the node could not be queried.
+/// One node's row. The optional fields are unknown if the node has not reported.
 #[derive(Debug, Default, Serialize)]
 struct NodeHealth {
     name: String,
@@ -74,12 +73,8 @@ pub fn run(context: &Context) -> Result<(), Failure> {
         )
     });
     let (response, ring) = (response?, ring?);
-    // The first node may already have waited for a hung member, so do not wait the full timeout
-    // again.
-    let spent = started.elapsed();
-    let mut nodes = cluster::query_members(&response.members, |member| {
-        member_health(&context.client, &response, member, spent)
-    });
+    let members = response.members.iter();
+    let mut nodes = Vec::from_iter(members.map(|member| member_health(&response, member)));
     // The API orders members by node id, which is random.
     nodes.sort_by_key(|node| cell_of(&node.name));
     let mut shards = DegradedShards::from_ring(&ring);
@@ -115,7 +110,7 @@ pub fn run(context: &Context) -> Result<(), Failure> {
 }
 
 /// Returns a warning for each queue with parked messages. Errors are ignored: an unavailable node
-/// is reported elsewhere, and older releases have no parked messages.
+/// is reported elsewhere.
 fn parked_warnings(client: &Client) -> Vec<String> {
     let check = check::fetch::<ParkedQueues>(client, "/api/health/checks/parked-messages");
     let warning = |queue: &ParkedQueue| {
@@ -132,14 +127,8 @@ fn parked_warnings(client: &Client) -> Vec<String> {
     queues.map(warning).collect()
 }
 
-/// Returns the health row of one member. If the member cannot be queried, the error goes in
-/// `problem`.
-fn member_health(
-    client: &Client,
-    cluster: &Cluster,
-    member: &ClusterMember,
-    spent: Duration,
-) -> NodeHealth {
+/// Returns the health row of one member.
+fn member_health(cluster: &Cluster, member: &ClusterMember) -> NodeHealth {
     let mut node = NodeHealth {
         name: member.name.clone(),
         up: member.up,
@@ -154,42 +143,19 @@ fn member_health(
         node.problem = health.problem.clone();
         node.alarms = Some(health.alarms.clone());
         node.quorum_critical = Some(health.quorum_critical);
-        node.record_links(cluster, |other| health.linked.contains(&other.name));
-    } else if let Err(failure) = client
-        .for_member(cluster, member)
-        .and_then(|client| node.query(&client.with_remaining_timeout(spent)))
-    {
-        node.problem = Some(failure.to_string());
-    }
-    node
-}
-
-impl NodeHealth {
-    /// Asks the node itself, because an older release does not collect its members' health.
-    fn query(&mut self, client: &Client) -> Result<(), Failure> {
-        // This endpoint reports storage failures and any other reason for not serving.
-        let health = check::fetch::<()>(client, "/api/health?allow_drained=true")?;
-        (self.serves, self.problem) = (Some(health.is_ok()), health.reason);
-        let alarms = check::fetch::<Alarms>(client, "/api/health/checks/local-alarms")?;
-        let alarms = alarms.details.alarms.into_iter();
-        self.alarms = Some(alarms.map(|alarm| alarm.resource).collect());
-        let critical = check::fetch::<()>(client, "/api/health/checks/node-is-quorum-critical")?;
-        self.quorum_critical = Some(!critical.is_ok());
-        let seen = client.get_typed::<Cluster>("/api/cluster", &[])?;
-        self.record_links(&seen, |other| other.linked);
-        Ok(())
-    }
-
-    /// Records which of the other running members the node has peer links to.
-    fn record_links(&mut self, cluster: &Cluster, is_linked: impl Fn(&ClusterMember) -> bool) {
         let others = cluster
             .members
             .iter()
-            .filter(|other| other.name != self.name && other.up);
-        let (linked, missing): (Vec<_>, Vec<_>) = others.partition(|other| is_linked(other));
-        self.links = Some(format!("{}/{}", linked.len(), linked.len() + missing.len()));
-        self.links_missing = Some(missing.iter().map(|other| other.name.clone()).collect());
+            .filter(|other| other.name != member.name && other.up);
+        let (linked, missing): (Vec<_>, Vec<_>) = others
+            .map(|other| other.name.clone())
+            .partition(|name| health.linked.contains(name));
+        node.links = Some(format!("{}/{}", linked.len(), linked.len() + missing.len()));
+        node.links_missing = Some(missing);
+    } else {
+        node.problem = Some("node did not respond in time".to_owned());
     }
+    node
 }
 
 /// Shards that are unavailable or not replicated.
@@ -206,26 +172,15 @@ struct DegradedShards {
 impl DegradedShards {
     /// Finds the degraded shards in a response from `/api/ring`.
     fn from_ring(ring: &Ring) -> Self {
-        let is_up = |name: &Option<String>| {
-            ring.members
-                .iter()
-                .any(|member| Some(&member.name) == name.as_ref() && member.up)
-        };
         let mut degraded = Self::default();
         for placement in &ring.placements {
             let Some(replicas) = &placement.replicas else {
                 continue;
             };
-            let up = replicas.iter().filter(|name| is_up(name)).count();
-            // A release that does not list a shard's members knows only its placement.
-            let is_led = match placement.members {
-                Some(_) => placement.leader.is_some(),
-                None => is_up(&placement.leader) && up * 2 > replicas.len(),
-            };
-            if !is_led {
+            if placement.leader.is_none() {
                 degraded.without_leader.push(placement.shard);
             }
-            degraded.missing_replicas += usize::from(placement.state == Some(ShardState::Degraded));
+            degraded.missing_replicas += usize::from(placement.state == ShardState::Degraded);
             degraded.single_replica += usize::from(replicas.len() == 1);
         }
         degraded
@@ -310,7 +265,7 @@ fn evaluate_health(
 
 #[cfg(test)]
 mod tests {
-    use warren_api_types::ring::{Placement, RingMember};
+    use warren_api_types::ring::Placement;
 
     use super::*;
 
@@ -384,11 +339,6 @@ mod tests {
 
     #[test]
     fn leaderless_shards_are_reported_first() {
-        let member = |name: &str, up| RingMember {
-            name: name.to_owned(),
-            up,
-            ..RingMember::default()
-        };
         let placed = |shard, leader: Option<&str>, replicas: Option<&[&str]>| Placement {
             shard,
             leader: leader.map(str::to_owned),
@@ -396,12 +346,11 @@ mod tests {
             ..Placement::default()
         };
         let shards = DegradedShards::from_ring(&Ring {
-            members: vec![member("a", true), member("b", true), member("c", false)],
             placements: vec![
                 placed(0, Some("a"), Some(&["a", "b", "c"])),
-                placed(1, Some("c"), Some(&["a", "b", "c"])),
+                placed(1, None, Some(&["a", "b", "c"])),
                 placed(2, None, Some(&["a", "b"])),
-                placed(3, Some("a"), Some(&["a", "c"])),
+                placed(3, None, Some(&["a", "c"])),
                 placed(4, Some("a"), Some(&["a"])),
                 placed(5, None, None),
             ],

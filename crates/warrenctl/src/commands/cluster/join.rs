@@ -54,10 +54,7 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
             "the cluster has no leader and cannot accept a new node until it has one; see `warrenctl cluster status`".to_owned(),
         ));
     }
-    let mut settings = match response.shared_settings.clone() {
-        Some(settings) => settings,
-        None => settings_of_older_release(context)?,
-    };
+    let mut settings = response.shared_settings.clone();
     settings.insert(
         "cluster.shards".to_owned(),
         cluster::fetch_ring(context)?.shards.into(),
@@ -84,7 +81,7 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
             "'{node}' is down; the new node replaces it and needs an empty data directory"
         ));
     }
-    if let Some(ca) = untrusted_ca(options, response.authorities.as_deref()) {
+    if let Some(ca) = untrusted_ca(options, &response.authorities) {
         let queried_node = &response.node;
         context.print_status(&format!(
             "{} is NOT THE CA of '{queried_node}', so the two nodes would reject each other; use that node's CA (tls.ca in its configuration), and sign the certificate of '{node}' with it",
@@ -94,15 +91,6 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
     let nodes = members.len() + usize::from(!replaces);
     context.print_status(&next_steps(options, &file, nodes));
     Ok(())
-}
-
-/// Returns the only shared setting that an older release reports.
-fn settings_of_older_release(context: &Context) -> Result<BTreeMap<String, Value>, Failure> {
-    let response = context.client.get("/api/cluster-name", &[])?;
-    context.print_status(
-        "the node runs an older release that does not report its settings; if it sets cluster.round_trip_max_ms, copy that to the new node",
-    );
-    Ok([("cluster.name".to_owned(), response["name"].clone())].into())
 }
 
 /// Returns the remaining steps, one per line. `nodes` is the cluster's size after the join.
@@ -118,9 +106,8 @@ fn next_steps(options: &Join, file: &str, nodes: usize) -> String {
 }
 
 /// Returns the path of the new node's CA file if the selected node does not trust that CA.
-/// `trusted` lists fingerprints; older releases do not report them.
-fn untrusted_ca(options: &Join, trusted: Option<&[String]>) -> Option<PathBuf> {
-    let trusted = trusted?;
+/// `trusted` lists fingerprints.
+fn untrusted_ca(options: &Join, trusted: &[String]) -> Option<PathBuf> {
     let config_dir = options.out.as_deref().and_then(Path::parent);
     let file = options.certificates.join("ca.pem");
     let file = config_dir.map_or(file.clone(), |config_dir| config_dir.join(file));
@@ -272,27 +259,19 @@ mod tests {
             ..options("node4", 7674)
         };
         assert_eq!(
-            untrusted_ca(&options, Some(&["00".into()])),
+            untrusted_ca(&options, &["00".into()]),
             None,
             "the CA file does not exist yet"
         );
         let certificates = dir.path().join("certs");
         warren_certificates::ensure(&certificates, &["node4".to_owned()], &[]).unwrap();
         let ca = certificates.join("ca.pem");
-        assert_eq!(
-            untrusted_ca(&options, Some(&["00".into()])),
-            Some(ca.clone())
-        );
-        assert_eq!(
-            untrusted_ca(&options, None),
-            None,
-            "an older release reports no fingerprints"
-        );
+        assert_eq!(untrusted_ca(&options, &["00".into()]), Some(ca.clone()));
         let own = fingerprint(&CertificateDer::from_pem_file(&ca).unwrap());
-        assert_eq!(untrusted_ca(&options, Some(&["00".into(), own])), None);
+        assert_eq!(untrusted_ca(&options, &["00".into(), own]), None);
         let marked = format!("\u{feff}{}", std::fs::read_to_string(&ca).unwrap());
         std::fs::write(&ca, marked).unwrap();
-        assert_eq!(untrusted_ca(&options, Some(&["00".into()])), Some(ca));
+        assert_eq!(untrusted_ca(&options, &["00".into()]), Some(ca));
     }
 
     #[test]

@@ -315,11 +315,7 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
     if up < wanted {
         return Ok(Some(format!("{up} of {wanted} nodes are up")));
     }
-    if let Some(member) = cluster
-        .members
-        .iter()
-        .find(|m| m.serves_clients == Some(false))
-    {
+    if let Some(member) = cluster.members.iter().find(|m| !m.serves_clients) {
         let name = output::cell_of(&member.name);
         return Ok(Some(format!(
             "{name} is up, but does not serve clients yet"
@@ -347,7 +343,7 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
     let degraded = ring
         .placements
         .iter()
-        .find(|shard| shard.state == Some(ShardState::Degraded));
+        .find(|shard| shard.state == ShardState::Degraded);
     Ok(degraded.map(|shard| format!("shard {} lacks a working replica", shard.shard)))
 }
 
@@ -428,25 +424,6 @@ pub fn client_for_node(context: &Context, name: &str) -> Result<Client, Failure>
             names().collect::<Vec<_>>().join(", ")
         ))),
     }
-}
-
-/// Calls `query` for all members in parallel and returns the results in member order.
-pub fn query_members<T: Send>(
-    members: &[ClusterMember],
-    query: impl Fn(&ClusterMember) -> T + Sync,
-) -> Vec<T> {
-    std::thread::scope(|scope| {
-        let query = &query;
-        let threads: Vec<_> = members
-            .iter()
-            .map(|member| scope.spawn(move || query(member)))
-            .collect();
-        let responses = threads.into_iter().map(|thread| match thread.join() {
-            Ok(response) => response,
-            Err(panic) => std::panic::resume_unwind(panic),
-        });
-        responses.collect()
-    })
 }
 
 /// Calls `poll` until it returns `None`, then prints `goal`. Until then `poll` returns a progress

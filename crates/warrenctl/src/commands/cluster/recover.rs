@@ -49,7 +49,7 @@ pub fn run(context: &Context, options: &Recover) -> Result<(), Failure> {
         let mut shards = ring.placements.iter();
         let state = shards
             .find(|each| each.shard == shard)
-            .and_then(|each| each.state);
+            .map(|each| each.state);
         Ok(match state {
             Some(ShardState::Running) => None,
             Some(ShardState::Degraded) => {

@@ -247,7 +247,7 @@ fn obstacles(ring: &Ring) -> Vec<String> {
 fn count_without_quorum(ring: &Ring) -> usize {
     let shards = ring.placements.iter();
     shards
-        .filter(|shard| shard.state == Some(ShardState::NoQuorum))
+        .filter(|shard| shard.state == ShardState::NoQuorum)
         .count()
 }
 

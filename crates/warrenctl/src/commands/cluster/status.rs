@@ -42,7 +42,7 @@ pub fn run(context: &Context) -> Result<(), Failure> {
     context.print_text(&json, || {
         format!(
             "{}cluster {}, leader {}, term {}, level {}, applied index {}, this node may route: {}\n{}\n{}",
-            cluster.verdict.as_ref().map(format_verdict).unwrap_or_default(),
+            format_verdict(&cluster.verdict),
             cell_of(&cluster.cluster),
             cell_of(&cluster.leader.as_deref().unwrap_or("none")),
             cluster.term,

@@ -441,12 +441,6 @@ mod tests {
         assert_eq!(two, "2 users (a: password, tags; b: password, tags)");
         let many = report((0..25).map(|n| user(&n.to_string())).collect());
         assert!(change_summary(&many).unwrap().contains("and 5 more"));
-        let older = parse_report(json!({"changes": {"users": 1}})).unwrap();
-        assert_eq!(
-            change_summary(&older).unwrap(),
-            "1 user",
-            "an older node does not report the names"
-        );
     }
 
     #[test]

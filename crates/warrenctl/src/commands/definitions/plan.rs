@@ -192,12 +192,6 @@ impl<'a> Deployment<'a> {
         });
         let passed = tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))? as u64;
         let mut plan: Typed<DefinitionsPlan> = plan?;
-        // A node that ignores the patterns would prune the objects that they protect.
-        if plan.keep != self.scope.keep {
-            return Err(Failure::Data(
-                "nothing was changed: --keep requires a newer release on the node".to_owned(),
-            ));
-        }
         plan.body.routing_tests = passed;
         plan.json["routing_tests"] = passed.into();
         Ok(plan)

@@ -67,7 +67,7 @@ impl Links<'_> {
         }
         let path = format!("/api/link-backlogs/{}", segment(vhost));
         let response = context.client.send_raw(&Request::new(Method::Get, &path))?;
-        // An earlier release lacks the route. The change itself reports any other refusal.
+        // The change itself reports a refusal.
         let mut links: Vec<LinkBacklog> = serde_json::from_str(&response.text).unwrap_or_default();
         links.retain(|link| self.includes(link));
         // The upstream queue of an exchange outlasts a stop.

@@ -8,14 +8,13 @@ use serde_json::{Value, json};
 use super::consent::LossConsent;
 use super::selection::MessageSelection;
 use super::{amqp10, deaths, scan};
-use crate::client::{Method, Request};
+use crate::client::Method;
 use crate::commands::Context;
 use crate::commands::listing::VhostResource;
 use crate::commands::topology::queue::confirm_loss;
 use crate::failure::Failure;
 use crate::units;
 
-const SEARCH: &str = "messages/search";
 /// Columns of a message list. The last one applies only to parked messages.
 const COLUMNS: [&str; 7] = [
     "routing_key",
@@ -166,7 +165,7 @@ pub fn peek(context: &Context, options: &Search) -> Result<(), Failure> {
     }
     options.selection.mention_wildcards(context);
     let (path, body) = (
-        path(&shown.queue, SEARCH),
+        path(&shown.queue, "messages/search"),
         options.selection.add_to(json!({}))?,
     );
     let (limits, mut found) = ((shown.count, shown.truncate), Vec::new());
@@ -234,9 +233,6 @@ pub fn move_to(context: &Context, options: &Move) -> Result<(), Failure> {
     options.selection.mention_wildcards(context);
     let body = json!({"queue": options.target, "count": options.count, "dry_run": options.dry_run});
     let body = options.selection.add_to(options.consent.add_to(body))?;
-    if options.dry_run || !options.selection.is_empty() {
-        require_selection_support(context, &options.queue, &options.selection)?;
-    }
     let done = outcome("moved", options.dry_run);
     post(context, &path(&options.queue, "move"), body, &done)
 }
@@ -250,9 +246,6 @@ pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Fa
         "dry_run": options.dry_run,
     }))?;
     let body = options.consent.add_to(body);
-    if !options.selection.has_only_headers_and_age() {
-        require_selection_support(context, &options.queue, &options.selection)?;
-    }
     let done = outcome("returned", options.dry_run);
     post(context, &path(&options.queue, "return"), body, &done)
 }
@@ -274,22 +267,6 @@ pub fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
     }
     let done = outcome("deleted", options.dry_run);
     post(context, &path(queue, "messages/delete"), body, &done)
-}
-
-/// Fails while any node runs a release that would ignore a condition and move too many messages.
-/// Unlike a move, a search refuses unknown conditions in every release that has it.
-fn require_selection_support(
-    context: &Context,
-    queue: &VhostResource,
-    selection: &MessageSelection,
-) -> Result<(), Failure> {
-    let (path, body) = (path(queue, SEARCH), selection.add_to(json!({}))?);
-    let request = Request {
-        query: &[("count", "0")],
-        body: Some(&body),
-        ..Request::new(Method::Post, &path)
-    };
-    context.client.send_request(&request).map(drop)
 }
 
 fn outcome(done: &str, is_dry_run: bool) -> String {

@@ -119,7 +119,6 @@ fn show(context: &Context, topic: &str, vhost: &str) -> Result<(), Failure> {
 
 fn delete(context: &Context, filter: &str, vhost: &str) -> Result<(), Failure> {
     let prompt = format!("Delete the retained messages that match '{filter}' in vhost '{vhost}'");
-    // A release without this dry run refuses the unknown field.
     context.confirm_counted(&prompt, || {
         post_deletion(context, vhost, json!({"filter": filter, "dry_run": true})).ok()
     })?;

@@ -187,7 +187,7 @@ struct Progress<'a> {
     context: &'a Context,
     done: &'a str,
     examined: u64,
-    /// The number of messages when the pass began. Earlier releases do not report it.
+    /// The number of messages when the pass began.
     total: Option<u64>,
     due: Instant,
 }

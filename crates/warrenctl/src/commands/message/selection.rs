@@ -43,18 +43,6 @@ impl MessageSelection {
         *self == Self::default()
     }
 
-    /// Whether every release applies these conditions when it returns dead letters.
-    pub(super) fn has_only_headers_and_age(&self) -> bool {
-        let others = [
-            &self.message_id,
-            &self.correlation_id,
-            &self.key,
-            &self.body_contains,
-            &self.id,
-        ];
-        others.into_iter().all(Option::is_none)
-    }
-
     /// Says that `--key` is not a pattern if it looks like one, as the `--key` of `trace` is.
     pub(super) fn mention_wildcards(&self, context: &Context) {
         let mut words = self.key.iter().flat_map(|key| key.split('.'));

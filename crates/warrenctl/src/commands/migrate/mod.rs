@@ -25,8 +25,6 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use warren_api_types::cluster::Cluster;
-use warren_model::FeatureLevel;
 
 use super::Context;
 use super::definitions::{change_summary, import_summary, warn_about_losses};
@@ -210,7 +208,6 @@ fn start(context: &Context, options: &Start) -> Result<(), Failure> {
     }
     let losses = preview.preview.iter().flat_map(|effects| &effects.queues);
     options.allow_loss.check(losses)?;
-    check_feature_level(client, &routes)?;
     if let Some(changes) = change_summary(&preview) {
         context.confirm(&format!("Change existing definitions: {changes}"))?;
     }
@@ -277,7 +274,6 @@ fn drain(context: &Context, options: &Drain) -> Result<(), Failure> {
     if options.dry_run {
         context.print_status("dry run: nothing was changed");
     } else {
-        check_feature_level(client, &routes)?;
         link(client, &progress, &wanted, &routes)?;
     }
     context.print_list(&rows.into(), "", &["vhost", "queue", "remaining", "action"])
@@ -302,19 +298,6 @@ fn link(
             .filter_map(|row| routes.definition(text(row, "name"))),
     );
     progress.links.replace(client, wanted, routes, records)
-}
-
-fn check_feature_level(client: &Client, routes: &Routes) -> Result<(), Failure> {
-    let (needed, feature) = match routes.has_amqp10() {
-        true => (FeatureLevel::AMQP_1_0_LINKS, "use AMQP 1.0"),
-        false => (FeatureLevel::LINK_PROGRESS, "keep each message's route"),
-    };
-    match client.get_typed::<Cluster>("/api/cluster", &[])?.level >= needed.0 {
-        true => Ok(()),
-        false => Err(Failure::Unavailable(format!(
-            "links that {feature} need a newer release on all nodes; complete the upgrade first"
-        ))),
-    }
 }
 
 fn finish(context: &Context, options: &Finish) -> Result<(), Failure> {

@@ -45,11 +45,6 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let rows = listing::rows(&response, &path)?;
     let mut notes = Vec::new();
     if let Some(period) = options.unused {
-        if rows.iter().any(|row| row.get("matched").is_none()) {
-            return Err(Failure::Data(
-                "--unused requires a newer release on the node".to_owned(),
-            ));
-        }
         // A quiet topic is no reason to remove a client's subscription.
         let (subscriptions, rows): (Vec<&Value>, Vec<&Value>) =
             rows.iter().partition(|row| is_subscription(row));
@@ -215,12 +210,7 @@ fn describe_unobserved(observation: &Observation) -> Option<String> {
 
 /// Explains that the traffic of these nodes is unknown, if there are any.
 pub(super) fn describe_missing_nodes(names: &[String]) -> Option<String> {
-    (!names.is_empty()).then(|| {
-        format!(
-            "{} cannot be observed (unreachable, or an older release)",
-            names.join(", ")
-        )
-    })
+    (!names.is_empty()).then(|| format!("{} cannot be observed (unreachable)", names.join(", ")))
 }
 
 /// Formats a period as a value for `--unused`, rounded down.

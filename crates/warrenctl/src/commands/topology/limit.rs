@@ -298,9 +298,9 @@ fn clear_each(
     for limit in limits {
         if before[0]["value"].get(limit).is_some() {
             clear(context, kind, name, limit)?;
-        } else if *limit != Limit::Bytes.name() {
+        } else {
             // Send the request anyway: the limit may have been set since the read, and a user
-            // without permission must get an error. A node of release 1.0 would refuse max-bytes.
+            // without permission must get an error.
             let path = path(kind, name, limit);
             context.client.send(Method::Delete, &path, None)?;
         }

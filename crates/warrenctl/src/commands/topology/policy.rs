@@ -249,7 +249,7 @@ fn check_losses(
                 "nothing was changed, because the check for lost messages failed: {failure}; retry, or add --allow-loss"
             )));
         }
-        // Earlier releases have no previews. If the request is at fault, the change reports that itself.
+        // If the request is at fault, the change reports that itself.
         Err(Failure::Data(_) | Failure::Protocol(_) | Failure::NoPermission(_)) => {}
         Err(failure) if !allow_loss.is_given() => return Err(failure),
         Err(failure) => output::write_status(&format!(

@@ -59,19 +59,12 @@ pub fn exchange(context: &Context, path: &str) -> Result<(), Failure> {
     ] {
         text += &list.add_to(&mut object, context, path)?;
     }
-    match context
+    let traffic = context
         .client
-        .get_typed::<ExchangeTraffic>(&format!("{path}/traffic"), &[])
-    {
-        Ok(traffic) => {
-            text += &describe_keys(context, &traffic);
-            text += &describe_coverage(context, &object, Some(&traffic.observation))?;
-            object["traffic"] = traffic.json;
-        }
-        // Release 1.0.0 lacks the route.
-        Err(Failure::Data(_)) => {}
-        Err(failure) => return Err(failure),
-    }
+        .get_typed::<ExchangeTraffic>(&format!("{path}/traffic"), &[])?;
+    text += &describe_keys(context, &traffic);
+    text += &describe_coverage(context, &object, Some(&traffic.observation))?;
+    object["traffic"] = traffic.json;
     context.print_text(&object, || text)
 }
 

@@ -28,7 +28,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use warren_api_types::plan::{AppliedPlan, DefinitionsPlan, KeptObject};
 use warren_definitions::routing_tests;
 use warren_model::topology::TopologyChange;
-use warren_model::{Command, Definition, FeatureLevel};
+use warren_model::{Command, Definition};
 use warren_node::audit::{self, Actor};
 use warren_node::{ApplyError, Node};
 use warren_routing::Pattern;
@@ -82,11 +82,6 @@ pub(crate) async fn apply(
     if parameters.flag("dry_run")? {
         return Err(Error::bad_request(
             "apply has no dry_run; request a plan instead",
-        ));
-    }
-    if node.metadata().table().level() < FeatureLevel::TOPOLOGY_CHANGES {
-        return Err(Error::precondition_failed(
-            "applying definitions requires a newer release on all nodes",
         ));
     }
     let (allows_loss, actor) = (parameters.flag("allow_loss")?, access::current_actor());
@@ -177,9 +172,10 @@ async fn make_plan(
 /// Waits for the deletions that have timed out but may still take effect. The plan would otherwise
 /// take their objects for unchanged. A preview does not wait, because this counts as a use of each queue.
 async fn await_deletions(node: &Node, definitions: &[Definition]) -> Result<(), Error> {
-    let barrier = Command::barrier_at(node.metadata().table().level(), "/", node.own_session());
     let waited = async {
-        node.metadata().propose(barrier, IMPORT_TIMEOUT).await?;
+        node.metadata()
+            .propose(Command::Barrier, IMPORT_TIMEOUT)
+            .await?;
         node.admin()
             .await_pending_deletions(definitions, IMPORT_TIMEOUT)
             .await
