@@ -97,7 +97,7 @@ pub struct Attributed {
 
 impl Attributed {
     pub(crate) fn level(&self) -> FeatureLevel {
-        FeatureLevel(self.level).max(FeatureLevel::ROUTING_HISTORY)
+        FeatureLevel(self.level).max(FeatureLevel::OLDEST_SERVED)
     }
 }
 
@@ -244,7 +244,12 @@ mod tests {
             cause: Some(Cause::VhostDeleted),
         };
         let by = Attribution { origin, time_ms: 9 };
-        let wrapped = undo.clone().attributed(by.clone());
+        let mut wrapped = undo.clone().attributed(by.clone());
+        assert_eq!(wrapped.level(), FeatureLevel::OLDEST_SERVED);
+        // The golden bytes are those of the first release that had this command.
+        if let Command::Attributed(wrapper) = &mut wrapped {
+            wrapper.level = 9;
+        }
         let bytes = rkyv::to_bytes::<rancor::Error>(&wrapped).unwrap();
         assert_eq!(
             bytes.escape_ascii().to_string(),
@@ -259,7 +264,7 @@ mod tests {
             level: 0,
             archive: vec![0xff; 200],
         }));
-        assert_eq!(wrapper.level(), FeatureLevel::ROUTING_HISTORY);
+        assert_eq!(wrapper.level(), FeatureLevel::OLDEST_SERVED);
         assert_eq!(wrapper.clone().split_attribution(), (wrapper, None));
     }
 }

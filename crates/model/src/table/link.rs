@@ -1,7 +1,6 @@
 //! Changes to the state of a shovel or federation upstream. They are archived within a
 //! [`crate::Command`], so their rkyv layout is a stored format.
 
-use crate::FeatureLevel;
 use crate::command::ParameterKey;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -95,25 +94,6 @@ pub struct RestoredLink {
     pub position: Option<StreamPosition>,
     /// The original cluster's name in the names of an upstream's queues.
     pub downstream_name: Option<String>,
-}
-
-impl LinkAction {
-    /// Returns the lowest feature level at which all nodes can decode this action.
-    #[must_use]
-    pub fn level(&self) -> FeatureLevel {
-        match self {
-            Self::Start { .. }
-            | Self::Resume { .. }
-            | Self::Pause
-            | Self::Progress { .. }
-            | Self::Finish { .. } => FeatureLevel::LINKS,
-            Self::Store { change, .. } if matches!(**change, ProgressChange::Failures { .. }) => {
-                FeatureLevel::AMQP_1_0_LINKS
-            }
-            Self::Store { .. } => FeatureLevel::LINK_PROGRESS,
-            Self::Restore(_) => FeatureLevel::COMPLETE_RESTORES,
-        }
-    }
 }
 
 /// A change to the stored progress of a shovel or upstream.

@@ -1,7 +1,6 @@
 //! The inputs of shard placement that the routing table records, and the commands that change them.
 //! They are archived within a [`crate::Command`], so their rkyv layout is a stored format.
 
-use crate::FeatureLevel;
 use crate::ids::{Incarnation, NodeId, ShardId};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -118,29 +117,6 @@ pub enum RingCommand {
         /// The queue.
         queue: crate::QueueId,
     },
-}
-
-impl RingCommand {
-    /// Returns the lowest feature level at which all nodes can decode this command.
-    pub fn level(&self) -> FeatureLevel {
-        match self {
-            Self::Initialize(_)
-            | Self::SetReplicas(_)
-            | Self::SetShardsPerNode(_)
-            | Self::DescribeNode { .. }
-            | Self::Grow { .. }
-            | Self::Pin { .. }
-            | Self::Retire(_) => FeatureLevel::BALANCED_PLACEMENT,
-            Self::KeepExchanges { .. } => FeatureLevel::KEPT_EXCHANGES,
-            Self::TakeOverQueue { .. } => FeatureLevel::QUEUE_TAKEOVERS,
-            Self::MarkAbsent { .. } => FeatureLevel::ABSENT_NODES,
-            Self::SetLagging { .. } => FeatureLevel::LAGGING_NODES,
-            Self::MarkSilent { .. } | Self::EndGracePeriod { .. } => FeatureLevel::GRACE_PERIODS,
-            Self::BeginRecovery { .. } | Self::FinishRecovery { .. } => {
-                FeatureLevel::SHARD_RECOVERY
-            }
-        }
-    }
 }
 
 /// The number of times that a shard has been recovered from a surviving replica.
