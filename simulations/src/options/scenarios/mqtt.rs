@@ -8,6 +8,7 @@ use crate::options::Options;
 use crate::workloads::Workload;
 use crate::workloads::mqtt::Role;
 use std::time::Duration;
+use warren_model::FeatureLevel;
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -35,6 +36,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         reaches: &[Subject::Case(Case::MovedExchange)],
         seconds: 10,
         script: retained_writers,
+    },
+    Scenario {
+        name: "retained-upgrade",
+        description: "several MQTT clients retain values on one topic, before and after an upgrade",
+        reaches: &[Subject::Fault(FaultKind::Upgrade)],
+        seconds: 16,
+        script: retained_upgrade,
     },
     Scenario {
         name: "retained-backups",
@@ -88,4 +96,14 @@ fn retained_backups(options: &mut Options) {
     options.habits.mqtt_roles = vec![Role::Retained];
     options.habits.think = Duration::from_millis(150);
     replace_leaders(options);
+}
+
+/// The run outlasts the longest round, so that a checked round follows the upgrade.
+fn retained_upgrade(options: &mut Options) {
+    (options.nodes, options.shards) = (1, 1);
+    options.level = FeatureLevel::OLDEST_SERVED;
+    options.workloads = vec![Workload::MqttFleet; 2];
+    options.habits.mqtt_roles = vec![Role::Writers];
+    options.habits.think = Duration::from_millis(60);
+    add_fault(options, FaultKind::Upgrade, 0, 3..5);
 }

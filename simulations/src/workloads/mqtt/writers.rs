@@ -1,6 +1,9 @@
 //! Several sessions retain values on one topic. Clean sessions watch their order, and a persistent one
 //! must end with the retained value. Another persistent session subscribes to several retained settings,
 //! and must get them all, however often it loses its connection.
+//!
+//! A cluster promises none of this before its upgrade from 1.1.0 has finished. Earlier rounds run unchecked,
+//! so that their traffic crosses the change of level.
 
 use super::session::{Event, Session};
 use crate::client::ClientError;
@@ -12,6 +15,7 @@ use futures::future::{join_all, join4};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use warren_model::FeatureLevel;
 
 const WRITERS: u32 = 3;
 const WATCHERS: u32 = 3;
@@ -21,6 +25,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext, round: &Round) {
     let topic = SharedTopic {
         round,
         name: format!("{}/{}", round.name, ctx.pick(&["lamp", "lamp.v1"])),
+        is_checked: ctx.oracle.level() >= FeatureLevel::ORDERED_RETAINED,
         order: RefCell::default(),
         last_number: Cell::new(0),
         failure: RefCell::new(Ok(())),
@@ -43,13 +48,16 @@ pub(super) async fn run(ctx: &mut WorkloadContext, round: &Round) {
     round
         .complete(clients, mqtt::NAME, || topic.failure.borrow().clone())
         .await;
-    let verdict = topic.order.borrow().check(&topic.name);
-    ctx.oracle.report_if_failed(mqtt::NAME, verdict);
+    if topic.is_checked {
+        let verdict = topic.order.borrow().check(&topic.name);
+        ctx.oracle.report_if_failed(mqtt::NAME, verdict);
+    }
 }
 
 struct SharedTopic<'a> {
     round: &'a Round,
     name: String,
+    is_checked: bool,
     order: RefCell<TopicOrder>,
     last_number: Cell<u32>,
     /// The event that a client still waits for, in case the round does not end.
@@ -220,6 +228,7 @@ impl SharedTopic<'_> {
 
     /// Keeps the latest verdict, and returns whether it is a success.
     fn record(&self, verdict: Result<(), String>) -> bool {
+        let verdict = if self.is_checked { verdict } else { Ok(()) };
         let is_ok = verdict.is_ok();
         *self.failure.borrow_mut() = verdict;
         is_ok
