@@ -29,12 +29,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use turmoil::net::TcpListener;
+use warren_amqp091::OwnedTable;
 use warren_model::{Command, NodeId, ShardId};
 use warren_node::{
     Carrier, ConnectionOrigin, Node, PeerAccess, RecoveryEvent, RecoveryHost, RollbackStatus,
     StoredCluster, Survivor,
 };
-use warren_protocol::OwnedTable;
 use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
 
 /// TCP port for AMQP.

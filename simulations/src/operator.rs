@@ -9,6 +9,7 @@ use crate::workloads::shovel::{AuthorState, LIMITED_LINKS_MAX, ShovelScenario};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use warren_amqp091::OwnedTable;
 use warren_links::LinkId;
 use warren_model::author::{Author, Authored, AuthoredChange};
 use warren_model::command::{ApplyTo, PasswordHashing, Permission, Policy, User};
@@ -16,7 +17,6 @@ use warren_model::link::{LinkAction, LinkChange, RestoredLink};
 use warren_model::{Command, QueueRef, QueueSettings};
 use warren_node::browse::{self, Bookmark, Displacement, QueueBrowser};
 use warren_node::{Node, Principal};
-use warren_protocol::OwnedTable;
 use warren_queue::preview::Restriction;
 use warren_queue::protocol::MessageSet;
 

@@ -1,12 +1,12 @@
 //! The addresses of sources and targets, in both of RabbitMQ's formats.
 //!
 //! An address of version 2 begins with `/queues/` or `/exchanges/`, and its segments are
-//! percent-encoded. Any other address has version 1, which [`warren_host::Address`] parses. Every name and
+//! percent-encoded. Any other address has version 1, which [`warren_session_host::Address`] parses. Every name and
 //! key that leaves this module is UTF-8 of at most [`NAME_MAX`] bytes, as AMQP 0-9-1 requires.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode, percent_encode};
 use std::borrow::Cow;
-use warren_host::{Address as AddressV1, AddressError as ErrorV1, NAME_MAX};
+use warren_session_host::{Address as AddressV1, AddressError as ErrorV1, NAME_MAX};
 
 /// The broker's terminus on a management link.
 pub(crate) const MANAGEMENT: &[u8] = b"/management";

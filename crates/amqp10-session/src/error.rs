@@ -1,9 +1,9 @@
 //! The errors that end a link, a session or the connection.
 
 use warren_amqp10::{AmqpError, OwnedMap, condition};
-use warren_host::NoLease;
+use warren_amqp091 as amqp091;
 use warren_model::Refusal;
-use warren_protocol as amqp091;
+use warren_session_host::NoLease;
 
 /// Maximum length in bytes of a description, which may quote the client's input.
 const DESCRIPTION_BYTES_MAX: usize = 1024;

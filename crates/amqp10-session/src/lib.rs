@@ -1,16 +1,16 @@
 //! The server side of one AMQP 1.0 connection, as a state machine without I/O or a clock.
 //!
 //! The main type is [`Connection`], which calls the node that runs it through
-//! [`warren_host::Host`]. In this crate, *session* and *link* have their meanings from the standard:
+//! [`warren_session_host::Host`]. In this crate, *session* and *link* have their meanings from the standard:
 //! a connection has sessions, and a session has links. An *incoming* link carries messages to the
 //! broker, and an *outgoing* link carries them to the client.
 //!
 //! # Usage
 //!
-//! In each iteration, the host calls the methods of [`warren_host::DuplexSession`], and finally
-//! [`warren_host::QueueSession::flush_confirms`]. It completes
-//! requests and publishes through [`warren_host::QueueSession`], and delivers messages through
-//! [`warren_host::ConsumerSession`].
+//! In each iteration, the host calls the methods of [`warren_session_host::DuplexSession`], and finally
+//! [`warren_session_host::QueueSession::flush_confirms`]. It completes
+//! requests and publishes through [`warren_session_host::QueueSession`], and delivers messages through
+//! [`warren_session_host::ConsumerSession`].
 //!
 //! # Invariants
 //!

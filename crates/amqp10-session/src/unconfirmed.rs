@@ -6,7 +6,7 @@
 
 use crate::error::Failure;
 use warren_amqp10::{OwnedMap, ReceiverSettleMode, condition};
-use warren_host::{CombinedOutcome, PendingPublishes, PublishOutcome, RejectReason};
+use warren_session_host::{CombinedOutcome, PendingPublishes, PublishOutcome, RejectReason};
 
 /// The outcome of a message that the client sent.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use crate::names::{self, property};
 use crate::native::{NativeSections, kept_sections};
 use crate::sections::{SectionKind, Sections};
 use crate::value::{DecodeError, Elements, Value};
+use warren_amqp091::Properties;
 use warren_model::message::Native;
-use warren_protocol::Properties;
 
 /// The number of fields that the standard defines for the properties section.
 const PROPERTY_FIELDS: usize = 13;

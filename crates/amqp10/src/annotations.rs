@@ -14,8 +14,8 @@ use crate::outgoing::DeliveryCounts;
 use crate::sections::SectionKind;
 use crate::value::{Elements, Value};
 use std::collections::BTreeMap;
+use warren_amqp091::{Table, Value as Field};
 use warren_model::message::Message;
-use warren_protocol::{Table, Value as Field};
 
 /// The annotations of a stored message.
 #[derive(Default)]

@@ -6,8 +6,8 @@ use crate::outgoing::{DeliveryCounts, write_head};
 use crate::sections::{Body, SectionKind};
 use crate::value::{MAX_NESTING, Value};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use warren_amqp091::{Array, Properties, ShortStr, Table, Value as Field};
 use warren_model::message::Message;
-use warren_protocol::{Array, Properties, ShortStr, Table, Value as Field};
 
 /// Longer header values become binary, which saves checking them for UTF-8.
 const STRING_MAX: usize = 4096;

@@ -5,8 +5,8 @@ use crate::sections::Sections;
 use crate::value::{Elements, Value};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use warren_amqp091::{ShortStr, Table, Value as Field};
 use warren_model::long_id::LongId;
-use warren_protocol::{ShortStr, Table, Value as Field};
 
 /// The converted headers may be this many times larger than their source, plus [`HEADERS_SLACK`].
 /// Only an array whose elements occupy no bytes can exceed that.

@@ -9,8 +9,8 @@ use crate::sections::{SectionKind, Sections};
 use crate::to_amqp091::{append_record, encode_properties, to_amqp091};
 use crate::value::{DecodeError, Elements, Value};
 use std::borrow::Cow;
+use warren_amqp091::{ShortStr, header_frame_len};
 use warren_model::message::Native;
-use warren_protocol::{ShortStr, header_frame_len};
 
 /// Maximum size of a message's annotations, properties, footer and section headers together.
 pub const METADATA_BYTES_MAX: usize = 128 << 10;

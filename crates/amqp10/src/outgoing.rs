@@ -10,8 +10,8 @@ use crate::incoming::METADATA_BYTES_MAX;
 use crate::native::NativeSections;
 use crate::sections::{SectionKind, Sections};
 use crate::value::Value;
+use warren_amqp091::Properties;
 use warren_model::message::Message;
-use warren_protocol::Properties;
 
 /// The queue's count of a message's earlier deliveries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -6,8 +6,8 @@ use crate::sections::{SectionKind, Sections};
 use crate::value::Value;
 use percent_encoding::percent_decode;
 use std::borrow::Cow;
+use warren_amqp091::{Properties, ShortStr};
 use warren_model::message::{Message, Native, append_head};
-use warren_protocol::{Properties, ShortStr};
 
 /// Ten years, the longest `expiration` that an AMQP 0-9-1 broker accepts.
 const TTL_MS_MAX: u64 = 315_360_000_000;
@@ -49,7 +49,7 @@ pub(crate) fn append_record(
     let annotation = |name| Some(short(sections.annotations.get(name)?)?.as_bytes());
     let exchange = annotation(names::EXCHANGE).unwrap_or_default();
     let routing_key = annotation(names::ROUTING_KEY).unwrap_or(default_routing_key);
-    let persistent = warren_protocol::delivery_mode(&properties) == Some(2);
+    let persistent = warren_amqp091::delivery_mode(&properties) == Some(2);
     let parts = || sections.body.parts();
     let body_len = parts().map(<[u8]>::len).sum();
     append_head(

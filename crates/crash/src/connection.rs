@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use thiserror::Error;
-use warren_client::{
+use warren_amqp091::{Method, QueueDeclare, Table, TableBuilder};
+use warren_amqp091_client::{
     CloseScope, Closed, Decoder, Event, FRAME_MAX, Handshake, Limit, Login, QueueCounts,
     ReceiveBuffer, Reply, Termination, request,
 };
-use warren_protocol::{Method, QueueDeclare, Table, TableBuilder};
 
 /// Timeout for connecting, and for each response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use warren_client::{Event, Reply, request};
-use warren_protocol::BasicNack;
+use warren_amqp091::BasicNack;
+use warren_amqp091_client::{Event, Reply, request};
 
 use crate::body::{BodyError, Stamp};
 use crate::connection::{AmqpConnection, ConnectionError};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use warren_client::{Event, Reply, request};
+use warren_amqp091_client::{Event, Reply, request};
 
 use crate::body::{MIN_BODY_LEN, Stamp};
 use crate::connection::{AmqpConnection, ConnectionError};

@@ -11,7 +11,7 @@
 use crate::Invalid;
 use crate::names::check_name;
 use serde_json::{Map, Number, Value as Json};
-use warren_protocol::{MAX_NESTING, OwnedTable, OwnedValue, Table, Value};
+use warren_amqp091::{MAX_NESTING, OwnedTable, OwnedValue, Table, Value};
 
 /// Encodes a JSON object as raw field table entries.
 pub fn to_table(fields: &Map<String, Json>) -> Result<Vec<u8>, Invalid> {

@@ -40,7 +40,7 @@ pub fn parse_arguments(body: Fields<'_>) -> Result<Vec<u8>, Invalid> {
     let entries = STANDARD
         .decode(exact)
         .map_err(|error| Invalid::new(format!("{EXACT_ARGUMENTS_FIELD} is not base64: {error}")))?;
-    if let Err(error) = warren_protocol::Table::parse(&entries) {
+    if let Err(error) = warren_amqp091::Table::parse(&entries) {
         return Err(Invalid::new(format!(
             "{EXACT_ARGUMENTS_FIELD} is not a valid field table: {error}"
         )));
@@ -59,7 +59,7 @@ pub fn parse_arguments(body: Fields<'_>) -> Result<Vec<u8>, Invalid> {
 mod tests {
     use super::*;
     use serde_json::json;
-    use warren_protocol::{OwnedTable, OwnedValue};
+    use warren_amqp091::{OwnedTable, OwnedValue};
 
     fn exported(value: OwnedValue) -> (Vec<u8>, Value) {
         let mut table = OwnedTable::new();

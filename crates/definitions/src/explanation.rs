@@ -1,10 +1,10 @@
 //! Describes the route of a message, for `routing explain` and for failed routing tests.
 
 use crate::arguments;
+use warren_amqp091::{Properties, Table as FieldTable, reply_name};
 use warren_api_types::routing::{self, BindingMatch, DestinationType, Step};
 use warren_model::Refusal;
 use warren_model::command::Destination;
-use warren_protocol::{Properties, Table as FieldTable, reply_name};
 use warren_routing::{BindingExplanation, ReachedVia, RouteStep};
 
 /// Encodes the properties of a message that has only the given headers.

@@ -127,8 +127,8 @@ impl From<warren_definitions::Invalid> for Error {
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         match refusal.code {
-            warren_protocol::NOT_FOUND => Self::not_found(refusal.text),
-            warren_protocol::ACCESS_REFUSED => Self::not_authorised(refusal.text),
+            warren_amqp091::NOT_FOUND => Self::not_found(refusal.text),
+            warren_amqp091::ACCESS_REFUSED => Self::not_authorised(refusal.text),
             ArgumentUpdate::CONFLICT => Self::new(StatusCode::CONFLICT, "conflict", refusal.text),
             _ => Self::bad_request(refusal.text),
         }

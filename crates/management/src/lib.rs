@@ -31,7 +31,7 @@
 //!
 //! # Dependencies
 //!
-//! This crate may depend on `warren-node`, the crates below it, and `warren-client`. Only binaries
+//! This crate may depend on `warren-node`, the crates below it, and `warren-amqp091-client`. Only binaries
 //! depend on it.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]

@@ -10,7 +10,7 @@
 //!
 //! Invariant: no code here reads a clock, uses randomness or iterates over a randomly ordered map.
 //!
-//! Within the workspace, this crate may depend only on `warren-protocol`.
+//! Within the workspace, this crate may depend only on `warren-amqp091`.
 
 // rkyv's derive generates public archived types that cannot be documented.
 #![allow(missing_docs)]

@@ -3,7 +3,7 @@
 //! An AMQP 0-9-1 property cannot hold such a value, so the conversion stores it in a header. Message
 //! groups and the consistent-hash exchange read either form.
 
-use warren_protocol::{Properties, ShortStr, Value};
+use warren_amqp091::{Properties, ShortStr, Value};
 
 /// A property whose value may be in a header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

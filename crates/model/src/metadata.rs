@@ -12,7 +12,7 @@
 //! From level 12, a fifth field holds the [`OrderStamp`]: `number (8) time (8)`.
 
 use crate::message::{FLAGS_AT, Message, RECORD_HEADER, extension, insert_extension};
-use warren_protocol::{Properties, Table, Value, priority_and_expiration};
+use warren_amqp091::{Properties, Table, Value, priority_and_expiration};
 
 /// The header that delays a message published to an `x-delayed-message` exchange.
 pub const EXCHANGE_DELAY: &str = "x-delay";
@@ -83,7 +83,7 @@ impl RecordFlags {
     /// Computes the flags for a publish with these headers. `delaying` is true if the message is
     /// routed through an `x-delayed-message` exchange.
     pub fn for_publish(headers: Table<'_>, delaying: bool) -> Self {
-        let flag = |(name, value): (warren_protocol::ShortStr<'_>, Value<'_>)| {
+        let flag = |(name, value): (warren_amqp091::ShortStr<'_>, Value<'_>)| {
             let delays =
                 |header: &str| name.as_bytes() == header.as_bytes() && delay_ms(&value) > 0;
             if name.as_bytes() == b"BCC" {

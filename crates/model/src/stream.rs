@@ -16,7 +16,7 @@
 use crate::message::{Message, append_head};
 use crate::metadata::RecordFlags;
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_protocol::{Properties, Value};
+use warren_amqp091::{Properties, Value};
 
 /// The header in which an AMQP 0-9-1 publisher sets a message's filter value.
 pub const FILTER_VALUE: &str = "x-stream-filter-value";

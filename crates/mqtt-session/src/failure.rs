@@ -1,8 +1,8 @@
 //! Reason codes, and the failures that end a connection.
 
 use std::borrow::Cow;
-use warren_host::NoLease;
 use warren_model::Refusal;
+use warren_session_host::NoLease;
 
 /// The reason codes of MQTT 5.0 that the server sends or interprets.
 #[expect(missing_docs, reason = "the names are those of the standard")]

@@ -1,5 +1,5 @@
 //! The state machine of one MQTT 3.1, 3.1.1 or 5.0 connection. It calls its node through
-//! [`warren_host::Host`], and does no I/O.
+//! [`warren_session_host::Host`], and does no I/O.
 //!
 //! An MQTT session consists of ordinary queues and bindings, which [`warren_model::mqtt`] names, so it
 //! can resume on any node. The routing table knows which connection has each client id, and its will.

@@ -7,11 +7,11 @@ use crate::codec::properties::{self as property, Properties};
 use crate::codec::{PublishPacket, put_binary};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use warren_amqp091::{self as amqp, ShortStr, TableBuilder, Value};
 use warren_model::message::{Message, Native};
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::queues::PUBLISH_ID_HEADER;
 use warren_model::mqtt::{Qos, topic};
-use warren_protocol::{self as amqp, ShortStr, TableBuilder, Value};
 
 const CORRELATION_HEADER: &str = "x-correlation-id";
 const RESPONSE_TOPIC_HEADER: &str = "x-reply-to-topic";

@@ -5,9 +5,9 @@
 use crate::codec::Version;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use warren_amqp091::{OwnedTable, OwnedValue, Table, Value};
 use warren_model::mqtt::queues::{QueueKind, SHARE_PREFIX};
 use warren_model::mqtt::{Qos, topic};
-use warren_protocol::{OwnedTable, OwnedValue, Table, Value};
 
 const OPTIONS_ARGUMENT: &str = "x-mqtt-subscription-opts";
 /// Up to this number of filters, comparing each one is faster than the search, which allocates.

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use warren_amqp091_session::Limits;
 use warren_auth::AuthSettings;
 use warren_consensus::LeaseClock;
 use warren_memory::Amount;
@@ -14,7 +15,6 @@ use warren_model::command::PasswordHashing;
 use warren_model::ring::NodeProfile;
 use warren_model::{FeatureLevel, NodeId};
 use warren_routing::{QueueView, Table};
-use warren_session::Limits;
 use warren_shard_store::ShardLogLimits;
 use warren_transport::{PeerAddress, RoundTripMax, ShardThreads, Tls};
 

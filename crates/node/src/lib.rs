@@ -156,13 +156,13 @@ pub use stats::repairs::{QuarantinedMessages, RepairReport};
 pub use stats::sessions::{FilterInfo, IncomingLinkInfo, OutgoingLinkInfo, SessionInfo};
 pub use stats::unroutable::UnroutableMessages;
 pub use streams::super_streams;
+pub use warren_amqp091_session::Limits;
 pub use warren_consensus::{
     ElectionLog, LeaseClock, LogPosition, RollbackStatus, ShardStatus, StoredGenerations, WrongName,
 };
 pub use warren_model::command::PasswordHashing;
 pub use warren_passwords::{check_argon2id, is_unchosen, verify_password};
 pub use warren_queue::MessageCounts;
-pub use warren_session::Limits;
 pub use warren_shard_store::{DamagedReplica, ShardLogLimits};
 pub use warren_storage::StorageStats;
 pub use warren_transport::{ClassTraffic, TrafficVolume};

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout};
+use warren_amqp091::{BasicGet, BasicPublish, CLASS_BASIC, Method, ShortStr, write_content};
+use warren_amqp091_client::{
+    Closed, Decoder, Event, FRAME_MAX, Handshake, Login, Termination, request,
+};
 use warren_certificates::EphemeralCa;
-use warren_client::{Closed, Decoder, Event, FRAME_MAX, Handshake, Login, Termination, request};
 use warren_model::FeatureLevel;
-use warren_protocol::{BasicGet, BasicPublish, CLASS_BASIC, Method, ShortStr, write_content};
 use warren_storage::memory::Disk;
 use warren_transport::{PeerAddress, Tls, TokioNetwork};
 
@@ -101,7 +103,7 @@ impl TestClient {
         };
         let mut handshake = Handshake::new(Login {
             capabilities: &[],
-            channel_max: warren_client::Limit::Exactly(2),
+            channel_max: warren_amqp091_client::Limit::Exactly(2),
             ..Login::guest()
         });
         while let Some((bytes, reply)) = handshake.step() {

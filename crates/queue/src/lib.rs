@@ -20,7 +20,7 @@
 //! Invariant: the leader makes every decision and writes the result to the log. Followers never
 //! consult a clock or a policy, so replicas cannot diverge because of either.
 //!
-//! Within the workspace, this crate may depend only on `warren-model` and `warren-protocol`.
+//! Within the workspace, this crate may depend only on `warren-model` and `warren-amqp091`.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -2,9 +2,9 @@
 
 use crate::Annotations;
 use std::cell::Cell;
+use warren_amqp091::{OwnedTable, OwnedValue, Properties, ShortStr, Table};
 use warren_model::message::{Message, Native};
 use warren_model::metadata::{RecordFlags, RecordMetadata};
-use warren_protocol::{OwnedTable, OwnedValue, Properties, ShortStr, Table};
 
 /// A test message whose body is its number in decimal.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,8 @@
 //! Helpers for AMQP argument tables: parsing, canonical ordering, and RabbitMQ's rules for
 //! comparing and printing values.
 
+use warren_amqp091::{Array, Table, TableBuilder, Value};
 use warren_model::Refusal;
-use warren_protocol::{Array, Table, TableBuilder, Value};
 
 /// Parses an argument table. Tables are validated when they are received, so a failure here
 /// indicates a bug in the proposer.
@@ -168,7 +168,7 @@ pub(crate) fn format_value_with_type(value: Option<&Value<'_>>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_protocol::{OwnedTable, OwnedValue};
+    use warren_amqp091::{OwnedTable, OwnedValue};
 
     #[test]
     fn canonical_table_ignores_order_but_keeps_types() {

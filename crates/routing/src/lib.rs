@@ -6,7 +6,7 @@
 //! [`Table::check_queue`] and the other checks before proposing a declaration. [`Table::explain`]
 //! traces a route for an operator.
 //!
-//! This crate may depend only on `warren-model` and `warren-protocol` within the workspace.
+//! This crate may depend only on `warren-model` and `warren-amqp091` within the workspace.
 //!
 //! # Invariants
 //!

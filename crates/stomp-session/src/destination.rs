@@ -3,7 +3,7 @@
 use crate::codec::Frame;
 use crate::error::{Failure, Result, quoted};
 use std::borrow::Cow;
-use warren_host::{Address, AddressError, NAME_MAX};
+use warren_session_host::{Address, AddressError, NAME_MAX};
 
 /// The prefix of a `reply-to` header that asks for a private queue.
 pub(crate) const TEMP_QUEUE: &str = "/temp-queue/";

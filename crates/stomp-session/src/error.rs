@@ -1,9 +1,9 @@
 //! The failures that end a connection, with RabbitMQ's `message` headers.
 
 use std::borrow::Cow;
-use warren_host::NoLease;
+use warren_amqp091::{CONNECTION_FORCED, SYNTAX_ERROR, reply_name};
 use warren_model::Refusal;
-use warren_protocol::{CONNECTION_FORCED, SYNTAX_ERROR, reply_name};
+use warren_session_host::NoLease;
 
 /// The most bytes of the client's own text that an error repeats.
 const QUOTED_BYTES_MAX: usize = 255;

@@ -1,8 +1,8 @@
 //! The server side of one STOMP 1.0, 1.1 or 1.2 connection, as a state machine without I/O or a
 //! clock.
 //!
-//! The main type is [`Connection`]. The node drives it as a [`warren_host::DuplexSession`], and it
-//! calls the node through [`warren_host::Host`], which checks all permissions.
+//! The main type is [`Connection`]. The node drives it as a [`warren_session_host::DuplexSession`], and it
+//! calls the node through [`warren_session_host::Host`], which checks all permissions.
 //!
 //! # Invariants
 //!

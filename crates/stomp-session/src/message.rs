@@ -3,7 +3,7 @@
 use crate::codec::{Frame, FrameWriter};
 use crate::destination::{REPLY_QUEUE, split_type};
 use crate::error::{Failure, Result};
-use warren_protocol::{Properties, ShortStr, TableBuilder, Value};
+use warren_amqp091::{Properties, ShortStr, TableBuilder, Value};
 
 /// RabbitMQ's maximum expiration: ten years, in milliseconds.
 const EXPIRATION_MS_MAX: u64 = 315_360_000_000;

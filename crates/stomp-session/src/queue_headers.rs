@@ -5,8 +5,8 @@ use crate::error::{Failure, Result};
 use crate::md5;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use warren_host::{DeclareMode, Host, NAME_MAX, QueueDeclaration, Topology as _};
-use warren_protocol::{OwnedValue, TableBuilder, Value};
+use warren_amqp091::{OwnedValue, TableBuilder, Value};
+use warren_session_host::{DeclareMode, Host, NAME_MAX, QueueDeclaration, Topology as _};
 
 const SUBSCRIPTION_PREFIX: &str = "stomp-subscription-";
 const SINGLE_ACTIVE: &str = "x-single-active-consumer";

@@ -4,8 +4,8 @@
 //! [`Session`](crate::Session) with which the host completes it.
 
 use crate::{Pairs, PublishedEntry, ResponseCode, Start};
-use warren_host::{Identity, NoLease};
 use warren_model::QueueRef;
+use warren_session_host::{Identity, NoLease};
 
 /// Identifies a stream. A stream that is deleted and created again gets a new key.
 pub type StreamKey = QueueRef;

@@ -1,7 +1,7 @@
 //! RabbitMQ's stream protocol: its frames, and the state machine of one connection.
 //!
 //! The node passes the bytes that it reads to [`Session::input`], and takes the output through
-//! [`warren_host::ProtocolSession`]. The session calls a [`Host`] for everything outside the
+//! [`warren_session_host::ProtocolSession`]. The session calls a [`Host`] for everything outside the
 //! connection. Operations that must wait are completed later, through the session's other methods.
 //!
 //! # Invariants

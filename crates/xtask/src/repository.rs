@@ -301,7 +301,7 @@ mod tests {
         let packages = workspace_packages(&Repository::find()?.root)?;
         let is_own = |name: &str| packages.iter().any(|own| own == name);
         assert_eq!(
-            ["warren-protocol", "xtask", "tokio"].map(is_own),
+            ["warren-amqp091", "xtask", "tokio"].map(is_own),
             [true, true, false]
         );
         Ok(())

@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_client::request;
-use warren_protocol::{
+use warren_amqp091::{
     BasicCancel, BasicConsume, BasicGet, BasicQos, BasicReject, OwnedTable, Table,
 };
+use warren_amqp091_client::request;
 
 /// Time within which a healthy node notices that a connection has ended.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(1);

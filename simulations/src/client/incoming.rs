@@ -6,8 +6,8 @@ use crate::options::node_name;
 use std::fmt;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
-use warren_client::{CloseScope, Closed, Event as WireEvent, Reply, Termination};
-use warren_protocol::{Method, write_heartbeat};
+use warren_amqp091::{Method, write_heartbeat};
+use warren_amqp091_client::{CloseScope, Closed, Event as WireEvent, Reply, Termination};
 
 impl Client {
     /// Reads one method. Returns a response, and queues any other method in `events`.

@@ -39,10 +39,10 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 use turmoil::net::TcpStream;
-use warren_client::{Decoder, FRAME_MAX, Handshake, Limit, Login, Reply, request};
-use warren_protocol::{Method, OwnedTable, QueueDeclare, QueueUnbind, ShortStr};
+use warren_amqp091::{Method, OwnedTable, QueueDeclare, QueueUnbind, ShortStr};
+use warren_amqp091_client::{Decoder, FRAME_MAX, Handshake, Limit, Login, Reply, request};
 
-pub use warren_client::Delivery as WireDelivery;
+pub use warren_amqp091_client::Delivery as WireDelivery;
 
 /// Timeout for any operation. A deletion can wait 10 s for the queue leader and another 10 s for
 /// the metadata group.

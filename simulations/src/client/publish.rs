@@ -4,8 +4,8 @@
 use super::{Client, ClientError, ClientResult, Event, Links, OPERATION_TIMEOUT, short};
 use crate::message::MessageId;
 use tokio::time::Instant;
-use warren_client::{CHANNEL, FRAME_MAX, request};
-use warren_protocol::{BasicPublish, CLASS_BASIC, Method, Properties, write_content};
+use warren_amqp091::{BasicPublish, CLASS_BASIC, Method, Properties, write_content};
+use warren_amqp091_client::{CHANNEL, FRAME_MAX, request};
 
 impl Client {
     /// Enables publisher confirms on the channel. An AMQP 1.0 sender always gets outcomes.

@@ -5,10 +5,10 @@ use super::{Client, ClientResult, short};
 use crate::message::MessageId;
 use std::time::Duration;
 use warren_amqp10::Value;
-use warren_client::{QueueCounts, request};
-use warren_protocol::{
+use warren_amqp091::{
     ExchangeDeclare, Method, OwnedTable, QueueDeclare, QueueDelete, QueuePurge, Table,
 };
+use warren_amqp091_client::{QueueCounts, request};
 
 impl Client {
     /// Declares a durable queue with arguments.

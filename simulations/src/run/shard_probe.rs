@@ -6,12 +6,12 @@ use futures::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
+use warren_amqp091::OwnedTable;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::message::Native;
 use warren_model::{Command, ShardId};
 use warren_node::audit::Actor;
 use warren_node::{Node, OutgoingMessage, Principal};
-use warren_protocol::OwnedTable;
 
 const READINESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two rounds of publishes, and the timeout of each.

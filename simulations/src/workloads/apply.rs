@@ -10,11 +10,11 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_amqp091::OwnedTable;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{Command, Definition, SessionId, ShardId};
 use warren_node::audit::Actor;
 use warren_node::{AppliedTopology, ApplyError, Node, UndoError};
-use warren_protocol::OwnedTable;
 use warren_routing::Pattern;
 use warren_routing::plan::{Prune, TopologyPlan, plan_topology};
 

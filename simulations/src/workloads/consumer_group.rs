@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use turmoil::net::TcpStream;
-use warren_client::stream::{self, Frame};
+use warren_amqp091_client::stream::{self, Frame};
 
 const SUPER_STREAM: &str = "group";
 const PARTITIONS: [&str; 2] = ["group-0", "group-1"];

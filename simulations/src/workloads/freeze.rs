@@ -14,9 +14,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
-use warren_client::{FRAME_MAX, Handshake, Limit, Login, request};
+use warren_amqp091::{BasicGet, OwnedTable, ShortStr};
+use warren_amqp091_client::{FRAME_MAX, Handshake, Limit, Login, request};
 use warren_node::Node;
-use warren_protocol::{BasicGet, OwnedTable, ShortStr};
 
 /// Takes a few small messages.
 const PIPE_BYTES: usize = 2048;

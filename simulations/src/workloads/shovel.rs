@@ -12,8 +12,8 @@ use crate::options::node_name;
 use rand::RngExt;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use warren_amqp091::OwnedTable;
 use warren_links::{LinkId, Phase, Status};
-use warren_protocol::OwnedTable;
 
 /// How long the destination may stay empty at the end while messages are missing. It covers the
 /// shovel's reconnect delay.

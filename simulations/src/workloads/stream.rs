@@ -8,11 +8,11 @@ use crate::cluster::node_task::run_on;
 use crate::invariants::{StreamModel, StreamReading};
 use std::ops::Range;
 use std::sync::Arc;
+use warren_amqp091::OwnedTable;
 use warren_model::QueueRef;
 use warren_model::stream::{Amqp10Entry, StreamStart};
 use warren_node::Node;
 use warren_node::streams::{ChunkLimits, StreamAppend, StreamSession, into_chunks};
-use warren_protocol::OwnedTable;
 
 /// The name of the publisher and of the stored offset.
 const REFERENCE: &[u8] = b"client";

@@ -6,12 +6,12 @@ use super::WorkloadContext;
 use crate::cluster::node_task::run_on;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_amqp091::{OwnedTable, OwnedValue};
 use warren_model::command::{
     ApplyTo, Binding, DeclareExchange, DeclareQueue, Destination, Policy, QueueLocation,
 };
 use warren_model::{Command, CommandOutcome, Definition, QueueId};
 use warren_node::Node;
-use warren_protocol::{OwnedTable, OwnedValue};
 
 const NAME: &str = "read-your-declares";
 const QUEUES: usize = 6;

@@ -3,8 +3,8 @@
 use super::{Connection, Phase};
 use crate::error::{Failure, ProtocolError, truncated};
 use warren_amqp10::{Close, condition};
-use warren_host::{CONNECTION_CHANNEL, CloseCause, Host, HostRequest, QueueSession as _};
-use warren_protocol::{CONNECTION_FORCED, INTERNAL_ERROR, REPLY_SUCCESS};
+use warren_amqp091::{CONNECTION_FORCED, INTERNAL_ERROR, REPLY_SUCCESS};
+use warren_session_host::{CONNECTION_CHANNEL, CloseCause, Host, HostRequest, QueueSession as _};
 
 /// The length to which the client's error is cut for the log.
 const CLIENT_ERROR_BYTES_MAX: usize = 512;

@@ -8,11 +8,11 @@ use crate::link::{LinkId, LinkScope, OutgoingLink};
 use crate::session::host_channel;
 use std::collections::BTreeMap;
 use warren_amqp10::condition;
-use warren_host::{
-    CancelCause, ConsumerDelivery, ConsumerSession, ConsumerStatus, Host, LinkReport, OldestUnacked,
-};
 use warren_model::QueueId;
 use warren_model::message::Message;
+use warren_session_host::{
+    CancelCause, ConsumerDelivery, ConsumerSession, ConsumerStatus, Host, LinkReport, OldestUnacked,
+};
 
 impl ConsumerSession for Connection {
     #[inline]

@@ -7,8 +7,8 @@ use super::Connection;
 use crate::error::ProtocolError;
 use crate::link::LinkId;
 use warren_amqp10::condition;
-use warren_host::{CancelCause, Host};
 use warren_model::QueueId;
+use warren_session_host::{CancelCause, Host};
 
 /// The most reports that wait. It limits the effect of an endless series of requests.
 const DEFERRED_MAX: usize = 256;

@@ -4,14 +4,14 @@ use super::{Connection, Phase};
 use crate::error::{ProtocolError, Result};
 use crate::session::{Session, host_channel};
 use warren_amqp10::{Begin, Frame, FrameBody, Performative, condition};
-use warren_host::{Host, Identity as _};
+use warren_session_host::{Host, Identity as _};
 
 impl Connection {
     /// Processes bytes from the client, starting with its first protocol header, and returns how
     /// many were consumed.
     ///
     /// The caller must pass the remaining bytes again when more input arrives, after a reply, and
-    /// after [`warren_host::DuplexSession::resume`].
+    /// after [`warren_session_host::DuplexSession::resume`].
     pub(super) fn read_frames(&mut self, buf: &[u8], host: &mut impl Host) -> usize {
         self.is_input_stalled = false;
         let mut done = 0;

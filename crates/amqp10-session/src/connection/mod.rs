@@ -27,11 +27,11 @@ use open::ClientOpen;
 use sasl::Login;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_amqp10::{EMPTY_FRAME, MIN_MAX_FRAME_SIZE};
-use warren_host::{
+use warren_model::QueueId;
+use warren_session_host::{
     BufferedTotal, CloseCause, Host, MessageCounts, Pressure, ProtocolSession, SampledCounts,
     SessionView, Stage,
 };
-use warren_model::QueueId;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
@@ -63,7 +63,7 @@ pub struct Connection {
     request: Option<u64>,
     /// Whether a complete frame was left in the input.
     is_input_stalled: bool,
-    /// Whether a reply or an outcome has arrived since the last [`warren_host::DuplexSession::resume`].
+    /// Whether a reply or an outcome has arrived since the last [`warren_session_host::DuplexSession::resume`].
     has_host_progressed: bool,
     /// The reports of deleted queues that wait for a management response.
     orphans: Vec<deletions::OrphanedLinks>,
@@ -90,7 +90,7 @@ pub(crate) struct ConnectionCore {
     pub(crate) last_consumer: u32,
     /// The incoming links that end with a queue.
     pub(crate) watchers: BTreeSet<(QueueId, LinkId)>,
-    /// The links whose work [`warren_host::DuplexSession::resume`] retries.
+    /// The links whose work [`warren_session_host::DuplexSession::resume`] retries.
     pub(crate) blocked: BTreeSet<LinkId>,
     /// The links that wait for the end of a prolonged alarm. Retrying them in each iteration would slow
     /// down the receivers.
@@ -104,7 +104,7 @@ pub(crate) struct ConnectionCore {
     pub(crate) buffered: Buffered,
     /// Bytes of management responses since the last flush.
     pub(crate) response_bytes: u64,
-    /// See [`warren_host::DuplexSession::take_delivery_bytes`].
+    /// See [`warren_session_host::DuplexSession::take_delivery_bytes`].
     pub(crate) delivery_bytes: usize,
     /// The buffer for the sections that precede a delivery's body.
     pub(crate) scratch: Vec<u8>,

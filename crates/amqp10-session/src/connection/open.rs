@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::error::{Failure, ProtocolError, Result, truncated};
 use crate::limits::{CHANNEL_MAX, IDLE_TIMEOUT_MS_MIN};
 use warren_amqp10::{MIN_MAX_FRAME_SIZE, Open, OwnedMap, Symbols, condition, map_to_table};
-use warren_host::{
+use warren_session_host::{
     AdmissionError, AdmissionErrorKind, CONNECTION_CHANNEL, CloseCause, Host, HostRequest,
     Identity as _,
 };

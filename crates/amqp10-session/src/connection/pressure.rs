@@ -16,7 +16,9 @@
 use super::{Connection, ConnectionCore};
 use crate::limits::ATTACH_BYTES_RESERVED;
 use warren_amqp10::Transfer;
-use warren_host::{ALARM_BACKLOG_BYTES_MAX, BACKLOG_BYTES_MAX, DuplexSession, Host, Pressure};
+use warren_session_host::{
+    ALARM_BACKLOG_BYTES_MAX, BACKLOG_BYTES_MAX, DuplexSession, Host, Pressure,
+};
 
 /// The unconfirmed bytes at which the host's window counts as full. The host reports its window only
 /// once per iteration, in which a whole backlog could be published.

@@ -5,8 +5,8 @@ use super::{Connection, Phase};
 use crate::error::{Failure, ProtocolError};
 use crate::session::{host_channel, session_channel};
 use warren_amqp10::condition;
-use warren_host::{Host, HostReply, Identity as _, PublishOutcome, QueueSession};
-use warren_protocol::CONNECTION_FORCED;
+use warren_amqp091::CONNECTION_FORCED;
+use warren_session_host::{Host, HostReply, Identity as _, PublishOutcome, QueueSession};
 
 impl QueueSession for Connection {
     fn reply(&mut self, channel: u16, id: u64, reply: HostReply, host: &mut impl Host) {

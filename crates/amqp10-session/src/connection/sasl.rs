@@ -6,10 +6,10 @@ use warren_amqp10::{
     AMQP_HEADER, SASL_HEADER, Sasl, SaslChallenge, SaslCode, SaslMechanisms, SaslOutcome, Symbols,
     condition,
 };
-use warren_host::{
+use warren_amqp091::{parse_amqplain, parse_plain};
+use warren_session_host::{
     CloseCause, Credentials, Host, Identity as _, LoginError, LoginRefusal, password_login,
 };
-use warren_protocol::{parse_amqplain, parse_plain};
 
 /// The length to which a mechanism's name is cut for the log.
 const MECHANISM_BYTES_MAX: usize = 64;
@@ -26,12 +26,12 @@ pub(super) struct Login {
 
 impl Connection {
     /// Sets the user named by the client's TLS certificate, which the host has verified. Call this
-    /// before the first [`warren_host::DuplexSession::input`].
+    /// before the first [`warren_session_host::DuplexSession::input`].
     pub fn set_certificate_user(&mut self, user: String) {
         self.login.certificate_user = Some(user);
     }
 
-    /// Completes a login that the host checked asynchronously. Call [`warren_host::DuplexSession::input`] again
+    /// Completes a login that the host checked asynchronously. Call [`warren_session_host::DuplexSession::input`] again
     /// afterwards.
     pub fn complete_login(
         &mut self,

@@ -10,8 +10,8 @@ use warren_amqp10::{
     Attach, AttachTarget, DeliveryState, OUTCOMES, OwnedMap, Role, SenderSettleMode, Source,
     Symbols, Target, Value, condition, filter,
 };
-use warren_host::Host;
 use warren_model::ConsumerOptions;
+use warren_session_host::Host;
 
 const TEMPORARY_QUEUE: &str = "temporary-queue";
 const VOLATILE_QUEUE: &str = "rabbitmq:volatile-queue";

@@ -2,10 +2,10 @@
 
 use super::LinkScope;
 use crate::terminus::declare_if_missing;
-use warren_host::{Action, Host, HostReply, NoLease, Operation, Topology as _};
+use warren_amqp091::NOT_FOUND;
 use warren_model::Refusal;
 use warren_model::command::Destination;
-use warren_protocol::NOT_FOUND;
+use warren_session_host::{Action, Host, HostReply, NoLease, Operation, Topology as _};
 
 /// The declaration for a link's oldest message, while there is one.
 #[derive(Debug, Default)]

@@ -22,8 +22,8 @@ use std::collections::VecDeque;
 use warren_amqp10::{
     Attach, AttachTarget, Flow, ReceiverSettleMode, SenderSettleMode, Transfer, condition,
 };
-use warren_host::{BufferedBytes, BufferedTotal, Host};
 use warren_model::QueueId;
+use warren_session_host::{BufferedBytes, BufferedTotal, Host};
 
 /// The length to which a delivery tag is cut. The standard allows 32 bytes.
 const TAG_BYTES_MAX: usize = 64;

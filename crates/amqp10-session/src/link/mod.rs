@@ -30,7 +30,7 @@ use opening::Opening;
 use outgoing::Origin;
 use warren_amqp10::filter::StreamSource;
 use warren_amqp10::{Attach, Detach, Flow, Role, Transfer, condition};
-use warren_host::{BufferedBytes, Host, HostRequest};
+use warren_session_host::{BufferedBytes, Host, HostRequest};
 
 #[derive(Debug)]
 pub(crate) struct Link {

@@ -13,9 +13,9 @@ use crate::session::Work;
 use crate::terminus::{LinkContext, ResolveSource, ResolveTarget, Source, Target};
 use warren_amqp10::filter::StreamSource;
 use warren_amqp10::{Attach, OwnedAttach, SenderSettleMode, condition};
-use warren_host::{Host, HostReply, HostRequest, Topology as _};
+use warren_amqp091::{TableBuilder, Value};
 use warren_model::{ConsumerOptions, QueueRef, Subscription};
-use warren_protocol::{TableBuilder, Value};
+use warren_session_host::{Host, HostReply, HostRequest, Topology as _};
 
 /// A link whose `attach` is not answered yet.
 #[derive(Debug)]

@@ -14,9 +14,11 @@ use warren_amqp10::{
     Attach, DeliveryCounts, Encoder, Flow, OwnedMap, SenderSettleMode, Value, condition,
     encode_delivery,
 };
-use warren_host::{ConsumerDelivery, ConsumerProgress, ConsumerStatus, Host, LinkFlow, LinkReport};
 use warren_model::Settlement;
 use warren_model::message::Message;
+use warren_session_host::{
+    ConsumerDelivery, ConsumerProgress, ConsumerStatus, Host, LinkFlow, LinkReport,
+};
 
 /// The number of a session's unsettled deliveries beyond which those of streams are not recorded.
 /// Their outcomes change nothing, so a client may never settle them.

@@ -12,12 +12,12 @@ use crate::terminus::Target;
 use crate::unconfirmed::{Outcome, PendingPublish};
 use std::borrow::Cow;
 use warren_amqp10::{IncomingMessage, MessageError, OwnedMap, Value, condition};
-use warren_host::{
+use warren_amqp091::{ACCESS_REFUSED, NOT_FOUND};
+use warren_model::Refusal;
+use warren_session_host::{
     Host, HostRequest, Publish, PublishAttempt, RejectReason, Topology as _, check_user_id,
     is_reply_address,
 };
-use warren_model::Refusal;
-use warren_protocol::{ACCESS_REFUSED, NOT_FOUND};
 
 /// The reason why a message was not published.
 enum NotPublished {

@@ -10,7 +10,7 @@ use crate::management::{ManagementRequest, Response};
 use crate::session::Work;
 use crate::unconfirmed::Outcome;
 use std::collections::VecDeque;
-use warren_host::{BufferedBytes, Host, Identity as _};
+use warren_session_host::{BufferedBytes, Host, Identity as _};
 
 /// The progress of a management request.
 #[derive(Debug)]

@@ -4,8 +4,8 @@ use crate::connection::ConnectionCore;
 use crate::error::{ProtocolError, Result};
 use crate::session::{SessionCore, Work, host_channel};
 use warren_amqp10::condition;
-use warren_host::{Host, HostReply, HostRequest, Identity as _, Step};
 use warren_model::Refusal;
+use warren_session_host::{Host, HostReply, HostRequest, Identity as _, Step};
 
 /// Identifies a link within its connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -48,7 +48,7 @@ impl<H: Host> LinkScope<'_, H> {
         self.host.request(self.host_channel(), id, request);
     }
 
-    /// Has the link's work retried by [`warren_host::DuplexSession::resume`].
+    /// Has the link's work retried by [`warren_session_host::DuplexSession::resume`].
     pub(super) fn retry_later(&mut self) {
         self.connection.blocked.insert(self.id());
     }

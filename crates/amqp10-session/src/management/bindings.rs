@@ -5,8 +5,8 @@ use super::error::RequestError;
 use super::route::{Purpose, Scope};
 use crate::address::{encode_segment, single_line, unescape};
 use warren_amqp10::Value;
-use warren_host::Action;
 use warren_model::command::{Binding, Destination};
+use warren_session_host::Action;
 
 /// The names of a binding's source, destination queue, destination exchange, key and arguments.
 type PartNames = [&'static str; 5];

@@ -4,8 +4,8 @@ use super::error::RequestError;
 use crate::address::within_limit;
 use std::collections::BTreeSet;
 use warren_amqp10::{Elements, Value, map_to_table};
-use warren_host::NAME_MAX;
-use warren_protocol::Table;
+use warren_amqp091::Table;
+use warren_session_host::NAME_MAX;
 
 /// Maximum size of converted arguments. It is the default frame size, which limits them in AMQP
 /// 0-9-1.

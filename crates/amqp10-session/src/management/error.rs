@@ -3,8 +3,8 @@
 use super::route::Purpose;
 use crate::address::AddressError;
 use warren_amqp10::DecodeError;
+use warren_amqp091 as code;
 use warren_model::Refusal;
-use warren_protocol as code;
 
 /// An HTTP status and its explanation.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -17,7 +17,7 @@ use error::RequestError;
 use response::Content;
 use route::{Purpose, Scope};
 use warren_amqp10::{DecodeError, Elements, Encoder, SectionKind, Value, read_section};
-use warren_host::{Action, Completion, Host, HostReply, NoLease, Operation, Step};
+use warren_session_host::{Action, Completion, Host, HostReply, NoLease, Operation, Step};
 
 /// A request that is being executed.
 #[derive(Debug)]

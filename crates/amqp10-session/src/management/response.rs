@@ -5,9 +5,9 @@
 use super::bindings::location;
 use super::error::RequestError;
 use warren_amqp10::{Encoder, SectionKind, Value, table_to_map};
-use warren_host::{QueueDescription, QueueStatus};
+use warren_amqp091::Table;
 use warren_model::command::{Binding, Destination};
-use warren_protocol::Table;
+use warren_session_host::{QueueDescription, QueueStatus};
 
 /// The format code of a boolean whose value is in the next byte.
 const BOOLEAN: u8 = 0x56;

@@ -4,9 +4,9 @@ use super::body::Fields;
 use super::error::RequestError;
 use crate::address::{AddressError, decode_segment, single_line};
 use warren_amqp10::Value;
-use warren_host::{Action, DeclareMode, QueueDeclaration, QueueStatus, is_reply_address};
 use warren_model::SessionId;
 use warren_model::command::{Binding, DeclareExchange};
+use warren_session_host::{Action, DeclareMode, QueueDeclaration, QueueStatus, is_reply_address};
 
 /// The connection on whose behalf a request runs.
 #[derive(Clone, Copy, Debug)]

@@ -121,7 +121,7 @@ fn outage_is_not_reported_as_absence_or_conflict() {
 
 #[test]
 fn queue_flags_have_the_two_byte_encoding() {
-    let queue = response::Content::Queue(warren_host::QueueStatus::default(), None);
+    let queue = response::Content::Queue(warren_session_host::QueueStatus::default(), None);
     let encoded = queue.encode(&[0x40], "/");
     for flag in [&b"durable\x56\0"[..], b"auto_delete\x56\x01"] {
         assert!(encoded.windows(flag.len()).any(|bytes| bytes == flag));

@@ -27,7 +27,7 @@ use outcomes::DueOutcomes;
 use settled_responses::SettledResponses;
 use std::collections::BTreeMap;
 use warren_amqp10::{Attach, Begin, End, Flow, Performative, condition};
-use warren_host::{Host, HostReply, HostRequest};
+use warren_session_host::{Host, HostReply, HostRequest};
 use windows::Windows;
 
 /// Returns the host's number for a channel. The host reserves 0 for the connection.

@@ -12,7 +12,7 @@ use crate::limits::MESSAGE_OVERHEAD;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use warren_amqp10::{DeliveryState, Disposition, Role, Transfer};
-use warren_host::{BufferedBytes, Host, LOST_POSITION, UnackedTags, shrink_if_sparse};
+use warren_session_host::{BufferedBytes, Host, LOST_POSITION, UnackedTags, shrink_if_sparse};
 
 /// The position of a lost delivery that the client must settle before its link continues.
 pub(crate) const TIMED_OUT_POSITION: u64 = LOST_POSITION - 1;

@@ -7,7 +7,7 @@ use super::Session;
 use crate::connection::ConnectionCore;
 use crate::limits::HANDLE_MAX;
 use crate::link::{LinkId, LinkScope};
-use warren_host::Host;
+use warren_session_host::Host;
 
 pub(super) fn is_parked(handle: u32) -> bool {
     handle > HANDLE_MAX

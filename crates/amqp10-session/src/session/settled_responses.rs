@@ -11,7 +11,7 @@ use super::barrier::Barrier;
 use super::is_held;
 use std::collections::BTreeSet;
 use warren_amqp10::{DeliveryState, Disposition, Frame, FrameBody, Performative, Role};
-use warren_host::{LOST_POSITION, Unacked};
+use warren_session_host::{LOST_POSITION, Unacked};
 
 /// The memory of a session's waiting responses at which input pauses.
 const BYTES_MAX: usize = 256 << 10;

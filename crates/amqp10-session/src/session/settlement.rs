@@ -8,8 +8,8 @@ use crate::connection::ConnectionCore;
 use crate::error::{ProtocolError, Result};
 use std::collections::BTreeSet;
 use warren_amqp10::{DeliveryState, Disposition, ModifiedAnnotations, Role, condition};
-use warren_host::{ANNOTATION_BYTES_MAX, Host, Modification};
 use warren_model::Settlement;
+use warren_session_host::{ANNOTATION_BYTES_MAX, Host, Modification};
 
 /// The effect of a disposition on each of its deliveries.
 enum Effect {

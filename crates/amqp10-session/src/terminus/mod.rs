@@ -13,12 +13,12 @@ pub(crate) use target::{ResolveTarget, Target, recheck_target};
 use crate::address::Address;
 use crate::error::ProtocolError;
 use warren_amqp10::condition;
-use warren_host::{
+use warren_amqp091::{TableBuilder, Value as Field};
+use warren_model::Command;
+use warren_session_host::{
     Action, Completion, DeclareMode, Host, HostReply, HostRequest, NoLease, Operation,
     QueueDeclaration, Step,
 };
-use warren_model::Command;
-use warren_protocol::{TableBuilder, Value as Field};
 
 /// From this combined length on, a dynamic queue's name omits the container id and the link name.
 const DYNAMIC_LABELS_MAX: usize = 150;

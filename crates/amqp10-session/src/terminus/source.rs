@@ -4,10 +4,10 @@ use super::{LinkContext, Resolution, Terminus, declare_if_missing};
 use crate::address::Address;
 use crate::error::ProtocolError;
 use warren_amqp10::condition;
-use warren_host::{
+use warren_model::QueueRef;
+use warren_session_host::{
     Action, Completion, Host, HostReply, HostRequest, NoLease, Operation, Step, is_reply_address,
 };
-use warren_model::QueueRef;
 
 const FILTERS: &str = "selectors and filters";
 
@@ -158,7 +158,7 @@ impl ResolveSource {
         let mut declaration = link.own_queue(&name, host);
         declaration.command.auto_delete = true;
         if is_durable {
-            let mut arguments = warren_protocol::OwnedTable::new();
+            let mut arguments = warren_amqp091::OwnedTable::new();
             declaration.command.arguments = arguments.put("x-queue-mode", "lazy").to_bytes();
         }
         Self::queue(declaration.bound_to(exchange, key), name)

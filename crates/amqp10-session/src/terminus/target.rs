@@ -3,12 +3,12 @@
 use super::{LinkContext, Resolution, Terminus, declare_if_missing};
 use crate::address::Address;
 use crate::error::ProtocolError;
-use warren_host::{
+use warren_model::command::Destination;
+use warren_model::{QueueId, Refusal};
+use warren_session_host::{
     Action, Completion, Host, HostReply, HostRequest, NoLease, Operation, Step, Topology as _,
     is_reply_address,
 };
-use warren_model::command::Destination;
-use warren_model::{QueueId, Refusal};
 
 /// A resolved target.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -12,7 +12,7 @@ use crate::peer::{
     settled, stored, token_request,
 };
 use warren_amqp10::{DeliveryState, Modified, Transfer};
-use warren_host::{
+use warren_session_host::{
     ConsumerSession, DuplexSession as _, Pressure, ProtocolSession, PublishOutcome, QueueSession,
     RejectReason, Stage,
 };

@@ -3,7 +3,7 @@
 use crate::peer::{Peer, sender};
 use warren_amqp10::{AMQP_HEADER, Open, OwnedMap, SASL_HEADER, SaslResponse, TLS_HEADER};
 use warren_amqp10_session::{Config, Connection};
-use warren_host::{ProtocolSession, Stage};
+use warren_session_host::{ProtocolSession, Stage};
 
 const OFFER: &str = "header 3; PLAIN AMQPLAIN ANONYMOUS";
 

@@ -5,16 +5,16 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use warren_host::{
-    AdmissionError, AdmissionErrorKind, Consuming, Credentials, DeclareCheck, Host, HostReply,
-    HostRequest, Identity, LinkFlow, LoginError, Modification, NoLease, Publish, PublishStatus,
-    Publishing, QueueDescription, Topology,
-};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::mqtt::Store;
 use warren_model::{
     Command, CommandOutcome, Incarnation, NodeId, QueueId, QueueRef, Refusal, SessionId,
     Settlement, ShardId,
+};
+use warren_session_host::{
+    AdmissionError, AdmissionErrorKind, Consuming, Credentials, DeclareCheck, Host, HostReply,
+    HostRequest, Identity, LinkFlow, LoginError, Modification, NoLease, Publish, PublishStatus,
+    Publishing, QueueDescription, Topology,
 };
 
 pub const QUEUE: QueueRef = QueueRef {

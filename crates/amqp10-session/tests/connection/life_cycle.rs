@@ -2,7 +2,7 @@
 
 use crate::peer::{Peer, receiver, sender};
 use warren_amqp10::{Attach, AttachTarget, Coordinator, Flow, OwnedMap};
-use warren_host::{DuplexSession as _, ProtocolSession as _, QueueSession as _, Stage};
+use warren_session_host::{DuplexSession as _, ProtocolSession as _, QueueSession as _, Stage};
 
 #[test]
 fn response_to_each_kind_of_end_waits_for_the_requeue() {

@@ -2,7 +2,7 @@
 
 use crate::peer::{Peer, credit, declare_request, queue_request, receiver, sender, token_request};
 use warren_amqp10::Sections;
-use warren_host::QueueSession as _;
+use warren_session_host::QueueSession as _;
 
 /// Returns a peer with a sender, a receiver, and a management pair whose sender has handle 2.
 fn managing(response_credit: u32) -> Peer {

@@ -1,7 +1,7 @@
 //! Frames that a client sends without waiting for an earlier attach or management request.
 
 use crate::peer::{Peer, credit, declare_request, receiver, sender, settled};
-use warren_host::DuplexSession as _;
+use warren_session_host::DuplexSession as _;
 
 #[test]
 fn message_waits_for_every_step_of_an_earlier_attach() {

@@ -9,12 +9,12 @@ use warren_amqp10::{
     Symbols, Target, Transfer, Value,
 };
 use warren_amqp10_session::{Config, Connection};
-use warren_host::{
+use warren_model::Refusal;
+use warren_model::message::{Message, Native};
+use warren_session_host::{
     ConsumerDelivery, ConsumerSession, DeliveryHistory, DuplexSession as _, HostReply, LinkReport,
     Pressure, ProtocolSession, PublishOutcome, QueueSession,
 };
-use warren_model::Refusal;
-use warren_model::message::{Message, Native};
 
 pub struct Peer {
     pub connection: Connection,

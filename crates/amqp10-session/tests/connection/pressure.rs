@@ -2,7 +2,7 @@
 
 use crate::peer::{Peer, credit, message, queue_request, receiver, sender, settled};
 use warren_amqp10::Transfer;
-use warren_host::{DuplexSession as _, QueueSession};
+use warren_session_host::{DuplexSession as _, QueueSession};
 
 #[test]
 fn receivers_continue_during_an_alarm() {

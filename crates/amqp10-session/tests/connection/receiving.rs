@@ -3,7 +3,7 @@
 use crate::peer::{Peer, credit, drain, echo, receiver, reply_receiver, settled, stored};
 use warren_amqp10::DeliveryState::{self, Accepted, Rejected, Released};
 use warren_amqp10::{Attach, Modified, OwnedMap, Value};
-use warren_host::{CancelCause, ConsumerSession, HostRequest};
+use warren_session_host::{CancelCause, ConsumerSession, HostRequest};
 
 /// A body that takes three frames.
 const LARGE: &[u8] = &[7; 1200];

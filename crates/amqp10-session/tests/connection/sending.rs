@@ -3,8 +3,8 @@
 use crate::host::QUEUE;
 use crate::peer::{Peer, addressed, echo, message, sender, settled};
 use warren_amqp10::{Attach, SenderSettleMode, Transfer, Value};
-use warren_host::PublishOutcome::{self, Accepted, QueueDeleted};
-use warren_host::{ConsumerSession, QueueSession, RejectReason};
+use warren_session_host::PublishOutcome::{self, Accepted, QueueDeleted};
+use warren_session_host::{ConsumerSession, QueueSession, RejectReason};
 
 const FULL: PublishOutcome<'_> = PublishOutcome::Rejected {
     reason: RejectReason::MaxLength,

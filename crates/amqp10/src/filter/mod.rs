@@ -24,8 +24,8 @@ pub use expression::{Condition, Verdict};
 
 use crate::{Elements, Encoder, OwnedMap, Symbols, Value};
 use expression::Expression;
+use warren_amqp091::{Table, TableBuilder, Value as Field};
 use warren_model::stream::{StreamFilter, StreamStart, parse_age_ms};
-use warren_protocol::{Table, TableBuilder, Value as Field};
 
 /// The capabilities that a link from a stream offers.
 pub const CAPABILITIES: Symbols<'static> =

@@ -5,8 +5,8 @@ use warren_amqp10::{
     DecodeError, Encoder, IncomingMessage, MessageError, SectionKind, Sections, Value,
     from_amqp091, to_amqp091,
 };
+use warren_amqp091::{OwnedTable, OwnedValue, Properties, Table};
 use warren_model::message::{Message, Native};
-use warren_protocol::{OwnedTable, OwnedValue, Properties, Table};
 use warren_test_support::Rng;
 
 const DATA: &[u8] = b"\x00\x53\x75\xa0\x02hi";
@@ -219,7 +219,7 @@ fn identifiers_without_a_short_string_form_become_headers() {
         (Some("300".into()), None)
     );
     let header = properties.headers.unwrap().get("x-correlation-id");
-    assert_eq!(header, Some(warren_protocol::Value::Bytes(b"\xff")));
+    assert_eq!(header, Some(warren_amqp091::Value::Bytes(b"\xff")));
 }
 
 #[test]

@@ -6,8 +6,8 @@ use warren_amqp10::{
     MessageError, ModifiedAnnotations, SectionKind, Sections, Value, delivery_time_ms,
     encode_delivery, filter_sections, from_amqp091, has_valid_native_part, to_native_record,
 };
+use warren_amqp091::{OwnedTable, OwnedValue, Properties, Table, Value as Field};
 use warren_model::message::{Message, Native};
-use warren_protocol::{OwnedTable, OwnedValue, Properties, Table, Value as Field};
 use warren_test_support::Rng;
 
 const DATA: &[u8] = b"\0\x53\x75\xa0\x02hi";

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use warren_amqp10::{Encoder, SectionKind, Value};
 use warren_amqp10_client::{Client, Event, Options};
-use warren_client::{ReceiveBuffer, TICK};
+use warren_amqp091_client::{ReceiveBuffer, TICK};
 
 use crate::client::target::Target;
 

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use warren_client::{CHANNEL, Closed, Connection, Login};
-use warren_protocol::{Method, ShortStr};
+use warren_amqp091::{Method, ShortStr};
+use warren_amqp091_client::{CHANNEL, Closed, Connection, Login};
 
 use crate::client::target::Target;
 

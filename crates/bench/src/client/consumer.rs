@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result};
-use warren_client::{CHANNEL, Connection, request};
-use warren_protocol::{BasicAck, Method};
+use warren_amqp091::{BasicAck, Method};
+use warren_amqp091_client::{CHANNEL, Connection, request};
 
 use crate::client::delivery_parser::DeliveryParser;
 use crate::report::histogram::Histogram;
@@ -190,7 +190,7 @@ mod tests {
     fn written_ack_decodes() {
         let mut bytes = Vec::new();
         write_ack(&mut bytes, 1 << 40, true);
-        let frame = warren_protocol::parse_frame(&bytes, 4096).unwrap().unwrap();
+        let frame = warren_amqp091::parse_frame(&bytes, 4096).unwrap().unwrap();
         let expected = BasicAck {
             delivery_tag: 1 << 40,
             multiple: true,

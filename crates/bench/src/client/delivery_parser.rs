@@ -6,7 +6,7 @@
 //! error.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use warren_protocol::{FrameKind, Method, parse_content_header, parse_frame};
+use warren_amqp091::{FrameKind, Method, parse_content_header, parse_frame};
 
 use crate::client::connection::ensure_not_closed;
 use crate::verify::stamp::STAMP_LEN;
@@ -174,7 +174,7 @@ fn parse_deliver_arguments(arguments: &[u8]) -> Option<(u32, u64, bool)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_protocol::{BasicAck, ConnectionClose, ShortStr, write_deliver, write_heartbeat};
+    use warren_amqp091::{BasicAck, ConnectionClose, ShortStr, write_deliver, write_heartbeat};
 
     fn stream(frame_max: u32) -> (Vec<u8>, Vec<ParsedDelivery>) {
         let mut bytes = Vec::new();
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn unexpected_body_frame_is_rejected() {
         let mut bytes = Vec::new();
-        warren_protocol::write_frame(&mut bytes, FrameKind::Body, 1, b"x");
+        warren_amqp091::write_frame(&mut bytes, FrameKind::Body, 1, b"x");
         assert!(DeliveryParser::new(4096).parse(&bytes, |_| {}).is_err());
     }
 }

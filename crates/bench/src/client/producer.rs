@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use warren_client::{Connection, TICK, is_timeout, request};
-use warren_protocol::{FrameKind, Method, parse_frame};
+use warren_amqp091::{FrameKind, Method, parse_frame};
+use warren_amqp091_client::{Connection, TICK, is_timeout, request};
 
 use crate::client::connection::ensure_not_closed;
 use crate::client::publish_ring::PublishRing;

@@ -5,11 +5,11 @@
 //! number of the plan's route cycles, so message n is always at index n modulo the ring's length.
 
 use anyhow::{Result, ensure};
-use warren_client::CHANNEL;
-use warren_protocol::{
+use warren_amqp091::{
     BasicPublish, CLASS_BASIC, FRAME_OVERHEAD, Method, OwnedTable, OwnedValue, Properties, Table,
     header_frame_len, write_content,
 };
+use warren_amqp091_client::CHANNEL;
 
 use crate::client::connection::short_str;
 use crate::verify::plan::Plan;
@@ -164,7 +164,7 @@ fn properties(header: Option<i32>, persistent: bool) -> Result<Vec<u8>> {
 mod tests {
     use super::*;
     use crate::verify::plan::tests::plan;
-    use warren_protocol::{FrameKind, parse_content_header, parse_frame};
+    use warren_amqp091::{FrameKind, parse_content_header, parse_frame};
 
     /// A decoded publish: routing key, header `n`, delivery mode and body.
     struct DecodedPublish {

@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use warren_client::{CHANNEL, Connection, Error, Termination};
-use warren_protocol::{
+use warren_amqp091::{
     ExchangeDeclare, ExchangeDelete, Method, NOT_FOUND, OwnedTable, OwnedValue, QueueBind,
     QueueDeclare, QueueDelete, ShortStr, Table,
 };
+use warren_amqp091_client::{CHANNEL, Connection, Error, Termination};
 
 use crate::cli::{ExchangeType, LoadOptions};
 use crate::client::connection;

@@ -12,8 +12,8 @@ use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use warren_amqp10::DeliveryState;
 use warren_amqp10_client::{CreditMode, Event, LinkId, SettleMode};
-use warren_client::request;
-use warren_protocol::{OwnedTable, QueueDeclare, Table};
+use warren_amqp091::{OwnedTable, QueueDeclare, Table};
+use warren_amqp091_client::request;
 
 use crate::cli::Urls;
 use crate::client::amqp10::{Amqp10Connection, durable_message};

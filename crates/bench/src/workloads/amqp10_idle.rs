@@ -99,7 +99,7 @@ fn is_open(mut socket: &TcpStream) -> bool {
     let discarded = socket
         .set_nonblocking(true)
         .and_then(|()| std::io::copy(&mut socket, &mut std::io::sink()));
-    discarded.is_err_and(|error| warren_client::is_timeout(&error))
+    discarded.is_err_and(|error| warren_amqp091_client::is_timeout(&error))
 }
 
 fn resident_kib(pid: u32) -> Result<f64> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
-use warren_client::Connection;
+use warren_amqp091_client::Connection;
 
 use crate::cli::{DeclareOptions, Phase};
 use crate::client::connection;

@@ -12,11 +12,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
-use warren_client::{CHANNEL, Connection, Error, Event, Termination, request};
-use warren_protocol::{
+use warren_amqp091::{
     BasicPublish, CLASS_BASIC, Method, OwnedTable, PRECONDITION_FAILED, Properties, QueueDeclare,
     Table, write_content,
 };
+use warren_amqp091_client::{CHANNEL, Connection, Error, Event, Termination, request};
 
 use crate::cli::{ExchangeType, GroupsOptions};
 use crate::client::connection::{self, short_str};

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{Args, ValueEnum};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use warren_client::request;
+use warren_amqp091_client::request;
 
 use crate::cli::Urls;
 use crate::client::{connection, topology};

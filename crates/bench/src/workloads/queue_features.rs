@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::ValueEnum;
-use warren_client::{CHANNEL, Connection, Event, request};
-use warren_protocol::{
+use warren_amqp091::{
     BasicPublish, BasicReject, CLASS_BASIC, Method, OwnedTable, OwnedValue, Properties,
     QueueDeclare, Table, write_content,
 };
+use warren_amqp091_client::{CHANNEL, Connection, Event, request};
 
 use crate::cli::RulesOptions;
 use crate::client::connection;

@@ -6,10 +6,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use warren_client::{CHANNEL, Connection, Delivery, Event, FRAME_MAX, request};
-use warren_protocol::{
+use warren_amqp091::{
     BasicPublish, CLASS_BASIC, Method, Properties, QueueDeclare, ShortStr, write_content,
 };
+use warren_amqp091_client::{CHANNEL, Connection, Delivery, Event, FRAME_MAX, request};
 
 use crate::cli::CallsOptions;
 use crate::client::connection;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
-use warren_client::{Connection, Event, FRAME_MAX, request};
-use warren_protocol::{BasicGet, QueueDeclare, Table};
+use warren_amqp091::{BasicGet, QueueDeclare, Table};
+use warren_amqp091_client::{Connection, Event, FRAME_MAX, request};
 
 use crate::cli::Urls;
 use crate::client::target::Target;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
-use warren_client::request;
-use warren_client::stream::{self, StreamConnection};
-use warren_protocol::{BasicConsume, FrameKind, Method, OwnedTable, Table, parse_frame};
+use warren_amqp091::{BasicConsume, FrameKind, Method, OwnedTable, Table, parse_frame};
+use warren_amqp091_client::request;
+use warren_amqp091_client::stream::{self, StreamConnection};
 
 use crate::cli::StreamOptions;
 use crate::client::connection;

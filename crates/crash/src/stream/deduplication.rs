@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use warren_client::stream::{self, StreamError};
+use warren_amqp091_client::stream::{self, StreamError};
 
 use super::{PUBLISH_INTERVAL, connect, end_session};
 use crate::checker::{FindingClass, Findings, StreamLedger};

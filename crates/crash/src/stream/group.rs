@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use warren_client::stream::{self, Frame, StreamError};
+use warren_amqp091_client::stream::{self, Frame, StreamError};
 
 use super::{connect, end_session};
 use crate::checker::{FindingClass, Findings, GroupTurns};

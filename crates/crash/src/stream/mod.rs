@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use warren_client::stream::{self, StreamConnection, StreamError};
+use warren_amqp091_client::stream::{self, StreamConnection, StreamError};
 
 use crate::checker::{FindingClass, Findings};
 use crate::network::{Addresses, NODES};

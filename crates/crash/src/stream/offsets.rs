@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use warren_client::{Delivery, Event, request};
-use warren_protocol::{BasicConsume, Properties, TableBuilder, Value};
+use warren_amqp091::{BasicConsume, Properties, TableBuilder, Value};
+use warren_amqp091_client::{Delivery, Event, request};
 
 use super::{PUBLISH_INTERVAL, RETRY_INTERVAL};
 use crate::body::Stamp;

@@ -196,7 +196,7 @@ impl<'a> Test<'a> {
         position: usize,
         explains: bool,
     ) -> Result<Option<Failure>, Invalid> {
-        let headers = warren_protocol::Table::parse(&self.headers).unwrap_or_default();
+        let headers = warren_amqp091::Table::parse(&self.headers).unwrap_or_default();
         let cc = cc_keys::from_headers(headers).map_err(|refusal| Invalid::new(refusal.text))?;
         let keys = std::iter::once(self.routing_key.as_bytes()).chain(cc_keys::keys(&cc));
         let publish = Publish {

@@ -9,8 +9,8 @@ use crate::scratch::{PLACEHOLDER_SESSION, cluster_commands};
 use crate::{Fields, Invalid, strict};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
+use warren_amqp091::NOT_FOUND;
 use warren_model::{Command, CommandOutcome, Definition, FeatureLevel};
-use warren_protocol::NOT_FOUND;
 use warren_routing::plan::RoutingForecast;
 use warren_routing::{ApplyOutput, Table};
 

@@ -5,7 +5,7 @@ use crate::definition::shovel::{Destination, Shovel, Source};
 use crate::definition::upstream::Upstream;
 use crate::definition::uri::Uris;
 use crate::plan::{Definition, LinkId, LinkKind};
-use warren_protocol::{Table, Value};
+use warren_amqp091::{Table, Value};
 
 /// A permission that a link's authors must have in one virtual host of this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -12,8 +12,8 @@ use futures::future::BoxFuture;
 use std::future::ready;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
-use warren_client::{CHANNEL, Decoder, Handshake, Limit, Login, Mechanism};
-use warren_protocol::{ConnectionTuneOk, FRAME_MIN_SIZE, Method, Table, Value};
+use warren_amqp091::{ConnectionTuneOk, FRAME_MIN_SIZE, Method, Table, Value};
+use warren_amqp091_client::{CHANNEL, Decoder, Handshake, Limit, Login, Mechanism};
 
 /// How long the TLS and AMQP handshakes may take together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! An AMQP client connection for one end of a link. `warren_client` has the handshake and the
+//! An AMQP client connection for one end of a link. `warren_amqp091_client` has the handshake and the
 //! decoder, and this module adds the socket, heartbeats and timeouts. [`amqp10`] translates for a
 //! broker that is reached over AMQP 1.0.
 //!
@@ -31,14 +31,14 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Interval, timeout};
 use warren_amqp10::EMPTY_FRAME;
-use warren_client::{
-    CHANNEL, CloseScope, Closed, Decoder, Delivery, Event, Message, Termination, Violation,
-};
-use warren_model::native_framing;
-use warren_protocol::{
+use warren_amqp091::{
     BasicCancel, BasicNack, BasicPublish, CLASS_BASIC, ConnectionClose, Method, ShortStr,
     write_body, write_content_header, write_heartbeat,
 };
+use warren_amqp091_client::{
+    CHANNEL, CloseScope, Closed, Decoder, Delivery, Event, Message, Termination, Violation,
+};
+use warren_model::native_framing;
 
 /// How long a broker may take to reply to a request.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

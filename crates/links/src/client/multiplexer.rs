@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task;
-use warren_client::CHANNEL;
-use warren_protocol::{
+use warren_amqp091::{
     ChannelClose, FrameError, FrameKind, Method, RawFrame, parse_frame, write_frame,
 };
+use warren_amqp091_client::CHANNEL;
 
 /// Links wait while this much output is queued.
 const OUTPUT_MAX: usize = 256 * 1024;

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task;
 use tokio::time::{Instant, Sleep, sleep};
-use warren_client::CHANNEL;
+use warren_amqp091_client::CHANNEL;
 
 /// The most links on one connection. It limits how many links one failure interrupts.
 const LINKS_MAX: u16 = 256;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::sleep;
-use warren_client::{CHANNEL, Event};
-use warren_protocol::{
+use warren_amqp091::{
     BasicAck, BasicConsume, BasicDeliver, CLASS_BASIC, ChannelClose, ConnectionClose, Method,
     parse_frame, write_content,
 };
+use warren_amqp091_client::{CHANNEL, Event};
 
 /// A pool whose connections lead to pipes.
 #[derive(Default)]

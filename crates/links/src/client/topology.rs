@@ -3,8 +3,8 @@
 use super::Connection;
 use crate::status::Failure;
 use bytes::Bytes;
-use warren_client::{CHANNEL, QueueCounts};
-use warren_protocol::{ExchangeDeclare, Method, NOT_FOUND, QueueDeclare, ShortStr, Table};
+use warren_amqp091::{ExchangeDeclare, Method, NOT_FOUND, QueueDeclare, ShortStr, Table};
+use warren_amqp091_client::{CHANNEL, QueueCounts};
 
 /// Converts a name whose length has been checked.
 pub(crate) fn short(name: &str) -> ShortStr<'_> {

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_client::{Delivery, QueueCounts};
-use warren_protocol::Properties;
+use warren_amqp091::Properties;
+use warren_amqp091_client::{Delivery, QueueCounts};
 
 /// A source that has been quiet for longer was not trying to deliver.
 const QUIET_TIME: Duration = Duration::from_secs(1);

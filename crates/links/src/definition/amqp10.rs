@@ -5,7 +5,7 @@ use super::uri::{ESCAPED, FRAME_MAX, decode};
 use percent_encoding::utf8_percent_encode;
 use warren_amqp10::MIN_MAX_FRAME_SIZE;
 use warren_amqp10_client::Mechanism;
-use warren_protocol::ShortStr;
+use warren_amqp091::ShortStr;
 
 /// The protocol of one end of a link. It has no effect on a URI without a host.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

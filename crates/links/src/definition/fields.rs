@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::time::Duration;
-use warren_protocol::{OwnedTable, OwnedValue, ShortStr, Table};
+use warren_amqp091::{OwnedTable, OwnedValue, ShortStr, Table};
 
 type Field<T> = Result<Option<T>, DefinitionError>;
 

@@ -3,7 +3,7 @@
 use super::DefinitionError;
 use super::fields::{Fields, is_empty_list};
 use serde_json::Value;
-use warren_protocol::{Properties, ShortStr};
+use warren_amqp091::{Properties, ShortStr};
 
 /// An encoded property list whose properties replace those of each message.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -7,7 +7,7 @@ use super::uri::Uris;
 use super::{DefinitionError, TransferOptions};
 use serde_json::{Map, Value};
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 /// The policy keys that federate an object: with one upstream, with a set, or with the upstreams
 /// whose names match a pattern. A policy may have only one of them.

@@ -11,8 +11,8 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 use warren_amqp10_client::Mechanism as Amqp10Mechanism;
-use warren_client::Mechanism;
-use warren_protocol::ShortStr;
+use warren_amqp091::ShortStr;
+use warren_amqp091_client::Mechanism;
 
 pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')

@@ -7,8 +7,8 @@ use super::uri::{FRAME_MAX, decode};
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
-use warren_client::Mechanism;
-use warren_protocol::{FRAME_MIN_SIZE, ShortStr};
+use warren_amqp091::{FRAME_MIN_SIZE, ShortStr};
+use warren_amqp091_client::Mechanism;
 
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 

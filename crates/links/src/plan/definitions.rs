@@ -14,10 +14,10 @@ use crate::definition::upstream::{MEMBER_KEY, POLICY_KEYS, Upstream, with_overri
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use warren_amqp091::{Table as FieldTable, Value as Field};
 use warren_model::author::{Author, AuthoredChange};
 use warren_model::command::{ParameterKey, Policy};
 use warren_model::link::{LinkChange, SHOVEL, UPSTREAM, UPSTREAM_SET};
-use warren_protocol::{Table as FieldTable, Value as Field};
 use warren_routing::{LinkState, Pattern, PolicyMatcher, Table};
 
 /// The implicit set of all upstreams.

@@ -4,8 +4,8 @@
 use super::definitions::Definitions;
 use super::link::LinkKind;
 use std::ops::Deref;
+use warren_amqp091::Table as FieldTable;
 use warren_model::command::{Policy, QueueLocation};
-use warren_protocol::Table as FieldTable;
 use warren_routing::{BindingFilter, BindingScan, QueueView, STREAM, Table};
 
 /// Maximum number of objects, and of bindings, examined under one lock of the table.

@@ -2,11 +2,11 @@ use super::admission::check;
 use super::*;
 use serde_json::{Value, json};
 use std::cell::Cell;
+use warren_amqp091::OwnedTable;
 use warren_model::author::{Author, Authored, AuthoredChange};
 use warren_model::command::{ApplyTo, Binding, DeclareExchange, Destination, ParameterKey};
 use warren_model::link::{LinkAction, LinkChange, SHOVEL, UPSTREAM, UPSTREAM_SET};
 use warren_model::{Command, SessionId};
-use warren_protocol::OwnedTable;
 use warren_routing::ApplyOutput;
 
 const LIMIT: usize = 10;

@@ -4,8 +4,8 @@ use crate::client::{Connection, passive_exchange, short, table};
 use crate::definition::AckMode;
 use crate::definition::shovel::Destination;
 use crate::status::Failure;
-use warren_client::CHANNEL;
-use warren_protocol::{ACCESS_REFUSED, ConfirmSelect, QueueDeclare};
+use warren_amqp091::{ACCESS_REFUSED, ConfirmSelect, QueueDeclare};
+use warren_amqp091_client::CHANNEL;
 
 /// Where a link publishes.
 pub(super) enum Target {

@@ -8,8 +8,8 @@ use super::Task;
 use crate::client::{Connection, short};
 use crate::plan::LinkId;
 use crate::status::{End, Failure};
+use warren_amqp091::ShortStr;
 use warren_model::link::ProgressChange;
-use warren_protocol::ShortStr;
 
 pub(super) struct DownstreamName {
     /// `None` if no link of the upstream has declared a queue yet.

@@ -28,11 +28,11 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_client::{CHANNEL, Delivery, Message};
-use warren_protocol::{
+use warren_amqp091::{
     COMMAND_INVALID, ExchangeBind, ExchangeDeclare, ExchangeDelete, ExchangeUnbind, Method,
     OwnedTable, PRECONDITION_FAILED, Properties, QueueBind, ShortStr,
 };
+use warren_amqp091_client::{CHANNEL, Delivery, Message};
 use warren_routing::{
     BindingFilter, BindingScan, FEDERATION_UPSTREAM, HopFilter, RECEIVED_FROM, Site,
 };

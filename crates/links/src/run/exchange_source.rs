@@ -19,11 +19,11 @@ use crate::definition::uri::Uri;
 use crate::plan::shovel_queue::queue_name;
 use crate::status::{End, Failure};
 use std::collections::BTreeSet;
-use warren_client::CHANNEL;
-use warren_protocol::{
+use warren_amqp091::{
     ACCESS_REFUSED, Method, NOT_FOUND, OwnedTable, PRECONDITION_FAILED, QueueBind, QueueDeclare,
     Value,
 };
+use warren_amqp091_client::CHANNEL;
 
 /// One year. No value means "unlimited".
 const TIMEOUT_MS: i64 = 365 * 24 * 60 * 60 * 1000;

@@ -5,8 +5,8 @@
 
 use crate::client::{Connection, short};
 use crate::status::Failure;
-use warren_client::CHANNEL;
-use warren_protocol::{ACCESS_REFUSED, ExchangeDeclare, Method, PRECONDITION_FAILED};
+use warren_amqp091::{ACCESS_REFUSED, ExchangeDeclare, Method, PRECONDITION_FAILED};
+use warren_amqp091_client::CHANNEL;
 
 /// The types that every broker knows. It may close the connection at any other.
 const STANDARD_TYPES: [&str; 4] = ["direct", "fanout", "topic", "headers"];

@@ -13,8 +13,8 @@ use crate::status::Failure;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use warren_client::CHANNEL;
-use warren_protocol::{QueueDelete, QueueUnbind};
+use warren_amqp091::{QueueDelete, QueueUnbind};
+use warren_amqp091_client::CHANNEL;
 
 /// Maximum number of queues per shovel.
 const QUEUES_MAX: usize = 16;

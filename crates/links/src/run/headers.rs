@@ -2,9 +2,9 @@
 
 use crate::status::{End, Failure};
 use bytes::Bytes;
-use warren_client::Message;
+use warren_amqp091::{OwnedTable, OwnedValue, Properties, Table, TableBuilder, Value};
+use warren_amqp091_client::Message;
 use warren_model::message::Native;
-use warren_protocol::{OwnedTable, OwnedValue, Properties, Table, TableBuilder, Value};
 
 pub(super) fn parse(properties: &[u8]) -> Result<Properties<'_>, Failure> {
     Properties::parse(properties).map_err(|error| {

@@ -51,7 +51,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use subscription::Subscription;
 use tokio::sync::watch;
-use warren_client::{Delivery, Message};
+use warren_amqp091_client::{Delivery, Message};
 use warren_model::Refusal;
 use warren_model::link::{LinkAction, LinkChange, ProgressChange};
 use warren_routing::LinkProgress;

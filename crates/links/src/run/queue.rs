@@ -18,10 +18,10 @@ use crate::status::{End, Failure};
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_client::{CHANNEL, Delivery, Message};
+use warren_amqp091::{OwnedTable, Properties, QueueDeclare, Table, Value};
+use warren_amqp091_client::{CHANNEL, Delivery, Message};
 use warren_model::Backoff;
 use warren_model::link::{FEDERATION_PRIORITY, ORIGINAL_ROUTING_KEY};
-use warren_protocol::{OwnedTable, Properties, QueueDeclare, Table, Value};
 use warren_routing::RECEIVED_FROM;
 
 /// The interval between checks for demand doubles between these bounds while no messages move.

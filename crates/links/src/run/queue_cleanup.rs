@@ -22,8 +22,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use warren_client::CHANNEL;
-use warren_protocol::{ACCESS_REFUSED, Method, QueueBind};
+use warren_amqp091::{ACCESS_REFUSED, Method, QueueBind};
+use warren_amqp091_client::CHANNEL;
 
 /// Lets the shovel stop first. The delay doubles after each attempt, to 17 minutes in total.
 /// A change of the shovel starts the attempts again.

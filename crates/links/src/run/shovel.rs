@@ -20,11 +20,11 @@ use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_amqp10::field_without_amqp091_form;
-use warren_client::{CHANNEL, Delivery, Message};
+use warren_amqp091::{OwnedTable, OwnedValue, Table};
+use warren_amqp091_client::{CHANNEL, Delivery, Message};
 use warren_model::Refusal;
 use warren_model::link::LinkAction;
 use warren_model::message::Native;
-use warren_protocol::{OwnedTable, OwnedValue, Table};
 
 const TICK: Duration = Duration::from_secs(1);
 const FORWARD_HEADER: &str = "x-shovelled";

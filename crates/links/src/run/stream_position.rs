@@ -19,11 +19,11 @@ use std::future::poll_fn;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
-use warren_client::{CHANNEL, Event};
+use warren_amqp091::{BasicNack, PRECONDITION_FAILED, Value};
+use warren_amqp091_client::{CHANNEL, Event};
 use warren_model::Refusal;
 use warren_model::link::{ProgressChange, StreamPosition};
 use warren_model::stream::OFFSET;
-use warren_protocol::{BasicNack, PRECONDITION_FAILED, Value};
 use warren_routing::STREAM;
 
 /// How long a stream may take to deliver a message that it has.
@@ -376,7 +376,7 @@ mod tests {
     use crate::run::subscription::TEST_CONSUMER;
     use std::ops::Range;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-    use warren_protocol::{
+    use warren_amqp091::{
         BasicCancelOk, BasicConsumeOk, BasicDeliver, CLASS_BASIC, Method, Properties, TableBuilder,
         parse_frame, write_content,
     };

@@ -5,9 +5,9 @@ use crate::definition::AckMode;
 use crate::status::Failure;
 use std::time::Duration;
 use tokio::time::timeout;
-use warren_client::CHANNEL;
+use warren_amqp091::{BasicConsume, BasicQos, Method, Properties};
+use warren_amqp091_client::CHANNEL;
 use warren_model::stream::OFFSET;
-use warren_protocol::{BasicConsume, BasicQos, Method, Properties};
 
 /// How long a source that is about to be closed may take to handle its settlements.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);

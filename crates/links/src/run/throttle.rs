@@ -12,7 +12,7 @@
 
 use super::held_bytes::ALLOWANCE_TIMEOUT;
 use tokio::time::Instant;
-use warren_client::QueueCounts;
+use warren_amqp091_client::QueueCounts;
 use warren_model::link::{RequeueCause, SourceFailures};
 
 const STREAK_MAX: u8 = 3;

@@ -13,10 +13,10 @@ use crate::client::{Connection, passive_queue, short, table};
 use crate::status::Failure;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_client::CHANNEL;
-use warren_protocol::{
+use warren_amqp091::{
     PRECONDITION_FAILED, QueueBind, QueueDeclare, QueueDelete, QueueUnbind, ShortStr,
 };
+use warren_amqp091_client::CHANNEL;
 
 /// The suffix of the second name. A cluster's name can end in a digit, but hardly in this.
 const SUFFIX: &str = " *";

@@ -5,7 +5,7 @@
 //! their state. The algorithm feeds a term, depth first, into Bob Jenkins' `lookup2` hash. Each
 //! term type is salted with a multiple of the golden ratio.
 
-use warren_protocol::{Table, Value};
+use warren_amqp091::{Table, Value};
 
 const GOLDEN_RATIO: u32 = 0x9e37_79b9;
 /// Erlang hashes integers outside this range as bignums.

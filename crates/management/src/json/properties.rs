@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::json::arguments;
 use crate::names::check_name;
 use serde_json::{Map, Value as Json};
-use warren_protocol::{Properties, ShortStr, Table};
+use warren_amqp091::{Properties, ShortStr, Table};
 
 /// Encodes a JSON object as an AMQP property list.
 pub(crate) fn encode(fields: &Map<String, Json>) -> Result<Vec<u8>, Error> {

@@ -6,7 +6,7 @@
 use crate::error::Error;
 use crate::json::{arguments, properties};
 use serde_json::{Map, Value};
-use warren_protocol::{Properties, Table, TableBuilder};
+use warren_amqp091::{Properties, Table, TableBuilder};
 
 type Fields = Map<String, Value>;
 
@@ -107,7 +107,7 @@ fn invalid(error: impl std::fmt::Display) -> Error {
 mod tests {
     use super::*;
     use serde_json::json;
-    use warren_protocol::{OwnedValue, ShortStr};
+    use warren_amqp091::{OwnedValue, ShortStr};
 
     /// Returns a list with values that JSON would change, followed by the header `last`.
     fn list(last: &str, value: &OwnedValue, priority: Option<u8>) -> Vec<u8> {

@@ -5,7 +5,7 @@ use crate::common::{Api, ready};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_protocol::{
+use warren_amqp091::{
     BasicAck, BasicConsume, BasicPublish, BasicQos, CLASS_BASIC, ConfirmSelect, Method,
     QueueDeclare, Table, write_content,
 };

@@ -4,7 +4,7 @@ use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready};
 use axum::http::Method;
 use serde_json::{Value, json};
-use warren_protocol::{
+use warren_amqp091::{
     ExchangeDeclare, OwnedTable, OwnedValue, QueueBind, QueueDeclare, QueueUnbind, Table,
 };
 

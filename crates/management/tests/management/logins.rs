@@ -10,10 +10,10 @@ use serde_json::json;
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_node::{PasswordHashing, Settings};
-use warren_protocol::{
+use warren_amqp091::{
     BasicConsume, BasicPublish, CLASS_BASIC, Method, QueueDeclare, write_content,
 };
+use warren_node::{PasswordHashing, Settings};
 
 const PEER: &str = "192.0.2.1:40000";
 

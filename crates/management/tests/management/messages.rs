@@ -8,8 +8,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::time::Duration;
+use warren_amqp091::{BasicCancel, BasicConsume, QueueDeclare, QueueDelete};
 use warren_node::Settings;
-use warren_protocol::{BasicCancel, BasicConsume, QueueDeclare, QueueDelete};
 
 const DEFAULT: &str = "exchanges/%2F/amq.default/publish";
 

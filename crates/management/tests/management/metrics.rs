@@ -5,8 +5,8 @@ use crate::common::{Api, ready, ready_with};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use warren_amqp091::ConfirmSelect;
 use warren_node::Settings;
-use warren_protocol::ConfirmSelect;
 
 const HEARTBEAT: [u8; 8] = [8, 0, 0, 0, 0, 0, 0, 0xce];
 

@@ -3,7 +3,7 @@
 use crate::common::amqp::{AmqpClient, short};
 use crate::common::ready;
 use serde_json::json;
-use warren_protocol::{
+use warren_amqp091::{
     BasicPublish, CLASS_BASIC, ConfirmSelect, Method, OwnedTable, OwnedValue, Properties, Table,
     write_content,
 };

@@ -4,7 +4,7 @@ use crate::common::amqp::{AmqpClient, short};
 use crate::common::{Api, ready};
 use axum::http::Method;
 use serde_json::{Value, json};
-use warren_protocol::{QueueDeclare, TableBuilder, Value as FieldValue};
+use warren_amqp091::{QueueDeclare, TableBuilder, Value as FieldValue};
 
 async fn publish(api: &Api, exchange: &str, key: &str, properties: Value) {
     let message = json!({"properties": properties, "routing_key": key, "payload": "eHh4\neHh4\n", "payload_encoding": "base64"});

@@ -3,9 +3,9 @@
 use crate::common::ready;
 use axum::http::Method;
 use serde_json::{Value, json};
+use warren_amqp091::{OwnedTable, OwnedValue};
 use warren_model::command::{DeclareQueue, Destination, QueueLocation};
 use warren_model::{Command, CommandOutcome, SessionId};
-use warren_protocol::{OwnedTable, OwnedValue};
 use warren_routing::CheckResult;
 
 const SECOND: std::time::Duration = std::time::Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! The names of the queues that hold MQTT sessions and shared subscriptions. Those of sessions are
 //! RabbitMQ's, so that imported queues, policies and permissions keep working.
 
-use warren_protocol::{Table, Value};
+use warren_amqp091::{Table, Value};
 
 /// The start of all names.
 pub const PREFIX: &str = "mqtt-subscription-";

@@ -4,7 +4,7 @@
 //! contains `.` or `*` itself. The message or the binding then carries the original too.
 
 use std::borrow::Cow;
-use warren_protocol::{Table, Value};
+use warren_amqp091::{Table, Value};
 
 /// The length of the longest topic or filter, which is that of a routing key.
 pub const NAME_BYTES_MAX: usize = 255;

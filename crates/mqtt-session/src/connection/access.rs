@@ -11,10 +11,10 @@ use super::steps::Step;
 use super::{Connection, channel};
 use crate::failure::{Failure, reason};
 use crate::subscriptions::{filter_arguments, split_shared};
-use warren_host::{DeclareCheck, Host, Topology as _, is_provisional};
 use warren_model::Refusal;
 use warren_model::command::Binding;
 use warren_model::mqtt::topic;
+use warren_session_host::{DeclareCheck, Host, Topology as _, is_provisional};
 
 /// A permission that a session requires of its next user.
 #[derive(Debug)]

@@ -9,9 +9,9 @@ use super::{Connection, Phase, channel};
 use crate::codec::Properties;
 use crate::codec::properties::SESSION_EXPIRY;
 use crate::failure::{Failure, reason};
-use warren_host::{CONNECTION_CHANNEL, CloseCause, Host, HostRequest};
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::mqtt_client::WillFate;
+use warren_session_host::{CONNECTION_CHANNEL, CloseCause, Host, HostRequest};
 
 const TAKEN_OVER: &str = "another connection has taken over the client id";
 

@@ -9,14 +9,14 @@ use crate::codec::properties as property;
 use crate::codec::{Connect, FixedHeader, PublishPacket, Version, put_binary};
 use crate::failure::{Failure, reason};
 use crate::message::{self, Converter, Sender};
-use warren_host::{
-    Action, AdmissionErrorKind, CloseCause, Credentials, Host, HostRequest, Identity as _,
-    LoginError, LoginRefusal, SessionView, Stage, Topology as _, password_login,
-};
+use warren_amqp091::{TableBuilder, Value};
 use warren_model::Refusal;
 use warren_model::mqtt::queues::{CLIENT_ID_BYTES_MAX, QueueKind};
 use warren_model::mqtt_client::{ClientClaim, WILL_BYTES_MAX, Will, WillFate};
-use warren_protocol::{TableBuilder, Value};
+use warren_session_host::{
+    Action, AdmissionErrorKind, CloseCause, Credentials, Host, HostRequest, Identity as _,
+    LoginError, LoginRefusal, SessionView, Stage, Topology as _, password_login,
+};
 
 /// The longest virtual host that a user name can select.
 const VHOST_BYTES_MAX: usize = 255;

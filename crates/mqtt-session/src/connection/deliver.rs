@@ -15,16 +15,16 @@ use crate::failure::{Failure, reason};
 use crate::message;
 use crate::subscriptions::{Matched, split_shared};
 use std::collections::{BTreeMap, VecDeque};
-use warren_host::{
-    CancelCause, ConsumerDelivery, ConsumerSession, ConsumerStatus, Host, LOST_POSITION,
-    OldestUnacked, queue_position, shrink_if_sparse,
-};
 use warren_model::Settlement;
 use warren_model::message::Message;
 use warren_model::metadata::OrderStamp;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::mqtt::{Qos, topic};
+use warren_session_host::{
+    CancelCause, ConsumerDelivery, ConsumerSession, ConsumerStatus, Host, LOST_POSITION,
+    OldestUnacked, queue_position, shrink_if_sparse,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {

@@ -8,13 +8,13 @@ use super::{Connection, channel};
 use crate::codec::{Filters, kind};
 use crate::failure::{Failure, reason};
 use crate::subscriptions::{Options, RetainHandling, Subscription, filter_arguments, split_shared};
-use warren_host::{
-    Action, DeclareCheck, Host, HostReply, HostRequest, Topology as _, is_provisional,
-};
 use warren_model::command::{Binding, Destination};
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::mqtt::{Qos, topic};
 use warren_model::{Command, Refusal};
+use warren_session_host::{
+    Action, DeclareCheck, Host, HostReply, HostRequest, Topology as _, is_provisional,
+};
 
 /// The most filters that one iteration checks, and the most proposals that wait for a reply.
 const BATCH_MAX: usize = 256;

@@ -10,9 +10,9 @@ use super::{Connection, channel};
 use crate::codec::{Output, kind};
 use crate::failure::reason;
 use std::collections::{BTreeMap, BTreeSet};
-use warren_host::{Host, HostRequest, LOST_POSITION, queue_position};
 use warren_model::mqtt::Qos;
 use warren_model::{SessionId, Settlement};
+use warren_session_host::{Host, HostRequest, LOST_POSITION, queue_position};
 
 /// The identifiers up to this one follow from positions.
 const POSITION_IDS: u16 = 60_000;

@@ -10,7 +10,7 @@
 use super::{Connection, Phase};
 use crate::codec::{FixedHeader, Packet, kind};
 use crate::failure::{Failure, reason};
-use warren_host::Host;
+use warren_session_host::Host;
 
 /// The size of the largest packet, and of the backlog, before the login.
 const LOGIN_BYTES_MAX: usize = 64 << 10;

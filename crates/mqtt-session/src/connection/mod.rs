@@ -33,11 +33,11 @@ pub use close::Ownership;
 use crate::codec::{Output, Version};
 use crate::failure::{Failure, reason};
 use crate::subscriptions::Subscriptions;
-use warren_host::{
+use warren_model::mqtt::MqttSettings;
+use warren_session_host::{
     CONNECTION_CHANNEL, DuplexSession, Host, HostReply, HostRequest, MessageCounts, Pressure,
     ProtocolSession, PublishOutcome, QueueSession, SampledCounts, SessionView, Stage,
 };
-use warren_model::mqtt::MqttSettings;
 
 /// The host's channels, which distinguish the purposes of requests and publishes.
 mod channel {

@@ -1,15 +1,15 @@
-//! Recognizes the [ordered publishes](warren_host::Publishing::publish_in_order) that would take a topic
+//! Recognizes the [ordered publishes](warren_session_host::Publishing::publish_in_order) that would take a topic
 //! back to an older value. No message is lost: the subscriber has had each of them, or it was published
 //! before the SUBACK.
 
 use super::Connection;
 use super::in_flight::Unsettled;
 use crate::message;
-use warren_host::queue_position;
 use warren_model::message::Message;
 use warren_model::metadata::OrderStamp;
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::mutant;
+use warren_session_host::queue_position;
 
 /// How far the clock of a publisher's node may be ahead of this one. Nodes agree within a second.
 const CLOCK_SKEW_MAX_MS: u64 = 5000;

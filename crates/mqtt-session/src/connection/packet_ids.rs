@@ -24,12 +24,12 @@ use crate::codec::kind;
 use crate::failure::{Failure, reason};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
-use warren_host::{
-    Host, HostRequest, Publish, PublishAttempt, PublishOutcome, PublishStatus, StoredPage,
-};
 use warren_model::QueueId;
 use warren_model::message::{Message, Native};
 use warren_model::mqtt::Store;
+use warren_session_host::{
+    Host, HostRequest, Publish, PublishAttempt, PublishOutcome, PublishStatus, StoredPage,
+};
 
 /// The server's Receive Maximum.
 pub(super) const RECEIVE_MAX: u16 = 4096;

@@ -1,6 +1,6 @@
 //! The client's publishes, from their packets to their PUBACK or PUBREC.
 //!
-//! Most are routed at once. A retained message goes [through the store](warren_host::Publishing::publish_in_order), and a
+//! Most are routed at once. A retained message goes [through the store](warren_session_host::Publishing::publish_in_order), and a
 //! persistent session's QoS 2 message first stores its [packet identifier](super::packet_ids). Those are
 //! *held* until the host takes them, and so are the publishes that follow them.
 //!
@@ -15,15 +15,15 @@ use crate::codec::{PublishPacket, kind};
 use crate::failure::{Failure, reason};
 use crate::message::{self, Converter, Sender};
 use std::collections::VecDeque;
-use warren_host::{
-    CombinedOutcome, Host, HostRequest, PendingOutcomes, Publish, PublishAttempt, PublishOutcome,
-    PublishStatus, RejectReason, shrink_if_sparse,
-};
 use warren_model::Refusal;
 use warren_model::message::Message;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::mqtt::{Qos, Store};
+use warren_session_host::{
+    CombinedOutcome, Host, HostRequest, PendingOutcomes, Publish, PublishAttempt, PublishOutcome,
+    PublishStatus, RejectReason, shrink_if_sparse,
+};
 
 /// The memory of the held publishes at which further ones stay in the backlog.
 const HELD_BYTES_MAX: usize = 512 << 10;

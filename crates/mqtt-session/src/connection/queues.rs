@@ -9,10 +9,7 @@ use crate::failure::Failure;
 use crate::message::TTL_MAX_S;
 use permits::Permits;
 use std::collections::BTreeMap;
-use warren_host::{
-    Action, ConsumerProgress, ConsumerStatus, DeclareMode, Host, HostRequest, QueueDeclaration,
-    QueueDescription, Topology as _,
-};
+use warren_amqp091::{OwnedValue, ShortStr, Table, TableBuilder};
 use warren_model::command::Destination;
 use warren_model::mqtt::queues::{
     ENDS_WITH_MEMBERS_ARGUMENT, EXPIRY_REQUESTED_ARGUMENT, FORMER_DEFAULT_EXPIRY_MS,
@@ -21,7 +18,10 @@ use warren_model::mqtt::queues::{
 };
 use warren_model::update::ArgumentUpdate;
 use warren_model::{Command, ConsumerOptions, QueueRef, Refusal, Subscription};
-use warren_protocol::{OwnedValue, ShortStr, Table, TableBuilder};
+use warren_session_host::{
+    Action, ConsumerProgress, ConsumerStatus, DeclareMode, Host, HostRequest, QueueDeclaration,
+    QueueDescription, Topology as _,
+};
 
 /// The tag of every consumer, as in RabbitMQ.
 pub(super) const CONSUMER_TAG: &[u8] = b"mqtt";

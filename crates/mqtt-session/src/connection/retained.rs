@@ -22,12 +22,12 @@ use crate::message;
 use backlog::Backlog;
 use progress::{Progress, SentValue};
 use std::collections::{BTreeMap, BTreeSet};
-use warren_host::{Host, HostReply, HostRequest, StoredPage};
 use warren_model::message::Message;
 use warren_model::metadata::OrderStamp;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::{Qos, Store};
 use warren_model::mutant;
+use warren_session_host::{Host, HostReply, HostRequest, StoredPage};
 
 /// The next page is read only while the output is shorter than this.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;

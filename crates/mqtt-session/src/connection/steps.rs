@@ -7,8 +7,8 @@ use super::queues::QueueName;
 use super::{Connection, channel};
 use crate::failure::{Failure, reason};
 use std::collections::VecDeque;
-use warren_host::{Action, Completion, Host, HostReply, HostRequest, Operation};
 use warren_model::{CommandOutcome, Refusal};
+use warren_session_host::{Action, Completion, Host, HostReply, HostRequest, Operation};
 
 #[derive(Debug)]
 pub(super) enum Step {
@@ -132,11 +132,13 @@ impl Connection {
                 false => (Step::Require(permission), Some(HostRequest::Authorize)),
             },
             Step::Run(mut operation, next) => match operation.advance(reply, host)? {
-                warren_host::Step::Done(result) => {
+                warren_session_host::Step::Done(result) => {
                     return self.proceed(next, result.map(StepResult::Completion), host);
                 }
-                warren_host::Step::Request(request) => (Step::Run(operation, next), Some(request)),
-                warren_host::Step::AwaitLease => (Step::Run(operation, next), None),
+                warren_session_host::Step::Request(request) => {
+                    (Step::Run(operation, next), Some(request))
+                }
+                warren_session_host::Step::AwaitLease => (Step::Run(operation, next), None),
             },
             Step::Request(request, next) => (Step::Continue(next), Some(*request)),
             Step::Continue(next) => {

@@ -4,7 +4,7 @@ use crate::peer::{
     DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, Peer, SUBACK, SUBSCRIBE, UNSUBACK,
     UNSUBSCRIBE, packet,
 };
-use warren_host::Pressure;
+use warren_session_host::Pressure;
 
 /// Keeps a script's identifiers unique, and its unreleased publishes within the Receive Maximum.
 const EVENTS_MAX: usize = 4000;

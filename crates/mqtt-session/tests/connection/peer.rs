@@ -1,14 +1,14 @@
 //! A client and a node around one connection. It checks the framing of all output.
 
 use crate::host::FakeHost;
-use warren_host::{
+use warren_model::message::{Message, Native};
+use warren_model::mqtt::Store;
+use warren_mqtt_session::{Config, Connection};
+use warren_session_host::{
     ConsumerDelivery, ConsumerSession as _, DeliveryHistory, DuplexSession as _, HostReply,
     HostRequest, Pressure, ProtocolSession as _, PublishOutcome, QueueSession as _, Stage,
     StoredPage,
 };
-use warren_model::message::{Message, Native};
-use warren_model::mqtt::Store;
-use warren_mqtt_session::{Config, Connection};
 
 pub const CONNACK: u8 = 2;
 pub const PUBLISH: u8 = 3;

@@ -1,13 +1,13 @@
 //! Tests of the retained messages that wait for their session's backlog.
 
 use crate::peer::{PUBLISH, Peer, SUBSCRIBE, packet};
-use warren_host::{
-    ConsumerDelivery, ConsumerSession as _, DeliveryHistory, HostReply, HostRequest, PageOrder,
-    QueueSession as _, StoredPage,
-};
 use warren_model::message::{Message, Native};
 use warren_model::metadata::OrderStamp;
 use warren_mqtt_session::Conditions;
+use warren_session_host::{
+    ConsumerDelivery, ConsumerSession as _, DeliveryHistory, HostReply, HostRequest, PageOrder,
+    QueueSession as _, StoredPage,
+};
 
 const RETAINED: bool = true;
 const LIVE: bool = false;

@@ -8,9 +8,9 @@ use super::Alarms;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_admission::{Reason, TableShortage, Writer};
+use warren_amqp091::RESOURCE_ERROR;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{Command, Definition, Refusal};
-use warren_protocol::RESOURCE_ERROR;
 use warren_routing::{CheckResult, Table};
 
 /// How often a change that was held back asks again, because its allowance refills with time.

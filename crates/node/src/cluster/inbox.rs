@@ -8,10 +8,10 @@ use crate::stats::connection::ConnectionStatus;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
-use warren_host::{BufferedBytes, HostReply, LoginError};
 use warren_memory::Charge;
 use warren_model::{NodeId, QueueId, ShardId};
 use warren_queue::stream::StreamBatch;
+use warren_session_host::{BufferedBytes, HostReply, LoginError};
 
 /// A message to a session from the rest of the broker.
 #[derive(Debug)]

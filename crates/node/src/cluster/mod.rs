@@ -38,9 +38,9 @@ use standing::Standing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use stopping_peers::StoppingPeers;
+use warren_amqp091_session::ServerIdentity;
 use warren_consensus::{BodyCache, Metadata};
 use warren_model::{FeatureLevel, Incarnation, NodeId};
-use warren_session::ServerIdentity;
 use warren_transport::{LinkInfo, Timing, TrafficClass, Transport};
 use wire::{NodeMessage, encode_to_node};
 

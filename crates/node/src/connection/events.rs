@@ -7,8 +7,8 @@ use super::ConnectionHandles;
 use super::registry::{ConnectionInfo, RegistryEntry};
 use crate::events::{ClientObject, Event, Report};
 use std::sync::Arc;
+use warren_amqp091::{OwnedValue, Table, Value};
 use warren_model::SessionId;
-use warren_protocol::{OwnedValue, Table, Value};
 
 /// The state that a connection keeps for its events.
 pub(super) struct ConnectionEvents {

@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use std::sync::Arc;
 use tokio::time::Instant;
-use warren_host::NoLease;
+use warren_session_host::NoLease;
 
 /// How many times longer input waits on a node that is catching up than on one that is cut off.
 const CATCH_UP_WAIT_FACTOR: u32 = 6;

@@ -3,7 +3,7 @@
 use super::redact;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::net::SocketAddr;
-use warren_protocol::{OwnedTable, OwnedValue, Properties, Table, header_frame_len};
+use warren_amqp091::{OwnedTable, OwnedValue, Properties, Table, header_frame_len};
 use warren_routing::ChangeEvent;
 
 /// The header that names the user who caused an event.

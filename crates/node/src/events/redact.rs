@@ -1,8 +1,8 @@
 //! Converts a parameter's JSON value to an AMQP value without its credentials.
 
 use serde_json::Value;
+use warren_amqp091::OwnedValue;
 use warren_model::redact::{self, REDACTED};
-use warren_protocol::OwnedValue;
 
 /// Returns the value for a `parameter.set` event.
 pub(super) fn parameter_value(json: &[u8]) -> OwnedValue {

@@ -193,7 +193,7 @@ impl Publisher {
     pub(super) fn settle_before_keyed_publish(
         &mut self,
         hops: &[Hop],
-        headers: warren_protocol::Table<'_>,
+        headers: warren_amqp091::Table<'_>,
     ) {
         for hop in hops {
             let Some(index) = hop.outgoing.map(usize::from) else {
@@ -210,7 +210,7 @@ impl Publisher {
     }
 
     /// Returns whether a message has the header in which the hop's queue looks for deduplication keys.
-    pub(super) fn has_key_for(&mut self, hop: &Hop, headers: warren_protocol::Table<'_>) -> bool {
+    pub(super) fn has_key_for(&mut self, hop: &Hop, headers: warren_amqp091::Table<'_>) -> bool {
         let table = self.handles.cluster.metadata().table();
         let look_up = || table.read().deduplication_header(hop.queue).into();
         headers

@@ -11,10 +11,10 @@ use crate::events::encode_within_frame;
 use crate::stats::protocol::ClientProtocol;
 use crate::stats::routing::internal::{InternalRoute, InternalTraffic};
 use warren_admission::Writer;
+use warren_amqp091::{OwnedTable, OwnedValue, Properties};
 use warren_model::QueueId;
 use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordFlags;
-use warren_protocol::{OwnedTable, OwnedValue, Properties};
 use warren_routing::{RouteError, TRACE_EXCHANGE, cc_keys};
 
 /// Copies are dropped while a session has this many bytes in flight. The publisher's window is much

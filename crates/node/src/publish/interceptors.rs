@@ -7,8 +7,8 @@
 use super::OutgoingMessage;
 use crate::cluster::Cluster;
 use crate::config::Stamping;
+use warren_amqp091::{Properties, TableBuilder, Value, header_frame_len};
 use warren_model::metadata::DELIVERY_DELAY;
-use warren_protocol::{Properties, TableBuilder, Value, header_frame_len};
 
 /// Returns the message's new properties, or `None` if they are unchanged.
 #[inline]

@@ -21,9 +21,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use warren_admission::Writer;
-use warren_host::PublishOutcome;
 use warren_model::QueueRef;
 use warren_model::command::QueueLocation;
+use warren_session_host::PublishOutcome;
 
 /// How long an idle session is kept, because opening and closing one adds entries to shard logs.
 pub(super) const LINGER: Duration = Duration::from_secs(2);

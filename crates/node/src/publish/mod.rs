@@ -62,12 +62,12 @@ use routing::routes::{Hop, RouteCache};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_amqp091::delivery_mode;
 use warren_memory::{Charge, Pool};
 use warren_model::command::QueueLocation;
 use warren_model::message::{Message, Native, append_head};
 use warren_model::metadata::{OrderStamp, RecordFlags, RecordMetadata};
 use warren_model::{SessionId, ShardId};
-use warren_protocol::delivery_mode;
 use warren_routing::Route;
 
 /// A batch that reaches this size is sent before the end of the iteration.

@@ -4,8 +4,8 @@ use super::routing::routes::{Hop, RouteKey};
 use super::{OutgoingMessage, Publisher, PublishingUser, replies};
 use crate::stats::routing::sample::{RoutedMessage, Sender};
 use crate::stats::traffic::RouteExchanges;
+use warren_amqp091_session::REPLY_TO;
 use warren_routing::{Publish, Table, cc_keys};
-use warren_session::REPLY_TO;
 
 impl Publisher {
     /// Offers a message with a cached route to the watches. The cache has no bindings, so this routes the

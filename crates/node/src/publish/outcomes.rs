@@ -6,9 +6,9 @@
 
 use super::{PublishTag, Publisher};
 use std::collections::BTreeMap;
-use warren_host::{PublishOutcome, RejectReason};
 use warren_model::QueueId;
 use warren_routing::Table;
+use warren_session_host::{PublishOutcome, RejectReason};
 
 /// The result of sending a message to one destination.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -69,7 +69,7 @@ fn explain(table: &Table, failure: ItemOutcome) -> Option<(RejectReason, String)
     let (ItemOutcome::Refused(id) | ItemOutcome::Unreachable(id)) = failure else {
         return Some((
             RejectReason::Unavailable,
-            warren_session::REPLY_TO.to_owned(),
+            warren_amqp091_session::REPLY_TO.to_owned(),
         ));
     };
     let queue = table.queue_by_id(id)?;

@@ -32,12 +32,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use warren_host::BufferedTotal;
+use warren_amqp091_session::REPLY_TO;
 use warren_memory::Pool;
 use warren_model::message::{Message, Native};
 use warren_model::{NodeId, mutant};
 use warren_queue::discard::DiscardReason;
-use warren_session::REPLY_TO;
+use warren_session_host::BufferedTotal;
 use warren_transport::{Affinity, Frame, ReplyTo, TrafficClass};
 
 /// First byte of a reply frame's head, where other frames have a worker index.

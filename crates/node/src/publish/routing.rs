@@ -17,11 +17,11 @@ use crate::stats::traffic::{CountedMessage, RouteExchanges};
 use routes::{CachedRoute, Hop, RouteCache, RouteKey};
 use smallvec::SmallVec;
 use tokio::time::Instant;
+use warren_amqp091::{Properties, SYNTAX_ERROR, property_flags};
 use warren_model::command::QueueLocation;
 use warren_model::metadata::RecordFlags;
 use warren_model::mqtt::native::routed_topic;
 use warren_model::{NodeId, QueueId, Refusal};
-use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_queue::death::names_queue;
 use warren_routing::{RouteError, Table, cc_keys};
 
@@ -458,7 +458,7 @@ impl Publisher {
         let is_reply = message.exchange.is_empty() && replies::parse(message.routing_key).is_some();
         let counted = CountedMessage {
             keys: if is_reply {
-                const { &[warren_session::REPLY_TO.as_bytes()] }
+                const { &[warren_amqp091_session::REPLY_TO.as_bytes()] }
             } else {
                 &keys
             },

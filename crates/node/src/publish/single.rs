@@ -16,15 +16,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use warren_admission::{Reason, Writer};
-use warren_host::{CombinedOutcome, MessageCounts, PublishOutcome, RejectReason};
+use warren_amqp091_session::{Limits, check_properties, check_size, with_reply_address};
 use warren_model::{QueueId, Refusal};
 use warren_routing::{RouteError, Table};
-use warren_session::{Limits, check_properties, check_size, with_reply_address};
+use warren_session_host::{CombinedOutcome, MessageCounts, PublishOutcome, RejectReason};
 
 /// The protocol in metrics. The message has the format of AMQP 0-9-1.
 const COUNTED_AS: ClientProtocol = ClientProtocol::Amqp091;
 /// Size of a content header frame without its properties: framing, class, weight and body size.
-const HEADER_FRAME_BYTES: usize = warren_protocol::FRAME_OVERHEAD + 12;
+const HEADER_FRAME_BYTES: usize = warren_amqp091::FRAME_OVERHEAD + 12;
 /// The number of queues that an error names.
 const NAMED_QUEUES_MAX: usize = 10;
 

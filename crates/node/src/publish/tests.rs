@@ -9,9 +9,9 @@ use crate::testing::{TEST_TIMEOUT, TestClient, start};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use warren_host::{PublishOutcome, RejectReason};
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, QueueRef};
+use warren_session_host::{PublishOutcome, RejectReason};
 
 /// A node with the queues `a` and `b`, and an internal publisher.
 struct Fixture {
@@ -274,7 +274,7 @@ fn hop_to_unlinked(publisher: &mut Publisher, peer: u64, queue: QueueId) -> supe
 #[tokio::test]
 async fn qos_0_queue_confirms_no_message_that_has_another_queue() {
     let (mut fixture, name) = (Fixture::new().await, "mqtt-subscription-cqos0");
-    let mut declare = warren_client::request::declare_queue(name, false);
+    let mut declare = warren_amqp091_client::request::declare_queue(name, false);
     declare.exclusive = true;
     fixture.client.send(1, declare).await;
     fixture.client.wait_for("queue.declare-ok").await;

@@ -6,9 +6,9 @@
 //! why only an administrator's link may do this.
 
 use super::{Hops, OutgoingMessage, PublishTag, Publisher, PublishingUser};
+use warren_amqp091::Properties;
 use warren_model::Refusal;
 use warren_model::metadata::RecordFlags;
-use warren_protocol::Properties;
 use warren_queue::death::{DeathOrigin, has_replaced_keys};
 use warren_routing::Table;
 

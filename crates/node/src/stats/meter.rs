@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Sub;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_host::MessageCounts;
+use warren_session_host::MessageCounts;
 
 /// Minimum time between samples.
 pub(crate) const PERIOD: Duration = Duration::from_secs(5);

@@ -36,8 +36,8 @@ use tokio::time::Instant;
 use traffic::ExchangeTraffic;
 use unroutable::UnroutableLog;
 use vhost_outcomes::VhostOutcomes;
-use warren_host::MessageCounts;
 use warren_queue::discard::{DiscardCounts, DiscardReason, RemovalCounts};
+use warren_session_host::MessageCounts;
 use warren_stream_protocol::ErrorCounts;
 
 /// A node's counters since startup.

@@ -6,7 +6,7 @@ use super::meter::{MessageStats, Meter};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
-use warren_host::MessageCounts;
+use warren_session_host::MessageCounts;
 
 /// The outcomes of the publishes of this node's clients, by virtual host.
 #[derive(Default)]

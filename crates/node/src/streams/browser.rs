@@ -5,10 +5,10 @@ use super::convert::{BatchMessages, Converter};
 use super::{StreamBatch, StreamError, StreamSession};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use warren_amqp091::Properties;
 use warren_model::QueueRef;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
-use warren_protocol::Properties;
 use warren_queue::stream::{ReadRequest, StreamCursor, StreamRequest, StreamResponse};
 
 /// The size of one read.

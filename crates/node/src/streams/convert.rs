@@ -6,9 +6,9 @@
 
 use super::StreamBatch;
 use warren_amqp10::Sections;
+use warren_amqp091::header_frame_len;
 use warren_model::message::Message;
 use warren_model::stream::{Amqp10Entry, StreamPayload};
-use warren_protocol::header_frame_len;
 
 // Filters apply to the AMQP 1.0 form of a message, whichever protocol has published it.
 pub(crate) use warren_amqp10::filter::{Condition, Selection};

@@ -7,9 +7,9 @@ use crate::auth::audit::Actor;
 use crate::auth::proposals::{COMMAND_TIMEOUT, Proposer, into_refusal_result};
 use crate::cluster::Cluster;
 use std::collections::BTreeSet;
+use warren_amqp091::{OwnedValue, Table as FieldTable, TableBuilder};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{Command, Definition, Refusal, ShardId};
-use warren_protocol::{OwnedValue, Table as FieldTable, TableBuilder};
 use warren_routing::{QueueView, STREAM, Table, check_exchange_deletion};
 
 /// Maximum partitions of one super stream.

@@ -6,10 +6,10 @@ use crate::node::Node;
 use crate::testing::{TEST_TIMEOUT, start};
 use bytes::Bytes;
 use tokio::time::timeout;
+use warren_amqp091::{TableBuilder, Value};
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::stream::{Amqp10Entry, StreamFilter, StreamStart, SubBatch};
 use warren_model::{Command, ShardId};
-use warren_protocol::{TableBuilder, Value};
 
 /// Declares the stream `s`.
 async fn declare_stream(node: &Node) -> QueueRef {

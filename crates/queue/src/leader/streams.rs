@@ -24,9 +24,9 @@ use crate::stream_read::ReadSource;
 use crate::types::discard::DiscardReason;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use warren_amqp091::NOT_IMPLEMENTED;
 use warren_model::stream::StreamSettings;
 use warren_model::{ConsumerId, QueueId, SessionId};
-use warren_protocol::NOT_IMPLEMENTED;
 
 /// How soon retention is checked again while the routing table may be stale.
 const STALE_TABLE_RETRY_MS: u64 = 1000;

@@ -4,10 +4,10 @@
 use super::{LoadItem, LoadRequest, LoadStep, LoadedMessage, LoadedOffsets, LoadedPlacement};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
+use warren_amqp091::Properties;
 use warren_model::QueueId;
 use warren_model::message::{Message, extension};
 use warren_model::metadata::RecordFlags;
-use warren_protocol::Properties;
 
 /// The largest position, offset or arrival time. Later arithmetic on them cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;

@@ -6,9 +6,9 @@ use crate::types::annotations::Annotations;
 use crate::types::delivery_state::DeliveryState;
 use bytes::Bytes;
 use std::collections::BTreeSet;
+use warren_amqp091::Properties;
 use warren_model::message::Message;
 use warren_model::metadata::{DeliveryCounts, RecordFlags, RecordMetadata};
-use warren_protocol::Properties;
 
 /// Annotations do not enlarge headers beyond this. A message in a cycle of dead-letter exchanges
 /// could otherwise grow without bound.

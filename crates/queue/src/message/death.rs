@@ -7,10 +7,10 @@
 
 use crate::message::headers::{HEADER_BYTES, copy_headers, encode_record};
 use crate::types::delivery_state::DeathReason;
+use warren_amqp091::{Array, Properties, Table, TableBuilder, Value};
 use warren_model::message::Message;
 use warren_model::metadata::{DeliveryCounts, RecordFlags, RecordMetadata};
 use warren_model::queue_settings::DeadLetterTarget;
-use warren_protocol::{Array, Properties, Table, TableBuilder, Value};
 
 const X_DEATH: &str = "x-death";
 const FIRST_DEATH_HEADERS: [&str; 3] = [
@@ -338,7 +338,7 @@ mod tests {
     use super::*;
     use crate::message::headers::rewrite_for_delivery;
     use crate::testing::{headers_of, plain};
-    use warren_protocol::OwnedValue;
+    use warren_amqp091::OwnedValue;
 
     fn die(
         record: &[u8],

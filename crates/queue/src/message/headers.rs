@@ -3,9 +3,9 @@
 
 use crate::types::delivery_state::DeliveryState;
 use bytes::Bytes;
+use warren_amqp091::{OwnedValue, Properties, Table, TableBuilder};
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, delay_ms};
-use warren_protocol::{OwnedValue, Properties, Table, TableBuilder};
 
 /// Initial buffer capacity, enough for the usual headers of a dead letter.
 pub(crate) const HEADER_BYTES: usize = 512;

@@ -3,9 +3,9 @@
 use crate::protocol::search::Selector;
 use memchr::memmem::Finder;
 use std::str::FromStr;
+use warren_amqp091::{Properties, Table, TableBuilder, Value};
 use warren_model::long_id::LongId;
 use warren_model::message::Message;
-use warren_protocol::{Properties, Table, TableBuilder, Value};
 
 /// Precedes an AMQP 1.0 id of type `uuid` in the `message_id` and `correlation_id` properties.
 const UUID_PREFIX: &[u8] = b"urn:uuid:";
@@ -139,7 +139,7 @@ fn parses_to<T: FromStr + PartialEq>(text: &[u8], value: &T) -> bool {
 mod tests {
     use super::*;
     use crate::testing::plain;
-    use warren_protocol::OwnedValue;
+    use warren_amqp091::OwnedValue;
 
     #[test]
     fn header_matches_its_text_and_bcc_never_matches() {

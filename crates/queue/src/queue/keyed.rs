@@ -24,12 +24,12 @@ use crate::types::keys::{
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
+use warren_amqp091::{Properties, Table, Value};
 use warren_model::message::Message;
 use warren_model::message::Origin;
 use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_model::mqtt::queues::PUBLISH_ID_HEADER;
 use warren_model::queue_settings::Deduplication;
-use warren_protocol::{Properties, Table, Value};
 
 /// The header with which a message overrides the queue's `x-cache-ttl`.
 const TTL_HEADER: &str = "x-cache-ttl";

@@ -12,8 +12,8 @@ use crate::codec::{ByteReader, put_u32, put_u64};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use warren_amqp091::{Table, TableBuilder};
 use warren_model::consumer::ANNOTATION_BYTES_MAX;
-use warren_protocol::{Table, TableBuilder};
 
 /// The approximate memory of a map entry and its allocation, without the headers.
 const ENTRY_BYTES: u64 = 80;

@@ -12,8 +12,8 @@ use crate::exchange::Matcher;
 use crate::policy::queue_arguments::TYPE;
 use crate::table::Table;
 use crate::{DELAYED, DELAYED_TYPE};
+use warren_amqp091::{Table as FieldTable, Value};
 use warren_model::command::{DeclareExchange, DeclareQueue};
-use warren_protocol::{Table as FieldTable, Value};
 
 /// LavinMQ's argument that makes an exchange of any type delay messages. Its exports also use this
 /// as the type of such an exchange.

@@ -193,7 +193,7 @@ impl Table {
             destination_name: &destination_name,
             key,
             // The caller has already validated the arguments.
-            arguments: warren_protocol::Table::parse(arguments).unwrap_or_default(),
+            arguments: warren_amqp091::Table::parse(arguments).unwrap_or_default(),
         };
         exchange.matcher.add(
             &mut MatcherStore {

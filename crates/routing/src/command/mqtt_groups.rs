@@ -11,13 +11,13 @@ use crate::table::Table;
 use crate::table::view::QueueView;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use warren_amqp091::{Table as FieldTable, Value};
 use warren_model::FeatureLevel;
 use warren_model::mqtt::queues::{
     ENDS_WITH_MEMBERS_ARGUMENT, FORMER_DEFAULT_EXPIRY_MS, GROUP_LINGER_S, QueueKind, SHARE_PREFIX,
     has_unrequested_expiry,
 };
 use warren_model::mqtt::topic;
-use warren_protocol::{Table as FieldTable, Value};
 
 /// The slot of a virtual host, and the name of a group's queue.
 type Group = (u32, String);

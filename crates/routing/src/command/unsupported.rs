@@ -7,9 +7,9 @@ use super::aliases::argument;
 use super::check::CheckResult;
 use crate::table::Table;
 use crate::{DELAYED, STREAM, text};
+use warren_amqp091::Value;
 use warren_model::Refusal;
 use warren_model::command::{Binding, DeclareExchange, Destination};
-use warren_protocol::Value;
 
 const DEDUPLICATION: &str = "x-message-deduplication";
 pub(super) const DEDUPLICATION_ADVICE: &str =

@@ -24,9 +24,9 @@ use crate::table::hash::{StableHasher, mix};
 use crate::text;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_amqp091::{Table, Value};
 use warren_model::Refusal;
 use warren_model::long_id::LongId;
-use warren_protocol::{Table, Value};
 
 /// RabbitMQ's limit.
 const WEIGHT_MAX: u32 = 10_000;

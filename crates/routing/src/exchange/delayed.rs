@@ -8,8 +8,8 @@ use super::{
     BadProperties, ExchangeType, MatchContext, Matcher, MatcherStore, NewBinding, Scratch,
 };
 use crate::arguments::as_text;
+use warren_amqp091::Table;
 use warren_model::Refusal;
-use warren_protocol::Table;
 
 /// The type name of delayed-message exchanges.
 pub const DELAYED: &str = "x-delayed-message";

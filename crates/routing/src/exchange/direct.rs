@@ -8,8 +8,8 @@ use crate::table::bindings::BindingList;
 use crate::table::hash;
 use crate::table::slab::NONE;
 use crate::table::split_table::SplitTable;
+use warren_amqp091::Table;
 use warren_model::Refusal;
-use warren_protocol::Table;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Direct {

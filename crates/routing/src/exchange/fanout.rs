@@ -3,8 +3,8 @@
 
 use super::{BadProperties, ExchangeType, MatchContext, Scratch};
 use crate::table::bindings::BindingList;
+use warren_amqp091::Table;
 use warren_model::Refusal;
-use warren_protocol::Table;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Fanout;

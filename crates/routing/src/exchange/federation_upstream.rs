@@ -4,8 +4,8 @@
 use super::fanout::Fanout;
 use super::{BadProperties, ExchangeType, MatchContext, Scratch};
 use crate::arguments::as_text;
+use warren_amqp091::{OwnedTable, Table, Value};
 use warren_model::Refusal;
-use warren_protocol::{OwnedTable, Table, Value};
 
 /// The type name of these exchanges.
 pub const FEDERATION_UPSTREAM: &str = "x-federation-upstream";

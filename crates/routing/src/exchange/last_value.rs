@@ -4,9 +4,9 @@
 use super::direct::Direct;
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
 use crate::history::{Retention, limit_argument};
+use warren_amqp091::Table;
 use warren_model::Refusal;
 use warren_model::queue_settings::Deduplication;
-use warren_protocol::Table;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LastValue {

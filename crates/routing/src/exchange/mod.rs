@@ -32,8 +32,8 @@ use crate::table::slab::Slab;
 use smallvec::SmallVec;
 use std::cell::OnceCell;
 use std::sync::Arc;
+use warren_amqp091::{Properties, Table, Value};
 use warren_model::Refusal;
-use warren_protocol::{Properties, Table, Value};
 
 /// The table's in-memory definition of an exchange.
 #[derive(Clone, Debug)]

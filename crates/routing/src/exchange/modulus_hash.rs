@@ -11,8 +11,8 @@ use crate::table::bindings::DestinationSlot;
 use crate::table::hash::StableHasher;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use warren_amqp091::Table;
 use warren_model::Refusal;
-use warren_protocol::Table;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ModulusHash {

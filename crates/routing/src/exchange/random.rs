@@ -4,8 +4,8 @@
 //! Cost: constant for routing, binding and unbinding.
 
 use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, Scratch};
+use warren_amqp091::Table;
 use warren_model::Refusal;
-use warren_protocol::Table;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Random {

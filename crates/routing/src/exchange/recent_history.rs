@@ -5,8 +5,8 @@ use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding,
 use crate::history::{Retention, limit_argument};
 use crate::table::bindings::BindingList;
 use crate::table::slab::NONE;
+use warren_amqp091::Table;
 use warren_model::Refusal;
-use warren_protocol::Table;
 
 /// RabbitMQ's default.
 const DEFAULT_LENGTH: u32 = 20;

@@ -22,9 +22,9 @@ use crate::table::names::{Interner, Symbol};
 use crate::table::slab::{NONE, Slab};
 use crate::table::split_table::SplitTable;
 use smallvec::SmallVec;
+use warren_amqp091::Table;
 use warren_model::Refusal;
 use warren_model::mqtt::topic::FILTER_ARGUMENT;
-use warren_protocol::Table;
 
 /// The root node, which represents the empty key.
 const ROOT: u32 = 0;

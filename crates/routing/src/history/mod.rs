@@ -21,10 +21,10 @@ use crate::table::hash::StableHasher;
 use crate::table::queue::Queue;
 use crate::table::view::QueueView;
 use std::collections::BTreeSet;
+use warren_amqp091::Value;
 use warren_model::command::{DeclareExchange, QueueLocation};
 use warren_model::ring::Pool;
 use warren_model::{QueueId, QueueSettings, Refusal, ShardId};
-use warren_protocol::Value;
 
 /// The header that keeps a message out of a recent history.
 const NO_STORE: &[u8] = b"x-recent-history-no-store";
@@ -74,7 +74,7 @@ impl History {
 
 /// Reads an optional exchange argument that must be an integer from 1 to `max`.
 pub(crate) fn limit_argument(
-    arguments: warren_protocol::Table<'_>,
+    arguments: warren_amqp091::Table<'_>,
     name: &str,
     max: u32,
 ) -> Result<Option<u32>, Refusal> {

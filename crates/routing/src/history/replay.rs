@@ -295,7 +295,7 @@ impl Table {
             destination: binding.destination,
             destination_name: &self.destination_name(binding.destination).clone(),
             key: &key,
-            arguments: warren_protocol::Table::parse(&arguments).unwrap_or_default(),
+            arguments: warren_amqp091::Table::parse(&arguments).unwrap_or_default(),
         };
         let mut store = MatcherStore {
             bindings: &mut self.bindings,

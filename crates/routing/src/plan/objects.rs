@@ -6,9 +6,9 @@
 use crate::changes::proposed;
 use crate::record::{self, BindingKey, put_sized};
 use crate::{BindingCopy, Table, arguments};
+use warren_amqp091::{Table as FieldTable, TableBuilder, Value};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{Definition, SessionId};
-use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
 impl Table {
     /// Returns the definition of a queue or an exchange.

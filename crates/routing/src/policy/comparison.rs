@@ -10,8 +10,8 @@ use super::{ALTERNATE, CLUSTER_SIZE, EffectivePolicy, GROUP_SIZE, Policies};
 use crate::arguments::{as_text, equivalent};
 use crate::command::aliases::argument;
 use std::collections::{BTreeMap, BTreeSet};
+use warren_amqp091::{OwnedValue, Table as FieldTable, Value};
 use warren_model::command::Policy;
-use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 
 const FEDERATION_KEYS: [&str; 3] = [
     "federation-upstream",

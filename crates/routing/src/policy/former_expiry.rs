@@ -2,9 +2,9 @@
 //! being asked. The stored arguments stay, so that declarations and exports remain equivalent.
 
 use std::borrow::Cow;
+use warren_amqp091::{Table, TableBuilder, Value};
 use warren_model::FeatureLevel;
 use warren_model::mqtt::queues::has_unrequested_expiry;
-use warren_protocol::{Table, TableBuilder, Value};
 
 const EXPIRES: &str = "x-expires";
 /// Seven days. No definition could choose another value, and no update can change a link's queue.

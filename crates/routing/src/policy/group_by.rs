@@ -8,10 +8,10 @@ use super::queue_arguments::{STREAM, TYPE, invalid};
 use crate::arguments::{as_text, parse};
 use crate::command::aliases::argument;
 use crate::table::Table;
+use warren_amqp091::Table as FieldTable;
 use warren_model::Refusal;
 use warren_model::command::{DeclareQueue, Destination};
 use warren_model::group_by::GroupBy;
-use warren_protocol::Table as FieldTable;
 
 /// Why a queue cannot have its `x-group-by` argument.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

@@ -7,8 +7,8 @@
 use crate::arguments::as_text;
 use crate::policy::queue_arguments::type_name;
 use crate::table::Table;
+use warren_amqp091::Table as FieldTable;
 use warren_model::command::DeclareQueue;
-use warren_protocol::Table as FieldTable;
 
 /// The strategy for choosing the node that leads a new queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

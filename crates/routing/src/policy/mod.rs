@@ -38,9 +38,9 @@ use crate::record::{self, restore::reject_duplicate};
 use crate::replay_rules;
 use crate::table::{Table, set_group_size};
 use std::collections::BTreeMap;
+use warren_amqp091::{Table as FieldTable, TableBuilder, Value};
 use warren_model::command::{ApplyTo, Policy};
 use warren_model::{FeatureLevel, Refusal, author};
-use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
 /// Keys for which the lower of the policy and operator policy values applies.
 const LOWER_WINS_KEYS: [&[u8]; 10] = [

@@ -14,11 +14,11 @@ use crate::policy::stream_arguments::{
 };
 use crate::replay_rules;
 use crate::text;
+use warren_amqp091::{Table, Value};
 use warren_model::command::DeclareQueue;
 use warren_model::group_by::GroupBy;
 use warren_model::queue_settings::{Deduplication, RESTORED_COPY};
 use warren_model::{FeatureLevel, Refusal};
-use warren_protocol::{Table, Value};
 
 /// The argument that chooses the queue's type.
 pub(crate) const TYPE: &str = "x-queue-type";

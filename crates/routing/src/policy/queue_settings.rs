@@ -18,13 +18,13 @@ use crate::policy::session_queues::{
 use crate::policy::stream_arguments;
 use crate::table::Table;
 use crate::table::view::QueueView;
+use warren_amqp091::{OwnedValue, Table as FieldTable, Value};
 use warren_model::command::DeclareQueue;
 use warren_model::group_by::GroupBy;
 use warren_model::queue_settings::{
     DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, PriorityScale,
 };
 use warren_model::{QueueId, QueueSettings};
-use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 
 /// Default number of failed deliveries that a message in a quorum queue survives.
 pub(super) const DEFAULT_DELIVERY_LIMIT: i128 = 20;

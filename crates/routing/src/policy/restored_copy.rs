@@ -4,8 +4,8 @@
 //! An argument marks a copy. Only an import may set it, or a client could evade operator policies.
 
 use crate::arguments::as_text;
+use warren_amqp091::Table as FieldTable;
 use warren_model::queue_settings::RESTORED_COPY;
-use warren_protocol::Table as FieldTable;
 
 /// Returns whether a queue's arguments mark it as a restored copy.
 pub fn is_restored_copy(arguments: &[u8]) -> bool {

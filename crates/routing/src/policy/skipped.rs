@@ -16,9 +16,9 @@ use crate::table::Table;
 use crate::table::view::QueueView;
 use std::cmp::Reverse;
 use std::fmt;
+use warren_amqp091::TableBuilder;
 use warren_model::FeatureLevel;
 use warren_model::command::Policy;
-use warren_protocol::TableBuilder;
 
 const DEAD_LETTER_EXCHANGE: &str = "dead-letter-exchange";
 /// The keys that a skipped policy can supply.

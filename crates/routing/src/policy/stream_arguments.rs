@@ -3,9 +3,9 @@
 use crate::arguments::{as_text, parse};
 use crate::policy::queue_arguments::{Reason, non_negative, text_value, unacceptable};
 use crate::text;
+use warren_amqp091::{NOT_IMPLEMENTED, Table, Value};
 use warren_model::stream::{OFFSET, StreamFilter, StreamSettings, StreamStart, parse_age_ms};
 use warren_model::{Refusal, Subscription};
-use warren_protocol::{NOT_IMPLEMENTED, Table, Value};
 
 pub(super) const MAX_AGE: &str = "x-max-age";
 pub(super) const SEGMENT_SIZE: &str = "x-stream-max-segment-size-bytes";

@@ -10,10 +10,10 @@ use crate::policy::queue_arguments;
 use crate::record::{BindingKey, QueueValue, Record};
 use crate::vhost::limits::Limits;
 use crate::vhost::system_exchanges::VHOST_FLAGS_COMPONENT;
+use warren_amqp091::{OwnedTable, OwnedValue, Table as FieldTable};
 use warren_model::command::{
     ApplyTo, ParameterKey, Policy, User, UserLimit, VhostDetails, VhostLimit,
 };
-use warren_protocol::{OwnedTable, OwnedValue, Table as FieldTable};
 
 /// An event that describes a change to the table.
 #[derive(Clone, Debug, PartialEq)]

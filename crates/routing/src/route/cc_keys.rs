@@ -4,8 +4,8 @@
 //! one route cache key and avoids an allocation per key.
 
 use smallvec::SmallVec;
+use warren_amqp091::{Table, Value};
 use warren_model::Refusal;
-use warren_protocol::{Table, Value};
 
 /// Packed, length-prefixed routing keys.
 pub type CcKeys = SmallVec<u8, 128>;
@@ -55,7 +55,7 @@ pub fn keys(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_protocol::{OwnedTable, OwnedValue};
+    use warren_amqp091::{OwnedTable, OwnedValue};
 
     #[test]
     fn keys_are_strings_from_cc_and_bcc() {

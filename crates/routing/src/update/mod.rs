@@ -16,10 +16,10 @@ use crate::policy::queue_arguments::{TYPE, is_default_type};
 use crate::table::{Table, set_group_size};
 use crate::{record, text};
 use std::collections::{BTreeMap, BTreeSet};
+use warren_amqp091::{Table as FieldTable, Value};
 use warren_model::Refusal;
 use warren_model::command::Destination;
 use warren_model::update::ArgumentUpdate;
-use warren_protocol::{Table as FieldTable, Value};
 
 /// The slot of an update's target.
 #[derive(Clone, Copy)]

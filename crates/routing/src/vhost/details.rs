@@ -14,9 +14,9 @@ use crate::replay_rules;
 use crate::table::Table;
 use crate::table::view::QueueView;
 use std::borrow::Cow;
+use warren_amqp091::{Table as FieldTable, Value};
 use warren_model::Refusal;
 use warren_model::command::{DeclareQueue, VhostDetails};
-use warren_protocol::{Table as FieldTable, Value};
 
 fn details_record(details: &VhostDetails) -> Option<Vec<u8>> {
     (*details != VhostDetails::default()).then(|| record::vhost_details_value(details))

@@ -1,8 +1,8 @@
 //! LavinMQ's spellings, in new objects and in those that an earlier release stored.
 
 use crate::world::*;
+use warren_amqp091::OwnedValue;
 use warren_model::Command;
-use warren_protocol::OwnedValue;
 
 #[test]
 fn exchange_alias_needs_a_new_exchange() {

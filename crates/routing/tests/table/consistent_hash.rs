@@ -3,9 +3,9 @@
 
 use crate::world::{TableFixture, args, binding, delete_queue, exchange, headers, text};
 use std::collections::BTreeMap;
+use warren_amqp091::{OwnedValue, Properties, ShortStr};
 use warren_model::Command;
 use warren_model::command::{Binding, DeclareExchange};
-use warren_protocol::{OwnedValue, Properties, ShortStr};
 use warren_routing::{Publish, Route, Table};
 
 const KEYS: usize = 10_000;

@@ -4,9 +4,9 @@ use crate::world::{
     ME, OTHER, TableFixture, args, binding, delete_exchange, exchange, exchange_binding, queue,
     text,
 };
+use warren_amqp091::OwnedValue;
 use warren_model::command::{DeclareExchange, DeclareQueue, QueueLocation};
 use warren_model::{Command, CommandOutcome, Incarnation, NodeId, SessionId, ShardId};
-use warren_protocol::OwnedValue;
 use warren_routing::{CheckResult, Table, TableEvent};
 
 fn ttl(value: OwnedValue) -> DeclareQueue {

@@ -4,9 +4,9 @@
 use crate::world::{
     TableFixture, args, binding, delete_exchange, delete_queue, exchange, exchange_binding, text,
 };
+use warren_amqp091::OwnedValue;
 use warren_model::Command;
 use warren_model::command::{Binding, DeclareExchange};
-use warren_protocol::OwnedValue;
 use warren_routing::{Publish, ReachedVia, Route, RouteError};
 
 #[test]

@@ -2,9 +2,9 @@
 
 use crate::world::{TableFixture, args, binding, delete_queue, text};
 use proptest::prelude::*;
+use warren_amqp091::{OwnedTable, OwnedValue};
 use warren_model::Command;
 use warren_model::command::Binding;
-use warren_protocol::{OwnedTable, OwnedValue};
 use warren_routing::RouteError;
 
 fn world(bindings: &[(&str, Vec<u8>)]) -> TableFixture {

@@ -1,6 +1,7 @@
 //! Tests the replicated state of shovels and upstreams, and the `x-federation-upstream` type.
 
 use crate::world::{TableFixture, args, exchange, node_down, node_up, queue, text};
+use warren_amqp091::{OwnedTable, OwnedValue};
 use warren_model::author::{
     Author, Authored, AuthoredChange, ExternalAuthor, ExternalRights, ImportedAuthor, policy_key,
 };
@@ -11,7 +12,6 @@ use warren_model::link::{
 };
 use warren_model::mqtt::queues::EXPIRY_REQUESTED_ARGUMENT;
 use warren_model::{Command, Definition, FeatureLevel, NodeId};
-use warren_protocol::{OwnedTable, OwnedValue};
 use warren_routing::{FEDERATION_UPSTREAM, LinkState};
 
 fn key(name: &str) -> ParameterKey {

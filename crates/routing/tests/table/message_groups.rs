@@ -1,9 +1,9 @@
 //! The setting for message groups: its validation, its sources, and values from earlier releases.
 
 use crate::world::*;
+use warren_amqp091::OwnedValue;
 use warren_model::command::{ApplyTo, DeclareQueue, Policy};
 use warren_model::{Command, FeatureLevel};
-use warren_protocol::OwnedValue;
 
 const UPGRADE: Command = Command::RaiseLevel {
     level: FeatureLevel::OLDEST_SERVED.0,

@@ -3,6 +3,7 @@
 use crate::world::{TableFixture, args, binding, exchange, queue, session, text};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
+use warren_amqp091::OwnedValue;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, QueueLocation};
 use warren_model::mqtt::queues::{ENDS_WITH_MEMBERS_ARGUMENT, PUBLISH_ID_HEADER, QueueKind};
 use warren_model::mqtt::{CreateStore, Store, topic};
@@ -10,7 +11,6 @@ use warren_model::queue_settings::Overflow;
 use warren_model::ring::{RingCommand, RingSettings};
 use warren_model::sweep::SweepCommand;
 use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, QueueSettings};
-use warren_protocol::OwnedValue;
 use warren_routing::{Publish, Route, Table, TableEvent};
 
 fn at_level(level: FeatureLevel) -> TableFixture {

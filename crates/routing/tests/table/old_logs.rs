@@ -6,13 +6,13 @@
 
 use crate::world::*;
 use std::fmt::Write as _;
+use warren_amqp091::OwnedValue;
 use warren_model::change::{Undo, UndoRecord};
 use warren_model::command::{
     ApplyTo, DeclareExchange, DeclareQueue, ParameterKey, Policy, VhostDetails,
 };
 use warren_model::link::{LinkAction, LinkChange};
 use warren_model::{Command, CommandOutcome, Definition, NodeId, ShardId};
-use warren_protocol::OwnedValue;
 use warren_routing::{ApplyOutput, RecordChange, Table, is_binding_record};
 
 type Part = fn(&mut Log);

@@ -2,10 +2,10 @@
 //! settings.
 
 use crate::world::{self, TableFixture, args, delete_exchange, text};
+use warren_amqp091::{OwnedValue, Table as FieldTable};
 use warren_model::command::{ApplyTo, DeclareQueue, Policy};
 use warren_model::queue_settings::Overflow;
 use warren_model::{Command, FeatureLevel, QueueSettings, ShardId};
-use warren_protocol::{OwnedValue, Table as FieldTable};
 use warren_routing::{ApplyOutput, SettingSource, Table, TableEvent};
 
 fn policy(name: &str, pattern: &str, priority: i64, definition: Vec<u8>) -> Policy {

@@ -7,12 +7,12 @@ use crate::recorded::RecordedTable;
 use crate::world::{self, args, exchange, headers, node_down, node_up, queue, session, text};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
+use warren_amqp091::{OwnedTable, OwnedValue, Table as FieldTable};
 use warren_model::command::{
     ApplyTo, Binding, DeclareExchange, DeclareQueue, Destination, ParameterKey, PasswordHashing,
     Policy, QueueLocation, User, UserLimit, VhostDetails, VhostLimit,
 };
 use warren_model::{Command, Incarnation, NodeId, ShardId};
-use warren_protocol::{OwnedTable, OwnedValue, Table as FieldTable};
 use warren_routing::changes::LogLimits;
 use warren_routing::{ApplyOutput, BindingView, Publish, Route, Table};
 

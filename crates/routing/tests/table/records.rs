@@ -1,12 +1,12 @@
 //! Tests of the exact bytes of stored records, and of the errors that `restore` reports.
 
 use crate::world::{ME, TableFixture, args, binding, exchange, exchange_binding, queue, text};
+use warren_amqp091::OwnedValue;
 use warren_model::command::{
     Binding, DeclareExchange, DeclareQueue, PasswordHashing, Permission, Placement, QueueLocation,
     User,
 };
 use warren_model::{Command, Incarnation, NodeId, ShardId};
-use warren_protocol::OwnedValue;
 use warren_routing::{RoutingRecordError, Table};
 
 /// Returns a table with the records that the golden file covers.

@@ -1,10 +1,10 @@
 //! The inputs of shard placement: settings, node profiles, pins, pools and shard growth.
 
 use crate::world::*;
+use warren_amqp091::OwnedValue;
 use warren_model::command::{ApplyTo, DeclareQueue, Placement, Policy, QueueLocation};
 use warren_model::ring::{NodeProfile, Pool, RecoveryEpoch, RingCommand, RingSettings};
 use warren_model::{Command, CommandOutcome, Definition, NodeId, ShardId};
-use warren_protocol::OwnedValue;
 
 fn ring(command: RingCommand) -> Command {
     Command::Ring(Box::new(command))

@@ -7,12 +7,12 @@ use crate::world::{
     node_up, queue, session, text,
 };
 use proptest::prelude::*;
+use warren_amqp091::OwnedValue;
 use warren_model::command::{
     ApplyTo, Binding, DeclareExchange, DeclareQueue, Destination, Policy, QueueLocation,
 };
 use warren_model::sweep::SweepCommand;
 use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, NodeId, ShardId};
-use warren_protocol::OwnedValue;
 use warren_routing::changes::LogLimits;
 use warren_routing::{ApplyOutput, Publish, Route, Table, TableEvent, is_record_in_scope};
 

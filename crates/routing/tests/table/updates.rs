@@ -2,10 +2,10 @@
 
 use crate::recorded::RecordedTable;
 use crate::world::{TableFixture, args, binding, delete_exchange, delete_queue, queue, text};
+use warren_amqp091::OwnedValue;
 use warren_model::command::{DeclareQueue, Destination};
 use warren_model::update::ArgumentUpdate;
 use warren_model::{Command, Definition, FeatureLevel, Refusal, ShardId};
-use warren_protocol::OwnedValue;
 use warren_routing::changes::LogLimits;
 use warren_routing::{CheckResult, Table, TableEvent};
 

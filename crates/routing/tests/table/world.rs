@@ -2,12 +2,12 @@
 //! mirrors every record change so that tests can verify that the records and the digest agree.
 
 use std::collections::BTreeMap;
+use warren_amqp091::{OwnedTable, OwnedValue, Properties, Table as FieldTable};
 use warren_model::change::Attribution;
 use warren_model::command::{
     Binding, DeclareExchange, DeclareQueue, Destination, NodeUp, QueueLocation,
 };
 use warren_model::{Command, CommandOutcome, Incarnation, NodeId, Refusal, SessionId, ShardId};
-use warren_protocol::{OwnedTable, OwnedValue, Properties, Table as FieldTable};
 use warren_routing::{ApplyOutput, Publish, Route, RouteError, Table, TableEvent};
 
 /// The default client session.

@@ -4,7 +4,7 @@ use crate::codec::Extent;
 use crate::config::FRAME_OVERHEAD;
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use warren_host::shrink_if_sparse;
+use warren_session_host::shrink_if_sparse;
 
 /// The way in which a frame has reached the point of its processing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

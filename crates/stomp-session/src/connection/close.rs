@@ -6,11 +6,11 @@ use super::transactions::Transactions;
 use super::{Connection, Phase, Receipt, Version};
 use crate::codec::{Frame, FrameWriter};
 use crate::error::Failure;
-use warren_host::{
+use warren_amqp091::REPLY_SUCCESS;
+use warren_session_host::{
     CONNECTION_CHANNEL, CloseCause, DuplexSession as _, Host, HostReply, HostRequest,
     QueueSession as _,
 };
-use warren_protocol::REPLY_SUCCESS;
 
 impl Connection {
     /// Closes the connection of a client that has missed its heart-beats.

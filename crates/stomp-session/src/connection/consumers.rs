@@ -8,9 +8,9 @@ use super::CHANNEL;
 use super::subscriptions::{NewSubscription, QueueKind};
 use crate::error::Result;
 use std::collections::BTreeMap;
-use warren_host::{ConsumerProgress, ConsumerStatus, Host, Unacked, UnackedTags};
+use warren_amqp091::RESOURCE_ERROR;
 use warren_model::{Refusal, Settlement};
-use warren_protocol::RESOURCE_ERROR;
+use warren_session_host::{ConsumerProgress, ConsumerStatus, Host, Unacked, UnackedTags};
 
 /// Larger arguments are not kept for display, because a connection may have many consumers.
 const SHOWN_ARGUMENTS_MAX: usize = 1024;

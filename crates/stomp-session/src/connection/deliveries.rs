@@ -8,12 +8,12 @@ use crate::codec::{Decimal, Frame, FrameWriter, parse_number};
 use crate::error::{Failure, Result, quoted};
 use crate::{destination, message};
 use std::collections::BTreeMap;
-use warren_host::{
+use warren_amqp091::NOT_FOUND;
+use warren_model::{Refusal, Settlement};
+use warren_session_host::{
     CancelCause, ConsumerDelivery, ConsumerSession, ConsumerStatus, Host, LOST_POSITION,
     OldestUnacked,
 };
-use warren_model::{Refusal, Settlement};
-use warren_protocol::NOT_FOUND;
 
 /// Separates the consumer tag, the session and the delivery number in a message id.
 const SEPARATOR: &[u8] = b"@@";

@@ -12,7 +12,7 @@ use crate::config::HEAD_BYTES_MAX;
 use crate::destination;
 use crate::error::{Failure, Result, quoted};
 use std::borrow::Cow;
-use warren_host::{Address, DuplexSession, Host, Pressure};
+use warren_session_host::{Address, DuplexSession, Host, Pressure};
 
 /// The result of processing a frame.
 pub(super) enum Handling {

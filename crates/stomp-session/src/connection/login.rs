@@ -4,11 +4,11 @@ use super::backlog::RawFrame;
 use super::{Connection, Phase, Receipt, Version};
 use crate::codec::{Frame, FrameWriter, HeaderSyntax, parse_number};
 use crate::error::{Failure, Result, quoted};
-use warren_host::{
+use warren_amqp091::{ACCESS_REFUSED, NOT_ALLOWED};
+use warren_session_host::{
     AdmissionError, AdmissionErrorKind, CONNECTION_CHANNEL, Credentials, Host, HostRequest,
     Identity as _, LoginError, LoginRefusal, password_login,
 };
-use warren_protocol::{ACCESS_REFUSED, NOT_ALLOWED};
 
 /// The negotiated intervals in seconds. 0 disables a direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -29,7 +29,7 @@ use receipts::Unconfirmed;
 use send::DeclaredQueues;
 use task::PendingTask;
 use transactions::Transactions;
-use warren_host::{
+use warren_session_host::{
     CloseCause, Host, HostReply, HostRequest, MessageCounts, Pressure, ProtocolSession,
     PublishOutcome, QueueSession, SampledCounts, SessionView, Stage,
 };

@@ -4,10 +4,10 @@ use super::{Connection, Phase, Receipt};
 use crate::codec::FrameWriter;
 use crate::config::FRAME_OVERHEAD;
 use std::collections::VecDeque;
-use warren_host::{
+use warren_model::Refusal;
+use warren_session_host::{
     CombinedOutcome, PendingPublishes, PublishOutcome, RejectReason, shrink_if_sparse,
 };
-use warren_model::Refusal;
 
 /// The unconfirmed bytes at which further frames wait. The host reports its own window only once
 /// per iteration, in which a whole backlog could be published.

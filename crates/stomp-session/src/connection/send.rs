@@ -10,12 +10,12 @@ use crate::destination::{self, REPLY_QUEUE, TEMP_QUEUE};
 use crate::error::{Failure, Result};
 use crate::{message, queue_headers};
 use std::collections::BTreeSet;
-use warren_host::{
-    Action, Address, Host, Operation, Publish, PublishAttempt, Topology as _, check_user_id,
-};
 use warren_model::Refusal;
 use warren_model::command::Destination;
 use warren_model::message::Native;
+use warren_session_host::{
+    Action, Address, Host, Operation, Publish, PublishAttempt, Topology as _, check_user_id,
+};
 
 /// The number of names below which those of deleted queues are not removed.
 const PRUNE_LEN_MIN: usize = 64;

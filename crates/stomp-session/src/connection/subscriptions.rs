@@ -8,12 +8,12 @@ use crate::codec::Frame;
 use crate::destination::{self, TEMP_QUEUE};
 use crate::error::{Failure, Result, quoted};
 use crate::queue_headers;
-use warren_host::{
+use warren_amqp091::NOT_IMPLEMENTED;
+use warren_model::{ConsumerOptions, Refusal, Subscription};
+use warren_session_host::{
     Action, Address, Completion, DeclareMode, Host, HostRequest, NAME_MAX, Operation,
     QueueDeclaration, Topology as _,
 };
-use warren_model::{ConsumerOptions, Refusal, Subscription};
-use warren_protocol::NOT_IMPLEMENTED;
 
 /// A subscription whose queue is being prepared.
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 use super::subscriptions::NewSubscription;
 use super::{CHANNEL, Connection, Receipt};
 use crate::error::Result;
-use warren_host::{Action, Completion, Host, HostReply, HostRequest, Operation, Step};
 use warren_model::Refusal;
+use warren_session_host::{Action, Completion, Host, HostReply, HostRequest, Operation, Step};
 
 /// The current step of a frame's work.
 #[derive(Debug)]

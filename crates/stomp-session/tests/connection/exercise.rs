@@ -2,7 +2,7 @@
 
 use crate::peer::{CONNECT, Peer};
 use std::collections::BTreeSet;
-use warren_host::{DuplexSession as _, PublishOutcome, QueueSession as _, Stage};
+use warren_session_host::{DuplexSession as _, PublishOutcome, QueueSession as _, Stage};
 
 /// Checks that the connection does the same whether `data` arrives at once or in small pieces.
 pub fn raw_input(data: &[u8]) {

@@ -1,8 +1,8 @@
 //! The order of effects and receipts while the host is slow, and the bounds on waiting frames.
 
 use crate::peer::{Peer, header};
-use warren_host::PublishOutcome::{Accepted, QueueDeleted, Rejected};
-use warren_host::{DuplexSession as _, QueueSession as _, RejectReason, Stage};
+use warren_session_host::PublishOutcome::{Accepted, QueueDeleted, Rejected};
+use warren_session_host::{DuplexSession as _, QueueSession as _, RejectReason, Stage};
 
 const SEND: &str = "SEND\ndestination:/topic/k\n\nm\0";
 

@@ -1,12 +1,12 @@
 //! A client and a node around one connection. It checks the framing of all output.
 
 use crate::host::FakeHost;
-use warren_host::{
+use warren_model::message::{Message, Native};
+use warren_model::stomp::StompSettings;
+use warren_session_host::{
     ConsumerDelivery, ConsumerSession as _, DeliveryHistory, DuplexSession as _, HostReply,
     HostRequest, Pressure, ProtocolSession as _, PublishOutcome, QueueSession as _, Stage,
 };
-use warren_model::message::{Message, Native};
-use warren_model::stomp::StompSettings;
 use warren_stomp_session::{Config, Connection, output_frame_len};
 
 pub const CONNECT: &str = "CONNECT\naccept-version:1.2\nlogin:guest\npasscode:secret\n\n\0";

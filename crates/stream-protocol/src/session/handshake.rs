@@ -7,8 +7,8 @@ use crate::frame::client::HandshakeRequest;
 use crate::frame::wire::{FrameWriter, RequestId};
 use crate::frame::{ResponseCode, key};
 use crate::host::Host;
-use warren_host::{Credentials, Identity as _, LoginError};
-use warren_protocol::{parse_amqplain, parse_plain};
+use warren_amqp091::{parse_amqplain, parse_plain};
+use warren_session_host::{Credentials, Identity as _, LoginError};
 
 /// Why a login or a renewal was refused. The text is for the log.
 #[derive(Debug, thiserror::Error)]

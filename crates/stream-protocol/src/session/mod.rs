@@ -18,7 +18,7 @@ use publishers::Publishers;
 use requests::Requests;
 use std::collections::BTreeMap;
 use subscriptions::Subscription;
-use warren_host::{CloseCause, ProtocolSession, SessionView, Stage};
+use warren_session_host::{CloseCause, ProtocolSession, SessionView, Stage};
 
 /// One call of [`Session::input`] stops after it has decompressed or written this many bytes, so
 /// that small frames with large effects cannot occupy the thread or fill the output.

@@ -1,5 +1,5 @@
 use crate::peer::{Call, Frame, LOG, Peer, declare_publisher, login};
-use warren_host::{LoginError, ProtocolSession as _};
+use warren_session_host::{LoginError, ProtocolSession as _};
 use warren_stream_protocol::{Phase, Reply, Stall};
 
 #[test]

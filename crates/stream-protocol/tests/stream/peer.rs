@@ -1,11 +1,11 @@
 //! A scripted client and a recording host.
 
-use warren_host::{
+use warren_model::command::QueueLocation;
+use warren_model::{QueueId, Refusal, ShardId};
+use warren_session_host::{
     AdmissionError, AdmissionErrorKind, Credentials, Identity, LoginError, NoLease,
     ProtocolSession as _,
 };
-use warren_model::command::QueueLocation;
-use warren_model::{QueueId, Refusal, ShardId};
 use warren_stream_protocol::{
     Config, Filter, Host, Permission, Phase, PublishedEntry, Request, Resource, ResponseCode,
     Session, Start, StreamKey, SubscriptionKey,

@@ -1,7 +1,7 @@
 //! Checks that the shared parts of `node/src/connection` know no client protocol: only an adapter
 //! may import its protocol's crate, and no other module may import an adapter.
 //!
-//! The check is a text search, which the rules step calls. It leaves out `warren-protocol`, whose
+//! The check is a text search, which the rules step calls. It leaves out `warren-amqp091`, whose
 //! properties and reply codes are also those of stored messages and of refusals.
 
 use std::path::Path;
@@ -15,7 +15,7 @@ const CONNECTION: &str = "crates/node/src/connection";
 /// Each adapter's directory, and the crate of its protocol.
 const ADAPTERS: [(&str, &str); 5] = [
     ("mqtt", "warren_mqtt_session"),
-    ("amqp091", "warren_session"),
+    ("amqp091", "warren_amqp091_session"),
     ("amqp10", "warren_amqp10_session"),
     ("stomp", "warren_stomp_session"),
     ("stream", "warren_stream_protocol"),
@@ -31,7 +31,7 @@ pub fn violations(root: &Path) -> Result<Vec<String>> {
     for (path, text) in rust_files(&source)? {
         for name in forbidden_imports(path.strip_prefix(&source)?, &text) {
             violations.push(format!(
-                "{}: imports {name}, which only that protocol's adapter may; use the traits of warren-host",
+                "{}: imports {name}, which only that protocol's adapter may; use the traits of warren-session-host",
                 path.display()
             ));
         }
@@ -82,11 +82,14 @@ mod tests {
         for directory in ["amqp091", "queues"] {
             let directory = root.path().join(CONNECTION).join(directory);
             fs::create_dir_all(&directory)?;
-            fs::write(directory.join("mod.rs"), "use warren_session::Session;")?;
+            fs::write(
+                directory.join("mod.rs"),
+                "use warren_amqp091_session::Session;",
+            )?;
         }
         let found = violations(root.path())?;
         assert_eq!(found.len(), 1, "{found:?}");
-        assert!(found[0].contains("queues/mod.rs: imports warren_session"));
+        assert!(found[0].contains("queues/mod.rs: imports warren_amqp091_session"));
         Ok(())
     }
 
@@ -97,7 +100,7 @@ mod tests {
         assert_eq!(imports("use super::amqp091;"), ["amqp091"]);
         let allowed = "use super::streams::X;
 use futures::stream::Y;
-/// `warren_session`";
+/// `warren_amqp091_session`";
         assert!(imports(allowed).is_empty());
     }
 }

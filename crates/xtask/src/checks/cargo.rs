@@ -18,7 +18,7 @@ pub fn clippy(repository: &Repository) -> Result<()> {
     let mut clippy = linter(repository, "clippy")?;
     run::execute(clippy.args(["--all-targets", "--", "-D", "warnings"]))?;
     for manifest in [
-        "crates/protocol/fuzz/Cargo.toml",
+        "crates/amqp091/fuzz/Cargo.toml",
         "crates/amqp10/fuzz/Cargo.toml",
         "crates/amqp10-session/fuzz/Cargo.toml",
         "crates/mqtt-session/fuzz/Cargo.toml",

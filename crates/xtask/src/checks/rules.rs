@@ -19,19 +19,25 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-test-support", &[]),
     ("warren-memory", &[]),
     ("warren-text", &[]),
-    ("warren-protocol", &[]),
-    ("warren-client", &["warren-protocol"]),
+    ("warren-amqp091", &[]),
+    ("warren-amqp091-client", &["warren-amqp091"]),
     ("warren-auth", &[]),
     ("warren-auth-backends", &["warren-auth", "warren-text"]),
-    ("warren-model", &["warren-protocol"]),
-    ("warren-host", &["warren-model"]),
-    ("warren-session", &["warren-host"]),
-    ("warren-mqtt-session", &["warren-host"]),
+    ("warren-model", &["warren-amqp091"]),
+    ("warren-session-host", &["warren-model"]),
+    ("warren-amqp091-session", &["warren-session-host"]),
+    ("warren-mqtt-session", &["warren-session-host"]),
     ("warren-amqp10", &["warren-model"]),
     ("warren-amqp10-client", &["warren-amqp10"]),
-    ("warren-amqp10-session", &["warren-amqp10", "warren-host"]),
-    ("warren-stomp-session", &["warren-host"]),
-    ("warren-stream-protocol", &["warren-amqp10", "warren-host"]),
+    (
+        "warren-amqp10-session",
+        &["warren-amqp10", "warren-session-host"],
+    ),
+    ("warren-stomp-session", &["warren-session-host"]),
+    (
+        "warren-stream-protocol",
+        &["warren-amqp10", "warren-session-host"],
+    ),
     ("warren-backup", &["warren-model"]),
     ("warren-routing", &["warren-model"]),
     ("warren-queue", &["warren-model"]),
@@ -40,7 +46,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "warren-memory",
             "warren-routing",
-            "warren-client",
+            "warren-amqp091-client",
             "warren-amqp10-client",
         ],
     ),
@@ -71,7 +77,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "warren-node",
         &[
             "warren-admission",
-            "warren-session",
+            "warren-amqp091-session",
             "warren-mqtt-session",
             "warren-amqp10-session",
             "warren-stomp-session",
@@ -90,7 +96,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "warren-management",
-        &["warren-node", "warren-client", "warren-definitions"],
+        &["warren-node", "warren-amqp091-client", "warren-definitions"],
     ),
     (
         "warren",
@@ -122,18 +128,21 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "warren-node",
             "warren-management",
-            "warren-client",
+            "warren-amqp091-client",
             "warren-amqp10-client",
         ],
     ),
     // Checks the server from outside, using only the wire protocol.
-    ("warren-crash", &["warren-client", "warren-test-support"]),
+    (
+        "warren-crash",
+        &["warren-amqp091-client", "warren-test-support"],
+    ),
     ("xtask-launcher", &[]),
     (
         "xtask",
         &[
             "xtask-launcher",
-            "warren-client",
+            "warren-amqp091-client",
             "warren-certificates",
             "warren-test-support",
         ],
@@ -144,7 +153,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-amqp10-client",
             "warren-node",
             "warren-management",
-            "warren-client",
+            "warren-amqp091-client",
             "warren-certificates",
         ],
     ),
@@ -155,10 +164,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 /// The pure crates. They do no I/O, read no clock, use no randomness and never iterate over a
 /// randomly ordered map.
 const PURE: &[&str] = &[
-    "warren-protocol",
+    "warren-amqp091",
     "warren-model",
-    "warren-host",
-    "warren-session",
+    "warren-session-host",
+    "warren-amqp091-session",
     "warren-mqtt-session",
     "warren-amqp10",
     "warren-amqp10-session",
@@ -365,7 +374,7 @@ mod tests {
     #[test]
     fn only_dependencies_on_lower_layers_are_allowed() {
         let good = [
-            ("warren-session", "warren-protocol"),
+            ("warren-amqp091-session", "warren-amqp091"),
             ("warren-node", "warren-routing"),
             ("warren", "warren-transport"),
         ];
@@ -392,7 +401,13 @@ mod tests {
     #[test]
     fn dev_dependencies_may_use_siblings_but_not_dependents() {
         assert!(
-            violations(&[dependency("warren-session", "warren-routing", true, true)]).is_empty()
+            violations(&[dependency(
+                "warren-amqp091-session",
+                "warren-routing",
+                true,
+                true
+            )])
+            .is_empty()
         );
         assert_eq!(
             violations(&[dependency("warren-routing", "warren-node", true, true)]).len(),
@@ -414,11 +429,11 @@ mod tests {
     #[test]
     fn dependencies_are_read_from_metadata() -> Result<()> {
         let metadata = serde_json::json!({"packages": [{"name": "warren-model", "dependencies": [
-            {"name": "warren-protocol", "path": "/checkout/crates/protocol", "kind": null},
+            {"name": "warren-amqp091", "path": "/checkout/crates/amqp091", "kind": null},
             {"name": "proptest", "kind": "dev"},
         ]}]});
         let expected = [
-            dependency("warren-model", "warren-protocol", true, false),
+            dependency("warren-model", "warren-amqp091", true, false),
             dependency("warren-model", "proptest", false, true),
         ];
         assert_eq!(dependencies(&metadata)?, expected);

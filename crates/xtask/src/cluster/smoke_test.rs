@@ -8,8 +8,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
-use warren_client::{Connection, Event, Login, request};
-use warren_protocol::Table;
+use warren_amqp091::Table;
+use warren_amqp091_client::{Connection, Event, Login, request};
 
 use super::health;
 use super::nodes::Node;
@@ -89,7 +89,7 @@ fn error_context(verb: &str, node: &Node) -> String {
     format!("failed to {verb} through {} at {}", node.name, node.amqp)
 }
 
-fn connect(node: &Node) -> Result<Connection, warren_client::Error> {
+fn connect(node: &Node) -> Result<Connection, warren_amqp091_client::Error> {
     Connection::open(node.amqp, Login::guest(), RESPONSE_TIMEOUT)
 }
 

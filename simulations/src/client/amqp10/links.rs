@@ -29,7 +29,7 @@ use warren_amqp10::{DeliveryState, Modified, OwnedMap, Role, Value};
 use warren_amqp10_client::{
     Client, Delivery, Error, Event as LinkEvent, LinkId, Options, SettleMode, Violation,
 };
-use warren_protocol::Properties;
+use warren_amqp091::Properties;
 
 /// Pairs of a frame size and a session window. None delays a backlog by more than a few round trips.
 const LIMITS: [(u32, u32); 4] = [(512, 1_000), (4_096, 64), (65_536, 16), (131_072, 100_000)];

@@ -4,8 +4,8 @@
 use crate::client::{ClientError, ClientResult};
 use warren_amqp10::{Encoder, OwnedMap, SectionKind, Sections, Value, read_section, table_to_map};
 use warren_amqp10_client::{Client, CreditMode, LinkId, Violation};
+use warren_amqp091::{self as code, Method, ShortStr, Table};
 use warren_model::Refusal;
-use warren_protocol::{self as code, Method, ShortStr, Table};
 
 /// A management request.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use warren_amqp10::{Encoder, SectionKind, Sections, Value};
 use warren_amqp10_client::Delivery;
-use warren_client::Message;
-use warren_protocol::{Properties, Value as HeaderValue};
+use warren_amqp091::{Properties, Value as HeaderValue};
+use warren_amqp091_client::Message;
 
 /// The number 1 in a longer format than an encoder would choose, which reveals any re-encoding.
 const WIDE_ONE: [u8; 5] = [0x70, 0, 0, 0, 1];

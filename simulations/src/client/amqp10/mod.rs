@@ -24,7 +24,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout_at};
 use warren_amqp10::{OwnedMap, Role, Value, condition};
 use warren_amqp10_client::{Error, Violation};
-use warren_protocol::Method;
+use warren_amqp091::Method;
 
 /// The interval at which a waiting client checks for an overdue answer.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -7,8 +7,8 @@ use crate::client::{Client, Event, OPERATION_TIMEOUT};
 use crate::invariants::Backups;
 use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
+use warren_amqp091::{OwnedTable, Properties, Table};
 use warren_backup::{Frame, Phase};
-use warren_protocol::{OwnedTable, Properties, Table};
 
 const MESSAGES: usize = 9;
 const GROUPS: usize = 3;

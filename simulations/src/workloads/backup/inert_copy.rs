@@ -5,11 +5,11 @@ use crate::workloads::WorkloadContext;
 use crate::workloads::stream::running_node;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_amqp091::OwnedTable;
 use warren_model::command::{ApplyTo, DeclareQueue, Policy, QueueLocation};
 use warren_model::queue_settings::RESTORED_COPY;
 use warren_model::{Command, CommandOutcome, Definition, ShardId};
 use warren_node::Node;
-use warren_protocol::OwnedTable;
 
 /// Ends the name of a copy.
 pub(super) const SUFFIX: &str = "inert-copy";

@@ -19,7 +19,7 @@ use crate::message::MessageId;
 use create::SavedBackup;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 const RING_QUEUES: usize = 3;
 const BACKUPS_PER_ROUND: usize = 3;

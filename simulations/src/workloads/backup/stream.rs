@@ -9,8 +9,8 @@ use crate::workloads::stream::{
     append, append_and_read, open, running_node, store_offset, truncate,
 };
 use std::sync::Arc;
+use warren_amqp091::OwnedTable;
 use warren_backup::QueueKind;
-use warren_protocol::OwnedTable;
 
 /// The number of entries that are appended during the backup.
 const CONCURRENT_ENTRIES: u64 = 12;

@@ -11,9 +11,9 @@ use crate::workloads::WorkloadContext;
 use crate::workloads::stream::running_node;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_amqp091::{OwnedTable, Properties, Table};
 use warren_node::Node;
 use warren_node::browse::{self, QueueMark};
-use warren_protocol::{OwnedTable, Properties, Table};
 
 /// How long a queue is used. It is long enough to include changes of leader.
 const ROUND: Duration = Duration::from_secs(8);

@@ -10,11 +10,11 @@ use crate::workloads::stream::running_node;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_amqp091::{OwnedTable, Properties, Table};
 use warren_model::QueueRef;
 use warren_model::message::Message;
 use warren_node::browse::{self, Bookmark, DelayedId, QueueBrowser};
 use warren_node::{Node, Principal};
-use warren_protocol::{OwnedTable, Properties, Table};
 use warren_queue::protocol::MessageSet;
 
 /// The shortest delay. It outlasts a run and its clock faults.

@@ -9,7 +9,7 @@ use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 /// The client stops publishing while this many messages are on their way.
 const PENDING_MAX: usize = 8;

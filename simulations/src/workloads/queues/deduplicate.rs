@@ -6,7 +6,7 @@ use crate::invariants::Deduplication;
 use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
-use warren_protocol::{OwnedTable, Properties, Table};
+use warren_amqp091::{OwnedTable, Properties, Table};
 
 /// How long a queue is published to. It is long enough to include changes of leader.
 const ROUND: Duration = Duration::from_secs(5);

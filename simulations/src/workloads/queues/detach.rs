@@ -11,7 +11,7 @@ use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// In steady state, a link with credit must get a ready message within this time.

@@ -11,7 +11,7 @@ use crate::oracle::STEADY_AFTER;
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_amqp10::Role;
-use warren_protocol::RESOURCE_LOCKED;
+use warren_amqp091::RESOURCE_LOCKED;
 
 const PAUSE: Duration = Duration::from_millis(200);
 

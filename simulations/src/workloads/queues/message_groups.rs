@@ -6,7 +6,7 @@ use crate::invariants::{Breach, MessageGroups};
 use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
-use warren_protocol::{OwnedTable, Properties, ShortStr, Table};
+use warren_amqp091::{OwnedTable, Properties, ShortStr, Table};
 
 const KEYS: usize = 4;
 /// The client does not publish to a group that has this many messages.

@@ -7,7 +7,7 @@ use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 /// The number of confirmed messages in the loop.
 const MESSAGES: usize = 8;

@@ -17,10 +17,10 @@ use crate::workloads::stream::running_node;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_amqp091::{OwnedTable, Properties, Table};
 use warren_model::message::Message;
 use warren_node::Node;
 use warren_node::browse::{Bookmark, Displacement, QueueBrowser, ReadyId, Selection};
-use warren_protocol::{OwnedTable, Properties, Table};
 use warren_queue::protocol::MessageSet;
 use warren_queue::protocol::search::SearchPurpose;
 

@@ -11,12 +11,12 @@ use crate::workloads::stream::running_node;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use warren_amqp091::{OwnedTable, PRECONDITION_FAILED, Properties, Table};
 use warren_model::command::Destination;
 use warren_model::{Command, CommandOutcome, Definition};
 use warren_node::Node;
 use warren_node::audit::Actor;
 use warren_node::browse::Displacement;
-use warren_protocol::{OwnedTable, PRECONDITION_FAILED, Properties, Table};
 
 /// Enough messages for the leader to log a delivery horizon.
 const BACKLOG: usize = 160;

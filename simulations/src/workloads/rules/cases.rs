@@ -6,7 +6,7 @@ use crate::invariants::{ArrivalOrder, Guarantees, LengthLimit};
 use crate::operator::OperatorAction;
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 /// A byte limit that a few messages reach.
 const BYTES_MAX: u16 = 300;

@@ -5,7 +5,7 @@ use crate::client::{Client, Event};
 use crate::invariants::{Breach, Deadline};
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 /// Tolerance for clock drift. A node reports to a new leader how long a message has been unacked,
 /// using a clock that may run 1 % fast.

@@ -9,7 +9,7 @@ use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 const TARGET_LENGTH: i32 = 3;
 /// The longest time for which the target stays full after the deletion.

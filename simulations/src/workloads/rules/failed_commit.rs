@@ -6,7 +6,7 @@ use crate::invariants::Breach;
 use crate::message::MessageId;
 use crate::oracle::STEADY_AFTER;
 use crate::workloads::WorkloadContext;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> ScenarioResult {
     let [input, full] = ["input", "full"].map(|role| format!("{}.{role}", scenario.queue));

@@ -9,8 +9,8 @@ use crate::client::{Client, ClientError, Event};
 use crate::invariants::Deadline;
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
+use warren_amqp091::OwnedTable;
 use warren_model::command::QueueLocation;
-use warren_protocol::OwnedTable;
 
 const EVENT: &str = "the disconnected consumer's message";
 /// Longer than it takes to mark a node down, which is when the message would be requeued without

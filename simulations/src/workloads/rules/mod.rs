@@ -21,7 +21,7 @@ use crate::invariants::Verdict;
 use crate::oracle::Oracle;
 use cases::Case;
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 /// The duration that scenarios use for TTLs, delays and timeouts.
 const WAIT_MS: i32 = 1500;

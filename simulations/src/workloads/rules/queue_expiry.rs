@@ -10,7 +10,7 @@ use crate::invariants::{Breach, Deadline};
 use crate::workloads::WorkloadContext;
 use std::collections::VecDeque;
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 const EVENT: &str = "the queue's expiry";
 

@@ -9,7 +9,7 @@ use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use warren_protocol::{OwnedTable, Properties, ShortStr};
+use warren_amqp091::{OwnedTable, Properties, ShortStr};
 
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 const CALLS: usize = 20;

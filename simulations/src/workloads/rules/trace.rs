@@ -9,7 +9,7 @@ use crate::operator::{OperatorAction, operate};
 use crate::oracle::STEADY_AFTER;
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
-use warren_protocol::{OwnedTable, Properties, ShortStr, Table};
+use warren_amqp091::{OwnedTable, Properties, ShortStr, Table};
 
 /// How long the scenario publishes.
 const PUBLISH_DURATION: Duration = Duration::from_secs(3);

@@ -8,7 +8,7 @@ use crate::client::{Client, Event};
 use crate::invariants::{Breach, Deadline};
 use crate::workloads::WorkloadContext;
 use std::time::Duration;
-use warren_protocol::OwnedTable;
+use warren_amqp091::OwnedTable;
 
 /// The time after which a queue may skip a consumer whose node has not answered.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -120,7 +120,7 @@ async fn subscribe(
     share.priority = *ctx.pick(&[-1, 0, 0, 0, 1]);
     let node = ctx.any_node();
     let mut client = ctx.connect_to(node).await?;
-    let qos = warren_protocol::BasicQos {
+    let qos = warren_amqp091::BasicQos {
         prefetch_size: 0,
         prefetch_count: if prefetch == Prefetch::None { 0 } else { limit },
         global: prefetch == Prefetch::Channel,

@@ -2,8 +2,8 @@
 
 use crate::definition::amqp10::queue_address;
 use warren_amqp10::{Encoder, SectionKind, Sections, Value, read_section, table_to_map};
-use warren_client::QueueCounts;
-use warren_protocol::{ACCESS_REFUSED, NOT_FOUND, PRECONDITION_FAILED, QueueBind, QueueDeclare};
+use warren_amqp091::{ACCESS_REFUSED, NOT_FOUND, PRECONDITION_FAILED, QueueBind, QueueDeclare};
+use warren_amqp091_client::QueueCounts;
 
 /// A queue as the broker describes it.
 pub(super) struct QueueInfo {

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use warren_amqp10::{
     Amendment, DeliveryCounts, IncomingMessage, MessageError, Sections, Value, encode_delivery,
 };
-use warren_client::{Delivery, Message};
+use warren_amqp091::{Properties, ShortStr};
+use warren_amqp091_client::{Delivery, Message};
 use warren_model::message::{Message as Record, Native};
-use warren_protocol::{Properties, ShortStr};
 
 /// Decodes a delivery, apart from its tag. The route comes from the annotations that RabbitMQ and
 /// Warren add. Without them, the subject is the routing key.
@@ -80,7 +80,7 @@ pub(super) fn encode(message: &Message) -> Vec<u8> {
         routing_key: &message.key,
         properties: &message.properties,
         body: &message.body,
-        persistent: warren_protocol::delivery_mode(&message.properties) == Some(2),
+        persistent: warren_amqp091::delivery_mode(&message.properties) == Some(2),
         native: Native::from_bytes(&message.native),
     };
     encode_delivery(&record, DeliveryCounts::default(), &mut Vec::new()).to_vec()

@@ -27,11 +27,11 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use warren_amqp10::{DeliveryState, METADATA_BYTES_MAX, MessageError, condition};
 use warren_amqp10_client::{self as wire, Client, LinkId, Options};
-use warren_client::{Delivery, Event, Message};
-use warren_protocol::{
+use warren_amqp091::{
     ACCESS_REFUSED, CONNECTION_FORCED, CONTENT_TOO_LARGE, INTERNAL_ERROR, NOT_ALLOWED, NOT_FOUND,
     PRECONDITION_FAILED,
 };
+use warren_amqp091_client::{Delivery, Event, Message};
 
 /// `unsettled-state`. A queue that an attach declares is durable only if the terminus is.
 const DURABLE_TERMINUS: u32 = 2;

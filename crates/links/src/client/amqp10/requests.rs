@@ -7,12 +7,12 @@ use crate::client::{short, table};
 use crate::definition::amqp10::{Terminus, queue_address};
 use warren_amqp10::DeliveryState;
 use warren_amqp10_client::CreditMode;
-use warren_client::{CHANNEL, Event, QueueCounts, Reply};
-use warren_model::stream::OFFSET;
-use warren_protocol::{
+use warren_amqp091::{
     BasicCancelOk, BasicConsumeOk, FRAME_OVERHEAD, Method, NOT_FOUND, NOT_IMPLEMENTED,
     PRECONDITION_FAILED, QueueDeclareOk,
 };
+use warren_amqp091_client::{CHANNEL, Event, QueueCounts, Reply};
+use warren_model::stream::OFFSET;
 
 /// A link has only a few requests outstanding, but repeats some without waiting for the reply.
 const REQUESTS_MAX: usize = 256;

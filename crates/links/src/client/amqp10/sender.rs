@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use warren_amqp10::{Attach, AttachTarget, Role, SenderSettleMode, Source, Target};
 use warren_amqp10_client::{Client, LinkId};
-use warren_client::Message;
+use warren_amqp091_client::Message;
 
 /// The lowest handle after those of the management links.
 const HANDLE: u32 = 2;

@@ -9,7 +9,7 @@ use crate::run::subscription::Retention;
 use crate::status::Backlog;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_client::CHANNEL;
+use warren_amqp091_client::CHANNEL;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 

@@ -14,9 +14,9 @@ use crate::run::exchange_type::{self, Probed};
 use crate::status::{End, Failure};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use warren_client::{CHANNEL, Message};
+use warren_amqp091::{ACCESS_REFUSED, ConfirmSelect, Properties};
+use warren_amqp091_client::{CHANNEL, Message};
 use warren_model::metadata::{EXCHANGE_DELAY, delay_ms};
-use warren_protocol::{ACCESS_REFUSED, ConfirmSelect, Properties};
 use warren_routing::DELAYED;
 
 /// Each message may name another exchange.

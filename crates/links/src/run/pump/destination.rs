@@ -10,8 +10,8 @@ use crate::run::queue_room::Batch;
 use crate::run::subscription::Retention;
 use crate::status::Failure;
 use tokio::time::sleep;
-use warren_client::Event;
-use warren_protocol::{CONNECTION_FORCED, CONTENT_TOO_LARGE, FRAME_ERROR, PRECONDITION_FAILED};
+use warren_amqp091::{CONNECTION_FORCED, CONTENT_TOO_LARGE, FRAME_ERROR, PRECONDITION_FAILED};
+use warren_amqp091_client::Event;
 
 /// The reply codes with which a destination refuses a message because of its size or properties.
 const MESSAGE_REFUSALS: [u16; 3] = [PRECONDITION_FAILED, CONTENT_TOO_LARGE, FRAME_ERROR];

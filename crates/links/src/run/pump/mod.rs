@@ -38,7 +38,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Sleep, timeout};
-use warren_client::{Delivery, Message, QueueCounts};
+use warren_amqp091_client::{Delivery, Message, QueueCounts};
 use warren_model::Backoff;
 
 /// The memory that a held message takes besides its properties and body.

@@ -5,8 +5,8 @@ use crate::client::Connection;
 use crate::run::subscription::Retention;
 use crate::run::throttle::Interruption;
 use crate::status::Failure;
+use warren_amqp091::{CONNECTION_FORCED, INTERNAL_ERROR};
 use warren_model::link::{RequeueCause, SourceFailures};
-use warren_protocol::{CONNECTION_FORCED, INTERNAL_ERROR};
 
 impl Pump {
     /// Reports a failure of the source to the throttle. `unattached` is a source that has failed

@@ -6,8 +6,8 @@ use crate::client::{Connection, REQUEUE_ALL, short};
 use crate::definition::AckMode;
 use crate::run::subscription::{Consumer, Retention, Subscription, stream_offset};
 use crate::status::{End, Failure};
-use warren_client::{CHANNEL, Delivery, Event, Message, QueueCounts};
-use warren_protocol::{BasicAck, BasicCancel, CONTENT_TOO_LARGE, FRAME_ERROR, Method};
+use warren_amqp091::{BasicAck, BasicCancel, CONTENT_TOO_LARGE, FRAME_ERROR, Method};
+use warren_amqp091_client::{CHANNEL, Delivery, Event, Message, QueueCounts};
 
 impl Pump {
     pub(in crate::run) fn attach_source(&mut self, source: Connection, subscription: Subscription) {

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout};
-use warren_client::{CHANNEL, Delivery, Message};
-use warren_memory::{Charge, Ledger, Pool};
-use warren_model::stream::OFFSET;
-use warren_protocol::{
+use warren_amqp091::{
     BasicAck, BasicDeliver, BasicNack, BasicReturn, CLASS_BASIC, ChannelClose, FrameKind, Method,
     Properties, TableBuilder, parse_frame, write_content,
 };
+use warren_amqp091_client::{CHANNEL, Delivery, Message};
+use warren_memory::{Charge, Ledger, Pool};
+use warren_model::stream::OFFSET;
 
 /// The broker's side of one connection.
 struct Broker(DuplexStream);
@@ -531,7 +531,7 @@ async fn stalled_link_skips_deliveries_and_requeues_them_once_it_has_room() {
     rig.settle().await.unwrap();
     assert_eq!(tick(&mut rig).await, ["cancel"]);
     rig.deliver(4..=4, 0).await;
-    let cancelled = warren_protocol::BasicCancelOk::default();
+    let cancelled = warren_amqp091::BasicCancelOk::default();
     rig.source.send(cancelled, &[]).await;
     assert!(tick(&mut rig).await.is_empty());
     assert_eq!(tick(&mut rig).await, ["nack"]);

@@ -46,7 +46,7 @@ impl PreviousArguments {
                 let arguments = row[FIELD]
                     .as_str()
                     .and_then(|text| STANDARD.decode(text).ok())
-                    .filter(|raw| warren_protocol::Table::parse(raw).is_ok())
+                    .filter(|raw| warren_amqp091::Table::parse(raw).is_ok())
                     .ok_or_else(|| {
                         Error::bad_request(format!(
                             "{list}[{position}]: {FIELD} is not a field table in base64"

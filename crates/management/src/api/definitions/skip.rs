@@ -21,12 +21,12 @@ use crate::api::users;
 use crate::limits::CHUNK_SIZE;
 use serde_json::{Map, Value as Json};
 use std::collections::{HashMap, HashSet};
+use warren_amqp091::{Table as FieldTable, Value};
 use warren_definitions::objects::{MQTT, QUEUE_TYPE, is_built_in, normalize_queue_type, translate};
 use warren_model::Definition;
 use warren_model::command::{Binding, DeclareExchange, Destination};
 use warren_model::mqtt::queues::{QueueKind, RABBITMQ_WILL_PREFIX};
 use warren_node::Node;
-use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{Table, is_predeclared, system_exchanges};
 
 /// The prefix of plugin exchange types. An unknown type without it is a typo and is refused.

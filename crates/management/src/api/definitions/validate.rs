@@ -104,7 +104,7 @@ pub(super) async fn check_grouping(
 ) {
     // The source ignored an invalid argument too, and its export must be restorable.
     let was_ignored = |queue: &DeclareQueue| {
-        let arguments = warren_protocol::Table::parse(&queue.arguments).unwrap_or_default();
+        let arguments = warren_amqp091::Table::parse(&queue.arguments).unwrap_or_default();
         definitions.is_native_export && group_by_argument(arguments).is_err()
     };
     for chunk in definitions.all.chunks(CHUNK_SIZE) {

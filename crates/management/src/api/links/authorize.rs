@@ -75,7 +75,7 @@ pub(crate) async fn put_policy(
     node.access()
         .check_policy(&caller.principal, &policy)
         .await?;
-    let definition = warren_protocol::Table::parse(&policy.definition).unwrap_or_default();
+    let definition = warren_amqp091::Table::parse(&policy.definition).unwrap_or_default();
     if POLICY_KEYS.iter().all(|key| definition.get(key).is_none()) {
         return Ok(Command::PutPolicy(policy));
     }

@@ -17,16 +17,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout_at};
-use warren_client::{
+use warren_amqp091::{
+    BasicGet, BasicNack, CONNECTION_FORCED, INTERNAL_ERROR, Method, NOT_ALLOWED, QueueDeclare,
+    QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, reply_name,
+};
+use warren_amqp091_client::{
     Closed, Decoder, Event, Handshake, Login, Mechanism, Reply, Termination, request,
 };
 use warren_model::Refusal;
 use warren_model::message::{GET_RECORDS_CAPABILITY, Message};
 use warren_node::{ApiSession, Node};
-use warren_protocol::{
-    BasicGet, BasicNack, CONNECTION_FORCED, INTERNAL_ERROR, Method, NOT_ALLOWED, QueueDeclare,
-    QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, reply_name,
-};
 
 /// Total time allowed for a client, from opening to closing.
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(5);

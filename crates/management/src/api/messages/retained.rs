@@ -11,13 +11,13 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
+use warren_amqp091::Properties;
 use warren_model::message::Message;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::topic;
 use warren_node::audit;
 use warren_node::browse::QueueOperationError;
 use warren_node::retained::{RetainedMessages, topic_of};
-use warren_protocol::Properties;
 use warren_queue::protocol::store::WRITE_CHECKS_HEADER;
 
 /// The time after which a request reads no further page.

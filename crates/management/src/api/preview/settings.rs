@@ -6,9 +6,9 @@
 use crate::json::arguments;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use warren_amqp091::TableBuilder;
 use warren_api_types::preview::{self as api, EffectiveChange, EffectiveSetting, Preview};
 use warren_model::command::{Destination, Policy};
-use warren_protocol::TableBuilder;
 use warren_routing::{Setting, SettingChange, SettingOrigin};
 
 const NAMES_MAX: usize = 10;

@@ -8,6 +8,7 @@ use crate::names::{check_name, exchange_name};
 use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
 use axum::{Extension, Json};
+use warren_amqp091::OwnedTable;
 use warren_api_types::routing::{Explanation, RoutedQueue};
 use warren_definitions::explanation::{
     describe_step, format_refusal, properties_with, unroutable_reason,
@@ -16,7 +17,6 @@ use warren_model::QueueId;
 use warren_model::mqtt::topic;
 use warren_model::queue_settings::QueueSettings;
 use warren_node::{MessageCounts, Node, Principal, QueueStats};
-use warren_protocol::OwnedTable;
 use warren_routing::{Publish, RouteError};
 
 /// Explains to which queues a message would be routed, and why.

@@ -62,7 +62,7 @@ fn row(table: &Table, vhost: &str, name: &str) -> Option<Value> {
 
 /// Returns `None` for an ordinary exchange, so that a mistaken delete cannot remove its streams.
 fn partition_names(table: &Table, vhost: &str, name: &str) -> Option<Vec<String>> {
-    let arguments = warren_protocol::Table::parse(table.exchange(vhost, name)?.arguments).ok()?;
+    let arguments = warren_amqp091::Table::parse(table.exchange(vhost, name)?.arguments).ok()?;
     arguments.get("x-super-stream")?;
     let partitions = super_streams::partitions(table, vhost, name)?;
     Some(partitions.iter().map(|stream| stream.name.into()).collect())
@@ -162,7 +162,7 @@ fn partition_arguments(body: &JsonBody) -> Result<Vec<(String, String)>, Error> 
 
 impl From<SuperStreamError> for Error {
     fn from(error: SuperStreamError) -> Self {
-        use warren_protocol::{CONNECTION_FORCED, RESOURCE_ERROR};
+        use warren_amqp091::{CONNECTION_FORCED, RESOURCE_ERROR};
         match error {
             SuperStreamError::Exists => Self::bad_request(error.to_string()),
             SuperStreamError::NotFound => Self::not_found(error.to_string()),

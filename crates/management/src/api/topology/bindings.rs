@@ -28,11 +28,11 @@ use percent_encoding::{
     AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode,
 };
 use std::sync::Arc;
+use warren_amqp091::Table as FieldTable;
 use warren_model::Command;
 use warren_model::command::{Binding, Destination};
 use warren_node::Node;
 use warren_node::traffic::BindingScope;
-use warren_protocol::Table as FieldTable;
 use warren_routing::{BindingCopy, BindingFilter, BindingScan, QueueView, Table};
 
 /// The characters that are escaped in a properties key and in a path.

@@ -5,9 +5,9 @@
 //! unless it is a queue setting.
 
 use std::sync::LazyLock;
+use warren_amqp091::{Table as FieldTable, Value};
 use warren_model::QueueSettings;
 use warren_model::mqtt::queues::{ENDS_WITH_MEMBERS_ARGUMENT, EXPIRY_REQUESTED_ARGUMENT};
-use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{
     ARGUMENT_ALIASES, DELAYED, DELAYED_ALIAS, DELAYED_TYPE, FEDERATION_UPSTREAM, GroupByError,
     QUEUE_VERSION, STREAM, group_by_argument, setting_arguments,

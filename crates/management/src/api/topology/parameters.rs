@@ -23,11 +23,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
+use warren_amqp091::MAX_NESTING;
 use warren_model::Command;
 use warren_model::command::ParameterKey;
 use warren_model::link::{MIGRATION_OPTIONS, UPSTREAM_SET, is_startable};
 use warren_node::Node;
-use warren_protocol::MAX_NESTING;
 use warren_routing::{MIGRATING_QUEUE, Table};
 
 /// RabbitMQ stores policies as parameters of this component, but does not expose them as such.

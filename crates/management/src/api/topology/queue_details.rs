@@ -14,9 +14,9 @@ use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
+use warren_amqp091::TableBuilder;
 use warren_api_types::doctor::{ParkedQueue, ParkedQueues};
 use warren_model::command::QueueLocation;
-use warren_protocol::TableBuilder;
 use warren_queue::stats::{QueueGauges, QueueSelection};
 use warren_routing::{QueueView, SettingSource, Table};
 

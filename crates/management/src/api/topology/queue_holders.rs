@@ -10,9 +10,9 @@ use crate::server::listing::FieldSink;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use warren_amqp091::{Table as FieldTable, Value};
 use warren_model::{NodeId, QueueId, SessionId};
 use warren_node::{ConnectionDetail, ConnectionFilter, ConnectionInfo, Node, NodeResponses};
-use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::QueueView;
 
 const OWNER: &str = "owner_pid_details";

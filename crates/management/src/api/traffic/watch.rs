@@ -12,12 +12,12 @@ use axum::{Extension, Json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use warren_amqp091::Properties;
 use warren_api_types::routing::DestinationType;
 use warren_api_types::traffic::{
     WatchedBinding, WatchedMessage, WatchedMessages, WatchedPublisher, WatchedRoute,
 };
 use warren_node::traffic::{MatchedBinding, Sample, WatchError};
-use warren_protocol::Properties;
 use warren_routing::{EVENT_EXCHANGE, TRACE_EXCHANGE, Table};
 
 pub(super) async fn poll(

@@ -4,9 +4,9 @@ use bytes::BytesMut;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use warren_client::{Closed, Decoder, Event, Handshake, Limit, Login, Termination};
+use warren_amqp091::{Method, ShortStr};
+use warren_amqp091_client::{Closed, Decoder, Event, Handshake, Limit, Login, Termination};
 use warren_node::{ConnectionOrigin, Node};
-use warren_protocol::{Method, ShortStr};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

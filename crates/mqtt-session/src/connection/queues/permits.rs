@@ -4,7 +4,7 @@
 //! before it delivers, and leaves its messages to other members while this one cannot send them.
 
 use std::collections::{BTreeMap, VecDeque};
-use warren_host::Host;
+use warren_session_host::Host;
 
 /// In all methods, `room` is the number of messages that the connection could send now.
 #[derive(Debug, Default)]

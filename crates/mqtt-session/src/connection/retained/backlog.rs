@@ -8,10 +8,10 @@
 
 use super::{Connection, Stage, channel};
 use crate::connection::deliver::Outbox;
-use warren_host::{Host, HostReply, HostRequest};
 use warren_model::QueueRef;
 use warren_model::metadata::OrderStamp;
 use warren_model::mqtt::queues::QueueKind;
+use warren_session_host::{Host, HostReply, HostRequest};
 
 /// The time between two requests for a queue's length.
 const RECOUNT_INTERVAL_MS: u64 = 250;

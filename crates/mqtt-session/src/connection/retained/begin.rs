@@ -3,8 +3,8 @@
 
 use super::{Connection, RetainedReads, channel};
 use std::collections::BTreeMap;
-use warren_host::{Host, StoredPage};
 use warren_model::mqtt::Qos;
+use warren_session_host::{Host, StoredPage};
 
 /// A filter that matches nothing, because no topic contains this character.
 const NO_TOPIC: &[u8] = b"\0";

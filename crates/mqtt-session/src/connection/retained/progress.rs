@@ -18,8 +18,8 @@
 use super::{Connection, Read, channel};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use warren_host::Host;
 use warren_model::mqtt::Qos;
+use warren_session_host::Host;
 
 /// Follows every topic, because UTF-8 has no such byte.
 const END: &[u8] = b"\xff";

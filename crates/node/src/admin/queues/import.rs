@@ -7,10 +7,10 @@ use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult
 use crate::publish::single::{PublishError, check_sizes};
 use tokio::sync::mpsc;
 use warren_admission::Writer;
+use warren_amqp091_session::check_properties;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata, forbid_displacement};
 use warren_model::{QueueRef, Refusal};
-use warren_session::check_properties;
 
 impl Admin {
     /// Appends messages to a queue, in order, and waits for its decision on all. Each keeps its

@@ -11,12 +11,12 @@ use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
+use warren_amqp091::{Properties, Table, Value};
 use warren_model::command::Destination;
 use warren_model::message::Message;
 use warren_model::metadata::{DELIVERY_DELAY, RecordFlags, RecordMetadata, delay_ms};
 use warren_model::mqtt::native::routed_topic;
 use warren_model::{QueueId, QueueRef};
-use warren_protocol::{Properties, Table, Value};
 use warren_routing::{Publish, ReplayBinding, ReplayRound, Route};
 
 /// The record bytes without a result at which a round waits for them.

@@ -12,9 +12,9 @@
 use super::Access;
 use crate::auth::AccessControl;
 use crate::auth::principal::{Principal, Rights};
+use warren_amqp091::{Table as FieldTable, Value};
 use warren_model::Refusal;
 use warren_model::command::{ApplyTo, Binding, Destination, Policy};
-use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{Pattern, Table};
 
 /// The usual spellings of a pattern that matches every key.

@@ -10,8 +10,8 @@ use crate::connection::queues::SessionHost;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_admission::Reason;
-use warren_host::{DuplexSession, Pressure};
 use warren_memory::{Charge, Pool};
+use warren_session_host::{DuplexSession, Pressure};
 
 /// How long an alarm may stop the input of a connection with consumers.
 const ALARM_STALL_MAX: Duration = Duration::from_secs(5);

@@ -22,8 +22,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_admission::Reason;
-use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
 use warren_model::Refusal;
+use warren_session_host::{
+    LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage,
+};
 
 /// A protocol's session together with its host.
 pub(super) struct Adapter<P: QueueProtocol> {

@@ -10,7 +10,7 @@ use crate::stats::connection::ConnectionStatus;
 use std::task::Context;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_host::{
+use warren_session_host::{
     ConsumerSession as _, LoginError, MessageCounts, ProtocolSession as _, QueueSession,
 };
 

@@ -26,10 +26,10 @@ use crate::stats::protocol::ClientProtocol;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use warren_host::{LoginError, MessageCounts, ProtocolSession as _, Stage};
+use warren_amqp091::CONNECTION_FORCED;
+use warren_amqp091_session::Session;
 use warren_links::LocalRouting;
-use warren_protocol::CONNECTION_FORCED;
-use warren_session::Session;
+use warren_session_host::{LoginError, MessageCounts, ProtocolSession as _, Stage};
 
 /// The settings of a shovel's or federation link's session.
 pub(crate) struct LinkSession {

@@ -11,9 +11,9 @@ use crate::testing::{TEST_TIMEOUT, TestClient, start};
 use crate::worker::WorkerMessage;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
-use warren_client::Event;
+use warren_amqp091::{BasicGet, ConnectionClose, Method, QueuePurge};
+use warren_amqp091_client::Event;
 use warren_model::{Command, Incarnation, NodeId, QueueRef, SessionId};
-use warren_protocol::{BasicGet, ConnectionClose, Method, QueuePurge};
 
 /// Well below the time that a new leader waits for linked nodes.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);

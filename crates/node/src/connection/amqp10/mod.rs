@@ -22,8 +22,10 @@ use crate::stats::protocol::ClientProtocol;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use warren_amqp10_session::{Config, Connection};
-use warren_host::{DuplexSession as _, LoginError, MessageCounts, ProtocolSession as _, Stage};
-use warren_protocol::CONNECTION_FORCED;
+use warren_amqp091::CONNECTION_FORCED;
+use warren_session_host::{
+    DuplexSession as _, LoginError, MessageCounts, ProtocolSession as _, Stage,
+};
 
 /// Serves a connection whose input starts with a header of AMQP 1.0, until it ends.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(accepted: Box<Accepted<S>>) {

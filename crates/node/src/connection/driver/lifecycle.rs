@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
-use warren_host::{CloseCause, CloseInitiator, MessageCounts, SessionView, Stage};
 use warren_model::{SessionId, redact};
+use warren_session_host::{CloseCause, CloseInitiator, MessageCounts, SessionView, Stage};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closing connection waits for the client's response, or for the client to read the

@@ -49,7 +49,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_host::{LoginError, ProtocolSession as _, Stage};
+use warren_session_host::{LoginError, ProtocolSession as _, Stage};
 
 /// Delay before input is retried that waits for the lease, a replay or its turn.
 pub(super) const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);

@@ -14,8 +14,8 @@ use std::task::Context;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_host::{LoginError, MessageCounts, ProtocolSession};
 use warren_model::Refusal;
+use warren_session_host::{LoginError, MessageCounts, ProtocolSession};
 
 /// A protocol's session together with its host.
 ///
@@ -112,7 +112,7 @@ pub(crate) trait Protocol: Sized {
         false
     }
     /// Handles the end of the input, or an I/O error, unless the client has already closed. Returns
-    /// true if the session has entered [`warren_host::Stage::Ending`] to finish its work. The loop
+    /// true if the session has entered [`warren_session_host::Stage::Ending`] to finish its work. The loop
     /// then discards the output, and continues until the session is closed or the cleanup times out.
     fn handle_socket_loss(&mut self) -> bool {
         false

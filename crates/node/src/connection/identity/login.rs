@@ -12,11 +12,11 @@ use crate::cluster::inbox::InboxMessage;
 use crate::tasks;
 use futures::FutureExt as _;
 use tokio::sync::oneshot;
-use warren_host::{
+use warren_amqp091::NOT_ALLOWED;
+use warren_model::{QueueId, Refusal};
+use warren_session_host::{
     AdmissionError, AdmissionErrorKind, Credentials, HostReply, Identity, LoginError,
 };
-use warren_model::{QueueId, Refusal};
-use warren_protocol::NOT_ALLOWED;
 
 impl Identity for ClientIdentity {
     fn accepts_certificate(&self, user: &str) -> bool {

@@ -21,10 +21,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use warren_host::{AdmissionError, AdmissionErrorKind, SessionView, Stage};
 use warren_model::command::UserLimit;
 use warren_model::{Refusal, SessionId};
 use warren_routing::Table;
+use warren_session_host::{AdmissionError, AdmissionErrorKind, SessionView, Stage};
 
 /// The identity of one connection.
 pub(crate) struct ClientIdentity {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::node::Node;
 use crate::testing::start;
-use warren_host::{Credentials, Identity as _, LoginError};
+use warren_session_host::{Credentials, Identity as _, LoginError};
 
 fn identity(node: &Node) -> (ClientIdentity, mpsc::UnboundedReceiver<InboxMessage>) {
     let (sender, inbox) = mpsc::unbounded_channel();

@@ -23,9 +23,9 @@ use std::time::Duration;
 use takeover::Takeover;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
-use warren_host::{DuplexSession as _, LoginError, MessageCounts, ProtocolSession as _};
 use warren_mqtt_session::{Conditions, Config, Connection, Ownership, reason};
 use warren_routing::ClientState;
+use warren_session_host::{DuplexSession as _, LoginError, MessageCounts, ProtocolSession as _};
 
 /// The global parameters that map certificates' subjects and listeners' ports to virtual hosts.
 const CERTIFICATE_VHOSTS: &str = "mqtt_default_vhosts";

@@ -3,10 +3,10 @@
 use super::SessionHost;
 use super::publish::{NO_LEASE, outgoing};
 use warren_admission::{Reason, Verdict, Writer};
-use warren_host::{NoLease, Publish, PublishStatus};
 use warren_links::LocalRouting;
 use warren_model::command::QueueLocation;
 use warren_routing::STREAM;
+use warren_session_host::{NoLease, Publish, PublishStatus};
 
 impl SessionHost {
     /// Returns the status of a publish that must wait for the lease or for resources.
@@ -30,7 +30,7 @@ impl SessionHost {
         None
     }
 
-    /// See [`warren_host::Publishing::can_buffer_content`].
+    /// See [`warren_session_host::Publishing::can_buffer_content`].
     pub(super) fn admit_content(&mut self, has_begun: bool) -> bool {
         if self.decide_publish(has_begun, Self::blocked_shard).is_err() {
             return false;

@@ -8,13 +8,13 @@ use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::QueueRequestKind;
 use crate::connection::registry::QueueUse;
 use std::collections::BTreeMap;
-use warren_host::QueueSession;
 use warren_model::command::QueueLocation;
 use warren_model::{ConsumerOptions, NodeId, QueueRef, ShardId, Subscription, mutant};
+use warren_session_host::QueueSession;
 
 /// Queue positions use 48 bits. The bits above hold the attachment epoch, which identifies
 /// settlements from an earlier attachment.
-pub(super) const ATTACHMENT_SHIFT: u32 = warren_host::POSITION_BITS;
+pub(super) const ATTACHMENT_SHIFT: u32 = warren_session_host::POSITION_BITS;
 
 /// Returns whether a delivery to a session on the node `local` can be lost although the queue and the
 /// session both survive, because a leader or a peer link fails.

@@ -13,14 +13,14 @@ use crate::connection::ConnectionHandles;
 use crate::connection::topology::exclusives::InFlightCounter;
 use crate::publish::wills;
 use crate::tasks;
-use warren_host::HostReply;
 use warren_model::command::{Binding, Destination};
 use warren_model::mqtt_client::{ClientAction, ClientClaim, WillFate};
 use warren_model::{Command, Refusal, SessionId};
 use warren_routing::{ClientState, Table};
+use warren_session_host::HostReply;
 
 impl SessionHost {
-    /// Serves [`warren_host::HostRequest::ClaimClientId`].
+    /// Serves [`warren_session_host::HostRequest::ClaimClientId`].
     pub(super) fn claim_client_id(&mut self, channel: u16, id: u64, mut claim: ClientClaim) {
         self.set_will_fate(WillFate::Discard);
         self.publisher.has_client_id = true;
@@ -51,7 +51,7 @@ impl SessionHost {
         });
     }
 
-    /// See [`warren_host::Host::queue_bindings`].
+    /// See [`warren_session_host::Host::queue_bindings`].
     pub(super) fn bindings_of(&self, queue: &str) -> Vec<Binding> {
         let table = self.handles.cluster.metadata().table().read();
         let queue = Destination::Queue(queue.to_owned());
@@ -68,7 +68,7 @@ impl SessionHost {
             .collect()
     }
 
-    /// See [`warren_host::Host::check_subscription`].
+    /// See [`warren_session_host::Host::check_subscription`].
     pub(super) fn may_subscribe(&self, binding: &Binding) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
         let (user, vhost, source) = (self.identity.principal(), &binding.vhost, &binding.source);

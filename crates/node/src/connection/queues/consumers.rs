@@ -14,13 +14,13 @@ use crate::events::ClientObject;
 use crate::publish::BatchTarget;
 use crate::publish::replies::{Recipient, ReplyAddress};
 use crate::stats::connection::ConsumerInfo;
-use warren_host::{
-    CancelCause, ConsumerDelivery, ConsumerStatus, Consuming, DeliveryHistory, LinkFlow,
-    Modification, QueueSession,
-};
 use warren_model::command::QueueLocation;
 use warren_model::message::{Message, preload};
 use warren_model::{ConsumerId, QueueId, Refusal, Settlement};
+use warren_session_host::{
+    CancelCause, ConsumerDelivery, ConsumerStatus, Consuming, DeliveryHistory, LinkFlow,
+    Modification, QueueSession,
+};
 
 impl Consuming for SessionHost {
     #[inline]

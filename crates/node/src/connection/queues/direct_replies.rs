@@ -5,8 +5,8 @@ use super::SessionHost;
 use crate::cluster::inbox::DirectReply;
 use crate::connection::driver::socket::ClientSocket;
 use crate::publish::replies::{WAITING_BYTES_MAX, count_dropped};
-use warren_host::{CancelCause, QueueSession};
 use warren_model::message::Message;
+use warren_session_host::{CancelCause, QueueSession};
 
 const REPLY_LOST: &str = "a direct reply to this connection was lost";
 

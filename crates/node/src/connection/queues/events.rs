@@ -4,9 +4,9 @@
 use super::SessionHost;
 use crate::events::{ClientObject, Event};
 use crate::publish::TracedDelivery;
-use warren_host::{ConsumerStatus, QueueSession};
 use warren_model::QueueId;
 use warren_model::message::Message;
+use warren_session_host::{ConsumerStatus, QueueSession};
 
 impl SessionHost {
     /// Starts or stops reporting if the event exchange has gained its first binding or lost its

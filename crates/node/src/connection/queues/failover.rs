@@ -10,10 +10,10 @@ use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::{QueueRequestKind, UnackedAge};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
-use warren_host::{CONNECTION_CHANNEL, CancelCause, QueueSession};
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, ShardId};
 use warren_routing::QUORUM;
+use warren_session_host::{CONNECTION_CHANNEL, CancelCause, QueueSession};
 
 impl SessionHost {
     /// Handles the loss of a node or of its link. Requests in flight to that node will get no
@@ -362,7 +362,7 @@ impl SessionHost {
 mod tests {
     use crate::cluster::directory::leaders;
     use crate::testing::{TestClient, start};
-    use warren_client::request;
+    use warren_amqp091_client::request;
     use warren_model::command::QueueLocation;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,9 +10,9 @@ use crate::cluster::wire::{
 };
 use crate::tasks;
 use std::collections::{BTreeMap, BTreeSet};
-use warren_host::{CONNECTION_CHANNEL, HostReply, QueueSession};
+use warren_amqp091::CONNECTION_FORCED;
 use warren_model::{NodeId, QueueId, Refusal};
-use warren_protocol::CONNECTION_FORCED;
+use warren_session_host::{CONNECTION_CHANNEL, HostReply, QueueSession};
 
 /// A request that completes when several workers have responded.
 pub(super) struct Fence {

@@ -8,9 +8,9 @@ use crate::connection::registry::QueueUse;
 use crate::events::ClientObject;
 use crate::publish::replies;
 use crate::tasks;
-use warren_host::{Host, HostReply, HostRequest, Identity, NoLease, Topology};
 use warren_model::command::{Binding, QueueLocation};
 use warren_model::{QueueRef, Refusal, SessionId};
+use warren_session_host::{Host, HostReply, HostRequest, Identity, NoLease, Topology};
 
 impl Host for SessionHost {
     fn identity(&mut self) -> &mut impl Identity {

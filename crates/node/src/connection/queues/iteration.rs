@@ -8,8 +8,8 @@ use crate::cluster::wire::ToSession;
 use crate::connection::driver::socket::ClientSocket;
 use crate::publish::Publisher;
 use tokio::time::Instant;
-use warren_host::{Consuming as _, QueueSession};
-use warren_protocol::{Table, Value};
+use warren_amqp091::{Table, Value};
+use warren_session_host::{Consuming as _, QueueSession};
 
 impl SessionHost {
     /// Applies the client properties of a link.

@@ -8,10 +8,12 @@ use super::link_credit::LinkCredit;
 use super::{PendingQueueRequest, ResponseAction, SessionHost};
 use crate::cluster::clock::steps::shifted;
 use crate::cluster::wire::{QueueRequestKind, QueueResponse};
-use warren_host::{Consuming, DeliveryHistory, HostReply, LinkFlow, Modification, QueueSession};
 use warren_model::Refusal;
 use warren_model::metadata::{DeliveryCounts, RecordFlags};
 use warren_queue::protocol::link::{LinkAttach, LinkEvent, LinkNotice, LinkRequest};
+use warren_session_host::{
+    Consuming, DeliveryHistory, HostReply, LinkFlow, Modification, QueueSession,
+};
 
 /// Reads the history of the record at the start of `record`.
 pub(super) fn history_of(record: &[u8]) -> DeliveryHistory {

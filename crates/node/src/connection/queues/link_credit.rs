@@ -4,9 +4,9 @@
 //! Invariant: at most one report is requested at a time, so a client that sends echoes without
 //! reading cannot fill its inbox.
 
-use warren_host::{LinkFlow, LinkReport};
 use warren_model::mutant;
 use warren_queue::protocol::link::LinkGrant;
+use warren_session_host::{LinkFlow, LinkReport};
 
 #[derive(Debug, Default)]
 pub(super) struct LinkCredit {

@@ -8,7 +8,7 @@ use super::SessionHost;
 use crate::stats::protocol::ClientProtocol;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
-use warren_host::{Publish, QueueSession};
+use warren_session_host::{Publish, QueueSession};
 
 /// Unroutable messages are examined at most this often.
 const UNROUTABLE_SAMPLE_MS: u64 = 100;

@@ -1,7 +1,7 @@
 //! The session host: the node's side of a session that publishes to queues and consumes from them,
-//! for any protocol. It calls the session only through [`warren_host::QueueSession`].
+//! for any protocol. It calls the session only through [`warren_session_host::QueueSession`].
 //!
-//! The session calls [`warren_host::Host`] while it processes input. Publishes and settlements are
+//! The session calls [`warren_session_host::Host`] while it processes input. Publishes and settlements are
 //! batched, and [`SessionHost::flush`] sends them at the end of the iteration or before a request, so
 //! that a queue leader sees everything in order. After a leader change, consumers of replicated
 //! queues are reattached with their unacked messages. An adapter runs the steps in [`iteration`].

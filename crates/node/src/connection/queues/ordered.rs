@@ -8,15 +8,15 @@ use super::{ResponseAction, SessionHost};
 use crate::publish::ordered::{OrderedWrite, first_ticket, routing_request};
 use crate::publish::{OutgoingMessage, PublishTag, PublishingUser, stores};
 use std::collections::{BTreeMap, VecDeque};
-use warren_host::{
-    HostReply, Publish, PublishOutcome, PublishStatus, QueueSession, RejectReason, shrink_if_sparse,
-};
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::mqtt::Store;
 use warren_model::{QueueRef, Refusal};
 use warren_queue::protocol::store::{RoutingFailure, RoutingProgress, RoutingQuery};
 use warren_routing::RouteError;
+use warren_session_host::{
+    HostReply, Publish, PublishOutcome, PublishStatus, QueueSession, RejectReason, shrink_if_sparse,
+};
 
 /// The series of the store's outcomes. It is no channel of an MQTT session, and no other has such writes.
 pub(super) const ORDERED_WRITES: u16 = u16::MAX;
@@ -106,7 +106,7 @@ impl OrderedPublishes {
 }
 
 impl SessionHost {
-    /// See [`warren_host::Publishing::publish_in_order`].
+    /// See [`warren_session_host::Publishing::publish_in_order`].
     pub(super) fn submit_in_order(&mut self, topic: &[u8], publish: &Publish<'_>) -> PublishStatus {
         if let Some(status) = self.check_admission(publish) {
             return status;
@@ -307,7 +307,7 @@ impl SessionHost {
         }
     }
 
-    /// Serves [`warren_host::HostRequest::AwaitRouted`].
+    /// Serves [`warren_session_host::HostRequest::AwaitRouted`].
     pub(super) fn await_routed(&mut self, channel: u16, id: u64, position: u64) {
         match stores::find(
             &self.handles.cluster,

@@ -13,12 +13,12 @@ use crate::auth::permissions::{Access, GENERATED_PREFIX};
 use crate::connection::topology::own_bindings::is_subscription;
 use crate::stats::protocol::ClientProtocol;
 use std::collections::BTreeMap;
-use warren_host::QueueSession;
 use warren_model::command::Destination;
 use warren_model::mqtt::queues::QueueKind;
 use warren_model::mqtt::topic;
 use warren_model::{QueueId, Refusal};
 use warren_routing::{BindingView, QueueView, Table};
+use warren_session_host::QueueSession;
 
 impl SessionHost {
     /// Ends the consumers that the user's permissions no longer cover. An error is the reason to

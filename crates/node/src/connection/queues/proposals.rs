@@ -14,9 +14,9 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use std::iter::{once, repeat};
 use tokio::time::Instant;
-use warren_host::{HostReply, QueueSession};
 use warren_model::command::DeclareQueue;
 use warren_model::{Command, Refusal};
+use warren_session_host::{HostReply, QueueSession};
 
 /// The channel and the id of a request.
 pub(super) type RequestId = (u16, u64);

@@ -6,11 +6,11 @@ use super::transactions::COMMITS;
 use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_host::{Publish, PublishStatus, Publishing, QueueSession, Stage};
 use warren_links::LocalRouting;
 use warren_model::mqtt::Store;
 use warren_model::{FeatureLevel, mutant};
 use warren_routing::RouteError;
+use warren_session_host::{Publish, PublishStatus, Publishing, QueueSession, Stage};
 
 /// How long a connection may hold more than [`UNFINISHED_BYTES_MAX`] of incomplete publishes while
 /// a resource alarm blocks it.

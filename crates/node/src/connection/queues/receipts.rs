@@ -1,8 +1,8 @@
-//! Serves [`warren_host::HostRequest::AwaitSettlements`].
+//! Serves [`warren_session_host::HostRequest::AwaitSettlements`].
 
 use super::SessionHost;
 use std::collections::btree_map::Entry;
-use warren_host::HostReply;
+use warren_session_host::HostReply;
 
 /// A request that waits for one receipt from each of several batches.
 pub(super) struct AwaitedReceipts {

@@ -16,13 +16,15 @@ use crate::cluster::wire::{
 use crate::connection::unread::Recipient;
 use crate::tasks;
 use tokio::time::Instant;
-use warren_host::{CONNECTION_CHANNEL, Consuming as _, GetDelivery, HostReply, QueueSession};
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::{
     Command, ConsumerOptions, Credit, QueueId, QueueRef, Refusal, Settlement, ShardId,
 };
 use warren_routing::QUORUM;
+use warren_session_host::{
+    CONNECTION_CHANNEL, Consuming as _, GetDelivery, HostReply, QueueSession,
+};
 
 /// The refusal for a purge or deletion that reached a leader without a response. The operation may
 /// still commit.
@@ -670,15 +672,15 @@ fn to_reply(response: QueueResponse) -> HostReply {
         },
         QueueResponse::MessageCount(count) => HostReply::MessageCount(count),
         QueueResponse::Empty => HostReply::Empty,
-        QueueResponse::Stored(page) => HostReply::Stored(warren_host::StoredPage {
+        QueueResponse::Stored(page) => HostReply::Stored(warren_session_host::StoredPage {
             records: page.records,
             next: page.next,
             order: None,
         }),
-        QueueResponse::StoredInOrder(read) => HostReply::Stored(warren_host::StoredPage {
+        QueueResponse::StoredInOrder(read) => HostReply::Stored(warren_session_host::StoredPage {
             records: read.page.records,
             next: read.page.next,
-            order: Some(warren_host::PageOrder {
+            order: Some(warren_session_host::PageOrder {
                 positions: read.positions,
                 end: read.end,
             }),

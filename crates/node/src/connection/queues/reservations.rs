@@ -6,7 +6,7 @@ use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::ControlAction;
 use crate::connection::unread::Recipient;
 use tokio::time::Instant;
-use warren_host::QueueSession;
+use warren_session_host::QueueSession;
 
 impl SessionHost {
     /// Handles a queue's request. `is_reading` is whether the client keeps up with its output.

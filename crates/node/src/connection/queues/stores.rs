@@ -11,19 +11,19 @@ use crate::cluster::wire::{QueueOperation, QueueRequestKind};
 use crate::connection::unread::Recipient;
 use crate::publish::{PublishTag, stores};
 use warren_admission::Writer;
-use warren_host::{
-    HostReply, NoLease, PageOrder, Publish, PublishStatus, Publishing as _, StoredPage,
-};
 use warren_model::command::QueueLocation;
 use warren_model::mqtt::Store;
 use warren_model::mqtt::topic::NAME_BYTES_MAX;
 use warren_model::{Refusal, ShardId};
 use warren_queue::protocol::store::StoreRead;
+use warren_session_host::{
+    HostReply, NoLease, PageOrder, Publish, PublishStatus, Publishing as _, StoredPage,
+};
 
 const NOT_CREATED: &str = "timed out waiting for the cluster to create the virtual host's store";
 
 impl SessionHost {
-    /// See [`warren_host::Publishing::store`].
+    /// See [`warren_session_host::Publishing::store`].
     pub(super) fn write_store(
         &mut self,
         store: Store,
@@ -104,7 +104,7 @@ impl SessionHost {
         is_full
     }
 
-    /// Serves [`warren_host::HostRequest::ReadStore`].
+    /// Serves [`warren_session_host::HostRequest::ReadStore`].
     pub(super) fn read_store(
         &mut self,
         (channel, id): (u16, u64),

@@ -5,8 +5,8 @@
 use crate::cluster::inbox::InboxMessage;
 use crate::publish::{PublishTag, Publisher, StagedMessage};
 use std::collections::BTreeMap;
-use warren_host::{CONNECTION_CHANNEL, HostReply, PendingPublishes, PublishOutcome};
 use warren_model::{Refusal, mutant};
+use warren_session_host::{CONNECTION_CHANNEL, HostReply, PendingPublishes, PublishOutcome};
 
 /// The tag series for the messages of commits. No channel has this number.
 pub(super) const COMMITS: u16 = CONNECTION_CHANNEL;

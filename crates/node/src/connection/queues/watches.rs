@@ -7,8 +7,8 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use warren_host::QueueSession;
 use warren_model::{QueueId, SessionId};
+use warren_session_host::QueueSession;
 
 /// A session's entry in [`Messenger::queue_watchers`].
 pub(super) struct QueueWatch {

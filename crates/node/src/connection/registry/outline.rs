@@ -5,7 +5,7 @@ use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConsumerInfo;
 use crate::stats::protocol::ClientProtocol;
 use serde::{Deserialize, Serialize};
-use warren_protocol::{Table, Value};
+use warren_amqp091::{Table, Value};
 
 /// Larger arguments are omitted, because a stream subscription's filter values can take 64 KiB.
 const ARGUMENT_BYTES_MAX: usize = 1024;

@@ -14,8 +14,8 @@ use crate::stats::protocol::{Carrier, ClientProtocol};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use warren_host::{ConsumerSession as _, LoginError, MessageCounts};
-use warren_protocol::{CONNECTION_FORCED, OwnedTable, REPLY_SUCCESS};
+use warren_amqp091::{CONNECTION_FORCED, OwnedTable, REPLY_SUCCESS};
+use warren_session_host::{ConsumerSession as _, LoginError, MessageCounts};
 use warren_stomp_session::{Config, Connection, HeartBeats};
 
 /// The number of heart-beat intervals for which a client may be silent, as in RabbitMQ.

@@ -11,8 +11,8 @@ use crate::streams::super_streams::{
     stream_deletion,
 };
 use std::sync::Arc;
+use warren_amqp091::{CONNECTION_FORCED, RESOURCE_ERROR};
 use warren_model::{Command, CommandOutcome, Refusal};
-use warren_protocol::{CONNECTION_FORCED, RESOURCE_ERROR};
 use warren_routing::{CheckResult, STREAM, Table, queue_record_key};
 use warren_stream_protocol::{Pairs, ResponseCode};
 

@@ -6,9 +6,9 @@ use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::tasks::SpawnBoxed as _;
 use futures::FutureExt as _;
 use std::time::Duration;
+use warren_amqp091::{NOT_FOUND, PRECONDITION_FAILED};
 use warren_model::consumer_group::{GroupAction, GroupChange, GroupMember};
 use warren_model::{Command, mutant};
-use warren_protocol::{NOT_FOUND, PRECONDITION_FAILED};
 use warren_stream_protocol::{GroupRole, ResponseCode, Session, StreamKey, SubscriptionKey};
 
 /// Delay between attempts to give up a turn or to leave.

@@ -24,10 +24,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::Instant;
 use warren_admission::Writer;
-use warren_host::{Identity, NoLease};
 use warren_model::stream::{Amqp10Entry, StreamFilter, StreamStart, SubBatch};
 use warren_model::{Refusal, SessionId};
 use warren_routing::{Publish, Route, STREAM, Table};
+use warren_session_host::{Identity, NoLease};
 use warren_stream_protocol::{
     Filter, Host, Permission, PublishedEntry, Reply, Request, Resource, ResponseCode, Session,
     Start, StreamKey, StreamStats, SubscriptionKey,

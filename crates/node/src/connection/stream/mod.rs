@@ -43,8 +43,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_host::{LoginError, MessageCounts, ProtocolSession as _};
 use warren_model::Refusal;
+use warren_session_host::{LoginError, MessageCounts, ProtocolSession as _};
 use warren_stream_protocol::{Config, Host as _, Permission, Phase, ResponseCode, Session, Stall};
 
 /// How often a connection with group members checks this node's lease.

@@ -13,7 +13,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use warren_host::ProtocolSession as _;
+use warren_session_host::ProtocolSession as _;
 use warren_stream_protocol::{ChunkLimits, ChunkOrigin, Chunks, Session, SubscriptionKey};
 
 /// A connection's readers share this many bytes of batches, within the bounds below.

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use warren_protocol::{OwnedValue, TableBuilder};
+use warren_amqp091::{OwnedValue, TableBuilder};
 use warren_stream_protocol::{Pairs, Subscription};
 
 /// How long a status waits for the ends of the streams. The admin API waits somewhat longer.

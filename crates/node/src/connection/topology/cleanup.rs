@@ -26,10 +26,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use warren_host::HostReply;
 use warren_model::command::Destination;
 use warren_model::{Incarnation, NodeId, QueueId};
 use warren_routing::{Dependencies, Table};
+use warren_session_host::HostReply;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use warren_host::HostReply;
 use warren_model::mutant;
 use warren_model::{Command, SessionId};
+use warren_session_host::HostReply;
 
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

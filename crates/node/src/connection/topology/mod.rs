@@ -13,13 +13,13 @@ use super::identity::ClientIdentity;
 use crate::auth::permissions::Access;
 use crate::stats::churn::ChurnEvent;
 use crate::stats::routing::sample::Sender;
-use warren_host::{DeclareCheck, QueueDescription, Topology, is_reply_address};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{QueueRef, Refusal, ShardId};
 use warren_routing::{
     CheckResult, RouteError, Table, binding_record_key, check_not_default, exchange_record_key,
     queue_record_key,
 };
+use warren_session_host::{DeclareCheck, QueueDescription, Topology, is_reply_address};
 
 /// Maximum size of the bindings that a session may list at once.
 const LISTED_BYTES_MAX: usize = 1 << 20;

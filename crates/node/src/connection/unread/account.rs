@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use warren_host::BufferedTotal;
 use warren_memory::{Charge, Pool, low_mark};
+use warren_session_host::BufferedTotal;
 
 /// This much of a link's unread deliveries counts as held by the link, and so raises no alarm.
 const LINK_BYTES: u64 = 1 << 20;

@@ -319,9 +319,9 @@ mod tests {
     use crate::auth::proposals::COMMAND_TIMEOUT;
     use crate::testing::{TestClient, start};
     use std::time::Duration;
-    use warren_client::request;
+    use warren_amqp091::QueueDeclare;
+    use warren_amqp091_client::request;
     use warren_model::Command;
-    use warren_protocol::QueueDeclare;
     use warren_queue::discard::DiscardReason;
     use warren_routing::ApplyOutput;
 

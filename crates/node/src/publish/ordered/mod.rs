@@ -17,11 +17,11 @@ use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::{QueueOperation, QueueRequestKind, QueueResponse};
 use std::ops::Range;
 use tokio::time::timeout;
+use warren_amqp091::Properties;
 use warren_model::metadata::{OrderStamp, RecordFlags};
 use warren_model::mqtt::native::{MqttPart, routed_topic};
 use warren_model::mqtt::topic;
 use warren_model::{QueueRef, Refusal};
-use warren_protocol::Properties;
 use warren_queue::protocol::store::{
     RoutingFailure, RoutingProgress, RoutingQuery, WRITE_CHECKS_HEADER,
 };

@@ -10,10 +10,10 @@ use super::routing_query;
 use crate::publish::routing::routes::Hop;
 use crate::publish::{OutgoingMessage, Publisher};
 use std::collections::BTreeSet;
+use warren_amqp091::{Properties, TableBuilder, Value};
 use warren_model::QueueId;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::queues::QueueKind;
-use warren_protocol::{Properties, TableBuilder, Value};
 use warren_queue::protocol::store::WRITE_CHECKS_HEADER as HEADER;
 use warren_routing::{Route, Table};
 

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_admission::Writer;
-use warren_host::{PublishOutcome, RejectReason};
 use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordMetadata;
 use warren_model::mqtt::native::MqttPart;
@@ -24,6 +23,7 @@ use warren_model::mqtt_client::{ClientAction, Will};
 use warren_model::{FeatureLevel, QueueRef, SessionId};
 use warren_queue::protocol::store::RoutingFailure;
 use warren_routing::{MqttClient, RouteError};
+use warren_session_host::{PublishOutcome, RejectReason};
 
 /// The pause after an attempt that has published nothing.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

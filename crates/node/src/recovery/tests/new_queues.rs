@@ -6,9 +6,9 @@ use crate::node::Node;
 use crate::testing::{self, TestClient};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use warren_amqp091::OwnedTable;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Incarnation, NodeId, ShardId};
-use warren_protocol::OwnedTable;
 
 /// Returns the location that `node` would give to a new in-memory queue.
 fn locate(node: &Node, name: String, locator: Option<&str>) -> Option<QueueLocation> {

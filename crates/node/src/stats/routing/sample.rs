@@ -3,10 +3,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
+use warren_amqp091::Properties;
+use warren_amqp091_session::REPLY_TO;
 use warren_model::QueueId;
-use warren_protocol::Properties;
 use warren_routing::{BindingCopy, Publish, Route, Table, cc_keys};
-use warren_session::REPLY_TO;
 
 const BODY_BYTES_MAX: usize = 1024;
 const PROPERTIES_BYTES_MAX: usize = 4096;

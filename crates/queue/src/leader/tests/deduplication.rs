@@ -4,10 +4,10 @@ use super::harness::*;
 use crate::protocol::QueueRequestKind;
 use crate::queue::DeadLetterOutcome;
 use crate::testing::{TestMessage, plain};
+use warren_amqp091::OwnedValue;
 use warren_model::metadata::{DELIVERY_DELAY, RecordFlags};
 use warren_model::queue_settings::{DeadLetterTarget, Deduplication, Overflow};
 use warren_model::{QueueSettings, Settlement};
-use warren_protocol::OwnedValue;
 
 fn settings(ttl_ms: Option<u64>, keys_max: u32) -> QueueSettings {
     QueueSettings {

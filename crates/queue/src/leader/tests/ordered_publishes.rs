@@ -5,12 +5,12 @@ use super::stores::{read, store};
 use crate::RoutedPublish;
 use crate::protocol::store::{RoutingFailure, RoutingProgress, RoutingQuery};
 use crate::protocol::{PublishItem, QueueOperation, QueueResponse};
+use warren_amqp091::{Properties, TableBuilder};
 use warren_model::message::{Message, Native};
 use warren_model::metadata::{OrderStamp, RecordMetadata};
 use warren_model::mqtt::Qos;
 use warren_model::mqtt::native::MqttPart;
 use warren_model::mqtt::queues::PUBLISH_ID_HEADER;
-use warren_protocol::{Properties, TableBuilder};
 
 /// Sends a retained publish, and returns its refused items. At QoS 2, its size is its publish id.
 fn retain(rig: &mut Rig, ticket: u64, (topic, size): (&str, usize), qos: Qos) -> Vec<u32> {

@@ -5,10 +5,10 @@ use crate::DeadLetterOutcome;
 use crate::protocol::{QueueOperation, QueueRequestKind, QueueResponse};
 use crate::queue::PARKED_MAX;
 use crate::testing::{TestMessage, plain};
+use warren_amqp091::{OwnedTable, OwnedValue};
 use warren_model::metadata::RecordFlags;
 use warren_model::queue_settings::{DeadLetterTarget, Overflow};
 use warren_model::{ConsumerOptions, QueueSettings, Settlement};
-use warren_protocol::{OwnedTable, OwnedValue};
 
 fn with_dead_letter_exchange() -> QueueSettings {
     QueueSettings {

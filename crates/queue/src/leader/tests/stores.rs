@@ -5,10 +5,10 @@ use crate::protocol::store::{StorePage, StoreRead};
 use crate::protocol::{PublishItem, QueueOperation, QueueResponse};
 use crate::testing::steps_of;
 use std::collections::BTreeMap;
+use warren_amqp091::{Properties, ShortStr};
 use warren_model::QueueSettings;
 use warren_model::message::{Message, Native};
 use warren_model::mqtt::{StoreLimits, topic};
-use warren_protocol::{Properties, ShortStr};
 use warren_test_support::Rng;
 
 /// A key, the size of its body, and its lifetime.

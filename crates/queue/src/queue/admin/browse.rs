@@ -9,8 +9,8 @@ use crate::stats::{DeduplicationStats, QueueGauges};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeliveryPhase, DeliveryState};
 use crate::types::discard::DiscardReason;
+use warren_amqp091::Properties;
 use warren_model::message::Message;
-use warren_protocol::Properties;
 
 /// How statistics get the first messages of a queue, if their records are not in memory.
 #[derive(Debug)]

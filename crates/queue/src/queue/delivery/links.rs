@@ -22,9 +22,9 @@ use crate::queue::{EventSink, Queue, QueueChange, QueueEnv, ServiceMode};
 use crate::types::annotations::Annotations;
 use crate::types::cause::ChangeCause;
 use bytes::Bytes;
+use warren_amqp091::Table;
 use warren_model::ConsumerId;
 use warren_model::consumer::Modification;
-use warren_protocol::Table;
 
 /// A queue's annotations may take as much as its cache limit, and at least this. The memory alarm does
 /// not stop consumers, so it cannot bound them.

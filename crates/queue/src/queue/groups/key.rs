@@ -1,11 +1,11 @@
 //! Finds the key of a message's group in its record.
 
 use std::borrow::Cow;
+use warren_amqp091::{Properties, Value};
 use warren_model::group_by::{GroupBy, GroupProperty};
 use warren_model::link::ORIGINAL_ROUTING_KEY;
 use warren_model::long_id::LongId;
 use warren_model::message::Message;
-use warren_protocol::{Properties, Value};
 
 /// Returns a message's key, or `None` if it is missing or empty.
 pub(super) fn group_key<'a>(record: &'a [u8], group_by: &GroupBy) -> Option<Cow<'a, [u8]>> {
@@ -79,7 +79,7 @@ fn text<'a>(value: impl ToString) -> Cow<'a, [u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_protocol::ShortStr;
+    use warren_amqp091::ShortStr;
 
     #[test]
     fn header_types_of_different_clients_give_one_key() {

@@ -3,7 +3,7 @@
 
 use crate::exchange::ParsedProperties;
 use crate::table::hash::{self, mix};
-use warren_protocol::Value;
+use warren_amqp091::Value;
 
 /// Returns one fingerprint for each of a binding's conditions, sorted and distinct.
 pub(super) fn of_conditions<'a>(

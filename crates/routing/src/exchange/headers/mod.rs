@@ -24,8 +24,8 @@ use crate::table::slab::Slab;
 use crate::text;
 use smallvec::SmallVec;
 use subsets::SubsetIndex;
+use warren_amqp091::{Table, Value};
 use warren_model::Refusal;
-use warren_protocol::{Table, Value};
 
 /// Up to this number of bindings, or as many as a message has headers, testing each binding is
 /// faster than hashing the headers.
@@ -126,7 +126,7 @@ impl ExpectedValue {
                     return false;
                 };
                 let mut expected = expected.iter();
-                let entry_matches = |(key, value): (warren_protocol::ShortStr<'_>, Value<'_>)| {
+                let entry_matches = |(key, value): (warren_amqp091::ShortStr<'_>, Value<'_>)| {
                     expected.next().is_some_and(|(name, expected)| {
                         **name == *key.as_bytes() && expected.equals(&value)
                     })
@@ -314,7 +314,7 @@ impl ExchangeType for Headers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use warren_protocol::{OwnedTable, Properties};
+    use warren_amqp091::{OwnedTable, Properties};
 
     #[test]
     fn only_matching_bindings_are_candidates_in_a_grid() {

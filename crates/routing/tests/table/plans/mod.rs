@@ -10,12 +10,12 @@ use crate::world::{
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use std::collections::BTreeSet;
+use warren_amqp091::OwnedValue;
 use warren_model::command::{
     ApplyTo, Binding, DeclareExchange, DeclareQueue, Destination, Policy, VhostLimit,
 };
 use warren_model::topology::TopologyChange;
 use warren_model::{Command, CommandOutcome, Definition};
-use warren_protocol::OwnedValue;
 use warren_routing::Pattern;
 use warren_routing::plan::{KeepReason, PlanError, Prune, STALE_PLAN, TopologyPlan, plan_topology};
 

@@ -4,12 +4,12 @@
 //! pruned exchanges. This module covers new objects, policies and the arguments of exchanges.
 
 use std::collections::{BTreeMap, BTreeSet};
+use warren_amqp091::{Table as FieldTable, Value};
 use warren_api_types::preview::Preview;
 use warren_model::Definition;
 use warren_model::command::Destination;
 use warren_model::topology::TopologyChange;
 use warren_node::Node;
-use warren_protocol::{Table as FieldTable, Value};
 
 /// An argument or a policy key, and the role of the exchange that it names.
 type Setting = (&'static str, &'static str);

@@ -9,10 +9,10 @@ use crate::cluster::inbox::{InboxMessage, StreamEvent};
 use crate::connection::unread::Allowance;
 use crate::streams::convert::BatchMessages;
 use crate::tasks;
-use warren_host::{ConsumerDelivery, Consuming as _, DeliveryHistory, QueueSession};
+use warren_amqp091::{Properties, TableBuilder, Value};
 use warren_model::message::Message;
 use warren_model::stream::OFFSET;
-use warren_protocol::{Properties, TableBuilder, Value};
+use warren_session_host::{ConsumerDelivery, Consuming as _, DeliveryHistory, QueueSession};
 
 /// The bytes, written, unpacked or filtered, after which the connection writes to its socket before
 /// it delivers more.

@@ -11,9 +11,9 @@ use crate::streams::StreamSession;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use warren_host::{LinkFlow, LinkReport};
 use warren_model::QueueRef;
 use warren_model::stream::StreamStart;
+use warren_session_host::{LinkFlow, LinkReport};
 
 /// The query repeats while a report is pending: it may fail, and retention may remove the messages
 /// that a drain is waiting for.

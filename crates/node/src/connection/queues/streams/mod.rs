@@ -23,9 +23,9 @@ use link::{BoundsTask, LinkCredit};
 use std::collections::{BTreeMap, BTreeSet};
 use task::{ConsumerTask, TaskCommand};
 use tokio::sync::mpsc;
-use warren_host::LinkFlow;
 use warren_model::{QueueId, QueueRef, Refusal, Subscription};
 use warren_routing::{STREAM, stream_consumer};
+use warren_session_host::LinkFlow;
 
 /// A connection's consumers share this many bytes of batches, within the bounds below.
 const BUDGET_BYTES: usize = 4 << 20;
@@ -110,7 +110,7 @@ impl StreamConsumers {
         }
     }
 
-    /// Implements [`warren_host::Consuming::set_link_credit`].
+    /// Implements [`warren_session_host::Consuming::set_link_credit`].
     pub(super) fn set_link_credit(&mut self, number: u32, flow: LinkFlow) {
         if let Some(link) = self.links.get_mut(&number) {
             link.handle_flow(flow);

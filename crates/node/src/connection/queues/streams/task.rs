@@ -6,8 +6,8 @@ use crate::cluster::wire::ToSession;
 use crate::streams::{ReaderLabel, StreamError, StreamSubscription};
 use crate::tasks;
 use tokio::sync::mpsc;
-use warren_host::HostReply;
 use warren_model::Refusal;
+use warren_session_host::HostReply;
 
 pub(super) enum TaskCommand {
     /// Fetch a batch of about this size.

@@ -7,11 +7,11 @@ use crate::protocol::link::{LinkEvent, encode_modification};
 use crate::protocol::*;
 use crate::testing::{annotations, headers_of, plain};
 use crate::{CacheLimit, DeadLetterOutcome};
+use warren_amqp091::Value;
 use warren_model::consumer::{ANNOTATION_BYTES_MAX, Modification};
 use warren_model::metadata::{DeliveryCounts, RecordMetadata};
 use warren_model::queue_settings::DeadLetterTarget;
 use warren_model::{QueueSettings, Settlement};
-use warren_protocol::Value;
 
 const FAILED: Modification<'_> = Modification {
     failed: true,
