@@ -14,7 +14,8 @@ use crate::definition::DefinitionError;
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
 use crate::run::{
-    Allowance, Batches, DRAIN_TIMEOUT, FormerQueues, PublishTurns, QueueCleanup, Stop, Task,
+    Batches, DRAIN_TIMEOUT, FormerQueues, LargeMessageAllowance, PublishTurns, QueueCleanup, Stop,
+    Task,
 };
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
@@ -53,7 +54,7 @@ pub struct Supervisor {
     batches: Batches,
     former_queues: FormerQueues,
     /// The allowance of each virtual host that has limited links, and that of the other links.
-    allowances: Mutex<BTreeMap<Option<String>, Allowance>>,
+    allowances: Mutex<BTreeMap<Option<String>, LargeMessageAllowance>>,
     /// Each task holds a receiver, so the channel closes when the last one ends.
     live_tasks: watch::Sender<()>,
     wake: Notify,
@@ -211,8 +212,8 @@ impl Supervisor {
         }
     }
 
-    fn allowance_of(&self, vhost: Option<String>) -> Allowance {
-        let new = Allowance::new(vhost.is_some());
+    fn allowance_of(&self, vhost: Option<String>) -> LargeMessageAllowance {
+        let new = LargeMessageAllowance::new(vhost.is_some());
         self.allowances.lock().entry(vhost).or_insert(new).clone()
     }
 

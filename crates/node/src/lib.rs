@@ -81,7 +81,7 @@ pub use admin::nodes::identity::{IdentityReport, RefusedLink};
 pub use admin::nodes::integrity::{DifferingState, IntegrityReport};
 pub use admin::nodes::log_level::SetLogLevelError;
 pub use admin::nodes::membership::{Forgotten, MembershipError, ReplicaCounts, takeover_nodes};
-pub use admin::nodes::process::{CrowdedConnection, LinkStatus, LinkTraffic, NodeInfo};
+pub use admin::nodes::process::{CrowdedConnection, NodeInfo, PeerConnectionStatus, PeerTraffic};
 pub use admin::queues::counts::QueueCounts;
 pub use admin::queues::reorder::ReorderError;
 pub use admin::queues::stored::StoredMessages;

@@ -42,7 +42,7 @@ use crate::placement::PlacementView;
 use crate::publish::single::{self, PublishError};
 use crate::publish::{OutgoingMessage, PublishHandles};
 use crate::recovery::RecoveryAction;
-use crate::recovery::fence::Fence;
+use crate::recovery::fence::NodeFence;
 use crate::recovery::supervisor::{self, Faults, RecoveryEvent, RecoveryHost};
 use crate::stats::Counters;
 use crate::streams::super_streams::{self, SuperStream, SuperStreamError};
@@ -132,7 +132,7 @@ pub struct Node {
     pub(crate) connections: Arc<ConnectionHandles>,
     /// The action required after a data rollback. It is set at most once per process.
     recovery_action: Arc<OnceLock<RecoveryAction>>,
-    fence: Fence,
+    fence: NodeFence,
     /// The `cluster.name` of each peer that has linked recently.
     peer_cluster_names: Mutex<std::collections::BTreeMap<NodeId, String>>,
     incarnations: Mutex<IncarnationTracker>,

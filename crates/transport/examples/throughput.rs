@@ -15,8 +15,8 @@ use std::{
 use tokio::time::{Instant, sleep};
 use warren_certificates::EphemeralCa;
 use warren_transport::{
-    AdmitError, Config, Frame, Handler, Hello, Incarnation, LinkId, NodeId, PeerAddress, ReplyTo,
-    Tls, TokioNetwork, TrafficClass, Transport,
+    AdmitError, Config, Frame, Handler, Hello, Incarnation, NodeId, PeerAddress, PeerConnectionId,
+    ReplyTo, Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 #[derive(Default)]
@@ -30,11 +30,11 @@ impl Handler for CountingHandler {
         Ok(())
     }
 
-    fn link_up(&self, _: &Hello, _: LinkId) {
+    fn link_up(&self, _: &Hello, _: PeerConnectionId) {
         self.links.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn link_down(&self, peer: &Hello, link: LinkId) {
+    fn link_down(&self, peer: &Hello, link: PeerConnectionId) {
         println!("{link} with {} is down", peer.name);
     }
 

@@ -2,7 +2,8 @@
 //! replying to requests.
 
 use crate::{
-    Frame, Hello, LinkId, MemberClaim, PeerAddress, ServiceState, TrafficClass, link::Link,
+    Frame, Hello, MemberClaim, PeerAddress, PeerConnectionId, ServiceState, TrafficClass,
+    link::PeerConnection,
 };
 use std::{fmt, sync::Arc};
 use warren_model::NodeId;
@@ -42,11 +43,11 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Called when a link comes up, before any of its frames are delivered. Sending to the peer
     /// works from now on.
-    fn link_up(&self, peer: &Hello, link: LinkId);
+    fn link_up(&self, peer: &Hello, link: PeerConnectionId);
 
     /// Called when a link goes down. No more of its frames are delivered, its pending requests have
     /// failed, and its queued frames are lost.
-    fn link_down(&self, peer: &Hello, link: LinkId);
+    fn link_down(&self, peer: &Hello, link: PeerConnectionId);
 
     /// Handles a one-way message. Calls for one peer and class are ordered and never overlap. A
     /// message from [`crate::Transport::send_striped`] may be handled on a shard thread.
@@ -125,13 +126,13 @@ pub trait Handler: Send + Sync + 'static {
 pub struct ReplyTo(Option<ReplyRoute>);
 
 struct ReplyRoute {
-    link: Arc<Link>,
+    link: Arc<PeerConnection>,
     class: TrafficClass,
     id: u64,
 }
 
 impl ReplyTo {
-    pub(crate) fn for_link(link: Arc<Link>, class: TrafficClass, id: u64) -> Self {
+    pub(crate) fn for_link(link: Arc<PeerConnection>, class: TrafficClass, id: u64) -> Self {
         Self(Some(ReplyRoute { link, class, id }))
     }
 

@@ -72,7 +72,7 @@ pub use handshake::succession::{
 pub use link::frame::{Frame, TrafficClass};
 pub use link::striping::Affinity;
 pub use link::traffic::{ClassTraffic, TrafficVolume};
-pub use link::{LinkId, LinkInfo};
+pub use link::{PeerConnectionId, PeerConnectionInfo};
 #[cfg(feature = "turmoil")]
 pub use network::sim::SimNetwork;
 pub use network::{Network, TokioNetwork};

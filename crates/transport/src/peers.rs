@@ -151,7 +151,7 @@ async fn maintain_link(
 ) {
     let mut rotation = addresses.iter().cycle().peekable();
     let purpose = if inner.name > name {
-        Purpose::Link
+        Purpose::PeerConnection
     } else {
         Purpose::DialBack
     };

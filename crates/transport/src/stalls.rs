@@ -10,7 +10,7 @@
 //! If the handler knows that the runtime is only busy, the thread also sends [`Purpose::BusyNotice`] for
 //! as long as that lasts. These notices delay no election, but keep the node from being marked down.
 
-use crate::handshake::hello::LinkOptions;
+use crate::handshake::hello::PeerOptions;
 use crate::handshake::{Purpose, paths};
 use crate::link::close::CloseCode;
 use crate::network::offload::Offload;
@@ -151,7 +151,7 @@ async fn send_notice(
     let connection = path.ok()?.connection;
     let (mut send, _recv) = connection.open_bi().await.ok()?;
     let mut notice = vec![purpose.byte()];
-    notice.extend(inner.hello().encode(&LinkOptions::default()));
+    notice.extend(inner.hello().encode(&PeerOptions::default()));
     send.write_all(&notice).await.ok()?;
     // Dropping the connection now would discard the notice.
     connection.closed().await;

@@ -4,12 +4,12 @@
 //! There is at most one link per peer. A new link is installed only after the previous one has been
 //! closed and reported to the handler.
 
-use crate::handshake::hello::LinkOptions;
-use crate::handshake::validation::{self, LinkRefusal};
+use crate::handshake::hello::PeerOptions;
+use crate::handshake::validation::{self, PeerRefusal};
 use crate::handshake::{self, Established};
 use crate::link::close::{CloseCode, Disconnect, SILENCE_REASON};
 use crate::link::thread_links::{self, ThreadEndpoint};
-use crate::link::{Link, Streams, striping};
+use crate::link::{PeerConnection, Streams, striping};
 use crate::network::offload::{self, Offload};
 use crate::network::quic::{self, EndpointRole, PeerEndpoint};
 use crate::network::socket::PeerSocket;
@@ -19,8 +19,8 @@ use crate::stalls::{self, StallNotices};
 use crate::tls::credentials::{self, Credentials};
 use crate::watchdog::Watchdog;
 use crate::{
-    Config, Frame, Handler, Hello, LinkId, LinkInfo, Network, PeerAddress, RequestError,
-    SendFrameError, StartError, Timing, Tls, TrafficClass, TransportLimits,
+    Config, Frame, Handler, Hello, Network, PeerAddress, PeerConnectionId, PeerConnectionInfo,
+    RequestError, SendFrameError, StartError, Timing, Tls, TrafficClass, TransportLimits,
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -76,7 +76,7 @@ pub(crate) struct TransportState {
     pub handshake_timeout: Duration,
     pub idle_timeout: Duration,
     pub timing: Timing,
-    pub options: LinkOptions,
+    pub options: PeerOptions,
     pub credentials: Credentials,
     /// The endpoints of the shard threads, by thread index.
     pub threads: Vec<ThreadEndpoint>,
@@ -92,7 +92,7 @@ pub(crate) struct TransportState {
     pub runtime: runtime::Handle,
     pub peers: Mutex<Peers>,
     hello: Mutex<Hello>,
-    links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
+    links: RwLock<BTreeMap<NodeId, Arc<PeerConnection>>>,
     /// Incremented on every change to `links`.
     changes: watch::Sender<u64>,
     /// Held while a link is checked and installed, but not while it waits for the previous one to
@@ -131,7 +131,7 @@ impl Transport {
         let local = endpoint.local;
         let threads = thread_links::bind_endpoints(&config, &network, &offload).await?;
         let standby = stalls::bind_endpoint(&config, &network, &offload).await?;
-        let options = LinkOptions {
+        let options = PeerOptions {
             round_trip_max: config.round_trip_max,
             thread_ports: thread_links::announced_ports(&config, local, &threads),
             claim: None,
@@ -299,7 +299,7 @@ impl Transport {
     }
 
     /// Returns the established links, sorted by node id.
-    pub fn links(&self) -> Vec<LinkInfo> {
+    pub fn links(&self) -> Vec<PeerConnectionInfo> {
         self.inner
             .links
             .read()
@@ -382,7 +382,7 @@ impl Transport {
 }
 
 async fn request_on(
-    link: &Link,
+    link: &PeerConnection,
     class: TrafficClass,
     frame: Frame,
     expires_at: Instant,
@@ -397,7 +397,7 @@ async fn request_on(
 
 /// Cancels a pending request on drop, whether it completed, timed out or was abandoned.
 struct RequestGuard<'a> {
-    link: &'a Link,
+    link: &'a PeerConnection,
     id: u64,
 }
 
@@ -408,7 +408,7 @@ impl Drop for RequestGuard<'_> {
 }
 
 impl TransportState {
-    pub(crate) fn all_links(&self) -> Vec<Arc<Link>> {
+    pub(crate) fn all_links(&self) -> Vec<Arc<PeerConnection>> {
         self.links.read().values().cloned().collect()
     }
 
@@ -417,7 +417,7 @@ impl TransportState {
     }
 
     /// The link to a node, if it is up.
-    pub(crate) fn link(&self, to: NodeId) -> Option<Arc<Link>> {
+    pub(crate) fn link(&self, to: NodeId) -> Option<Arc<PeerConnection>> {
         self.links
             .read()
             .get(&to)
@@ -426,7 +426,7 @@ impl TransportState {
     }
 
     /// Checks that `peer` does not conflict with an established link by name, id or incarnation.
-    pub(crate) fn check_conflicts(&self, peer: &Hello) -> Result<(), LinkRefusal> {
+    pub(crate) fn check_conflicts(&self, peer: &Hello) -> Result<(), PeerRefusal> {
         let links = self.links.read();
         let mut open = links.values().filter(|link| !link.is_closing());
         open.try_for_each(|link| validation::check_conflict(&link.hello, peer))
@@ -456,7 +456,7 @@ impl TransportState {
             }
             self.check_conflicts(&hello)
                 .map_err(|problem| handshake::refuse(&connection, problem))?;
-            let next_id = || LinkId(self.last_link.fetch_add(1, Ordering::Relaxed) + 1);
+            let next_id = || PeerConnectionId(self.last_link.fetch_add(1, Ordering::Relaxed) + 1);
             let id = *id.get_or_insert_with(next_id);
             let Some(other) = self.links.read().get(&hello.node).cloned() else {
                 break (shut_down, id);
@@ -479,7 +479,7 @@ impl TransportState {
             // This cannot fail, because `self` owns the sender.
             let _ = self.changes.subscribe().wait_for(is_gone).await;
         };
-        let mut link = Link::new(id, hello, connection, dialled, self.limits);
+        let mut link = PeerConnection::new(id, hello, connection, dialled, self.limits);
         (link.thread_ports, link.process) = (thread_ports, process);
         striping::prepare(self, &mut link);
         let link = Arc::new(link);
@@ -506,7 +506,12 @@ impl TransportState {
     }
 
     /// Runs a link until it closes, then notifies the handler and removes it from the link map.
-    async fn serve(self: Arc<Self>, link: Arc<Link>, socket: Arc<PeerSocket>, streams: Streams) {
+    async fn serve(
+        self: Arc<Self>,
+        link: Arc<PeerConnection>,
+        socket: Arc<PeerSocket>,
+        streams: Streams,
+    ) {
         let run = link.run(streams, self.handler.clone());
         let close_when_silent = async {
             socket

@@ -12,7 +12,7 @@ use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, FeatureLevel, Incarnation, NodeId, SessionId, ShardId};
 use warren_storage::Storage;
 use warren_transport::{
-    AdmitError, Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, Tls, TokioNetwork,
+    AdmitError, Frame, Handler, Hello, PeerAddress, PeerConnectionId, ReplyTo, Tls, TokioNetwork,
     TrafficClass, Transport,
 };
 
@@ -144,11 +144,11 @@ impl Handler for MetadataHandler {
         Ok(self.0.admit(peer)?)
     }
 
-    fn link_up(&self, peer: &Hello, _: LinkId) {
+    fn link_up(&self, peer: &Hello, _: PeerConnectionId) {
         self.0.on_link_up(peer);
     }
 
-    fn link_down(&self, peer: &Hello, _: LinkId) {
+    fn link_down(&self, peer: &Hello, _: PeerConnectionId) {
         self.0.on_link_down(peer);
     }
 
@@ -168,11 +168,11 @@ impl Handler for ShardsHandler {
         Ok(())
     }
 
-    fn link_up(&self, peer: &Hello, _: LinkId) {
+    fn link_up(&self, peer: &Hello, _: PeerConnectionId) {
         self.0.on_link_up(peer.node);
     }
 
-    fn link_down(&self, _: &Hello, _: LinkId) {}
+    fn link_down(&self, _: &Hello, _: PeerConnectionId) {}
 
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
         self.0.on_message(from, class, frame);

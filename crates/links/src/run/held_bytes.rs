@@ -1,7 +1,7 @@
 //! Limits the memory of the messages that links are receiving or have not yet forwarded.
 //!
 //! A link below [`LINK_BYTES_MIN`] may always read small messages. Above that, it reads while the
-//! node has room. Otherwise it may still take one large message from an [`Allowance`].
+//! node has room. Otherwise it may still take one large message from a [`LargeMessageAllowance`].
 //! Stalled links can use that up, so a long wait is reported as a failure.
 //! Links whose sources refuse publishes have a second allowance, because the stalled links may be
 //! waiting for them.
@@ -30,13 +30,13 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The memory for large messages that links share on a full node. The limited links of each virtual
 /// host have one, and all other links another.
 #[derive(Clone)]
-pub(crate) struct Allowance {
+pub(crate) struct LargeMessageAllowance {
     /// For ordinary links, and for those that empty a full queue.
     semaphores: [Arc<Semaphore>; 2],
     is_limited: bool,
 }
 
-impl Allowance {
+impl LargeMessageAllowance {
     pub(crate) fn new(is_limited: bool) -> Self {
         let new = || Arc::new(Semaphore::new(ALLOWANCE_PERMITS as usize));
         Self {
@@ -51,7 +51,7 @@ impl Allowance {
     }
 }
 
-/// A link's place in the line for its [`Allowance`].
+/// A link's place in the line for its [`LargeMessageAllowance`].
 struct Request {
     permit: BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>,
     recheck: Interval,
@@ -61,7 +61,7 @@ struct Request {
 
 /// Whether a link may read from its source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Room {
+pub(super) enum ReadRoom {
     Available,
     /// The link's destination or another link will wake its task.
     Full,
@@ -75,7 +75,7 @@ pub(super) struct HeldBytes {
     /// The size of the incomplete message that the link may finish. The node's total includes it.
     arriving: usize,
     charge: Charge,
-    allowance: Allowance,
+    allowance: LargeMessageAllowance,
     /// Whether the link empties a queue that refuses publishes.
     is_draining: bool,
     /// Must be dropped when it is no longer polled, or it would keep the memory that it is granted.
@@ -84,7 +84,7 @@ pub(super) struct HeldBytes {
 }
 
 impl HeldBytes {
-    pub(super) fn new(memory: &Arc<Ledger>, allowance: Allowance) -> Self {
+    pub(super) fn new(memory: &Arc<Ledger>, allowance: LargeMessageAllowance) -> Self {
         Self {
             link: 0,
             arriving: 0,
@@ -143,20 +143,20 @@ impl HeldBytes {
 
     /// Returns whether the link may read. `incomplete` is the announced size of the message that it
     /// has begun to receive, or 0.
-    pub(super) fn poll_room(&mut self, cx: &mut Context<'_>, incomplete: usize) -> Room {
+    pub(super) fn poll_room(&mut self, cx: &mut Context<'_>, incomplete: usize) -> ReadRoom {
         let has_room = self.arriving > 0
             || self.link.max(incomplete) < LINK_BYTES_MIN
             || (self.link < LINK_BYTES_MAX && !self.charge.ledger().is_full(Pool::Links));
         if !has_room && self.link >= LINK_BYTES_MIN {
             self.request = None;
-            return Room::Full;
+            return ReadRoom::Full;
         }
         let is_exempt = !self.allowance.is_limited && incomplete < EXEMPT_BYTES_MAX;
         let room = match has_room || is_exempt {
-            true => Room::Available,
+            true => ReadRoom::Available,
             false => self.poll_allowance(cx, incomplete as u64),
         };
-        if room == Room::Available {
+        if room == ReadRoom::Available {
             // The size of an AMQP 1.0 message is known only at its end.
             (self.arriving, self.request) = (self.arriving.max(incomplete), None);
             self.update_charge();
@@ -165,7 +165,7 @@ impl HeldBytes {
     }
 
     /// Waits for the memory of one message. One that exceeds the allowance takes all of it.
-    fn poll_allowance(&mut self, cx: &mut Context<'_>, bytes: u64) -> Room {
+    fn poll_allowance(&mut self, cx: &mut Context<'_>, bytes: u64) -> ReadRoom {
         let total = self.allowance_bytes();
         let permits = (bytes.min(total) * u64::from(ALLOWANCE_PERMITS) / total) as u32;
         let semaphore = &self.allowance.semaphores[usize::from(self.is_draining)];
@@ -176,12 +176,12 @@ impl HeldBytes {
         });
         if let Poll::Ready(permit) = request.permit.poll_unpin(cx) {
             self.grant = permit.ok();
-            return Room::Available;
+            return ReadRoom::Available;
         }
         while request.recheck.poll_tick(cx).is_ready() {}
         match request.deadline.take_if(|at| *at <= Instant::now()) {
-            Some(_) => Room::TimedOut,
-            None => Room::Full,
+            Some(_) => ReadRoom::TimedOut,
+            None => ReadRoom::Full,
         }
     }
 }
@@ -201,12 +201,12 @@ pub(super) mod tests {
     }
 
     async fn may_read(link: &mut HeldBytes, incomplete: usize) -> bool {
-        poll_fn(|cx| Poll::Ready(link.poll_room(cx, incomplete))).await == Room::Available
+        poll_fn(|cx| Poll::Ready(link.poll_room(cx, incomplete))).await == ReadRoom::Available
     }
 
     #[tokio::test(start_paused = true)]
     async fn limited_links_share_an_allowance_once_the_node_is_full() {
-        let (node, allowance) = (ledger(), Allowance::new(true));
+        let (node, allowance) = (ledger(), LargeMessageAllowance::new(true));
         let new = |allowance| HeldBytes::new(&node, allowance);
         let mut links: Vec<_> = (0..60).map(|_| new(allowance.clone())).collect();
         let mut admitted = 0;
@@ -216,8 +216,8 @@ pub(super) mod tests {
         let allowed = ALLOWANCE_BYTES / LARGE;
         assert_eq!(admitted, NODE_BYTES_MAX.div_ceil(LARGE) + allowed);
         assert!(may_read(&mut new(allowance.clone()), 1024).await);
-        assert!(may_read(&mut new(Allowance::new(true)), 1 << 40).await);
-        assert!(may_read(&mut new(Allowance::new(false)), LARGE).await);
+        assert!(may_read(&mut new(LargeMessageAllowance::new(true)), 1 << 40).await);
+        assert!(may_read(&mut new(LargeMessageAllowance::new(false)), LARGE).await);
 
         let [holder, next] = links.get_disjoint_mut([admitted - 1, admitted]).unwrap();
         holder.add(LARGE);
@@ -245,7 +245,7 @@ pub(super) mod tests {
     #[tokio::test(start_paused = true)]
     async fn links_of_administrators_hold_a_quarter_of_a_small_ceiling() {
         let node = Ledger::new(512 << 20, warren_memory::Amount::Fraction(0.6), 16 << 20);
-        let allowance = Allowance::new(false);
+        let allowance = LargeMessageAllowance::new(false);
         let mut links = [(); 60].map(|()| HeldBytes::new(&node, allowance.clone()));
         for link in &mut links {
             may_read(link, LARGE).await;
@@ -259,7 +259,7 @@ pub(super) mod tests {
         let node = ledger();
         let mut others = node.charge(Pool::Links);
         others.set(NODE_BYTES_MAX as u64);
-        let allowance = Allowance::new(true);
+        let allowance = LargeMessageAllowance::new(true);
         allowance.semaphores[0].forget_permits(usize::MAX);
         let mut link = HeldBytes::new(&node, allowance);
         let start = Instant::now();
@@ -267,8 +267,8 @@ pub(super) mod tests {
             let room = link.poll_room(cx, LARGE);
             others.set(0);
             match room {
-                Room::Available => Poll::Ready(()),
-                Room::Full | Room::TimedOut => Poll::Pending,
+                ReadRoom::Available => Poll::Ready(()),
+                ReadRoom::Full | ReadRoom::TimedOut => Poll::Pending,
             }
         });
         let _ = tokio::time::timeout(RECHECK_INTERVAL * 10, room).await;

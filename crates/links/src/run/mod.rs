@@ -28,7 +28,7 @@ mod upstream_queues;
 mod upstream_type;
 
 pub(crate) use former_queues::FormerQueues;
-pub(crate) use held_bytes::Allowance;
+pub(crate) use held_bytes::LargeMessageAllowance;
 pub(crate) use publish_turns::PublishTurns;
 pub(crate) use pump::DRAIN_TIMEOUT;
 pub(crate) use queue_cleanup::QueueCleanup;
@@ -78,7 +78,7 @@ pub(crate) struct Task {
     pub(crate) batches: Batches,
     pub(crate) former_queues: FormerQueues,
     /// The memory for large messages that the link shares with others.
-    pub(crate) allowance: Allowance,
+    pub(crate) allowance: LargeMessageAllowance,
 }
 
 /// A URI with the virtual host to open.

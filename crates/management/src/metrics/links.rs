@@ -3,7 +3,7 @@
 use super::Family;
 use crate::exposition::Exposition;
 use std::sync::Arc;
-use warren_node::{ClassTraffic, LinkStatus, Node};
+use warren_node::{ClassTraffic, Node, PeerConnectionStatus};
 
 pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
     let links = node.admin().links();
@@ -21,7 +21,7 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
     if links.is_empty() {
         return;
     }
-    let gauges: [Family<LinkStatus, f64>; 4] = [
+    let gauges: [Family<PeerConnectionStatus, f64>; 4] = [
         (
             "warren_link_rtt_seconds",
             "Round-trip time to the peer, as estimated by QUIC",
@@ -49,7 +49,7 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
             out.sample(name, &[("peer", &link.peer)], value_of(link));
         }
     }
-    let counters: [Family<LinkStatus, u64>; 5] = [
+    let counters: [Family<PeerConnectionStatus, u64>; 5] = [
         (
             "warren_link_datagrams_received_bytes_total",
             "Datagram bytes received from the peer, including QUIC overhead",
@@ -86,7 +86,7 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
 }
 
 /// Writes each link's traffic by traffic class.
-fn write_traffic_classes(out: &mut Exposition, links: &[LinkStatus]) {
+fn write_traffic_classes(out: &mut Exposition, links: &[PeerConnectionStatus]) {
     let families: [Family<ClassTraffic, u64>; 4] = [
         (
             "warren_link_received_frames_total",

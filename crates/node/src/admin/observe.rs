@@ -269,7 +269,7 @@ pub(crate) async fn execute_request(
             serde_json::to_vec(&admin.vhost_bytes.recent().unwrap_or_default()).ok()
         }
         AdminRequest::ReplayRoom => {
-            serde_json::to_vec(&super::replay::Room::of_node(&admin.alarms)).ok()
+            serde_json::to_vec(&super::replay::ReplayRoom::of_node(&admin.alarms)).ok()
         }
         AdminRequest::Links { after } => {
             let page = admin

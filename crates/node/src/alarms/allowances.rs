@@ -16,11 +16,11 @@ const IDLE_TIME: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Allowances {
     full_bytes: f64,
-    used: BTreeMap<String, Allowance>,
+    used: BTreeMap<String, DeclareAllowance>,
 }
 
 #[derive(Debug)]
-struct Allowance {
+struct DeclareAllowance {
     /// Negative after a change that was larger than a full allowance.
     bytes: f64,
     /// The time of the last refill, and the shortage that decides the next one.
@@ -37,7 +37,7 @@ fn refill_bytes_per_second(shortage: TableShortage, sharing: usize) -> f64 {
     }
 }
 
-impl Allowance {
+impl DeclareAllowance {
     fn is_idle(&self, now: Instant) -> bool {
         let (used_at, shortage) = self.refilled;
         shortage == TableShortage::Alarm && now - used_at >= IDLE_TIME
@@ -70,11 +70,14 @@ impl Allowances {
         }
         let sharing = self.used.len() + usize::from(!self.used.contains_key(vhost));
         let full_bytes = self.full_bytes / sharing.min(SHARES_MAX) as f64;
-        let allowance = self.used.entry(vhost.to_owned()).or_insert(Allowance {
-            bytes: full_bytes,
-            refilled: (now, shortage),
-            has_warned: false,
-        });
+        let allowance = self
+            .used
+            .entry(vhost.to_owned())
+            .or_insert(DeclareAllowance {
+                bytes: full_bytes,
+                refilled: (now, shortage),
+                has_warned: false,
+            });
         let (refilled_at, before) = std::mem::replace(&mut allowance.refilled, (now, shortage));
         let earned = (now - refilled_at).as_secs_f64() * refill_bytes_per_second(before, sharing);
         allowance.bytes = (allowance.bytes + earned).min(full_bytes);

@@ -87,7 +87,7 @@ impl Drop for ResubscribeGuard {
 }
 
 /// Allows a reader to fetch a large entry of a stream. Dropping it admits the next reader.
-pub(crate) type ReadPermit = oneshot::Sender<!>;
+pub(crate) type ReadRoom = oneshot::Sender<!>;
 
 /// An event for a connection's consumers of streams.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ pub(crate) enum StreamEvent {
         consumer: u32,
         offset: u64,
         batch: StreamBatch,
-        permit: Option<ReadPermit>,
+        permit: Option<ReadRoom>,
     },
     /// The offsets that the stream has for a consumer, in response to its query of this number.
     Bounds {

@@ -41,7 +41,7 @@ use stopping_peers::StoppingPeers;
 use warren_amqp091_session::ServerIdentity;
 use warren_consensus::{BodyCache, Metadata};
 use warren_model::{FeatureLevel, Incarnation, NodeId};
-use warren_transport::{LinkInfo, Timing, TrafficClass, Transport};
+use warren_transport::{PeerConnectionInfo, Timing, TrafficClass, Transport};
 use wire::{NodeMessage, encode_to_node};
 
 /// Version of the peer protocol.
@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     /// Returns the established links, sorted by node id.
-    pub(crate) fn links(&self) -> Vec<LinkInfo> {
+    pub(crate) fn links(&self) -> Vec<PeerConnectionInfo> {
         self.transport().map_or_else(Vec::new, Transport::links)
     }
 

@@ -3,7 +3,7 @@
 //! Such a link stays up and has a short round-trip time, but congestion control leaves it a fraction of
 //! its throughput. A sender sees only the loss of its own packets. The module reads no clock.
 
-use warren_transport::LinkId;
+use warren_transport::PeerConnectionId;
 
 /// A sample is extended until it has this many packets.
 const SAMPLE_PACKETS_MIN: u64 = 10;
@@ -20,7 +20,7 @@ const RECOVERY_SAMPLES: usize = 3;
 /// The recent packet loss on the way to one peer. It outlasts a link, which heavy loss may close.
 #[derive(Default)]
 pub(super) struct LossMeter {
-    link: Option<LinkId>,
+    link: Option<PeerConnectionId>,
     /// The link's counters at the end of the newest sample.
     counted: Packets,
     /// The newest sample is first.
@@ -36,7 +36,7 @@ struct Packets {
 
 impl LossMeter {
     /// Takes the link's counters, and returns the loss in percent if the link is lossy.
-    pub(super) fn update(&mut self, link: LinkId, sent: u64, lost: u64) -> Option<u64> {
+    pub(super) fn update(&mut self, link: PeerConnectionId, sent: u64, lost: u64) -> Option<u64> {
         if self.link.replace(link) != Some(link) {
             self.counted = Packets::default();
         }
@@ -89,7 +89,9 @@ mod tests {
         let (mut meter, mut sent, mut lost) = (LossMeter::default(), 0, 0);
         let update = |loss: &u64| {
             (sent, lost) = (sent + sent_each, lost + loss);
-            meter.update(LinkId(1), sent, lost).map_or('-', |_| 'x')
+            meter
+                .update(PeerConnectionId(1), sent, lost)
+                .map_or('-', |_| 'x')
         };
         losses.iter().map(update).collect()
     }
@@ -97,7 +99,7 @@ mod tests {
     #[test]
     fn loss_adds_up_across_reconnects() {
         let mut meter = LossMeter::default();
-        let losses = [1, 2, 3, 4].map(|link| meter.update(LinkId(link), 100, 60));
+        let losses = [1, 2, 3, 4].map(|link| meter.update(PeerConnectionId(link), 100, 60));
         assert_eq!(losses, [None, None, None, Some(60)]);
     }
 

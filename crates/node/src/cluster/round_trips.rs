@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use warren_consensus::HeartbeatSchedule;
 use warren_model::NodeId;
-use warren_transport::{LinkInfo, RoundTripMax, Timing};
+use warren_transport::{PeerConnectionInfo, RoundTripMax, Timing};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A link is judged by the fastest of this many samples, because QUIC's estimate also rises while
@@ -67,7 +67,11 @@ pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>, schedule: Arc<Hear
 }
 
 /// Updates [`Cluster::packet_loss`], and logs its changes.
-fn measure_loss(cluster: &Cluster, links: &[LinkInfo], meters: &mut BTreeMap<NodeId, LossMeter>) {
+fn measure_loss(
+    cluster: &Cluster,
+    links: &[PeerConnectionInfo],
+    meters: &mut BTreeMap<NodeId, LossMeter>,
+) {
     meters.retain(|node, _| cluster.metadata().table().read().node(*node).is_some());
     let (before, mut lossy) = (cluster.packet_loss.read().clone(), BTreeMap::new());
     for link in links {

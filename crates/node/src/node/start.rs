@@ -35,7 +35,7 @@ use crate::publish::batches::unreachable_peers::watch_unreachable_peers;
 use crate::publish::events::publish_events;
 use crate::publish::replies::Recipients;
 use crate::reclaim::body_cache::maintain_body_cache;
-use crate::recovery::fence::Fence;
+use crate::recovery::fence::NodeFence;
 use crate::recovery::log_repair::repair_logs;
 use crate::recovery::quarantine_guard::resolve_deadlocks;
 use crate::recovery::shard_comparison::compare_shards;
@@ -145,7 +145,7 @@ impl Node {
             schedule.clone(),
         );
         local.name_in_log(id, &local.config.name);
-        let fence = Fence::load(&*storage, &local.config)?;
+        let fence = NodeFence::load(&*storage, &local.config)?;
         let node = Arc::new_cyclic(|node| {
             Self::assemble(
                 node,
@@ -303,7 +303,7 @@ impl Node {
         shards: Shards,
         workers: WorkerInboxes,
         login_key: [u8; 32],
-        fence: Fence,
+        fence: NodeFence,
     ) -> Self {
         let (shards, registry) = (Arc::new(shards), Arc::new(Registry::default()));
         let counters = Arc::new(Counters::new(Instant::now()));

@@ -42,13 +42,13 @@ fn scope_of(config: &Config) -> String {
 }
 
 /// Whether a running node is fenced, and why.
-pub(crate) struct Fence {
+pub(crate) struct NodeFence {
     reason: OnceLock<String>,
     /// The clusters that were forced from copies of running members, newest first. They fence no node.
     copied_clusters: Mutex<Vec<u128>>,
 }
 
-impl Fence {
+impl NodeFence {
     pub(crate) fn load(storage: &dyn Storage, config: &Config) -> Result<Self, StorageError> {
         let mut stored = storage.state().get(Space::Node, KEY.as_bytes())?;
         let scope = storage.state().get(Space::Node, SCOPE_KEY.as_bytes())?;

@@ -7,7 +7,7 @@
 //! A request first waits for its stream's *quota*, which is half of the node's. One stream therefore
 //! never delays another, and several busy streams take turns, however many readers each has.
 
-use crate::cluster::inbox::ReadPermit;
+use crate::cluster::inbox::ReadRoom;
 use crate::tasks;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ impl LargeReads {
         self: &Arc<Self>,
         stream: QueueId,
         bytes: u32,
-    ) -> oneshot::Receiver<ReadPermit> {
+    ) -> oneshot::Receiver<ReadRoom> {
         let (quotas, (grant, granted)) = (self.clone(), oneshot::channel());
         // A task holds the bytes, so that they expire even if the reader is not polled.
         tasks::spawn(async move {
@@ -62,7 +62,7 @@ impl LargeReads {
     }
 
     /// Grants a permit in its turn, and returns when it has ended or its request is withdrawn.
-    async fn hold(&self, stream: QueueId, bytes: u32, mut grant: oneshot::Sender<ReadPermit>) {
+    async fn hold(&self, stream: QueueId, bytes: u32, mut grant: oneshot::Sender<ReadRoom>) {
         let new = || Arc::new(Semaphore::new(self.stream_bytes as usize));
         let quota = Arc::clone(self.streams.lock().entry(stream).or_insert_with(new));
         let permits = bytes.min(self.stream_bytes);

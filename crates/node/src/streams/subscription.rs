@@ -11,7 +11,7 @@ use super::filters::AdmittedFilter;
 use super::large_reads::SMALL_ENTRY_BYTES;
 use super::task::{Command, Target};
 use super::{StreamBatch, StreamError, StreamSession};
-use crate::cluster::inbox::ReadPermit;
+use crate::cluster::inbox::ReadRoom;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -42,9 +42,9 @@ pub struct StreamSubscription {
     /// The read in flight. The mutex only makes the subscription `Sync`.
     read: Mutex<Option<BoxFuture<'static, ReadResult>>>,
     /// Set while the reader waits for its turn to fetch a [large entry](super::large_reads).
-    awaited_permit: Option<oneshot::Receiver<ReadPermit>>,
+    awaited_permit: Option<oneshot::Receiver<ReadRoom>>,
     /// The permit of the read in flight.
-    permit: Option<ReadPermit>,
+    permit: Option<ReadRoom>,
     deletion: watch::Receiver<()>,
 }
 
@@ -182,7 +182,7 @@ impl StreamSubscription {
     pub(crate) async fn next_with_permit(
         &mut self,
         bytes_max: usize,
-    ) -> Result<(StreamBatch, Option<ReadPermit>), StreamError> {
+    ) -> Result<(StreamBatch, Option<ReadRoom>), StreamError> {
         loop {
             if let Some(awaited) = &mut self.awaited_permit {
                 self.permit = awaited.await.ok();

@@ -24,7 +24,7 @@ use super::ConsumeError;
 use super::delivery::unacked::UnackedSet;
 use crate::protocol::link::LinkGrant;
 use election::Seniority;
-use links::Link;
+use links::LinkFlowState;
 use permits::Permits;
 use reservations::Reservation;
 use std::cmp::Reverse;
@@ -61,7 +61,7 @@ pub(super) struct Consumer {
     /// window can still be delivered.
     credit: i64,
     reservation: Reservation,
-    link: Option<Box<Link>>,
+    link: Option<Box<LinkFlowState>>,
     permits: Permits,
     in_rotation: bool,
     /// False for getters and cancelled consumers, which stay listed while they have unacked

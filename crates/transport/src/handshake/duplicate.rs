@@ -6,8 +6,8 @@
 //!
 //! Cost: a node that returns from another address or port waits for `Timing::request_silence`.
 
-use crate::handshake::hello::LinkOptions;
-use crate::handshake::validation::LinkRefusal;
+use crate::handshake::hello::PeerOptions;
+use crate::handshake::validation::PeerRefusal;
 use crate::handshake::{paths, probe, succession};
 use crate::transport::TransportState;
 use crate::{Config, Hello, ServiceState};
@@ -41,7 +41,7 @@ impl Location {
         inner: &TransportState,
         connection: &Connection,
         peer: &Hello,
-        options: &LinkOptions,
+        options: &PeerOptions,
     ) -> Self {
         let source = connection.remote_address().ip().to_canonical();
         let locate = async {
@@ -86,7 +86,7 @@ pub(super) async fn find_original(
     inner: &TransportState,
     connection: &Connection,
     peer: &Hello,
-    options: &LinkOptions,
+    options: &PeerOptions,
 ) -> Option<String> {
     let (linked, probed) = tokio::join!(
         linked_original(inner, connection, peer, options),
@@ -100,10 +100,10 @@ pub(super) fn check(
     inner: &TransportState,
     connection: &Connection,
     peer: &Hello,
-    options: &LinkOptions,
+    options: &PeerOptions,
     location: &Location,
     original: Option<String>,
-) -> Result<(), LinkRefusal> {
+) -> Result<(), PeerRefusal> {
     let is_known = options
         .process
         .is_some_and(|process| inner.duplicates.lock().contains(&process));
@@ -126,7 +126,7 @@ pub(super) fn check(
     {
         inner.handler.found_copied_cluster(theirs);
     }
-    Err(LinkRefusal::DuplicateProcess {
+    Err(PeerRefusal::DuplicateProcess {
         name: peer.name.clone(),
         original,
         copy: connection.remote_address().ip(),
@@ -137,7 +137,7 @@ async fn linked_original(
     inner: &TransportState,
     connection: &Connection,
     peer: &Hello,
-    options: &LinkOptions,
+    options: &PeerOptions,
 ) -> Option<Hello> {
     let link = inner.link(peer.node)?;
     let is_same_process = (link.process, link.hello.incarnation, &link.hello.address)
@@ -168,7 +168,7 @@ async fn probed_original(inner: &TransportState, peer: &Hello) -> Option<Hello> 
 async fn probe_any(
     inner: &TransportState,
     targets: Vec<SocketAddr>,
-) -> Option<(Hello, LinkOptions, ServiceState)> {
+) -> Option<(Hello, PeerOptions, ServiceState)> {
     let path = paths::find(inner, &paths::select(targets, 0), false)
         .await
         .ok()?;

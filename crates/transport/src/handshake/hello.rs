@@ -2,7 +2,7 @@
 //!
 //! The wire format is `u32 version`, `u16 len` (the number of bytes that follow), `u8 has_cluster`,
 //! `u128 cluster`, `u64 node`, `u64 incarnation`, the name and the address (each with a `u16`
-//! length), and `u8 level`. The [`LinkOptions`] follow: `u16 round_trip_max_ms`,
+//! length), and `u8 level`. The [`PeerOptions`] follow: `u16 round_trip_max_ms`,
 //! `u8 threads`, and a `u16` port per thread. A dialler may append a
 //! [`MemberClaim`]: a `u8` that is 1, `u8 is_current`, `u8 members`, and a `u64` digest per member.
 //! A `u8` that is 2 and a `u64` process id follow. Integers are little-endian.
@@ -37,7 +37,7 @@ pub struct Hello {
 
 /// The transport's own settings, which follow the hello.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct LinkOptions {
+pub(crate) struct PeerOptions {
     pub round_trip_max: RoundTripMax,
     /// The UDP port of each shard thread, or none if peers cannot reach them.
     pub thread_ports: Vec<u16>,
@@ -47,7 +47,7 @@ pub(crate) struct LinkOptions {
     pub process: Option<u64>,
 }
 
-impl LinkOptions {
+impl PeerOptions {
     fn encode(&self, body: &mut Vec<u8>) {
         body.put_u16_le(self.round_trip_max.0);
         // There are at most `ShardThreads::MAX` ports.
@@ -124,7 +124,7 @@ impl Hello {
         Ok(())
     }
 
-    pub(crate) fn encode(&self, options: &LinkOptions) -> Vec<u8> {
+    pub(crate) fn encode(&self, options: &PeerOptions) -> Vec<u8> {
         let mut body = Vec::new();
         body.put_u8(u8::from(self.cluster.is_some()));
         body.put_u128_le(self.cluster.unwrap_or_default());
@@ -148,7 +148,7 @@ impl Hello {
     pub(crate) async fn read(
         stream: &mut RecvStream,
         own_version: u32,
-    ) -> Result<(Hello, LinkOptions), HelloError> {
+    ) -> Result<(Hello, PeerOptions), HelloError> {
         let mut prefix = [0; 6];
         stream
             .read_exact(&mut prefix)
@@ -175,7 +175,7 @@ impl Hello {
             .ok_or_else(|| HelloError::Unacceptable("the peer's hello message is malformed".into()))
     }
 
-    fn decode(version: u32, mut body: &[u8]) -> Option<(Hello, LinkOptions)> {
+    fn decode(version: u32, mut body: &[u8]) -> Option<(Hello, PeerOptions)> {
         let has_cluster = *body.split_off(..1)?.first()? != 0;
         let cluster = u128::from_le_bytes(body.split_off(..16)?.try_into().ok()?);
         let node = u64::from_le_bytes(body.split_off(..8)?.try_into().ok()?);
@@ -186,7 +186,7 @@ impl Hello {
         };
         let (name, address) = (text()?, text()?);
         let level = FeatureLevel(*body.split_off_first()?);
-        let options = LinkOptions::decode(body)?;
+        let options = PeerOptions::decode(body)?;
         let hello = Hello {
             cluster: has_cluster.then_some(cluster),
             node: NodeId(node),
@@ -230,8 +230,8 @@ mod tests {
         }
     }
 
-    fn options() -> LinkOptions {
-        LinkOptions {
+    fn options() -> PeerOptions {
+        PeerOptions {
             round_trip_max: RoundTripMax(200),
             thread_ports: vec![40_000, 7],
             claim: None,
@@ -256,7 +256,7 @@ mod tests {
                     members: vec![7, u64::MAX],
                 }),
             ] {
-                let options = LinkOptions {
+                let options = PeerOptions {
                     claim,
                     process: sent.cluster.map(|_| 5),
                     ..options()
@@ -273,7 +273,7 @@ mod tests {
         let without_options = body.len() - 7;
         for cut in 0..body.len() {
             let of_older_release =
-                (cut == without_options).then(|| (hello(), LinkOptions::default()));
+                (cut == without_options).then(|| (hello(), PeerOptions::default()));
             assert_eq!(
                 Hello::decode(9, &body[..cut]),
                 of_older_release,

@@ -20,7 +20,7 @@ pub(crate) mod validation;
 
 use crate::handshake::claim::MemberClaim;
 use crate::handshake::duplicate::Location;
-use crate::handshake::hello::{HelloError, LinkOptions};
+use crate::handshake::hello::{HelloError, PeerOptions};
 use crate::handshake::paths::Path;
 use crate::handshake::slots::{HandshakeSlot, HandshakeSlots};
 use crate::handshake::validation::{validate_peer, verify_peer_name};
@@ -42,11 +42,11 @@ use tokio::time::timeout;
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum Purpose {
     /// Establish a link. Sent only by the node with the greater name.
-    Link,
+    PeerConnection,
     /// Ask the peer to dial back. Sent only by the node with the lesser name.
     DialBack,
     /// Establish a thread link. Sent by either node, to a port from the other's hello.
-    ThreadLink,
+    ThreadConnection,
     /// Query the node's state without opening a link.
     Probe,
     /// Report that the main runtime has stalled, without opening a link.
@@ -68,9 +68,9 @@ pub(crate) struct Established {
 impl Purpose {
     pub(crate) fn byte(self) -> u8 {
         match self {
-            Purpose::Link => 1,
+            Purpose::PeerConnection => 1,
             Purpose::DialBack => 2,
-            Purpose::ThreadLink => 3,
+            Purpose::ThreadConnection => 3,
             Purpose::Probe => 4,
             Purpose::StallNotice => 5,
             Purpose::BusyNotice => 6,
@@ -79,9 +79,9 @@ impl Purpose {
 
     fn from_byte(byte: u8) -> Option<Purpose> {
         match byte {
-            1 => Some(Purpose::Link),
+            1 => Some(Purpose::PeerConnection),
             2 => Some(Purpose::DialBack),
-            3 => Some(Purpose::ThreadLink),
+            3 => Some(Purpose::ThreadConnection),
             4 => Some(Purpose::Probe),
             5 => Some(Purpose::StallNotice),
             6 => Some(Purpose::BusyNotice),
@@ -137,7 +137,7 @@ pub(crate) async fn dial_thread(
 ) -> Result<Established, Disconnect> {
     let handshake = async {
         let path = paths::connect(inner, &inner.threads[thread].endpoint, target).await?;
-        open(inner, &path, name, Purpose::ThreadLink).await
+        open(inner, &path, name, Purpose::ThreadConnection).await
     };
     with_timeout(inner, handshake).await
 }
@@ -185,7 +185,7 @@ async fn dialler_handshake(
         .map_err(|e| Disconnect::from_error(&e))?;
     let own = inner.hello();
     let mut opening_bytes = vec![purpose.byte()];
-    opening_bytes.extend(own.encode(&LinkOptions {
+    opening_bytes.extend(own.encode(&PeerOptions {
         claim: MemberClaim::for_dial(inner, name),
         ..inner.options.clone()
     }));
@@ -207,7 +207,7 @@ async fn dialler_handshake(
     }
     verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
     validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
-    if purpose == Purpose::Link {
+    if purpose == Purpose::PeerConnection {
         let original = duplicate::find_original(inner, connection, &hello, &options).await;
         duplicate::check(
             inner,
@@ -421,18 +421,18 @@ async fn acceptor_handshake(
     }
     validate_peer(inner, &own, &observed, &options)
         .map_err(|problem| refuse(connection, problem))?;
-    if (requested == Some(Purpose::ThreadLink)) == (endpoint.role == EndpointRole::Main) {
+    if (requested == Some(Purpose::ThreadConnection)) == (endpoint.role == EndpointRole::Main) {
         let problem = "the ports of shard threads accept thread links, and only those";
         return Err(refuse(connection, problem));
     }
     match (requested, hello.name > own.name) {
-        (Some(Purpose::Link), true) | (Some(Purpose::ThreadLink), _) => {}
+        (Some(Purpose::PeerConnection), true) | (Some(Purpose::ThreadConnection), _) => {}
         (Some(Purpose::DialBack), false) => {
             connection.close(CloseCode::DialBackAccepted.value(), b"");
             peers::handle_dial_back(inner, &hello);
             return Ok(None);
         }
-        (Some(Purpose::Link), false) => {
+        (Some(Purpose::PeerConnection), false) => {
             return Err(refuse(
                 connection,
                 "only the node with the greater name may dial",
@@ -454,7 +454,7 @@ async fn acceptor_handshake(
     send.write_all(&own.encode(&inner.options))
         .await
         .map_err(|e| lost(&e))?;
-    if requested == Some(Purpose::Link) {
+    if requested == Some(Purpose::PeerConnection) {
         statement::send(inner, &mut send, &observed).await?;
         statement::verify(inner, connection, &mut recv, &observed).await?;
     }

@@ -5,7 +5,7 @@
 //! and replies with its own hello and one byte for its [`ServiceState`]. The node's state does not
 //! change.
 
-use crate::handshake::hello::LinkOptions;
+use crate::handshake::hello::PeerOptions;
 use crate::handshake::{self, Purpose, paths, statement};
 use crate::link::close::{CloseCode, Disconnect};
 use crate::network::offload::Offload;
@@ -132,7 +132,7 @@ async fn probe(config: &Config, endpoint: &Endpoint, target: SocketAddr) -> Prob
 pub(super) async fn request_report(
     connection: &Connection,
     own: &Hello,
-) -> Option<(Hello, LinkOptions, ServiceState, Vec<u8>)> {
+) -> Option<(Hello, PeerOptions, ServiceState, Vec<u8>)> {
     // A node that still runs an old release compares cluster ids before it reads the purpose, and
     // might fence itself.
     let own = Hello {
@@ -141,7 +141,7 @@ pub(super) async fn request_report(
     };
     let (mut send, mut recv) = connection.open_bi().await.ok()?;
     let mut request = vec![Purpose::Probe.byte()];
-    request.extend(own.encode(&LinkOptions::default()));
+    request.extend(own.encode(&PeerOptions::default()));
     send.write_all(&request).await.ok()?;
     let (hello, options) = Hello::read(&mut recv, own.version).await.ok()?;
     let mut state = [0];

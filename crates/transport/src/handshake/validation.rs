@@ -1,6 +1,6 @@
 //! The checks that a peer's hello must pass before a link opens.
 
-use crate::handshake::hello::LinkOptions;
+use crate::handshake::hello::PeerOptions;
 use crate::tls::identity::CertificateIdentity;
 use crate::transport::TransportState;
 use crate::{AdmitError, Hello, RoundTripMax};
@@ -9,7 +9,7 @@ use warren_model::{FeatureLevel, NodeId};
 
 /// Why a link is refused. Both nodes log the text. In a pair of values, the peer's is the second.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LinkRefusal {
+pub(crate) enum PeerRefusal {
     #[error(
         "node {name:?} presented a certificate that does not carry this name, but {}; issue each node a certificate with its own name, and set tls.check_names = false until all have one",
         .identity.display_names()
@@ -78,11 +78,11 @@ pub(super) fn verify_peer_name(
     inner: &TransportState,
     identity: &CertificateIdentity,
     peer: &Hello,
-) -> Result<(), LinkRefusal> {
+) -> Result<(), PeerRefusal> {
     if !inner.names_checked || identity.has_name(&peer.name) {
         return Ok(());
     }
-    Err(LinkRefusal::NameNotCertified {
+    Err(PeerRefusal::NameNotCertified {
         name: peer.name.clone(),
         identity: identity.clone(),
     })
@@ -94,43 +94,43 @@ pub(super) fn validate_peer(
     inner: &TransportState,
     own: &Hello,
     peer: &Hello,
-    options: &LinkOptions,
-) -> Result<(), LinkRefusal> {
+    options: &PeerOptions,
+) -> Result<(), PeerRefusal> {
     check_distinct(own, peer)?;
     if let (Some(ours), Some(theirs)) = (own.cluster, peer.cluster)
         && ours != theirs
     {
-        return Err(LinkRefusal::OtherCluster {
+        return Err(PeerRefusal::OtherCluster {
             names: names(own, peer),
             ours,
             theirs,
         });
     }
     if peer.level < FeatureLevel::OLDEST_SERVED {
-        return Err(LinkRefusal::OldRelease {
+        return Err(PeerRefusal::OldRelease {
             name: peer.name.clone(),
             level: peer.level,
         });
     }
     let (ours, theirs) = (inner.options.round_trip_max, options.round_trip_max);
     if ours != theirs {
-        return Err(LinkRefusal::OtherRoundTripMax {
+        return Err(PeerRefusal::OtherRoundTripMax {
             names: names(own, peer),
             ours,
             theirs,
         });
     }
     inner.check_conflicts(peer)?;
-    inner.handler.admit(peer).map_err(LinkRefusal::NotAdmitted)
+    inner.handler.admit(peer).map_err(PeerRefusal::NotAdmitted)
 }
 
 /// Checks that `peer` is either distinct from the `linked` node, or may replace its link.
-pub(crate) fn check_conflict(linked: &Hello, peer: &Hello) -> Result<(), LinkRefusal> {
+pub(crate) fn check_conflict(linked: &Hello, peer: &Hello) -> Result<(), PeerRefusal> {
     if linked.node != peer.node || linked.name != peer.name {
         return check_distinct(linked, peer);
     }
     if linked.incarnation > peer.incarnation {
-        return Err(LinkRefusal::StaleIncarnation {
+        return Err(PeerRefusal::StaleIncarnation {
             name: linked.name.clone(),
             linked: linked.incarnation.0,
             refused: peer.incarnation.0,
@@ -139,15 +139,15 @@ pub(crate) fn check_conflict(linked: &Hello, peer: &Hello) -> Result<(), LinkRef
     Ok(())
 }
 
-fn check_distinct(known: &Hello, peer: &Hello) -> Result<(), LinkRefusal> {
+fn check_distinct(known: &Hello, peer: &Hello) -> Result<(), PeerRefusal> {
     if known.name == peer.name {
-        return Err(LinkRefusal::DuplicateName {
+        return Err(PeerRefusal::DuplicateName {
             name: known.name.clone(),
             addresses: [known.address.clone(), peer.address.clone()],
         });
     }
     if known.node == peer.node {
-        return Err(LinkRefusal::DuplicateId {
+        return Err(PeerRefusal::DuplicateId {
             node: known.node,
             names: names(known, peer),
         });

@@ -1,6 +1,6 @@
 //! An established peer link: its stream readers and writers, and its pending requests.
 //!
-//! The transport calls [`Link::run`], which starts one reader and one writer per stream. When any
+//! The transport calls [`PeerConnection::run`], which starts one reader and one writer per stream. When any
 //! of them exits, the connection is closed, which stops the others. Pending requests then fail, and
 //! the transport reports the link as down. Closing the connection is the only way a link ends.
 
@@ -17,7 +17,7 @@ use crate::link::close::{CloseCode, Disconnect};
 use crate::link::frame::{CLASSES, Decoder, Encoder, Envelope, FrameKind};
 use crate::link::queue::{PushError, SendQueue};
 use crate::link::striping::{Affinity, Arrival, Receivers, StripeSender};
-use crate::link::thread_links::{PacketCounts, ThreadLinks};
+use crate::link::thread_links::{PacketCounts, ThreadConnections};
 use crate::link::traffic::{ClassTraffic, Counters};
 use crate::network::silence::Silence;
 use crate::stalls::StallNotices;
@@ -40,9 +40,9 @@ use warren_model::NodeId;
 
 /// Identifies a link. Ids start at 1 and are unique within one transport.
 #[derive(Copy, Clone, Eq, PartialEq, Ord, PartialOrd, Hash, Debug)]
-pub struct LinkId(pub u64);
+pub struct PeerConnectionId(pub u64);
 
-impl fmt::Display for LinkId {
+impl fmt::Display for PeerConnectionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "link {}", self.0)
     }
@@ -50,11 +50,11 @@ impl fmt::Display for LinkId {
 
 /// The status of a link that is up.
 #[derive(Clone, Debug)]
-pub struct LinkInfo {
+pub struct PeerConnectionInfo {
     /// The hello that the peer sent when the link opened.
     pub hello: Hello,
     /// The link's id.
-    pub link: LinkId,
+    pub link: PeerConnectionId,
     /// QUIC's estimate of the round-trip time.
     pub rtt: Duration,
     /// The time at which the link came up.
@@ -89,15 +89,15 @@ const READ_CHUNKS: usize = 64;
 /// The streams of a connection, indexed by [`TrafficClass::index`].
 pub(crate) type Streams = [(SendStream, RecvStream); CLASSES];
 
-pub(crate) struct Link {
-    pub id: LinkId,
+pub(crate) struct PeerConnection {
+    pub id: PeerConnectionId,
     pub hello: Hello,
     pub connection: Connection,
     /// The ports of the peer's shard threads. Empty on a thread link.
     pub thread_ports: Vec<u16>,
     /// The random id of the peer's process, if its release sends one.
     pub process: Option<u64>,
-    pub thread_links: ThreadLinks,
+    pub thread_links: ThreadConnections,
     /// One sender per striped class. Empty on a thread link, and if messages are not striped.
     pub stripe_senders: Vec<StripeSender>,
     /// Shared by a main link and its thread links.
@@ -131,9 +131,9 @@ struct PendingRequests {
     closed: bool,
 }
 
-impl Link {
+impl PeerConnection {
     pub(crate) fn new(
-        id: LinkId,
+        id: PeerConnectionId,
         hello: Hello,
         connection: Connection,
         dialled: bool,
@@ -148,7 +148,7 @@ impl Link {
             connection,
             thread_ports: Vec::new(),
             process: None,
-            thread_links: ThreadLinks::default(),
+            thread_links: ThreadConnections::default(),
             stripe_senders: Vec::new(),
             stripe_receivers: Arc::default(),
             arrival: Arrival::MainLink,
@@ -170,7 +170,7 @@ impl Link {
         Self {
             counters: self.counters.clone(),
             stripe_receivers: self.stripe_receivers.clone(),
-            arrival: Arrival::ThreadLink,
+            arrival: Arrival::ThreadConnection,
             ..Self::new(self.id, hello, connection, self.dialled, self.limits)
         }
     }
@@ -253,12 +253,12 @@ impl Link {
         requests.closed && requests.pending.is_empty() && self.stripe_receivers.are_finished()
     }
 
-    pub(crate) fn info(&self) -> LinkInfo {
+    pub(crate) fn info(&self) -> PeerConnectionInfo {
         let (thread_links, ended) = self.thread_links.snapshot();
         let all = || thread_links.iter().map(Arc::as_ref).chain([self]);
         let packets = all().fold(ended, PacketCounts::plus);
         let stripes = || self.stripe_senders.iter().map(StripeSender::counts);
-        LinkInfo {
+        PeerConnectionInfo {
             hello: self.hello.clone(),
             link: self.id,
             rtt: self.connection.rtt(),
@@ -322,7 +322,7 @@ impl Link {
         self.push(class, FrameKind::Message, number, frame)
     }
 
-    /// Queues a request and returns its id and a receiver for the result. [`Link::cancel_request`]
+    /// Queues a request and returns its id and a receiver for the result. [`PeerConnection::cancel_request`]
     /// abandons it.
     pub(crate) fn request(
         &self,
@@ -482,7 +482,7 @@ impl Link {
                 }
             }
             FrameKind::Request
-                if class == TrafficClass::Control && self.arrival == Arrival::ThreadLink =>
+                if class == TrafficClass::Control && self.arrival == Arrival::ThreadConnection =>
             {
                 let received_bytes = |queried: TrafficClass| {
                     self.received_bytes[queried.index()].load(Ordering::Relaxed)

@@ -16,7 +16,7 @@
 //! detected only while a request is waiting.
 
 use crate::handshake::{self, Established};
-use crate::link::Link;
+use crate::link::PeerConnection;
 use crate::link::close::{CloseCode, Disconnect};
 use crate::network::offload::{self, Offload};
 use crate::network::quic::{self, EndpointRole, PeerEndpoint};
@@ -110,15 +110,15 @@ type ThreadPair = (usize, u16);
 
 /// The thread links of one main link.
 #[derive(Default)]
-pub(crate) struct ThreadLinks(Mutex<State>);
+pub(crate) struct ThreadConnections(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     /// All open thread links, whether dialled or accepted.
-    open: Vec<Arc<Link>>,
+    open: Vec<Arc<PeerConnection>>,
     outgoing: BTreeMap<ThreadPair, Outgoing>,
     /// The open links that the peer has dialled.
-    accepted: BTreeMap<ThreadPair, Arc<Link>>,
+    accepted: BTreeMap<ThreadPair, Arc<PeerConnection>>,
     /// The packets of thread links that have ended, which keep the totals from falling.
     ended: PacketCounts,
     has_warned: bool,
@@ -126,7 +126,7 @@ struct State {
 
 enum Outgoing {
     Dialling,
-    Up(Arc<Link>),
+    Up(Arc<PeerConnection>),
     Failed { at: Instant, backoff: Duration },
 }
 
@@ -140,7 +140,7 @@ pub(crate) struct PacketCounts {
 }
 
 impl PacketCounts {
-    pub(crate) fn plus(self, link: &Link) -> Self {
+    pub(crate) fn plus(self, link: &PeerConnection) -> Self {
         let stats = link.connection.stats();
         Self {
             received_bytes: self.received_bytes + stats.udp_rx.bytes,
@@ -151,9 +151,9 @@ impl PacketCounts {
     }
 }
 
-impl ThreadLinks {
+impl ThreadConnections {
     /// Returns the open thread links, and the packets of those that have ended.
-    pub(crate) fn snapshot(&self) -> (Vec<Arc<Link>>, PacketCounts) {
+    pub(crate) fn snapshot(&self) -> (Vec<Arc<PeerConnection>>, PacketCounts) {
         let state = self.0.lock();
         (state.open.clone(), state.ended)
     }
@@ -170,9 +170,9 @@ impl ThreadLinks {
 /// dialling it when that is possible.
 pub(crate) fn for_shard(
     inner: &Arc<TransportState>,
-    main: &Arc<Link>,
+    main: &Arc<PeerConnection>,
     shard: ShardId,
-) -> Option<Arc<Link>> {
+) -> Option<Arc<PeerConnection>> {
     let pair = pair_of(inner, main, shard)?;
     let mut state = main.thread_links.0.lock();
     let backoff = match state.outgoing.get(&pair) {
@@ -192,14 +192,14 @@ pub(crate) fn for_shard(
 /// Returns the thread link that the peer has dialled for its own requests for a shard.
 pub(crate) fn accepted_for_shard(
     inner: &TransportState,
-    main: &Link,
+    main: &PeerConnection,
     shard: ShardId,
-) -> Option<Arc<Link>> {
+) -> Option<Arc<PeerConnection>> {
     let pair = pair_of(inner, main, shard)?;
     main.thread_links.0.lock().accepted.get(&pair).cloned()
 }
 
-fn pair_of(inner: &TransportState, main: &Link, shard: ShardId) -> Option<ThreadPair> {
+fn pair_of(inner: &TransportState, main: &PeerConnection, shard: ShardId) -> Option<ThreadPair> {
     let ports = &main.thread_ports;
     if inner.threads.is_empty() || ports.is_empty() {
         return None;
@@ -208,7 +208,12 @@ fn pair_of(inner: &TransportState, main: &Link, shard: ShardId) -> Option<Thread
     Some((thread, ports[ShardThreads::index_of(shard, ports.len())]))
 }
 
-async fn dial(inner: Arc<TransportState>, main: Arc<Link>, pair: ThreadPair, backoff: Duration) {
+async fn dial(
+    inner: Arc<TransportState>,
+    main: Arc<PeerConnection>,
+    pair: ThreadPair,
+    backoff: Duration,
+) {
     let mut target = main.connection.remote_address();
     target.set_port(pair.1);
     let dialled = handshake::dial_thread(&inner, pair.0, &main.hello.name, target).await;
@@ -237,10 +242,10 @@ async fn dial(inner: Arc<TransportState>, main: Arc<Link>, pair: ThreadPair, bac
 /// Adds a connection to the thread links of `main`, and runs it on the caller's runtime.
 pub(crate) fn install(
     inner: &TransportState,
-    main: &Arc<Link>,
+    main: &Arc<PeerConnection>,
     established: Established,
     accepted_by: Option<EndpointRole>,
-) -> Result<Arc<Link>, Disconnect> {
+) -> Result<Arc<PeerConnection>, Disconnect> {
     let Established {
         connection,
         socket,
@@ -280,7 +285,7 @@ pub(crate) fn install(
 
 /// Closes a thread link when the peer stops acknowledging packets, within `timeout`. Never returns.
 /// A request polls this while it waits.
-pub(crate) async fn close_when_silent(link: &Link, timeout: Duration) -> ! {
+pub(crate) async fn close_when_silent(link: &PeerConnection, timeout: Duration) -> ! {
     let step = timeout / 2;
     sleep(step).await;
     let silence = Silence::new(link.datagrams_received());

@@ -1,4 +1,4 @@
-//! Per-stream traffic counters of a link, reported in `LinkInfo`.
+//! Per-stream traffic counters of a link, reported in `PeerConnectionInfo`.
 //!
 //! A stream's reader or writer updates its counter once per batch. Any task may read it.
 

@@ -3,7 +3,7 @@
 //! New certificates apply to later handshakes, and established links stay up. Only the removal of a
 //! CA closes links: those whose peer presented a certificate that is no longer accepted.
 
-use crate::link::Link;
+use crate::link::PeerConnection;
 use crate::link::close::CloseCode;
 use crate::network::quic::{self, EndpointRole};
 use crate::transport::TransportState;
@@ -43,7 +43,7 @@ impl Credentials {
 pub(crate) fn replace(
     inner: &TransportState,
     tls: Tls,
-    links: impl FnOnce() -> Vec<Arc<Link>>,
+    links: impl FnOnce() -> Vec<Arc<PeerConnection>>,
 ) -> Result<(), StartError> {
     let mut current = inner.credentials.current.lock();
     let threads = inner.threads.iter().map(|thread| &thread.endpoint);

@@ -13,8 +13,8 @@ use std::{
 use tokio::time::{Instant, sleep};
 use warren_certificates::{EphemeralCa, KeyUsage};
 use warren_transport::{
-    AdmitError, Config, Frame, Handler, Hello, Incarnation, LinkId, Network, NodeId, PeerAddress,
-    ReplyTo, Tls, TokioNetwork, TrafficClass, Transport,
+    AdmitError, Config, Frame, Handler, Hello, Incarnation, Network, NodeId, PeerAddress,
+    PeerConnectionId, ReplyTo, Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 /// A cluster's CA.
@@ -53,8 +53,8 @@ impl Ca {
 /// A recorded handler call.
 #[derive(Clone, Debug, PartialEq)]
 pub enum HandlerEvent {
-    Up(String, LinkId),
-    Down(String, LinkId),
+    Up(String, PeerConnectionId),
+    Down(String, PeerConnectionId),
     Message(NodeId, TrafficClass, Frame),
     Refused(String, String),
 }
@@ -100,13 +100,13 @@ impl Handler for RecordingHandler {
         }
     }
 
-    fn link_up(&self, peer: &Hello, link: LinkId) {
+    fn link_up(&self, peer: &Hello, link: PeerConnectionId) {
         self.events
             .lock()
             .push(HandlerEvent::Up(peer.name.clone(), link));
     }
 
-    fn link_down(&self, peer: &Hello, link: LinkId) {
+    fn link_down(&self, peer: &Hello, link: PeerConnectionId) {
         self.events
             .lock()
             .push(HandlerEvent::Down(peer.name.clone(), link));

@@ -329,7 +329,7 @@ impl StripingPair {
         }
     }
 
-    fn link(&self) -> warren_transport::LinkInfo {
+    fn link(&self) -> warren_transport::PeerConnectionInfo {
         self.sender.get().unwrap().links().remove(0)
     }
 }

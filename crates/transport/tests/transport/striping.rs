@@ -4,7 +4,7 @@ use crate::common::{Ca, HandlerEvent, Node, config, until};
 use std::cell::Cell;
 use std::sync::mpsc;
 use tokio::runtime::{Builder, Runtime};
-use warren_transport::{Affinity, Config, Frame, LinkInfo, ShardThreads, TrafficClass};
+use warren_transport::{Affinity, Config, Frame, PeerConnectionInfo, ShardThreads, TrafficClass};
 
 const CLASS: TrafficClass = TrafficClass::Publish;
 
@@ -82,7 +82,7 @@ impl Pair {
         }
     }
 
-    async fn send_until(&self, description: &str, condition: impl Fn(&LinkInfo) -> bool) {
+    async fn send_until(&self, description: &str, condition: impl Fn(&PeerConnectionInfo) -> bool) {
         until(description, || {
             self.send_some();
             self.sender.transport.links().iter().any(&condition)
@@ -92,11 +92,12 @@ impl Pair {
 
     /// Sends messages until all three pairs of threads are linked and many messages were striped.
     async fn send_until_striped(&self) {
-        let is_striped = |link: &LinkInfo| link.thread_links == 3 && link.striped_frames > 100;
+        let is_striped =
+            |link: &PeerConnectionInfo| link.thread_links == 3 && link.striped_frames > 100;
         self.send_until("messages are striped", is_striped).await;
     }
 
-    fn link(&self) -> LinkInfo {
+    fn link(&self) -> PeerConnectionInfo {
         self.sender.transport.links().remove(0)
     }
 
@@ -120,7 +121,8 @@ async fn stalled_thread_on_either_side_loses_and_reorders_nothing() {
         // A new link's thread may not carry messages yet, in which case nothing is resent.
         for thread in [0, 1].into_iter().cycle() {
             let before = pair.link();
-            let is_striped = |link: &LinkInfo| link.striped_frames > before.striped_frames + 100;
+            let is_striped =
+                |link: &PeerConnectionInfo| link.striped_frames > before.striped_frames + 100;
             pair.send_until("messages are striped", is_striped).await;
             let resent = pair.link().resent_frames;
             let _stall = pair.threads[side].stall(thread);
@@ -132,7 +134,7 @@ async fn stalled_thread_on_either_side_loses_and_reorders_nothing() {
         }
         // The resumed thread delivers duplicates.
         let striped = pair.link().striped_frames;
-        let goes_on = |link: &LinkInfo| link.striped_frames > striped + 100;
+        let goes_on = |link: &PeerConnectionInfo| link.striped_frames > striped + 100;
         pair.send_until("striping goes on", goes_on).await;
         pair.assert_all_arrive_in_order().await;
     }
@@ -147,7 +149,7 @@ async fn each_main_link_delivers_a_run_without_gaps() {
         for id in [pair.sender.id, pair.receiver.id] {
             closer.transport.close_link(id, "test");
         }
-        let is_new = |link: &LinkInfo| link.link != old;
+        let is_new = |link: &PeerConnectionInfo| link.link != old;
         pair.send_until("the link is replaced", is_new).await;
     }
     pair.send_until_striped().await;
@@ -191,7 +193,7 @@ async fn refused_message_leaves_no_gap() {
 #[tokio::test]
 async fn peer_without_thread_ports_gets_all_on_main_link() {
     let pair = Pair::start(|config| config.threads = None).await;
-    let has_sent_many = |_: &LinkInfo| pair.sent.get() >= 400;
+    let has_sent_many = |_: &PeerConnectionInfo| pair.sent.get() >= 400;
     pair.send_until("many are sent", has_sent_many).await;
     pair.assert_all_arrive_in_order().await;
     let link = pair.link();

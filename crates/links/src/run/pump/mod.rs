@@ -21,7 +21,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-use super::held_bytes::{HeldBytes, LINK_BYTES_MAX, LINK_BYTES_MIN, Room};
+use super::held_bytes::{HeldBytes, LINK_BYTES_MAX, LINK_BYTES_MIN, ReadRoom};
 use super::publish_turns::{PublishTurns, Turn};
 use super::queue_room::Batch;
 use super::subscription::{Retention, Subscription};
@@ -262,8 +262,8 @@ impl Pump {
             if let Some(source) = &mut self.source {
                 let incomplete = self.skipped_size.unwrap_or_else(|| size_to_claim(source));
                 let room = self.held_bytes.poll_room(cx, incomplete);
-                let has_room = room == Room::Available && source.output_len() < LINK_BYTES_MAX;
-                is_ready |= room == Room::TimedOut;
+                let has_room = room == ReadRoom::Available && source.output_len() < LINK_BYTES_MAX;
+                is_ready |= room == ReadRoom::TimedOut;
                 self.throttle.record_reading(has_room);
                 let polled = source.poll_io(cx, has_room || self.skipped_size.is_some());
                 is_ready |= polled

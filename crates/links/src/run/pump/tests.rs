@@ -3,7 +3,7 @@ use crate::client::Connection;
 use crate::definition::AckMode;
 use crate::run::headers;
 use crate::run::held_bytes::tests::{ALLOWANCE_BYTES, NODE_BYTES_MAX, ledger};
-use crate::run::held_bytes::{ALLOWANCE_TIMEOUT, Allowance, HeldBytes, Room};
+use crate::run::held_bytes::{ALLOWANCE_TIMEOUT, HeldBytes, LargeMessageAllowance, ReadRoom};
 use crate::run::publish_turns::{PublishTurns, TURN_BYTES_MIN, TURN_MAX, TURNS_BYTES_MAX};
 use crate::run::subscription::{self, Retention, Subscription, TEST_CONSUMER};
 use crate::status::{End, Failure};
@@ -70,7 +70,7 @@ struct Rig {
     destination: Broker,
     memory: Arc<Ledger>,
     other_links: Charge,
-    allowance: Allowance,
+    allowance: LargeMessageAllowance,
 }
 
 fn unchanged(delivery: Delivery) -> Result<Option<Message>, Failure> {
@@ -85,7 +85,7 @@ impl Rig {
     fn subscribed(ack_mode: AckMode, unroutable: Unroutable, subscription: Subscription) -> Self {
         let [(from, source), (to, destination)] =
             [End::Source, End::Destination].map(Broker::connect);
-        let (memory, allowance) = (ledger(), Allowance::new(true));
+        let (memory, allowance) = (ledger(), LargeMessageAllowance::new(true));
         let mut pump = Pump::new(
             ack_mode,
             unroutable,
@@ -109,7 +109,7 @@ impl Rig {
         self.other_links.set(NODE_BYTES_MAX as u64);
         let mut other = HeldBytes::new(&self.memory, self.allowance.clone());
         let room = poll_fn(|cx| Poll::Ready(other.poll_room(cx, ALLOWANCE_BYTES)));
-        assert_eq!(room.await, Room::Available);
+        assert_eq!(room.await, ReadRoom::Available);
         other
     }
 

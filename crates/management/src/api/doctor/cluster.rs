@@ -251,7 +251,7 @@ fn check_drain(cluster: &Availability, member: &Member, findings: &mut Findings)
 pub(super) mod tests {
     use super::*;
     use warren_model::NodeId;
-    use warren_node::{LinkTraffic, NodeResponses, ReplicaLag};
+    use warren_node::{NodeResponses, PeerTraffic, ReplicaLag};
 
     /// Builds a cluster of running nodes named `node1`, `node2` and so on.
     pub(in super::super) fn running(reports: Vec<NodeInfo>) -> Availability {
@@ -332,9 +332,9 @@ pub(super) mod tests {
     #[test]
     fn missing_link_is_reported_once() {
         let linked_to = |peers: &[&str]| {
-            let links = peers.iter().map(|peer| LinkTraffic {
+            let links = peers.iter().map(|peer| PeerTraffic {
                 peer: (*peer).to_owned(),
-                ..LinkTraffic::default()
+                ..PeerTraffic::default()
             });
             NodeInfo {
                 links: links.collect(),

@@ -167,14 +167,14 @@ pub(super) async fn counts_of(
 
 /// The room of each target, or `None` for a target that displaces nothing.
 #[derive(Default)]
-pub(super) struct Rooms(BTreeMap<QueueRef, Option<Room>>);
+pub(super) struct Rooms(BTreeMap<QueueRef, Option<TargetRoom>>);
 
 impl Rooms {
     /// Counts a message against the room of its target, which is measured on first use.
-    async fn add(&mut self, node: &Node, arrival: &Arrival) -> Result<Option<&Room>, Error> {
+    async fn add(&mut self, node: &Node, arrival: &Arrival) -> Result<Option<&TargetRoom>, Error> {
         let room = match self.0.entry(arrival.target) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(Room::measure(node, arrival.target).await?),
+            Entry::Vacant(new) => new.insert(TargetRoom::measure(node, arrival.target).await?),
         };
         if let Some(room) = room {
             room.add(arrival);
@@ -217,7 +217,7 @@ impl Limits {
 }
 
 /// The room that one target had when it was measured, and the messages counted against it.
-struct Room {
+struct TargetRoom {
     limits: Limits,
     target: BoundedTarget,
     /// The target's delayed messages, until a delayed arrival has to share the room with them.
@@ -225,7 +225,7 @@ struct Room {
     is_draining: bool,
 }
 
-impl Room {
+impl TargetRoom {
     async fn measure(node: &Node, queue: QueueRef) -> Result<Option<Self>, Error> {
         let deadline = Instant::now() + LEADER_WAIT;
         while let Some(limits) = Limits::of(node, queue) {

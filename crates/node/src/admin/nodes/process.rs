@@ -133,7 +133,7 @@ pub struct NodeInfo {
     /// The connections with the most channels, if they have suspiciously many.
     pub crowded_connections: Vec<CrowdedConnection>,
     /// Traffic on each peer link.
-    pub links: Vec<LinkTraffic>,
+    pub links: Vec<PeerTraffic>,
     /// Paths that the process reads and writes.
     pub files: ProcessFiles,
     /// The current log level, unless the node does not control its process's log.
@@ -167,7 +167,7 @@ impl CrowdedConnection {
 /// Traffic on one peer link.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LinkTraffic {
+pub struct PeerTraffic {
     /// The peer's name.
     pub peer: String,
     /// Bytes received from the peer.
@@ -178,7 +178,7 @@ pub struct LinkTraffic {
 
 /// The status of one peer link.
 #[derive(Clone, Debug)]
-pub struct LinkStatus {
+pub struct PeerConnectionStatus {
     /// The peer's name.
     pub peer: String,
     /// Round-trip time.
@@ -205,11 +205,11 @@ pub struct LinkStatus {
 
 impl Admin {
     /// Returns the status of all peer links.
-    pub fn links(&self) -> Vec<LinkStatus> {
+    pub fn links(&self) -> Vec<PeerConnectionStatus> {
         let links = self.cluster.links();
         links
             .into_iter()
-            .map(|link| LinkStatus {
+            .map(|link| PeerConnectionStatus {
                 peer: link.hello.name,
                 rtt: link.rtt,
                 age: link.since.elapsed(),
@@ -225,9 +225,9 @@ impl Admin {
             .collect()
     }
 
-    fn link_traffic(&self) -> Vec<LinkTraffic> {
+    fn link_traffic(&self) -> Vec<PeerTraffic> {
         let links = self.cluster.links();
-        let traffic = links.into_iter().map(|link| LinkTraffic {
+        let traffic = links.into_iter().map(|link| PeerTraffic {
             peer: link.hello.name,
             received_bytes: link.received_bytes,
             sent_bytes: link.sent_bytes,

@@ -14,7 +14,7 @@ mod reader;
 mod room;
 mod sender;
 
-pub(super) use room::Room;
+pub(super) use room::ReplayRoom;
 
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::rpc::AdminRequest;

@@ -43,7 +43,7 @@ pub(super) struct Amount {
 
 /// The room that a node has for a replay. It is the response to [`AdminRequest::ReplayRoom`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(in crate::admin) struct Room {
+pub(in crate::admin) struct ReplayRoom {
     large: Amount,
     small: Amount,
 }
@@ -59,7 +59,7 @@ pub(super) struct RoomLedger {
 pub(super) struct Admissions<'a> {
     ledger: &'a RoomLedger,
     /// The cluster's room, and the completed replays that it is known to reflect.
-    measured: Option<(Room, Amount)>,
+    measured: Option<(ReplayRoom, Amount)>,
     own: Amount,
 }
 
@@ -100,7 +100,7 @@ impl Amount {
     }
 }
 
-impl Room {
+impl ReplayRoom {
     /// Measures this node.
     pub(in crate::admin) fn of_node(alarms: &Alarms) -> Self {
         if alarms.is_withdrawn() {
@@ -169,7 +169,7 @@ impl<'a> Admissions<'a> {
         }
         if self.measured.is_none() && cost != Amount::default() {
             let completed = *self.ledger.completed.lock();
-            self.measured = Some((Room::of_cluster(handles).await, completed));
+            self.measured = Some((ReplayRoom::of_cluster(handles).await, completed));
         }
         self.admit_measured(cost)
     }
@@ -214,7 +214,7 @@ mod tests {
 
     fn round(ledger: &RoomLedger, large: Amount, small: Amount) -> Admissions<'_> {
         let mut admissions = Admissions::new(ledger);
-        admissions.measured = Some((Room { large, small }, *ledger.completed.lock()));
+        admissions.measured = Some((ReplayRoom { large, small }, *ledger.completed.lock()));
         admissions
     }
 

@@ -15,7 +15,7 @@ use warren_model::{NodeId, QueueId, Refusal};
 use warren_session_host::{CONNECTION_CHANNEL, HostReply, QueueSession};
 
 /// A request that completes when several workers have responded.
-pub(super) struct Fence {
+pub(super) struct PendingFence {
     /// The node of each worker that has yet to respond, keyed by request id.
     pub(super) pending: BTreeMap<u64, NodeId>,
     channel: u16,
@@ -87,7 +87,7 @@ impl SessionHost {
         if pending.is_empty() {
             self.reply_through_inbox(channel, id, HostReply::Done);
         } else {
-            self.fences.push(Fence {
+            self.fences.push(PendingFence {
                 pending,
                 channel,
                 id,
@@ -165,7 +165,7 @@ impl SessionHost {
         for fence in &mut self.fences {
             fence.pending.retain(|&id, node| !passed(id, *node));
         }
-        let done: Vec<Fence> = self
+        let done: Vec<PendingFence> = self
             .fences
             .extract_if(.., |f| f.pending.is_empty())
             .collect();

@@ -52,7 +52,7 @@ use crate::publish::Publisher;
 use crate::publish::replies::ReplyAddress;
 use attachment::Attachment;
 use bytes::Bytes;
-use fences::Fence;
+use fences::PendingFence;
 use hashbrown::HashMap;
 use log::ClientLog;
 use retries::Retries;
@@ -170,7 +170,7 @@ pub(super) struct SessionHost {
     held_back: BTreeMap<u64, (ShardId, u64)>,
     /// Id of the fence that closes the connection, while it waits for unfinished work.
     closing_fence: Option<u64>,
-    fences: Vec<Fence>,
+    fences: Vec<PendingFence>,
     last_internal_request: u64,
     /// The command that must follow the session's end, if it has exclusive queues or a client id.
     end_command: Option<warren_model::Command>,

@@ -14,7 +14,7 @@ use crate::connection::ConnectionHandles;
 use crate::connection::identity::ClientIdentity;
 use crate::connection::lease::LeaseWatch;
 use crate::connection::registry::QueueUse;
-use crate::connection::unread::Allowance;
+use crate::connection::unread::StreamAllowance;
 use crate::streams::{StreamAppend, StreamError, StreamSession, super_streams};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -174,7 +174,11 @@ impl StreamHost {
 
     /// Delivers fetched entries until the output has `output_max` bytes. Returns the number of
     /// messages.
-    pub(super) fn deliver(&mut self, session: &mut Session, allowance: Allowance) -> Delivered {
+    pub(super) fn deliver(
+        &mut self,
+        session: &mut Session,
+        allowance: StreamAllowance,
+    ) -> Delivered {
         let has_lease = self.lease.is_held();
         let may_receive = |key| has_lease || !self.memberships.contains_key(&key);
         self.readers

@@ -4,7 +4,7 @@
 //! dropped reads it again once it has credit. Readers take turns, one chunk at a time.
 
 use crate::alarms::Alarms;
-use crate::connection::unread::Allowance;
+use crate::connection::unread::StreamAllowance;
 use crate::reclaim::evictable::Evictable;
 use crate::streams::{StreamBatch, StreamError, StreamSubscription, into_chunks};
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
@@ -128,7 +128,7 @@ impl Readers {
     pub(super) fn deliver(
         &mut self,
         session: &mut Session,
-        (allowance, alarms): (Allowance, &Arc<Alarms>),
+        (allowance, alarms): (StreamAllowance, &Arc<Alarms>),
         may_receive: impl Fn(SubscriptionKey) -> bool,
     ) -> Delivered {
         let (mut delivered, mut skipped) = (Delivered::default(), 0);

@@ -35,7 +35,7 @@ pub(crate) enum Recipient {
 
 /// The amount that a connection may write from streams in one iteration.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Allowance {
+pub(crate) struct StreamAllowance {
     /// No further entry is written once the new output has this size.
     pub(crate) bytes: usize,
     /// A larger entry must wait for a reservation.
@@ -285,11 +285,11 @@ impl UnreadAccount {
 
     /// Returns the allowance for streams, which is `bytes` unless the node is
     /// congested. `is_behind` is whether earlier deliveries wait for the client.
-    pub(crate) fn stream_allowance(&self, is_behind: bool, bytes: usize) -> Allowance {
+    pub(crate) fn stream_allowance(&self, is_behind: bool, bytes: usize) -> StreamAllowance {
         let Usage { used, limit, .. } = self.usage();
         let free = (limit / 2).saturating_sub(used) as usize;
         let reserved = self.reservation(Recipient::Streams).unwrap_or(0) as usize;
-        Allowance {
+        StreamAllowance {
             bytes: match (free, is_behind) {
                 (0, true) => 0,
                 (0, false) => STREAM_PIECE_BYTES,

@@ -19,7 +19,7 @@ mod progress;
 #[cfg(test)]
 mod tests;
 
-pub(super) use account::{Allowance, Recipient, UnreadAccount};
+pub(super) use account::{Recipient, StreamAllowance, UnreadAccount};
 
 use parking_lot::Mutex;
 use std::sync::Arc;

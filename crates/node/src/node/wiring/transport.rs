@@ -23,8 +23,8 @@ use warren_consensus::RollbackStatus;
 use warren_model::NodeId;
 use warren_routing::NodeRecord;
 use warren_transport::{
-    AdmitError, Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState,
-    TrafficClass,
+    AdmitError, Frame, Handler, Hello, MemberClaim, PeerAddress, PeerConnectionId, ReplyTo,
+    ServiceState, TrafficClass,
 };
 
 /// The time after its start within which a node that reaches its cluster has a current table.
@@ -32,7 +32,7 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(10);
 
 /// Why this node refuses links with all peers.
 #[derive(Debug, thiserror::Error)]
-enum LinkRefusal {
+enum PeerRefusal {
     #[error("node {0:?} is fenced; its log has the reason")]
     Fenced(String),
     #[error("the node is stopping")]
@@ -41,11 +41,11 @@ enum LinkRefusal {
 
 impl Handler for NodeCallbacks {
     fn admit(&self, peer: &Hello) -> Result<(), AdmitError> {
-        let node = self.0.upgrade().ok_or(LinkRefusal::Stopping)?;
+        let node = self.0.upgrade().ok_or(PeerRefusal::Stopping)?;
         if node.fence_reason().is_some() {
-            return Err(LinkRefusal::Fenced(node.name().to_owned()).into());
+            return Err(PeerRefusal::Fenced(node.name().to_owned()).into());
         }
-        let metadata = node.cluster.metadata.get().ok_or(LinkRefusal::Stopping)?;
+        let metadata = node.cluster.metadata.get().ok_or(PeerRefusal::Stopping)?;
         Ok(metadata.admit(peer)?)
     }
 
@@ -56,7 +56,7 @@ impl Handler for NodeCallbacks {
     }
 
     fn verify(&self, peer: &Hello, statement: &[u8]) -> Result<(), AdmitError> {
-        let node = self.0.upgrade().ok_or(LinkRefusal::Stopping)?;
+        let node = self.0.upgrade().ok_or(PeerRefusal::Stopping)?;
         node.verify_peer(peer, statement)
     }
 
@@ -151,7 +151,7 @@ impl Handler for NodeCallbacks {
         audit::member_refused(who, address, reason);
     }
 
-    fn link_up(&self, peer: &Hello, _: LinkId) {
+    fn link_up(&self, peer: &Hello, _: PeerConnectionId) {
         if let Some(node) = self.0.upgrade() {
             node.cluster.local.name_in_log(peer.node, &peer.name);
             node.cluster.metadata().on_link_up(peer);
@@ -185,7 +185,7 @@ impl Handler for NodeCallbacks {
         }
     }
 
-    fn link_down(&self, peer: &Hello, _: LinkId) {
+    fn link_down(&self, peer: &Hello, _: PeerConnectionId) {
         let Some(node) = self.0.upgrade() else { return };
         node.cluster.metadata().on_link_down(peer);
         // The peer can no longer report a change of its own that commits late.

@@ -9,7 +9,7 @@ use warren_model::{ConsumerId, mutant};
 
 /// The leader's flow state of one generation of a link.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct Link {
+pub(in crate::queue) struct LinkFlowState {
     pub(super) grant: LinkGrant,
     pub(super) sent: u64,
     timeouts: u64,
@@ -28,7 +28,7 @@ pub(in crate::queue) enum Supply {
     Pending,
 }
 
-impl Link {
+impl LinkFlowState {
     fn is_suspended(&self) -> bool {
         self.grant.is_suspended || self.grant.timeouts < self.timeouts
     }
@@ -54,7 +54,9 @@ impl Consumer {
     }
 
     pub(in crate::queue) fn is_suspended(&self) -> bool {
-        self.link.as_deref().is_some_and(Link::is_suspended)
+        self.link
+            .as_deref()
+            .is_some_and(LinkFlowState::is_suspended)
     }
 
     /// Whether the consumer's unacked messages show that it is the single active consumer. A link
@@ -84,7 +86,8 @@ impl Consumer {
     fn try_report(&mut self, supply: Supply, available: u64, sink: &mut impl EventSink) -> bool {
         let expects_delivery = self.expects_delivery(supply);
         // The session of a disconnected consumer asks again when it reattaches.
-        let is_wanted = |link: &&mut Box<Link>| link.grant.wants_report && !self.disconnected;
+        let is_wanted =
+            |link: &&mut Box<LinkFlowState>| link.grant.wants_report && !self.disconnected;
         let Some(link) = self.link.as_mut().filter(is_wanted) else {
             return true;
         };
@@ -114,9 +117,9 @@ impl Consumers {
     /// Makes the consumer that was just added a link consumer.
     pub(in crate::queue) fn begin_link(&mut self, index: u32, grant: LinkGrant) {
         if let Some(consumer) = self.get_mut(index) {
-            consumer.link = Some(Box::new(Link {
+            consumer.link = Some(Box::new(LinkFlowState {
                 grant,
-                ..Link::default()
+                ..LinkFlowState::default()
             }));
             // The link credit is the client's own limit.
             consumer.default_prefetch = 0;
@@ -185,7 +188,7 @@ impl Consumers {
     }
 
     /// Changes a link, and updates the lists that depend on it.
-    fn change_link(&mut self, index: u32, change: impl FnOnce(&mut Link)) {
+    fn change_link(&mut self, index: u32, change: impl FnOnce(&mut LinkFlowState)) {
         let Some(consumer) = &mut self.list[index as usize] else {
             return;
         };

@@ -8,7 +8,7 @@ use crate::types::keys::MessageKey;
 use std::collections::VecDeque;
 
 #[derive(Debug, Default)]
-pub(super) struct Fence {
+pub(super) struct GroupFence {
     /// The group of each finished message.
     pub(super) keys: Vec<MessageKey>,
     /// The first finished message that the scan has not reached. Its group is unknown.
@@ -19,7 +19,7 @@ pub(super) struct Fence {
     pub(super) has_drops: bool,
 }
 
-impl Fence {
+impl GroupFence {
     pub(super) fn stop_scan_at(&mut self, position: u64) {
         self.scan_end = Some(self.scan_end.map_or(position, |end| end.min(position)));
     }
@@ -37,13 +37,13 @@ impl Fence {
 #[derive(Debug, Default)]
 pub(super) struct Fences {
     /// The fence for the changes that the leader has yet to add to an entry.
-    open: Option<Fence>,
+    open: Option<GroupFence>,
     /// The other fences with the numbers of their entries, oldest first.
-    sealed: VecDeque<(u64, Fence)>,
+    sealed: VecDeque<(u64, GroupFence)>,
 }
 
 impl Fences {
-    pub(super) fn open(&mut self) -> &mut Fence {
+    pub(super) fn open(&mut self) -> &mut GroupFence {
         self.open.get_or_insert_default()
     }
 
@@ -61,7 +61,7 @@ impl Fences {
     }
 
     /// Removes the oldest fence if its entry is `applied` or an earlier one.
-    pub(super) fn pop_applied(&mut self, applied: u64) -> Option<Fence> {
+    pub(super) fn pop_applied(&mut self, applied: u64) -> Option<GroupFence> {
         Some(self.sealed.pop_front_if(|(entry, _)| *entry <= applied)?.1)
     }
 
@@ -82,7 +82,7 @@ impl Fences {
             .all(|fence| fence.scan_end.is_none_or(|end| position < end))
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Fence> {
+    fn iter(&self) -> impl Iterator<Item = &GroupFence> {
         self.sealed.iter().map(|(_, fence)| fence).chain(&self.open)
     }
 }

@@ -37,12 +37,12 @@ mod turn;
 pub(crate) use receiver::Arrival;
 pub(crate) use sender::StripeSender;
 
-use crate::link::Link;
+use crate::link::PeerConnection;
 use crate::link::close::CloseCode;
 use crate::transport::TransportState;
 use crate::{Frame, ShardThreads, TrafficClass};
 use futures::future::join_all;
-use query::{LinkToken, Progress};
+use query::{ConnectionToken, Progress};
 use receiver::StripeReceiver;
 use std::sync::Arc;
 use warren_memory::Pool;
@@ -64,7 +64,7 @@ pub enum Affinity {
 
 impl Affinity {
     /// Returns the index of a carrier that includes the thread. `main` must be striped.
-    fn carrier(self, main: &Link) -> Option<usize> {
+    fn carrier(self, main: &PeerConnection) -> Option<usize> {
         match self {
             Self::Any => None,
             Self::FromThread(index) => Some(index),
@@ -76,7 +76,7 @@ impl Affinity {
 /// The receiving side of striping, which a main link shares with its thread links.
 #[derive(Default)]
 pub(crate) struct Receivers {
-    token: Option<LinkToken>,
+    token: Option<ConnectionToken>,
     classes: [StripeReceiver; STRIPED.len()],
 }
 
@@ -117,8 +117,8 @@ impl Receivers {
 
 /// Prepares a new main link for striping. It sends no numbered messages unless both nodes support
 /// that and have several threads. A single shard thread would only be a narrower bottleneck.
-pub(crate) fn prepare(inner: &TransportState, main: &mut Link) {
-    let token = LinkToken::of(&main.connection);
+pub(crate) fn prepare(inner: &TransportState, main: &mut PeerConnection) {
+    let token = ConnectionToken::of(&main.connection);
     main.stripe_receivers = Arc::new(Receivers {
         token,
         ..Receivers::default()
@@ -136,7 +136,7 @@ fn rounded(bytes: usize) -> usize {
 }
 
 /// Does the main runtime's part of striping for a main link. Never returns.
-pub(crate) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>) -> ! {
+pub(crate) async fn run(inner: &Arc<TransportState>, main: &Arc<PeerConnection>) -> ! {
     let receivers = STRIPED.into_iter().zip(&main.stripe_receivers.classes);
     let receiving = receivers.map(|(class, receiver)| async move {
         let handle = |frame| inner.handler.message(main.hello.node, class, frame);

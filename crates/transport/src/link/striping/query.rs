@@ -1,10 +1,10 @@
 //! Queries, with which a sender learns that a thread link works and which messages the peer has
 //! handled.
 //!
-//! A query is a request on the thread link's control stream. Its head is the [`LinkToken`] and the
+//! A query is a request on the thread link's control stream. Its head is the [`ConnectionToken`] and the
 //! class byte. The reply's head has the fields of [`Progress`], each as a little-endian `u64`.
 
-use crate::link::Link;
+use crate::link::PeerConnection;
 use crate::{Frame, RequestError, TrafficClass};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use tokio::time::Instant;
 /// While a main link is being replaced, one end of a new thread link may attach it to the old link
 /// and the other to the new one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct LinkToken([u8; 16]);
+pub(super) struct ConnectionToken([u8; 16]);
 
-impl LinkToken {
+impl ConnectionToken {
     /// Derives the token from the connection's TLS session.
     pub(super) fn of(main: &quinn::Connection) -> Option<Self> {
         let mut token = [0; 16];
@@ -38,7 +38,7 @@ pub(super) struct Progress {
 
 /// A query that awaits its reply. Dropping it cancels the request.
 pub(super) struct Query {
-    link: Arc<Link>,
+    link: Arc<PeerConnection>,
     id: u64,
     reply: oneshot::Receiver<Result<Frame, RequestError>>,
     sent_at: Instant,
@@ -61,7 +61,11 @@ pub(super) enum QueryState {
 
 impl Query {
     /// Sends a query. Returns `None` if the link is down.
-    pub(super) fn send(link: &Arc<Link>, token: LinkToken, class: TrafficClass) -> Option<Self> {
+    pub(super) fn send(
+        link: &Arc<PeerConnection>,
+        token: ConnectionToken,
+        class: TrafficClass,
+    ) -> Option<Self> {
         let (id, reply) = link
             .request(TrafficClass::Control, encode(token, class))
             .ok()?;
@@ -93,13 +97,16 @@ impl Drop for Query {
     }
 }
 
-fn encode(token: LinkToken, class: TrafficClass) -> Frame {
+fn encode(token: ConnectionToken, class: TrafficClass) -> Frame {
     Frame::from_head([&token.0[..], &[class.byte()]].concat())
 }
 
-pub(super) fn decode(query: &Frame) -> Option<(LinkToken, TrafficClass)> {
+pub(super) fn decode(query: &Frame) -> Option<(ConnectionToken, TrafficClass)> {
     let (token, rest) = query.head.split_first_chunk()?;
-    Some((LinkToken(*token), TrafficClass::from_byte(*rest.first()?)?))
+    Some((
+        ConnectionToken(*token),
+        TrafficClass::from_byte(*rest.first()?)?,
+    ))
 }
 
 pub(super) fn encode_reply(progress: Progress) -> Frame {
@@ -129,7 +136,7 @@ mod tests {
 
     #[test]
     fn only_query_for_own_main_link_and_striped_class_is_answered() {
-        let (own, other) = (LinkToken([1; 16]), LinkToken([2; 16]));
+        let (own, other) = (ConnectionToken([1; 16]), ConnectionToken([2; 16]));
         let receivers = Receivers {
             token: Some(own),
             ..Receivers::default()

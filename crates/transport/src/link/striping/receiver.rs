@@ -19,7 +19,7 @@ const ENTRY_BYTES: usize = 128;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Arrival {
     MainLink,
-    ThreadLink,
+    ThreadConnection,
 }
 
 #[derive(Default)]
@@ -138,7 +138,7 @@ impl State {
     /// Takes the next message, if it has arrived and this kind of thread may handle it.
     fn take_next(&mut self, thread: Arrival) -> Option<Frame> {
         let first = self.waiting.first_entry()?;
-        let may_handle = thread == Arrival::MainLink || first.get().0 == Arrival::ThreadLink;
+        let may_handle = thread == Arrival::MainLink || first.get().0 == Arrival::ThreadConnection;
         if self.is_closed || *first.key() != self.last_handled + 1 || !may_handle {
             return None;
         }
@@ -152,7 +152,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::Arrival::{MainLink, ThreadLink};
+    use super::Arrival::{MainLink, ThreadConnection};
     use super::*;
     use futures::FutureExt;
     use std::cell::RefCell;
@@ -188,7 +188,7 @@ mod tests {
     fn messages_are_handled_once_and_in_order() {
         let fixture = Fixture::default();
         for number in [3, 1, 3, 1, 5, 2, 2, 4, 3] {
-            fixture.receive(number, ThreadLink);
+            fixture.receive(number, ThreadConnection);
         }
         assert_eq!(*fixture.handled.borrow(), [1, 2, 3, 4, 5]);
         assert_eq!(fixture.receiver.state.lock().waiting_bytes, 0);
@@ -199,8 +199,8 @@ mod tests {
     fn message_from_main_link_is_left_to_main_runtime() {
         let fixture = Fixture::default();
         fixture.receive(2, MainLink);
-        fixture.receive(3, ThreadLink);
-        fixture.receive(1, ThreadLink);
+        fixture.receive(3, ThreadConnection);
+        fixture.receive(1, ThreadConnection);
         assert_eq!(*fixture.handled.borrow(), [1]);
         assert!(!fixture.run_main());
         assert_eq!(*fixture.handled.borrow(), [1, 2, 3]);
@@ -219,16 +219,20 @@ mod tests {
     #[test]
     fn close_waits_for_handler_and_ends_its_run() {
         let fixture = Fixture::default();
-        fixture.receive(2, ThreadLink);
+        fixture.receive(2, ThreadConnection);
         let close = RefCell::new(Box::pin(fixture.receiver.close()));
         let is_closed = || close.borrow_mut().as_mut().now_or_never().is_some();
         let handle = |frame| {
             fixture.record(&frame);
             assert!(!is_closed());
         };
-        fixture
-            .receiver
-            .receive(1, Frame::from_head(vec![1]), ThreadLink, 1_000, handle);
+        fixture.receiver.receive(
+            1,
+            Frame::from_head(vec![1]),
+            ThreadConnection,
+            1_000,
+            handle,
+        );
         assert!(is_closed());
         assert_eq!(*fixture.handled.borrow(), [1]);
     }

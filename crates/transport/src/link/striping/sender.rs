@@ -6,7 +6,7 @@
 
 use super::Affinity;
 use super::turn::{Load, Turn, weight};
-use crate::link::Link;
+use crate::link::PeerConnection;
 use crate::{Frame, SendFrameError, TrafficClass};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -42,7 +42,7 @@ struct State {
 #[derive(Default)]
 struct Carrier {
     /// The thread link, while it is known to work.
-    link: Option<Arc<Link>>,
+    link: Option<Arc<PeerConnection>>,
     retained: VecDeque<Retained>,
 }
 
@@ -79,7 +79,11 @@ impl StripeSender {
     }
 
     /// Sends a message on the main link. Its size must be valid, or its number would leave a gap.
-    pub(crate) fn send_on_main(&self, main: &Link, frame: Frame) -> Result<(), SendFrameError> {
+    pub(crate) fn send_on_main(
+        &self,
+        main: &PeerConnection,
+        frame: Frame,
+    ) -> Result<(), SendFrameError> {
         let number = self.state.lock().next_number();
         main.send_numbered(self.class, number, frame)
     }
@@ -87,7 +91,7 @@ impl StripeSender {
     /// Like [`Self::send_on_main`], but uses a thread link if traffic is heavy or frequent.
     pub(crate) fn send(
         &self,
-        main: &Link,
+        main: &PeerConnection,
         frame: Frame,
         affinity: Affinity,
     ) -> Result<(), SendFrameError> {
@@ -132,12 +136,12 @@ impl StripeSender {
     }
 
     /// Lets a carrier take turns.
-    pub(super) fn enable(&self, carrier: usize, link: Arc<Link>) {
+    pub(super) fn enable(&self, carrier: usize, link: Arc<PeerConnection>) {
         self.state.lock().carriers[carrier].link = Some(link);
     }
 
     /// Gives a carrier no more messages, and resends its retained ones on the main link.
-    pub(super) fn disable(&self, carrier: usize, main: &Link) {
+    pub(super) fn disable(&self, carrier: usize, main: &PeerConnection) {
         let retained = {
             let mut state = self.state.lock();
             let retained = std::mem::take(&mut state.carriers[carrier]).retained;
@@ -202,7 +206,7 @@ impl State {
 
     /// Retains a message for the current carrier, and returns its link. Returns `None` if the
     /// message must take the main link.
-    fn retain(&mut self, number: u64, frame: &Frame, now: Instant) -> Option<Arc<Link>> {
+    fn retain(&mut self, number: u64, frame: &Frame, now: Instant) -> Option<Arc<PeerConnection>> {
         let carrier = &mut self.carriers[self.current?];
         let retained_bytes = self.retained_bytes + weight(frame.wire_len());
         let link = carrier

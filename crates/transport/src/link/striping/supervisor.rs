@@ -6,12 +6,12 @@
 //! A thread link fails if a query times out, or if the peer waits for one of its messages and
 //! receives no part of it for the link timeout.
 
-use super::query::{LinkToken, Progress, Query, QueryState};
+use super::query::{ConnectionToken, Progress, Query, QueryState};
 use super::rounded;
 use super::sender::StripeSender;
 use super::timeout::QueryTimeout;
 use crate::TrafficClass;
-use crate::link::{Link, thread_links};
+use crate::link::{PeerConnection, thread_links};
 use crate::transport::TransportState;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,11 @@ const TICK: Duration = Duration::from_millis(10);
 const HOLD_DOWN: Duration = Duration::from_secs(1);
 
 /// Supervises the carriers of `sender` for as long as it is polled.
-pub(super) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>, sender: &StripeSender) {
+pub(super) async fn run(
+    inner: &Arc<TransportState>,
+    main: &Arc<PeerConnection>,
+    sender: &StripeSender,
+) {
     let Some(token) = main.stripe_receivers.token else {
         return;
     };
@@ -51,16 +55,16 @@ pub(super) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>, sender: &
 
 struct Supervisor<'a> {
     inner: &'a Arc<TransportState>,
-    main: &'a Arc<Link>,
+    main: &'a Arc<PeerConnection>,
     sender: &'a StripeSender,
-    token: LinkToken,
+    token: ConnectionToken,
     timeout: QueryTimeout,
 }
 
 struct CarrierHealth {
     index: usize,
     /// The thread link, from its first query until it fails.
-    link: Option<Arc<Link>>,
+    link: Option<Arc<PeerConnection>>,
     query: Option<Query>,
     /// The last reply, and the time at which a reply last differed from its predecessor.
     progress: Progress,
@@ -142,7 +146,8 @@ impl Supervisor<'_> {
         let shard = ShardId(carrier.index as u16);
         // Frames from an earlier failure must not pile up in the send queues.
         let classes = [self.sender.class, TrafficClass::Control];
-        let is_drained = |link: &Arc<Link>| classes.iter().all(|c| link.queued_bytes(*c) == 0);
+        let is_drained =
+            |link: &Arc<PeerConnection>| classes.iter().all(|c| link.queued_bytes(*c) == 0);
         // Requests share the connection of their responses, which then carry QUIC's acknowledgements.
         carrier.link = thread_links::accepted_for_shard(self.inner, self.main, shard)
             .filter(|_| self.sender.class == TrafficClass::Publish)

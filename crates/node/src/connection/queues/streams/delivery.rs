@@ -6,7 +6,7 @@
 use super::task::TaskCommand;
 use super::{BATCH_BYTES_MIN, SessionHost, StreamConsumer};
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
-use crate::connection::unread::Allowance;
+use crate::connection::unread::StreamAllowance;
 use crate::streams::convert::BatchMessages;
 use crate::tasks;
 use warren_amqp091::{Properties, TableBuilder, Value};
@@ -51,7 +51,7 @@ impl SessionHost {
     }
 
     /// Lets the ready consumers deliver until the allowance is used up.
-    fn take_turns(&mut self, session: &mut impl QueueSession, mut allowance: Allowance) {
+    fn take_turns(&mut self, session: &mut impl QueueSession, mut allowance: StreamAllowance) {
         self.serve_parked(session, &mut allowance);
         while allowance.bytes > 0 {
             let streams = &mut self.streams;
@@ -72,7 +72,7 @@ impl SessionHost {
     }
 
     /// Serves the parked links whose sessions have room again, longest waiting first.
-    fn serve_parked(&mut self, session: &mut impl QueueSession, allowance: &mut Allowance) {
+    fn serve_parked(&mut self, session: &mut impl QueueSession, allowance: &mut StreamAllowance) {
         let mut parked = std::mem::take(&mut self.streams.parked);
         parked.retain(|&number| {
             let Some(link) = self.streams.links.get_mut(&number) else {
@@ -108,7 +108,7 @@ impl SessionHost {
         &mut self,
         session: &mut impl QueueSession,
         number: u32,
-        allowance: &mut Allowance,
+        allowance: &mut StreamAllowance,
     ) {
         // The session calls back into this client, so the consumer cannot stay borrowed.
         let Some(mut consumer) = self.streams.consumers.remove(&number) else {
@@ -157,7 +157,7 @@ impl SessionHost {
         session: &mut impl QueueSession,
         number: u32,
         consumer: &mut StreamConsumer,
-        allowance: &mut Allowance,
+        allowance: &mut StreamAllowance,
     ) {
         let may_receive = self.may_receive(session, number, consumer);
         let Some(mut batch) = consumer.batch.take_if(|_| may_receive) else {
@@ -192,7 +192,7 @@ impl SessionHost {
         session: &mut impl QueueSession,
         (number, consumer): (u32, &mut StreamConsumer),
         messages: &mut BatchMessages,
-        allowance: &mut Allowance,
+        allowance: &mut StreamAllowance,
     ) -> u64 {
         let (mut record, mut sections, mut delivered) = (Vec::new(), Vec::new(), 0);
         while self.may_receive(session, number, consumer) {

@@ -12,7 +12,7 @@ mod link;
 mod task;
 
 use super::SessionHost;
-use crate::cluster::inbox::{ReadPermit, StreamEvent};
+use crate::cluster::inbox::{ReadRoom, StreamEvent};
 use crate::connection::registry::QueueUse;
 use crate::reclaim::evictable::Evictable;
 use crate::stats::connection::ConsumerInfo;
@@ -54,7 +54,7 @@ pub(super) struct StreamConsumers {
     waiting: BTreeMap<u32, usize>,
     /// The consumers whose batches have arrived in this iteration. Their permits last until the
     /// batches are delivered or evictable.
-    arrived: Vec<(u32, Option<ReadPermit>)>,
+    arrived: Vec<(u32, Option<ReadRoom>)>,
     /// Scratch space for a delivery's properties.
     properties: Vec<u8>,
 }
