@@ -16,7 +16,8 @@
 //! | `events` | reports for the event exchange | [`Events`], [`Event`] |
 //! | `cluster` | the leader directory, the cluster's time, and messages to nodes and tasks | `Cluster`, `Messenger` |
 //! | `health` | this node's faults, and its reactions to them | [`Health`], `Stance` |
-//! | `auth` | logins, permissions, limits and auditing | [`AccessControl`], `Proposer` |
+//! | `audit`, `proposals` | the audit log, and the path of a change to the routing table | `Proposer` |
+//! | `auth` | logins, permissions and limits | [`AccessControl`] |
 //! | `reclaim` | caches and buffers that give memory back | `Evictable` |
 //! | `alarms` | memory and disk alarms, and the verdict on each write | [`Alarms`] |
 //! | `publish` | routing, batching and confirms | `Publisher` |
@@ -47,6 +48,7 @@
 
 mod admin;
 mod alarms;
+pub mod audit;
 mod auth;
 mod cluster;
 mod config;
@@ -57,6 +59,7 @@ mod links;
 mod local;
 mod node;
 mod placement;
+mod proposals;
 mod publish;
 mod reclaim;
 mod recovery;
@@ -94,6 +97,7 @@ pub use admin::vhosts::VhostTotals;
 pub use alarms::Alarms;
 pub use alarms::status::{DiskAlarmScope, LowResources};
 pub use alarms::vhosts::VhostUsage;
+pub use auth::AccessControl;
 pub use auth::limits::ApiSession;
 pub use auth::login::backends::{LoginError, LoginReport, RenewalError};
 pub use auth::login::counts::{LoginCount, LoginProtocol};
@@ -101,7 +105,6 @@ pub use auth::login::refusal::UserRefusal;
 pub use auth::principal::Principal;
 pub use auth::recovery::RecoverAdministratorError;
 pub use auth::tickets::{Ticket, TicketError};
-pub use auth::{AccessControl, audit};
 pub use cluster::clock::ClockStatus;
 pub use cluster::directory::assignment::{PlannedShard, plan_drain, preferred_leader_among};
 pub use cluster::directory::leader_directory::LeaderDirectory;

@@ -3,13 +3,13 @@
 //! A link reaches this cluster through an ordinary AMQP session on an in-memory pipe, so that its
 //! publishes and deliveries behave like those of any client, and are authorized in the same way.
 
-use crate::auth::audit::Actor;
+use crate::audit::Actor;
 use crate::auth::link_authors::LINK_USER;
 use crate::auth::link_check::LinkCheck;
-use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::connection::ConnectionHandles;
 use crate::connection::amqp091::{self, LinkSession};
 use crate::connection::registry::ConnectionOrigin;
+use crate::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::tasks;
 use crate::worker::{WorkerInboxes, WorkerMessage};
 use futures::future::BoxFuture;

@@ -21,11 +21,10 @@ mod withdrawal;
 use crate::admin::Admin;
 use crate::admin::nodes::certificates::{Certificate, CertificateUse};
 use crate::alarms::Alarms;
+use crate::audit::Actor;
 use crate::auth::AccessControl;
-use crate::auth::audit::Actor;
 use crate::auth::limits::ApiSession;
 use crate::auth::principal::Principal;
-use crate::auth::proposals::Proposer;
 use crate::cluster::Cluster;
 use crate::cluster::clock::ClockStatus;
 use crate::cluster::directory::incarnations::IncarnationTracker;
@@ -39,6 +38,7 @@ use crate::connection::stream::StreamListener;
 use crate::events::Events;
 use crate::health::Health;
 use crate::placement::PlacementView;
+use crate::proposals::Proposer;
 use crate::publish::single::{self, PublishError};
 use crate::publish::{OutgoingMessage, PublishHandles};
 use crate::recovery::RecoveryAction;
@@ -211,7 +211,7 @@ impl Node {
         self.sockets().set_suspended(is_suspended);
         let state = if is_suspended { "suspended" } else { "resumed" };
         tracing::info!(user = actor.user, "client listeners {state}");
-        crate::auth::audit::listeners_set(actor, self.name(), state);
+        crate::audit::listeners_set(actor, self.name(), state);
     }
 
     /// Serves one connection of the stream protocol until it ends.

@@ -16,11 +16,11 @@ pub use settled::{QueueMark, publish_time_max, unfinished_before};
 use crate::admin::Admin;
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::{
     BlockedGroup, BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequestKind,
     QueueResponse,
 };
+use crate::proposals::COMMAND_TIMEOUT;
 use crate::publish::PublishHandles;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 pub(super) use crate::publish::request::{recoveries_of, request_once};

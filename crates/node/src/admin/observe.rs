@@ -4,7 +4,7 @@
 use super::nodes::process::NodeInfo;
 use crate::admin::{Admin, table_diff};
 use crate::alarms::watermarks;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::cluster::rpc::{AdminRequest, NodeResponses};
 use crate::connection::registry::{ConnectionInfo, Registry};
 use crate::placement::refills::Refill;

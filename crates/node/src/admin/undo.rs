@@ -2,7 +2,7 @@
 
 use crate::admin::Admin;
 use crate::admin::queues::reorder::ReorderError;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use std::time::Duration;
 use warren_consensus::ProposeError;
 use warren_model::{Command, CommandOutcome, Definition};

@@ -2,7 +2,7 @@
 
 use crate::alarms::Alarms;
 use crate::alarms::disk::check_disk;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::cluster::rpc::{AdminRequest, WatermarkUpdate};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;

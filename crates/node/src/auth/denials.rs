@@ -7,7 +7,7 @@
 //! Cost: a publish on a cached route increments a counter if any queue was skipped. If auditing is
 //! enabled, a route lookup takes a lock for each skipped queue.
 
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,10 +1,9 @@
-//! Authentication, authorization, connection limits and auditing.
+//! Authentication, authorization and connection limits.
 //!
 //! [`login`] turns credentials into a [`principal`], [`limits`] admits the connection,
-//! [`permissions`] authorizes each access to a resource, and [`audit`] records the results. Sessions
+//! [`permissions`] authorizes each access to a resource, and [`crate::audit`] records the results. Sessions
 //! and the HTTP API use them through [`AccessControl`].
 
-pub mod audit;
 mod decisions;
 pub(crate) mod denials;
 pub(crate) mod limits;
@@ -13,13 +12,12 @@ pub(crate) mod link_check;
 pub(crate) mod login;
 pub(crate) mod permissions;
 pub(crate) mod principal;
-pub(crate) mod proposals;
 pub(crate) mod recovery;
 pub(crate) mod roster;
 pub(crate) mod tickets;
 
 use crate::cluster::Cluster;
-use proposals::Proposer;
+use crate::proposals::Proposer;
 use std::sync::{Arc, OnceLock};
 
 /// A node's logins, tickets and permissions.

@@ -4,8 +4,8 @@
 //! Users are cluster-wide, so this is an ordinary metadata change and needs a quorum. The caller,
 //! which is the server's local socket, is responsible for authorization.
 
+use crate::audit::Actor;
 use crate::auth::AccessControl;
-use crate::auth::audit::Actor;
 use std::time::Duration;
 use warren_consensus::ProposeError;
 use warren_model::{Command, CommandOutcome, Refusal};

@@ -4,8 +4,8 @@
 //! Every node tracks the list, but only the current leader of the metadata group writes records.
 //! Each change therefore appears in one node's audit log.
 
+use crate::audit;
 use crate::auth::AccessControl;
-use crate::auth::audit;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use warren_model::NodeId;

@@ -9,7 +9,7 @@
 //! - [`header`] distinguishes the versions of AMQP, which share their ports.
 //! - [`identity`] has the login, its renewal and expiry, and the connection limits.
 //! - [`topology`] checks permissions and declarations.
-//! - [`queues`] has publishes, requests to queues, consumers and their failover.
+//! - [`host`] has publishes, requests to queues, consumers and their failover.
 //! - [`unread`] bounds the deliveries that clients have not read.
 //! - [`lease`] and [`events`] follow the node's lease and the event exchange's bindings.
 //! - [`registry`] lists the open connections for the admin API, and [`sockets`] limits their number.
@@ -24,10 +24,10 @@ pub(crate) mod amqp10;
 mod driver;
 mod events;
 mod header;
+mod host;
 mod identity;
 mod lease;
 pub(crate) mod mqtt;
-mod queues;
 pub(crate) mod registry;
 pub(crate) mod sockets;
 pub(crate) mod stomp;
@@ -39,9 +39,9 @@ pub(crate) use driver::CLOSE_TIMEOUT;
 
 use crate::alarms::Alarms;
 use crate::auth::AccessControl;
-use crate::auth::proposals::Proposer;
 use crate::cluster::Cluster;
 use crate::cluster::messaging::Messenger;
+use crate::proposals::Proposer;
 use crate::publish::PublishHandles;
 use crate::stats::Counters;
 use crate::streams::Streams;

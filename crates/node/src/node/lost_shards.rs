@@ -5,7 +5,7 @@
 //! [status model](crate::placement::status) shows the shard as lost throughout [`LOST_FOR`].
 
 use super::Node;
-use crate::auth::audit::Actor;
+use crate::audit::Actor;
 use crate::cluster::directory::leaders;
 use crate::placement::status::loss::{NotLost, Remains};
 use crate::placement::status::shard::ShardHealth;

@@ -7,7 +7,7 @@ pub(super) mod routes;
 
 use super::outcomes::ItemOutcome;
 use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, interceptors};
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
 use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, slot_of_queue};

@@ -7,7 +7,7 @@ use super::batches::deadlines::OutcomeUnknown;
 use super::obstacle::RoutingObstacle;
 use super::standalone::{SessionInterrupted, StandalonePublisher};
 use super::{OutgoingMessage, PublishTag, PublishingUser};
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::auth::principal::Principal;
 use crate::publish::PublishHandles;
 use crate::stats::protocol::ClientProtocol;

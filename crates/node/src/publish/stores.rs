@@ -1,8 +1,8 @@
 //! Creates the keyed [stores](Store) of virtual hosts, and writes to them without routing.
 
 use super::{OutgoingMessage, PublishHandles, PublishTag, Publisher};
-use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::cluster::Cluster;
+use crate::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::tasks;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;

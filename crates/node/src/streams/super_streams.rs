@@ -3,9 +3,9 @@
 //! partition of each message.
 
 use crate::alarms::Alarms;
-use crate::auth::audit::Actor;
-use crate::auth::proposals::{COMMAND_TIMEOUT, Proposer, into_refusal_result};
+use crate::audit::Actor;
 use crate::cluster::Cluster;
+use crate::proposals::{COMMAND_TIMEOUT, Proposer, into_refusal_result};
 use std::collections::BTreeSet;
 use warren_amqp091::{OwnedValue, Table as FieldTable, TableBuilder};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};

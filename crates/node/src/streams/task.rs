@@ -5,12 +5,12 @@
 //! has no timer.
 
 use super::{StreamAppend, StreamError, StreamProgress, StreamSession, Streams};
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::{
     QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
 };
+use crate::proposals::COMMAND_TIMEOUT;
 use crate::publish::{PublishTag, Publisher};
 use crate::reclaim::spare::{SpareReview, SpareUse};
 use crate::tasks::SpawnBoxed as _;

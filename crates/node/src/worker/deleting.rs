@@ -2,10 +2,10 @@
 //! them.
 
 use super::{QueueGroup, Worker, WorkerHandles};
-use crate::auth::audit::{Actor, VIA_HTTP};
-use crate::auth::proposals::COMMAND_TIMEOUT;
-use crate::auth::proposals::into_refusal_result;
+use crate::audit::{Actor, VIA_HTTP};
 use crate::cluster::wire::{QueueResponse, ToSession};
+use crate::proposals::COMMAND_TIMEOUT;
+use crate::proposals::into_refusal_result;
 use crate::tasks;
 use futures::FutureExt;
 use futures::future::BoxFuture;

@@ -3,10 +3,10 @@
 use super::shards::persistence::SerialQueue;
 use super::{ShardMessage, WorkerMessage};
 use crate::alarms::Alarms;
-use crate::auth::proposals::Proposer;
 use crate::cluster::Cluster;
 use crate::cluster::directory::leaders::AnnouncedLeader;
 use crate::cluster::messaging::{Messenger, Unreachable};
+use crate::proposals::Proposer;
 use crate::publish::PublishHandles;
 use crate::stats::Counters;
 use crate::streams::chunks::SharedChunks;

@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn only_an_adapter_imports_its_protocol() -> Result<()> {
         let root = tempfile::tempdir()?;
-        for directory in ["amqp091", "queues"] {
+        for directory in ["amqp091", "host"] {
             let directory = root.path().join(CONNECTION).join(directory);
             fs::create_dir_all(&directory)?;
             fs::write(
@@ -89,7 +89,7 @@ mod tests {
         }
         let found = violations(root.path())?;
         assert_eq!(found.len(), 1, "{found:?}");
-        assert!(found[0].contains("queues/mod.rs: imports warren_amqp091_session"));
+        assert!(found[0].contains("host/mod.rs: imports warren_amqp091_session"));
         Ok(())
     }
 

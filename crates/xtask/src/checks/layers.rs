@@ -59,6 +59,8 @@ const CRATES: &[LayeredCrate] = &[
             "events",
             "cluster",
             "health",
+            "audit",
+            "proposals",
             "auth",
             "reclaim",
             "alarms",

@@ -3,8 +3,8 @@
 pub(crate) mod prune;
 
 use crate::admin::Admin;
-use crate::auth::audit::Actor;
-use crate::auth::proposals::Proposer;
+use crate::audit::Actor;
+use crate::proposals::Proposer;
 use std::time::Duration;
 use warren_consensus::ProposeError;
 use warren_model::topology::TopologyChange;

@@ -7,9 +7,9 @@ use crate::admin::Admin;
 use crate::admin::browse::{
     RETRY_DELAY, held_age_min, publish_time_max, recoveries_of, request_once,
 };
-use crate::auth::audit::Actor;
-use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
+use crate::audit::Actor;
 use crate::cluster::wire::{QueueRequestKind, QueueResponse};
+use crate::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -28,7 +28,7 @@ pub use transfer::encode_frame;
 
 use crate::admin::Admin;
 use crate::admin::restore::Pacer;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use bytes::Bytes;
 use sources::Sources;
 use std::sync::Arc;

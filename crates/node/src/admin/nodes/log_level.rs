@@ -1,7 +1,7 @@
 //! Changes the log level of a running node.
 
 use crate::admin::Admin;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::cluster::rpc::AdminRequest;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -7,8 +7,8 @@
 //! A node can be forgotten only while it is down, because a running node would rejoin immediately.
 
 use crate::admin::Admin;
-use crate::auth::audit::Actor;
-use crate::auth::proposals::Proposer;
+use crate::audit::Actor;
+use crate::proposals::Proposer;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::ProposeError;

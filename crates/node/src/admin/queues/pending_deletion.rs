@@ -5,8 +5,8 @@
 
 use crate::admin::Admin;
 use crate::admin::browse::{recoveries_of, request_once};
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::{QueueRequestKind, QueueResponse};
+use crate::proposals::COMMAND_TIMEOUT;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -16,8 +16,8 @@ mod sender;
 
 pub(super) use room::ReplayRoom;
 
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::rpc::AdminRequest;
+use crate::proposals::COMMAND_TIMEOUT;
 use crate::publish::PublishHandles;
 use crate::tasks;
 use reader::HistoryReader;

@@ -4,7 +4,7 @@
 
 use super::{Observation, Sample, TrafficRequest, TrafficResponse};
 use crate::admin::Admin;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::stats::routing::watch::{WatchCursor, WatchPage};
 use crate::stats::traffic::ExchangeAccount;
 use crate::tasks;

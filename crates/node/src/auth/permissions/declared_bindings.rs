@@ -12,7 +12,7 @@
 use super::Access;
 use crate::auth::AccessControl;
 use crate::auth::principal::{Principal, Rights};
-use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::proposals::COMMAND_TIMEOUT;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 use super::Intake;
 use crate::connection::driver::Wakeup;
 use crate::connection::driver::socket::ClientSocket;
-use crate::connection::queues::SessionHost;
+use crate::connection::host::SessionHost;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_admission::Reason;

@@ -9,8 +9,8 @@ pub(super) use protocol::{Intake, QueueProtocol};
 
 use super::driver::socket::{ClientSocket, Heartbeats};
 use super::driver::{Profile, Protocol, Wakeup};
+use super::host::SessionHost;
 use super::identity::ClientIdentity;
-use super::queues::SessionHost;
 use super::registry::{ClientGauges, ConnectionInfo};
 use super::unread::UnreadAccount;
 use crate::cluster::inbox::InboxMessage;

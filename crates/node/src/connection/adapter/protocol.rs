@@ -4,7 +4,7 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::connection::driver::socket::{ClientSocket, Heartbeats};
 use crate::connection::driver::{Profile, Wakeup};
-use crate::connection::queues::SessionHost;
+use crate::connection::host::SessionHost;
 use crate::connection::registry::{ClientGauges, ConnectionInfo};
 use crate::stats::connection::ConnectionStatus;
 use std::task::Context;

@@ -6,7 +6,7 @@
 
 use super::Profile;
 use super::memory::ConnectionMemory;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
 use crate::connection::identity::ClientIdentity;

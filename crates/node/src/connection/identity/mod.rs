@@ -10,7 +10,7 @@ mod tests;
 
 use super::ConnectionHandles;
 use super::topology::own_bindings::OwnBindings;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::auth::limits::{ApiSession, ConnectionLimits, CountedConnection};
 use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;

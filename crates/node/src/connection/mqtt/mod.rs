@@ -10,7 +10,7 @@ use super::ConnectionHandles;
 use super::adapter::{Adapter, Duplex, QueueProtocol};
 use super::driver::socket::Heartbeats;
 use super::driver::{self, Profile, Wakeup};
-use super::queues::SessionHost;
+use super::host::SessionHost;
 use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::Cluster;

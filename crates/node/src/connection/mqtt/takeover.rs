@@ -3,8 +3,8 @@
 //! A client that reconnects at once may have publishes and a DISCONNECT in transit on its old
 //! connection. The successor waits meanwhile, so an idle connection ends at once.
 
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::connection::driver::Wakeup;
+use crate::proposals::COMMAND_TIMEOUT;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@ use super::ConnectionHandles;
 use super::adapter::{Adapter, Duplex, QueueProtocol};
 use super::driver::socket::{Heartbeats, READ_MAX};
 use super::driver::{self, Profile};
-use super::queues::SessionHost;
+use super::host::SessionHost;
 use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin};
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::rpc::ConnectionDetail;

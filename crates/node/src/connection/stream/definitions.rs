@@ -2,10 +2,10 @@
 //! permissions.
 
 use crate::alarms::Alarms;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
-use crate::auth::proposals::{COMMAND_TIMEOUT, Proposer, refusal_for};
+use crate::proposals::{COMMAND_TIMEOUT, Proposer, refusal_for};
 use crate::streams::super_streams::{
     self, PARTITIONS_MAX, SuperStream, SuperStreamError, stream_arguments, stream_declaration,
     stream_deletion,

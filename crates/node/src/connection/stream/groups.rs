@@ -2,7 +2,7 @@
 //! roles from the routing table.
 
 use super::host::{Completion, StreamHost};
-use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
+use crate::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::tasks::SpawnBoxed as _;
 use futures::FutureExt as _;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use super::appends::{AppendResult, Appends};
 use super::definitions::Definitions;
 use super::groups::Membership;
 use super::readers::{Delivered, Fetched, Readers};
-use crate::auth::audit;
+use crate::audit;
 use crate::auth::permissions::Access;
 use crate::connection::ConnectionHandles;
 use crate::connection::identity::ClientIdentity;

@@ -1,9 +1,9 @@
 //! Deletes the exclusive queues of ended sessions and links.
 
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
 use crate::connection::identity::ClientIdentity;
+use crate::proposals::COMMAND_TIMEOUT;
 use crate::tasks::{self, SpawnBoxed as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

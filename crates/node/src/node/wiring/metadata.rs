@@ -316,7 +316,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::proposals::COMMAND_TIMEOUT;
+    use crate::proposals::COMMAND_TIMEOUT;
     use crate::testing::{TestClient, start};
     use std::time::Duration;
     use warren_amqp091::QueueDeclare;

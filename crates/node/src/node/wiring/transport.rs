@@ -3,7 +3,7 @@
 use super::NodeCallbacks;
 use crate::admin::observe;
 use crate::admin::queues::counts;
-use crate::auth::audit;
+use crate::audit;
 use crate::cluster::Loopback;
 use crate::cluster::batch_group::BatchGroup;
 use crate::cluster::directory::leaders::{self, AnnouncedLeader};

@@ -1,10 +1,10 @@
 //! Decides how long a publisher's batches for shards wait for a leader, and for their outcomes.
 
 use super::{ShardBatches, ShardInFlight};
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::Cluster;
 use crate::cluster::wire::ToSession;
 use crate::config::Settings;
+use crate::proposals::COMMAND_TIMEOUT;
 use crate::publish::Publisher;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,8 +1,8 @@
 //! One attempt to publish a batch of wills, and to delete their records.
 
-use crate::auth::audit::Actor;
+use crate::audit::Actor;
 use crate::auth::principal::Principal;
-use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::proposals::COMMAND_TIMEOUT;
 use crate::publish::ordered::{self, OrderedWrite};
 use crate::publish::standalone::StandalonePublisher;
 use crate::publish::{

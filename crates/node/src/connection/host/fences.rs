@@ -3,11 +3,11 @@
 
 use super::stores::reads_deliveries;
 use super::{PendingQueueRequest, SessionHost};
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
     ControlAction, QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
 };
+use crate::proposals::COMMAND_TIMEOUT;
 use crate::tasks;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_amqp091::CONNECTION_FORCED;

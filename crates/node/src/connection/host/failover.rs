@@ -5,9 +5,9 @@
 
 use super::attachment::{ATTACHMENT_SHIFT, Attachment};
 use super::{PendingQueueRequest, ResponseAction, Retries, SessionHost};
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::{QueueRequestKind, UnackedAge};
+use crate::proposals::COMMAND_TIMEOUT;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;

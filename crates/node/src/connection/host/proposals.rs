@@ -6,9 +6,9 @@
 
 use super::SessionHost;
 use crate::alarms::additions::ADMISSION_INTERVAL;
-use crate::auth::proposals::{COMMAND_TIMEOUT, refusal_for};
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::topology::exclusives::InFlightCounter;
+use crate::proposals::{COMMAND_TIMEOUT, refusal_for};
 use crate::tasks;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};

@@ -11,6 +11,7 @@
 
 mod admission;
 mod attachment;
+mod calls;
 mod client_id;
 mod consumers;
 mod credit;
@@ -18,7 +19,6 @@ mod direct_replies;
 mod events;
 mod failover;
 mod fences;
-mod host;
 mod iteration;
 mod link_consumers;
 mod link_credit;

@@ -7,13 +7,13 @@ use super::{
     INTERNAL_REQUEST, PendingGet, PendingQueueRequest, RETRY_DELAY, ResponseAction, Retries,
     SessionHost,
 };
-use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
     Deliveries, QueueRequest, QueueRequestKind, QueueResponse, SettlementItem, ToQueueLeader,
 };
 use crate::connection::unread::Recipient;
+use crate::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::tasks;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;

@@ -2,9 +2,9 @@
 //! the connection has no room.
 
 use super::SessionHost;
-use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::ControlAction;
 use crate::connection::unread::Recipient;
+use crate::proposals::COMMAND_TIMEOUT;
 use tokio::time::Instant;
 use warren_session_host::QueueSession;
 

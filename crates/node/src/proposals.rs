@@ -1,6 +1,6 @@
 //! Proposes routing table changes on behalf of clients and operators, with auditing and metrics.
 
-use crate::auth::audit::{Actor, PendingAudit};
+use crate::audit::{Actor, PendingAudit};
 use crate::cluster::Cluster;
 use crate::cluster::pending_changes::PendingChange;
 use crate::stats::Counters;

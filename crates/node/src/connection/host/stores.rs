@@ -5,7 +5,7 @@
 
 use super::publish::{NO_LEASE, outgoing};
 use super::{ResponseAction, SessionHost};
-use crate::auth::audit;
+use crate::audit;
 use crate::auth::permissions::Access;
 use crate::cluster::wire::{QueueOperation, QueueRequestKind};
 use crate::connection::unread::Recipient;

@@ -4,13 +4,13 @@
 //! it. The new one waits for that in its own routing table, so the two nodes exchange no message.
 
 use super::SessionHost;
-use crate::auth::audit::{self, Actor};
+use crate::audit::{self, Actor};
 use crate::auth::permissions::is_outage;
 use crate::auth::principal::Principal;
-use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
 use crate::connection::topology::exclusives::InFlightCounter;
+use crate::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::publish::wills;
 use crate::tasks;
 use warren_model::command::{Binding, Destination};
