@@ -1,8 +1,9 @@
 """A release's folder, and three nodes on what is in it.
 
 Each folder has the name of a commit of main. It holds `data.tar.xz`, data folders of three nodes that were killed, `stored.json`, what is in them,
-`interface.txt`, what programs may rely on, and the configuration files `node1.toml` to `node3.toml`. From 8b40c5b on,
-`backup.tar.xz` is a backup of the same data. From 40bca2c on, the data has RocksDB table files. `make.py` makes such a folder.
+and the configuration files `node1.toml` to `node3.toml`. The newest has `interface.txt`, what programs may rely on. From 8b40c5b on,
+`backup.tar.xz` is a backup of the same data. From 40bca2c on, the data has RocksDB table files. `make.py` makes such a folder,
+and `make_stops.py` adds the fixtures of `stops.py`.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from targets import HOST, eventually
 FOLDER = Path(__file__).parent
 #: The newest release.
 NEWEST = "1c09d1e"
+RELEASES = sorted(path.parent.name for path in FOLDER.glob("*/stored.json"))
 NODES = ("node1", "node2", "node3")
 
 
