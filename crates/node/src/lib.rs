@@ -6,37 +6,19 @@
 //!
 //! # Structure
 //!
-//! Each module imports only the modules above it in this table.
+//! `warren-node-core` has what all parts of a node share, `warren-node-clients` the client connections,
+//! and `warren-node-shards` the queue workers and the placement of replicas. This crate joins them, and
+//! re-exports what programs need. Each of its modules imports only the modules above it in this table.
 //!
 //! | module | job | main types |
 //! |---|---|---|
-//! | `config`, `spans` | configuration and tracing spans | [`Config`] |
-//! | `local` | this node's identity, runtime and randomness | `LocalNode` |
-//! | `stats` | counters and rates | [`Counters`] |
-//! | `events` | reports for the event exchange | [`Events`], [`Event`] |
-//! | `cluster` | the leader directory, the cluster's time, and messages to nodes and tasks | `Cluster`, `Messenger` |
-//! | `health` | this node's faults, and its reactions to them | [`Health`], `Stance` |
-//! | `audit`, `proposals` | the audit log, and the path of a change to the routing table | `Proposer` |
-//! | `auth` | logins, permissions and limits | [`AccessControl`] |
-//! | `reclaim` | caches and buffers that give memory back | `Evictable` |
-//! | `alarms` | memory and disk alarms, and the verdict on each write | [`Alarms`] |
-//! | `publish` | routing, batching and confirms | `Publisher` |
-//! | `streams` | appending to and reading streams | [`streams::Streams`] |
-//! | `connection` | client connections of all protocols | `Protocol`, `SessionHost` |
-//! | `worker` | the tasks that own queues | `Worker` |
-//! | `placement` | moves of replicas and leadership | `Placer`, [`PlacementView`] |
 //! | `links` | the node's side of shovels and federation | `LinkHost` |
 //! | `admin` | queries and operations for the HTTP API | [`Admin`] |
 //! | `recovery` | recovery from a data rollback or a lost majority | [`RecoveryAction`] |
 //! | `node` | assembly, callbacks and the public API | [`Node`] |
 //!
-//! A subsystem holds handles to the earlier subsystems that it uses, never to [`Node`]. To notify a
-//! later one it defines a trait, such as `Loopback` or `LeadershipObserver`.
-//!
-//! The crate may depend on the protocol, model, host, session, routing, queue, placement, storage,
-//! transport and consensus crates. The caller supplies the storage engine, the UDP network and each
-//! client's byte stream. Time comes from tokio and randomness from one seed, so that a node can be
-//! simulated.
+//! The caller supplies the storage engine, the UDP network and each client's byte stream. Time comes
+//! from tokio and randomness from one seed, so that a node can be simulated.
 //!
 //! # Invariants
 //!
@@ -47,29 +29,16 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod admin;
-mod alarms;
-pub mod audit;
-mod auth;
-mod cluster;
-mod config;
-mod connection;
-mod events;
-mod health;
+pub use warren_node_core::audit;
 mod links;
-mod local;
 mod node;
-mod placement;
-mod proposals;
-mod publish;
-mod reclaim;
 mod recovery;
-pub mod spans;
-mod stats;
-pub mod streams;
-mod tasks;
+pub use warren_node_core::spans;
+pub use warren_node_core::streams;
 #[cfg(test)]
 mod testing;
-mod worker;
+#[cfg(test)]
+mod tests;
 
 pub use admin::Admin;
 pub use admin::apply::prune::{PruneError, QueueUsage};
@@ -94,46 +63,8 @@ pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
 pub use admin::traffic;
 pub use admin::undo::{UndoError, UndoReport};
 pub use admin::vhosts::VhostTotals;
-pub use alarms::Alarms;
-pub use alarms::status::{DiskAlarmScope, LowResources};
-pub use alarms::vhosts::VhostUsage;
-pub use auth::AccessControl;
-pub use auth::limits::ApiSession;
-pub use auth::login::backends::{LoginError, LoginReport, RenewalError};
-pub use auth::login::counts::{LoginCount, LoginProtocol};
-pub use auth::login::refusal::UserRefusal;
-pub use auth::principal::Principal;
-pub use auth::recovery::RecoverAdministratorError;
-pub use auth::tickets::{Ticket, TicketError};
-pub use cluster::clock::ClockStatus;
-pub use cluster::directory::assignment::{PlannedShard, plan_drain, preferred_leader_among};
-pub use cluster::directory::leader_directory::LeaderDirectory;
-pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkUpdate};
-pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
-pub use config::{
-    Config, FirstUser, LogControl, PagingLimits, ProcessFiles, RingConfig, Runtimes, Settings,
-    Stamping, WebSocketPaths,
-};
-pub use connection::registry::{
-    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOrigin, ConnectionOutline,
-    ConsumerOutline, TlsPeer,
-};
-pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
-pub use connection::stream::StreamListener;
-pub use events::{Event, Events};
-pub use health::detect::disk::DiskReport;
-pub use health::{Health, HealthReport};
 pub use node::lost_shards::{LostShardError, RecoveryPlan};
 pub use node::{Node, NodeError, publish};
-pub use placement::PlacementView;
-pub use placement::lag::ReplicaLag;
-pub use placement::moves::ReplicaMove;
-pub use placement::status::loss::{NotLost, Remains};
-pub use placement::status::shard::{ReplicaHealth, ReplicaState, ShardHealth, ShardState};
-pub use placement::status::survey::ShardSurvey;
-pub use placement::stop_turn::StopRefusal;
-pub use publish::OutgoingMessage;
-pub use publish::single::PublishError;
 pub use recovery::RecoveryAction;
 pub use recovery::force_guard::ForceRefusal;
 pub use recovery::peer_access::{PeerAccess, RunningPeer};
@@ -142,28 +73,72 @@ pub use recovery::stored_cluster::{
 };
 pub use recovery::stored_shard::StoredMessage;
 pub use recovery::supervisor::{RecoveryEvent, RecoveryHost};
-pub use stats::Counters;
-pub use stats::connection::{
-    ChannelInfo, ConnectionStatus, ConsumerInfo, StreamConsumerInfo, StreamPublisherInfo,
-};
-pub use stats::connection_filter::{ConnectionFilter, UsedQueues};
-pub use stats::deleted_queues::StuckDeadLetters;
-pub use stats::latency::Latency;
-pub use stats::losses::{Loss, LossKind};
-pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
-pub use stats::protocol::{Carrier, ClientProtocol};
-pub use stats::publish_totals::PublishTotals;
-pub use stats::queue_rows::QueueStats;
-pub use stats::queue_totals::{MessageTotals, NodeQueueTotals};
-pub use stats::repairs::{QuarantinedMessages, RepairReport};
-pub use stats::sessions::{FilterInfo, IncomingLinkInfo, OutgoingLinkInfo, SessionInfo};
-pub use stats::unroutable::UnroutableMessages;
-pub use streams::super_streams;
 pub use warren_amqp091_session::Limits;
 pub use warren_consensus::{
     ElectionLog, LeaseClock, LogPosition, RollbackStatus, ShardStatus, StoredGenerations, WrongName,
 };
 pub use warren_model::command::PasswordHashing;
+pub use warren_node_clients::registry::{
+    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOrigin, ConnectionOutline,
+    ConsumerOutline, TlsPeer,
+};
+pub use warren_node_clients::sockets::{SocketBudget, SocketKind, SocketPermit};
+pub use warren_node_clients::stream::StreamListener;
+pub use warren_node_core::alarms::Alarms;
+pub use warren_node_core::alarms::status::{DiskAlarmScope, LowResources};
+pub use warren_node_core::alarms::vhosts::VhostUsage;
+pub use warren_node_core::auth::AccessControl;
+pub use warren_node_core::auth::limits::ApiSession;
+pub use warren_node_core::auth::login::backends::{LoginError, LoginReport, RenewalError};
+pub use warren_node_core::auth::login::counts::{LoginCount, LoginProtocol};
+pub use warren_node_core::auth::login::refusal::UserRefusal;
+pub use warren_node_core::auth::principal::Principal;
+pub use warren_node_core::auth::recovery::RecoverAdministratorError;
+pub use warren_node_core::auth::tickets::{Ticket, TicketError};
+pub use warren_node_core::cluster::clock::ClockStatus;
+pub use warren_node_core::cluster::directory::assignment::{
+    PlannedShard, plan_drain, preferred_leader_among,
+};
+pub use warren_node_core::cluster::directory::leader_directory::LeaderDirectory;
+pub use warren_node_core::cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkUpdate};
+pub use warren_node_core::cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
+pub use warren_node_core::config::{
+    Config, FirstUser, LogControl, PagingLimits, ProcessFiles, RingConfig, Runtimes, Settings,
+    Stamping, WebSocketPaths,
+};
+pub use warren_node_core::events::{Event, Events};
+pub use warren_node_core::health::detect::disk::DiskReport;
+pub use warren_node_core::health::{Health, HealthReport};
+pub use warren_node_core::publish::OutgoingMessage;
+pub use warren_node_core::publish::single::PublishError;
+pub use warren_node_core::stats::Counters;
+pub use warren_node_core::stats::connection::{
+    ChannelInfo, ConnectionStatus, ConsumerInfo, StreamConsumerInfo, StreamPublisherInfo,
+};
+pub use warren_node_core::stats::connection_filter::{ConnectionFilter, UsedQueues};
+pub use warren_node_core::stats::deleted_queues::StuckDeadLetters;
+pub use warren_node_core::stats::latency::Latency;
+pub use warren_node_core::stats::losses::{Loss, LossKind};
+pub use warren_node_core::stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
+pub use warren_node_core::stats::protocol::{Carrier, ClientProtocol};
+pub use warren_node_core::stats::publish_totals::PublishTotals;
+pub use warren_node_core::stats::queue_rows::QueueStats;
+pub use warren_node_core::stats::queue_totals::{MessageTotals, NodeQueueTotals};
+pub use warren_node_core::stats::repairs::{QuarantinedMessages, RepairReport};
+pub use warren_node_core::stats::sessions::{
+    FilterInfo, IncomingLinkInfo, OutgoingLinkInfo, SessionInfo,
+};
+pub use warren_node_core::stats::unroutable::UnroutableMessages;
+pub use warren_node_core::streams::super_streams;
+pub use warren_node_shards::placement::PlacementView;
+pub use warren_node_shards::placement::lag::ReplicaLag;
+pub use warren_node_shards::placement::moves::ReplicaMove;
+pub use warren_node_shards::placement::status::loss::{NotLost, Remains};
+pub use warren_node_shards::placement::status::shard::{
+    ReplicaHealth, ReplicaState, ShardHealth, ShardState,
+};
+pub use warren_node_shards::placement::status::survey::ShardSurvey;
+pub use warren_node_shards::placement::stop_turn::StopRefusal;
 pub use warren_passwords::{check_argon2id, is_unchosen, verify_password};
 pub use warren_queue::MessageCounts;
 pub use warren_shard_store::{DamagedReplica, ShardLogLimits};

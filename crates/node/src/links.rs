@@ -3,15 +3,6 @@
 //! A link reaches this cluster through an ordinary AMQP session on an in-memory pipe, so that its
 //! publishes and deliveries behave like those of any client, and are authorized in the same way.
 
-use crate::audit::Actor;
-use crate::auth::link_authors::LINK_USER;
-use crate::auth::link_check::LinkCheck;
-use crate::connection::ConnectionHandles;
-use crate::connection::amqp091::{self, LinkSession};
-use crate::connection::registry::ConnectionOrigin;
-use crate::proposals::{COMMAND_TIMEOUT, into_refusal_result};
-use crate::tasks;
-use crate::worker::{WorkerInboxes, WorkerMessage};
 use futures::future::BoxFuture;
 use parking_lot::RecursiveRwLockReadGuard;
 use std::net::Ipv4Addr;
@@ -26,6 +17,15 @@ use warren_memory::Ledger;
 use warren_model::command::QueueLocation;
 use warren_model::link::LinkChange;
 use warren_model::{Command, NodeId, Refusal};
+use warren_node_clients::ConnectionHandles;
+use warren_node_clients::amqp091::{self, LinkSession};
+use warren_node_clients::registry::ConnectionOrigin;
+use warren_node_core::audit::Actor;
+use warren_node_core::auth::link_authors::LINK_USER;
+use warren_node_core::auth::link_check::LinkCheck;
+use warren_node_core::proposals::{COMMAND_TIMEOUT, into_refusal_result};
+use warren_node_core::tasks;
+use warren_node_shards::worker::{WorkerInboxes, WorkerMessage};
 use warren_routing::Table;
 
 /// Buffer size of the pipe in each direction.

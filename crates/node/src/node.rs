@@ -1,11 +1,11 @@
 //! [`Node`], which assembles the subsystems and offers the public API. No subsystem imports it.
 //!
-//! A publish passes from the session through [`crate::publish`], which routes and
+//! A publish passes from the session through [`warren_node_core::publish`], which routes and
 //! batches it, to a worker on the queue leader, locally or over a peer link. For a replicated
 //! queue, the worker first commits it to the shard's log. The worker then sends it to the
 //! consumer's session.
 //!
-//! A declare passes from the session through [`crate::connection`] to `Metadata::propose`.
+//! A declare passes from the session through [`warren_node_clients`] to `Metadata::propose`.
 //! The client gets its reply once every node that may route has applied it.
 
 mod first_start;
@@ -20,33 +20,9 @@ mod withdrawal;
 
 use crate::admin::Admin;
 use crate::admin::nodes::certificates::{Certificate, CertificateUse};
-use crate::alarms::Alarms;
-use crate::audit::Actor;
-use crate::auth::AccessControl;
-use crate::auth::limits::ApiSession;
-use crate::auth::principal::Principal;
-use crate::cluster::Cluster;
-use crate::cluster::clock::ClockStatus;
-use crate::cluster::directory::incarnations::IncarnationTracker;
-use crate::cluster::directory::leader_directory::LeaderDirectory;
-use crate::cluster::messaging::Messenger;
-use crate::config::{Config, Settings};
-use crate::connection::ConnectionHandles;
-use crate::connection::registry::{ConnectionOrigin, Registry};
-use crate::connection::sockets::SocketBudget;
-use crate::connection::stream::StreamListener;
-use crate::events::Events;
-use crate::health::Health;
-use crate::placement::PlacementView;
-use crate::proposals::Proposer;
-use crate::publish::single::{self, PublishError};
-use crate::publish::{OutgoingMessage, PublishHandles};
 use crate::recovery::RecoveryAction;
 use crate::recovery::fence::NodeFence;
 use crate::recovery::supervisor::{self, Faults, RecoveryEvent, RecoveryHost};
-use crate::stats::Counters;
-use crate::streams::super_streams::{self, SuperStream, SuperStreamError};
-use crate::worker::WorkerInboxes;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -56,6 +32,30 @@ use warren_consensus::Shards;
 use warren_consensus::{Metadata, OpenError, ProposeError, Proposed, ShardStatus};
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, NodeId, SessionId, ShardId};
+use warren_node_clients::ConnectionHandles;
+use warren_node_clients::registry::{ConnectionOrigin, Registry};
+use warren_node_clients::sockets::SocketBudget;
+use warren_node_clients::stream::StreamListener;
+use warren_node_core::alarms::Alarms;
+use warren_node_core::audit::Actor;
+use warren_node_core::auth::AccessControl;
+use warren_node_core::auth::limits::ApiSession;
+use warren_node_core::auth::principal::Principal;
+use warren_node_core::cluster::Cluster;
+use warren_node_core::cluster::clock::ClockStatus;
+use warren_node_core::cluster::directory::incarnations::IncarnationTracker;
+use warren_node_core::cluster::directory::leader_directory::LeaderDirectory;
+use warren_node_core::cluster::messaging::Messenger;
+use warren_node_core::config::{Config, Settings};
+use warren_node_core::events::Events;
+use warren_node_core::health::Health;
+use warren_node_core::proposals::Proposer;
+use warren_node_core::publish::single::{self, PublishError};
+use warren_node_core::publish::{OutgoingMessage, PublishHandles};
+use warren_node_core::stats::Counters;
+use warren_node_core::streams::super_streams::{self, SuperStream, SuperStreamError};
+use warren_node_shards::placement::PlacementView;
+use warren_node_shards::worker::WorkerInboxes;
 use warren_routing::Table;
 use warren_storage::Storage;
 use warren_storage::{StorageError, StorageStats};
@@ -160,10 +160,11 @@ impl Node {
         origin: ConnectionOrigin,
     ) {
         let declined =
-            crate::connection::amqp091::serve(self.connections.clone(), stream, origin, None).await;
+            warren_node_clients::amqp091::serve(self.connections.clone(), stream, origin, None)
+                .await;
         if let Some(accepted) = declined {
             // Without the box, every connection's task would have room for the larger session.
-            Box::pin(crate::connection::amqp10::serve(accepted)).await;
+            Box::pin(warren_node_clients::amqp10::serve(accepted)).await;
         }
     }
 
@@ -182,7 +183,7 @@ impl Node {
             tls: None,
         };
         let handles = self.connections.clone();
-        crate::connection::amqp091::serve_api(handles, stream, origin, operator, kind).await;
+        warren_node_clients::amqp091::serve_api(handles, stream, origin, operator, kind).await;
     }
 
     /// Returns the protocol and address of each listener that the node's record in the routing table lacks.
@@ -201,9 +202,9 @@ impl Node {
         self: Arc<Self>,
         stream: S,
         origin: ConnectionOrigin,
-        carrier: crate::stats::protocol::Carrier,
+        carrier: warren_node_core::stats::protocol::Carrier,
     ) {
-        crate::connection::mqtt::serve(self.connections.clone(), stream, origin, carrier).await;
+        warren_node_clients::mqtt::serve(self.connections.clone(), stream, origin, carrier).await;
     }
 
     /// Makes this node refuse new messaging clients, at most until it restarts, or accept them.
@@ -211,7 +212,7 @@ impl Node {
         self.sockets().set_suspended(is_suspended);
         let state = if is_suspended { "suspended" } else { "resumed" };
         tracing::info!(user = actor.user, "client listeners {state}");
-        crate::audit::listeners_set(actor, self.name(), state);
+        warren_node_core::audit::listeners_set(actor, self.name(), state);
     }
 
     /// Serves one connection of the stream protocol until it ends.
@@ -221,7 +222,8 @@ impl Node {
         origin: ConnectionOrigin,
         listener: &StreamListener,
     ) {
-        crate::connection::stream::serve(self.connections.clone(), stream, origin, listener).await;
+        warren_node_clients::stream::serve(self.connections.clone(), stream, origin, listener)
+            .await;
     }
 
     /// Serves one STOMP connection until it ends.
@@ -229,9 +231,9 @@ impl Node {
         self: Arc<Self>,
         stream: S,
         origin: ConnectionOrigin,
-        carrier: crate::stats::protocol::Carrier,
+        carrier: warren_node_core::stats::protocol::Carrier,
     ) {
-        crate::connection::stomp::serve(self.connections.clone(), stream, origin, carrier).await;
+        warren_node_clients::stomp::serve(self.connections.clone(), stream, origin, carrier).await;
     }
 
     /// Creates a super stream's exchange, partitions and bindings, or none of them. The caller
@@ -255,7 +257,7 @@ impl Node {
     }
 
     /// Returns the interface to the cluster's streams.
-    pub fn streams(&self) -> &Arc<crate::streams::Streams> {
+    pub fn streams(&self) -> &Arc<warren_node_core::streams::Streams> {
         &self.connections.streams
     }
 
@@ -387,7 +389,7 @@ impl Node {
 
     /// Returns the RabbitMQ version whose behaviour clients can rely on.
     pub fn compatible_version(&self) -> String {
-        crate::cluster::COMPATIBLE_VERSION.to_owned()
+        warren_node_core::cluster::COMPATIBLE_VERSION.to_owned()
     }
 
     /// Returns the leaders of queues and shards for `table`, which the caller has locked.

@@ -29,10 +29,6 @@ mod survivor_ranking;
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::rpc::AdminRequest;
-use crate::local::store_incarnation;
-use crate::placement::PlacementView;
-use crate::placement::quorum_critical::{QuorumReport, peers_have_quorums};
 use futures::future::join_all;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -40,6 +36,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use warren_consensus::RollbackStatus;
 use warren_model::Incarnation;
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_core::local::store_incarnation;
+use warren_node_shards::placement::PlacementView;
+use warren_node_shards::placement::quorum_critical::{QuorumReport, peers_have_quorums};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,13 +92,13 @@ pub(crate) async fn watch_for_rollback(
     }
     let (mut needed_since, mut logged_remedy) = (None, false);
     while !placement.cluster.local.is_stopping() {
-        match placement.query_dependence().await {
+        match query_dependence(&placement).await {
             Dependence::None if placement.intact_copies().await.cover_node() => {
                 return set_action(quarantine);
             }
             Dependence::Permanent if !placement.cluster.metadata().has_diverged() => {
                 let since = *needed_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= NEEDED_FOR && placement.accept_loss().await {
+                if since.elapsed() >= NEEDED_FOR && accept_loss(&placement).await {
                     return set_action(RecoveryAction::Restart);
                 }
             }
@@ -127,59 +127,57 @@ enum Dependence {
     SoleVoter,
 }
 
-impl PlacementView {
-    async fn query_dependence(&self) -> Dependence {
-        let until = Instant::now() + RESPONSE_TIMEOUT;
-        let request = &AdminRequest::QuorumWithout {
-            node: self.cluster.id().0,
-        };
-        // Query every linked node, because the local routing table was rolled back too.
-        let pending = self
-            .cluster
-            .linked_peers()
-            .into_iter()
-            .map(|node| async move {
-                let report: Option<QuorumReport> =
-                    self.cluster.admin_request(node, request, until).await;
-                Some((node, report?))
-            });
-        let reports = Vec::from_iter(join_all(pending).await.into_iter().flatten());
-        let all_reports = || reports.iter().map(|(_, report)| report);
-        let peer_routes = all_reports().any(|report| report.may_route);
-        // A sole voter that does not route is this node. It would be elected with its older log, and
-        // overwrite committed entries on the learners.
-        let has_voting_peer =
-            |report: &QuorumReport| report.voters == 2 || report.voters == 1 && peer_routes;
-        if peers_have_quorums(&reports) {
-            Dependence::None
-        } else if all_reports().next().is_some() && all_reports().all(has_voting_peer) {
-            Dependence::Permanent
-        } else if all_reports().any(|report| report.voters == 1) && !peer_routes {
-            Dependence::SoleVoter
-        } else {
-            Dependence::Temporary
-        }
+async fn query_dependence(placement: &PlacementView) -> Dependence {
+    let until = Instant::now() + RESPONSE_TIMEOUT;
+    let request = &AdminRequest::QuorumWithout {
+        node: placement.cluster.id().0,
+    };
+    // Query every linked node, because the local routing table was rolled back too.
+    let pending = placement
+        .cluster
+        .linked_peers()
+        .into_iter()
+        .map(|node| async move {
+            let report: Option<QuorumReport> =
+                placement.cluster.admin_request(node, request, until).await;
+            Some((node, report?))
+        });
+    let reports = Vec::from_iter(join_all(pending).await.into_iter().flatten());
+    let all_reports = || reports.iter().map(|(_, report)| report);
+    let peer_routes = all_reports().any(|report| report.may_route);
+    // A sole voter that does not route is this node. It would be elected with its older log, and
+    // overwrite committed entries on the learners.
+    let has_voting_peer =
+        |report: &QuorumReport| report.voters == 2 || report.voters == 1 && peer_routes;
+    if peers_have_quorums(&reports) {
+        Dependence::None
+    } else if all_reports().next().is_some() && all_reports().all(has_voting_peer) {
+        Dependence::Permanent
+    } else if all_reports().any(|report| report.voters == 1) && !peer_routes {
+        Dependence::SoleVoter
+    } else {
+        Dependence::Temporary
     }
+}
 
-    /// Lets this node participate with its older data from its next start. Returns false if the
-    /// decision cannot be persisted.
-    async fn accept_loss(&self) -> bool {
-        tracing::error!(
-            "rejoining with rolled-back data: the peers have no quorum without this node, and hold all confirmed data"
-        );
-        let accepted = async {
-            let lost = self.cluster.metadata().accept_loss().await?;
-            // The next start must use an incarnation later than any used before.
-            let last = self
-                .cluster
-                .incarnation()
-                .max(lost.unwrap_or(Incarnation(0)));
-            store_incarnation(&*self.storage, last)
-        };
-        let accepted = accepted.await;
-        if let Err(error) = &accepted {
-            tracing::error!(%error, "failed to persist the decision to rejoin with rolled-back data");
-        }
-        accepted.is_ok()
+/// Lets this node participate with its older data from its next start. Returns false if the
+/// decision cannot be persisted.
+async fn accept_loss(placement: &PlacementView) -> bool {
+    tracing::error!(
+        "rejoining with rolled-back data: the peers have no quorum without this node, and hold all confirmed data"
+    );
+    let accepted = async {
+        let lost = placement.cluster.metadata().accept_loss().await?;
+        // The next start must use an incarnation later than any used before.
+        let last = placement
+            .cluster
+            .incarnation()
+            .max(lost.unwrap_or(Incarnation(0)));
+        store_incarnation(&*placement.storage, last)
+    };
+    let accepted = accepted.await;
+    if let Err(error) = &accepted {
+        tracing::error!(%error, "failed to persist the decision to rejoin with rolled-back data");
     }
+    accepted.is_ok()
 }

@@ -1,6 +1,5 @@
 //! Test support: an in-process single-node cluster and a minimal AMQP client.
 
-use crate::config::{Config, ProcessFiles, Settings};
 use crate::node::Node;
 use bytes::BytesMut;
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use warren_amqp091_client::{
 };
 use warren_certificates::EphemeralCa;
 use warren_model::FeatureLevel;
+use warren_node_core::config::{Config, ProcessFiles, Settings};
 use warren_storage::memory::Disk;
 use warren_transport::{PeerAddress, Tls, TokioNetwork};
 

@@ -69,7 +69,7 @@ use warren_queue::shard::ShardState;
 use warren_storage::{ChunkId, Space, StateStore, StorageError, StorageLocation};
 
 /// The target of this crate's log events, which a filter for `warren_node` must select.
-const LOG_TARGET: &str = "warren_node::worker::store";
+const LOG_TARGET: &str = "warren_node_shards::worker::store";
 
 /// The low bits of a chunk's number, which name its file. The bits above them are 0 for a file of
 /// the catalog's own generation, and otherwise one more than the generation that wrote the file.

@@ -14,16 +14,6 @@ pub(super) use settled::held_age_min;
 pub use settled::{QueueMark, publish_time_max, unfinished_before};
 
 use crate::admin::Admin;
-use crate::auth::permissions::Access;
-use crate::auth::principal::Principal;
-use crate::cluster::wire::{
-    BlockedGroup, BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequestKind,
-    QueueResponse,
-};
-use crate::proposals::COMMAND_TIMEOUT;
-use crate::publish::PublishHandles;
-use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
-pub(super) use crate::publish::request::{recoveries_of, request_once};
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +25,16 @@ use warren_admission::Writer;
 use warren_model::metadata::{RecordMetadata, forbid_displacement};
 use warren_model::queue_settings::Overflow;
 use warren_model::{QueueRef, Refusal};
+use warren_node_core::auth::permissions::Access;
+use warren_node_core::auth::principal::Principal;
+use warren_node_core::cluster::wire::{
+    BlockedGroup, BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequestKind,
+    QueueResponse,
+};
+use warren_node_core::proposals::COMMAND_TIMEOUT;
+use warren_node_core::publish::PublishHandles;
+use warren_node_core::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
+pub(super) use warren_node_core::publish::request::{recoveries_of, request_once};
 use warren_queue::protocol::search::ScanOrder;
 
 /// Delay between attempts to reach a queue's leader.

@@ -3,17 +3,17 @@
 //! Each node applies the request's filter, so the cost follows the selected connections.
 
 use crate::admin::Admin;
-use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
-use crate::connection::registry::{
-    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOutline,
-};
-use crate::stats::connection_filter::{ConnectionFilter, UsedQueues};
-use crate::stats::protocol::ClientProtocol;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, SessionId};
+use warren_node_clients::registry::{
+    ClientGauges, ConnectionCounts, ConnectionInfo, ConnectionOutline,
+};
+use warren_node_core::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
+use warren_node_core::stats::connection_filter::{ConnectionFilter, UsedQueues};
+use warren_node_core::stats::protocol::ClientProtocol;
 
 /// Maximum connections per response.
 const CONNECTIONS_PER_PAGE: usize = 1000;

@@ -1,12 +1,12 @@
 //! Collects the status of shovels and federation links from all nodes, and restarts links.
 
 use crate::admin::Admin;
-use crate::cluster::rpc::AdminRequest;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_links::{LinkId, Report, Supervisor};
 use warren_model::NodeId;
+use warren_node_core::cluster::rpc::AdminRequest;
 
 /// Maximum reports per response.
 pub(super) const REPORTS_PER_PAGE: usize = 1000;

@@ -4,12 +4,12 @@
 //! [`Admin::local_backlogs`], and reads only those.
 
 use crate::admin::Admin;
-use crate::stats::meter::MessageStats;
-use crate::stats::queue_rows::QueueStats;
-use crate::worker::queue_reports::{group_reports, local_report};
 use std::collections::BTreeMap;
 use warren_model::QueueId;
 use warren_model::command::QueueLocation;
+use warren_node_core::stats::meter::MessageStats;
+use warren_node_core::stats::queue_rows::QueueStats;
+use warren_node_shards::worker::queue_reports::{group_reports, local_report};
 use warren_queue::MessageCounts;
 use warren_queue::stats::QueueSelection;
 

@@ -1,6 +1,6 @@
 //! Admin queries and operations, used by the HTTP API.
 //!
-//! Sessions and workers update [`crate::stats`] as they run. [`observe`] and [`queues::counts`]
+//! Sessions and workers update [`warren_node_core::stats`] as they run. [`observe`] and [`queues::counts`]
 //! collect data from all nodes on demand, and [`history`] does so periodically.
 
 pub(crate) mod apply;
@@ -22,20 +22,20 @@ pub(crate) mod undo;
 pub(crate) mod vhost_bytes;
 pub(crate) mod vhosts;
 
-use crate::alarms::Alarms;
-use crate::auth::AccessControl;
-use crate::cluster::Cluster;
-use crate::connection::registry::Registry;
-use crate::placement::PlacementView;
-use crate::publish::PublishHandles;
-use crate::stats::Counters;
-use crate::worker::WorkerInboxes;
 use history::History;
 use nodes::certificates::Certificate;
 use nodes::integrity::IntegrityFindings;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use warren_consensus::Shards;
+use warren_node_clients::registry::Registry;
+use warren_node_core::alarms::Alarms;
+use warren_node_core::auth::AccessControl;
+use warren_node_core::cluster::Cluster;
+use warren_node_core::publish::PublishHandles;
+use warren_node_core::stats::Counters;
+use warren_node_shards::placement::PlacementView;
+use warren_node_shards::worker::WorkerInboxes;
 use warren_storage::Storage;
 
 /// Admin queries about a node and its cluster.

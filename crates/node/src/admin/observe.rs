@@ -3,13 +3,6 @@
 
 use super::nodes::process::NodeInfo;
 use crate::admin::{Admin, table_diff};
-use crate::alarms::watermarks;
-use crate::audit::{self, Actor};
-use crate::cluster::rpc::{AdminRequest, NodeResponses};
-use crate::connection::registry::{ConnectionInfo, Registry};
-use crate::placement::refills::Refill;
-use crate::stats::meter::{MessageStats, add_stats};
-use crate::tasks::SpawnBoxed as _;
 use bytes::Bytes;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -18,6 +11,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{Incarnation, NodeId, ShardId};
+use warren_node_clients::registry::{ConnectionInfo, Registry};
+use warren_node_core::alarms::watermarks;
+use warren_node_core::audit::{self, Actor};
+use warren_node_core::cluster::rpc::{AdminRequest, NodeResponses};
+use warren_node_core::stats::meter::{MessageStats, add_stats};
+use warren_node_core::tasks::SpawnBoxed as _;
+use warren_node_shards::placement::refills::Refill;
 use warren_routing::Table;
 use warren_transport::{Frame, ReplyTo};
 
@@ -331,7 +331,7 @@ pub(crate) async fn execute_request(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::rpc::ConnectionDetail;
+    use warren_node_core::cluster::rpc::ConnectionDetail;
 
     #[test]
     fn unknown_fields_are_ignored_and_unknown_requests_rejected() {

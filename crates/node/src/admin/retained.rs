@@ -5,18 +5,18 @@
 
 use super::Admin;
 use super::browse::{QueueOperationError, execute};
-use crate::auth::permissions::Access;
-use crate::auth::principal::Principal;
-use crate::cluster::wire::{QueueOperation, QueueResponse};
-use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
-use crate::publish::{PublishHandles, stores};
-use crate::worker::WorkerMessage;
 use futures::future::join_all;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use warren_model::message::{Message, Native};
 use warren_model::mqtt::{Store, topic};
 use warren_model::{QueueRef, Refusal};
+use warren_node_core::auth::permissions::Access;
+use warren_node_core::auth::principal::Principal;
+use warren_node_core::cluster::wire::{QueueOperation, QueueResponse};
+use warren_node_core::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
+use warren_node_core::publish::{PublishHandles, stores};
+use warren_node_shards::worker::WorkerMessage;
 use warren_queue::protocol::store::{StorePage, StoreRead};
 
 /// The size of some stores.

@@ -13,7 +13,6 @@
 //! [`DIFFERENCES_MAX`] differences are described.
 
 use crate::admin::Admin;
-use crate::cluster::rpc::AdminRequest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_model::NodeId;
+use warren_node_core::cluster::rpc::AdminRequest;
 use warren_routing::{Table, describe_record};
 
 /// Number of buckets into which records are divided by hash.

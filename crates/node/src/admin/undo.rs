@@ -2,10 +2,10 @@
 
 use crate::admin::Admin;
 use crate::admin::queues::reorder::ReorderError;
-use crate::audit::{self, Actor};
 use std::time::Duration;
 use warren_consensus::ProposeError;
 use warren_model::{Command, CommandOutcome, Definition};
+use warren_node_core::audit::{self, Actor};
 use warren_routing::changes::{ChangeError, UndoPlan};
 
 /// An undo can be as large as an import.

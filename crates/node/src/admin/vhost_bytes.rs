@@ -7,8 +7,6 @@
 //! Cost: nothing without such a limit. Otherwise a visit of the active queues and a request to each peer.
 
 use super::Admin;
-use crate::cluster::rpc::AdminRequest;
-use crate::worker::queue_reports::group_reports;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -17,6 +15,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use warren_model::command::VhostLimit;
 use warren_model::{NodeId, ShardId};
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_shards::worker::queue_reports::group_reports;
 use warren_queue::stats::QueueSelection;
 
 const INTERVAL: Duration = Duration::from_secs(1);

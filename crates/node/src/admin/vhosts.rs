@@ -2,12 +2,12 @@
 //! response depends on the number of virtual hosts and not on the number of queues.
 
 use crate::admin::Admin;
-use crate::cluster::rpc::{AdminRequest, NodeResponses};
-use crate::stats::meter::{CountAndRate, MessageStats, add_stats};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_node_core::cluster::rpc::{AdminRequest, NodeResponses};
+use warren_node_core::stats::meter::{CountAndRate, MessageStats, add_stats};
 
 /// Sums over the queues and open connections of a virtual host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

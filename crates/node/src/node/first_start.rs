@@ -2,13 +2,13 @@
 //! first user and virtual host.
 
 use super::NodeError;
-use crate::config::FirstUser;
-use crate::local::store_incarnation;
 use rand::Rng;
 use rand::rngs::StdRng;
 use warren_consensus::DataGenerations;
 use warren_model::command::{PasswordHashing, Permission, User};
 use warren_model::{Command, Incarnation, NodeId, mutant};
+use warren_node_core::config::FirstUser;
+use warren_node_core::local::store_incarnation;
 use warren_passwords::{UNCHOSEN_SALT, generate_salt, hash_password};
 use warren_routing::Table;
 use warren_storage::{Space, StorageError, StorageLocation, Write};

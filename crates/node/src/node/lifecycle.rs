@@ -1,16 +1,8 @@
 //! Ends a node's incarnation: at shutdown, or when the cluster has marked the node down.
 
 use super::Node;
-use crate::cluster::inbox::InboxMessage;
-use crate::cluster::messaging::CUT_OFF_REASON;
-use crate::connection::CLOSE_TIMEOUT;
-use crate::events::Report;
-use crate::local::store_incarnation;
-use crate::placement::hand_over::transfer_all_shards;
 use crate::recovery::fence::FenceCause;
 use crate::recovery::{RecoveryAction, fence};
-use crate::tasks::SpawnBoxed as _;
-use crate::worker::WorkerMessage;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -19,6 +11,14 @@ use std::time::Duration;
 use tokio::sync::{RwLockWriteGuard, oneshot};
 use tokio::time::Instant;
 use warren_model::{Command, Incarnation};
+use warren_node_clients::CLOSE_TIMEOUT;
+use warren_node_core::cluster::inbox::InboxMessage;
+use warren_node_core::cluster::messaging::CUT_OFF_REASON;
+use warren_node_core::events::Report;
+use warren_node_core::local::store_incarnation;
+use warren_node_core::tasks::SpawnBoxed as _;
+use warren_node_shards::placement::hand_over::transfer_all_shards;
+use warren_node_shards::worker::WorkerMessage;
 use warren_queue::discard::DiscardReason;
 use warren_routing::Table;
 use warren_storage::StorageError;

@@ -2,18 +2,18 @@
 //! survivor, and retiring it.
 //!
 //! Both may destroy messages, so both first ask all reachable nodes, and proceed only if the
-//! [status model](crate::placement::status) shows the shard as lost throughout [`LOST_FOR`].
+//! [status model](warren_node_shards::placement::status) shows the shard as lost throughout [`LOST_FOR`].
 
 use super::Node;
-use crate::audit::Actor;
-use crate::cluster::directory::leaders;
-use crate::placement::status::loss::{NotLost, Remains};
-use crate::placement::status::shard::ShardHealth;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{LogPosition, ProposeError};
 use warren_model::ring::{RecoveryEpoch, RingCommand};
 use warren_model::{Command, NodeId, Refusal, ShardId};
+use warren_node_core::audit::Actor;
+use warren_node_core::cluster::directory::leaders;
+use warren_node_shards::placement::status::loss::{NotLost, Remains};
+use warren_node_shards::placement::status::shard::ShardHealth;
 
 /// How long a shard must stay lost. The reports of one survey are not simultaneous, and an election
 /// takes less than this.

@@ -99,8 +99,8 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::messaging::LAG_REASON;
     use crate::testing::{self, TEST_TIMEOUT};
+    use warren_node_core::cluster::messaging::LAG_REASON;
 
     #[tokio::test]
     async fn node_with_lease_is_unhealthy_until_its_withdrawal_ends() {

@@ -8,43 +8,11 @@ use super::{Node, NodeError};
 use crate::admin::Admin;
 use crate::admin::history::History;
 use crate::admin::vhost_bytes::{VhostBytes, watch_vhost_bytes};
-use crate::alarms::Alarms;
-use crate::alarms::disk::watch_disk;
-use crate::auth::AccessControl;
-use crate::auth::limits::broadcast_usage;
-use crate::auth::roster::Roster;
-use crate::cluster::batch_group::locate_batches;
-use crate::cluster::clock::comparison::compare_clocks;
-use crate::cluster::directory::assignment::AssignmentCache;
-use crate::cluster::messaging::Messenger;
-use crate::cluster::round_trips::watch_round_trips;
-use crate::cluster::{Cluster, LINK_VERSION};
-use crate::config::{Config, Runtimes};
-use crate::connection::ConnectionHandles;
-use crate::connection::registry::Registry;
-use crate::health::{Health, HealthHandles};
 use crate::links::LinkHost;
-use crate::local::{LocalNode, random_bytes};
-use crate::placement::PlacementView;
-use crate::placement::placer::Placer;
-use crate::placement::planner::warn_of_ignored_settings;
-use crate::placement::quorum_log::log_quorum_changes;
-use crate::proposals::Proposer;
-use crate::publish::PublishHandles;
-use crate::publish::batches::unreachable_peers::watch_unreachable_peers;
-use crate::publish::events::publish_events;
-use crate::publish::replies::Recipients;
-use crate::reclaim::body_cache::maintain_body_cache;
 use crate::recovery::fence::NodeFence;
 use crate::recovery::log_repair::repair_logs;
 use crate::recovery::quarantine_guard::resolve_deadlocks;
 use crate::recovery::shard_comparison::compare_shards;
-use crate::stats::Counters;
-use crate::streams::Streams;
-use crate::tasks::{self, SpawnBoxed as _};
-use crate::worker::{
-    Worker, WorkerHandles, WorkerInboxes, enforce_key_budget, reclaim_when_scarce,
-};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -58,6 +26,38 @@ use warren_consensus::{
     has_stored_cluster,
 };
 use warren_model::command::PasswordHashing;
+use warren_node_clients::ConnectionHandles;
+use warren_node_clients::registry::Registry;
+use warren_node_core::alarms::Alarms;
+use warren_node_core::alarms::disk::watch_disk;
+use warren_node_core::auth::AccessControl;
+use warren_node_core::auth::limits::broadcast_usage;
+use warren_node_core::auth::roster::Roster;
+use warren_node_core::cluster::batch_group::locate_batches;
+use warren_node_core::cluster::clock::comparison::compare_clocks;
+use warren_node_core::cluster::directory::assignment::AssignmentCache;
+use warren_node_core::cluster::messaging::Messenger;
+use warren_node_core::cluster::round_trips::watch_round_trips;
+use warren_node_core::cluster::{Cluster, LINK_VERSION};
+use warren_node_core::config::{Config, Runtimes};
+use warren_node_core::health::{Health, HealthHandles};
+use warren_node_core::local::{LocalNode, random_bytes};
+use warren_node_core::proposals::Proposer;
+use warren_node_core::publish::PublishHandles;
+use warren_node_core::publish::batches::unreachable_peers::watch_unreachable_peers;
+use warren_node_core::publish::events::publish_events;
+use warren_node_core::publish::replies::Recipients;
+use warren_node_core::reclaim::body_cache::maintain_body_cache;
+use warren_node_core::stats::Counters;
+use warren_node_core::streams::Streams;
+use warren_node_core::tasks::{self, SpawnBoxed as _};
+use warren_node_shards::placement::PlacementView;
+use warren_node_shards::placement::placer::Placer;
+use warren_node_shards::placement::planner::warn_of_ignored_settings;
+use warren_node_shards::placement::quorum_log::log_quorum_changes;
+use warren_node_shards::worker::{
+    Worker, WorkerHandles, WorkerInboxes, enforce_key_budget, reclaim_when_scarce,
+};
 use warren_storage::Storage;
 use warren_transport::{Hello, Network, Transport};
 
@@ -214,8 +214,10 @@ impl Node {
             });
         }
         runtime.spawn_boxed(enforce_key_budget(handles.clone()));
-        runtime.spawn_boxed(crate::worker::run_scrub(Arc::downgrade(&handles)));
-        runtime.spawn_boxed(crate::worker::watch_evidence(handles.clone()));
+        runtime.spawn_boxed(warren_node_shards::worker::run_scrub(Arc::downgrade(
+            &handles,
+        )));
+        runtime.spawn_boxed(warren_node_shards::worker::watch_evidence(handles.clone()));
         runtime.spawn_boxed(reclaim_when_scarce(handles));
         let hello = Hello {
             cluster: cluster.map(|(cluster, _)| cluster),
@@ -264,7 +266,7 @@ impl Node {
         let bodies = node.cluster.bodies.clone();
         runtime.spawn_boxed(maintain_body_cache(node.alarms.memory.clone(), bodies));
         runtime.spawn_boxed(crate::admin::replay::run(node.publish.clone()));
-        runtime.spawn_boxed(crate::publish::wills::run(node.publish.clone()));
+        runtime.spawn_boxed(warren_node_core::publish::wills::run(node.publish.clone()));
         runtime.spawn_boxed(broadcast_usage(node.access.clone()));
         runtime.spawn_boxed(follow_forbidden_routes(
             Arc::downgrade(&node),

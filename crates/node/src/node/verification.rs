@@ -1,7 +1,6 @@
 //! This node's side of the [identity check](crate::recovery::identity) in a peer handshake.
 
 use super::Node;
-use crate::cluster::DEFAULT_CLUSTER_NAME;
 use crate::recovery::RecoveryAction;
 use crate::recovery::identity::{
     self, HistoryList, IdentityConflict, Party, RecordedAddress, Statement,
@@ -10,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_consensus::DataHistory;
 use warren_model::{NodeId, ShardId};
+use warren_node_core::cluster::DEFAULT_CLUSTER_NAME;
 use warren_transport::{AdmitError, Hello};
 
 /// Limits that keep a statement below the transport's maximum size.

@@ -8,13 +8,13 @@
 
 use super::Node;
 use crate::admin::nodes::standing::{Login, StandingCheck};
-use crate::cluster::messaging::LAG_REASON;
-use crate::health::detect::lag::LagWatch;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use warren_consensus::HeartbeatSchedule;
+use warren_node_core::cluster::messaging::LAG_REASON;
+use warren_node_core::health::detect::lag::LagWatch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The shortest interval between two requests for the standing of a lagging node.

@@ -7,10 +7,10 @@
 //! bootstrapped a second cluster. That last fence holds only under the name and address that were
 //! claimed, because the data may be another node's volume that was attached by mistake.
 
-use crate::config::Config;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use warren_model::mutant;
+use warren_node_core::config::Config;
 use warren_storage::{Space, Storage, StorageError, Write};
 
 /// The key in [`Space::Node`] whose value is the reason, as text.

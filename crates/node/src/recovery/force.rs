@@ -7,13 +7,13 @@
 use super::fence;
 use super::stored_cluster::{OfflineError, StoredCluster};
 use super::stored_shard::StoredShard;
-use crate::cluster::clock::{record_steps, recorded_steps};
-use crate::local::{load_number, store_incarnation};
 use bytes::Bytes;
 use std::io;
 use warren_consensus::offline::{discard_shard, make_sole_voter};
 use warren_model::command::NodeUp;
 use warren_model::{Incarnation, ShardId};
+use warren_node_core::cluster::clock::{record_steps, recorded_steps};
+use warren_node_core::local::{load_number, store_incarnation};
 use warren_shard_store::checkpoint;
 use warren_storage::Storage;
 

@@ -116,8 +116,8 @@ mod tests {
     use super::ProbeResult::{Refused, Unreachable};
     use super::ServiceState::{Fenced, Serving, Waiting};
     use super::*;
-    use crate::cluster::LINK_VERSION;
     use warren_model::{FeatureLevel, Incarnation};
+    use warren_node_core::cluster::LINK_VERSION;
     use warren_transport::{Hello, successor_cluster};
 
     const CLUSTER: u128 = 7 << 64;

@@ -7,10 +7,10 @@
 //! member in its own place. Any other is refused, which changes nothing on either node.
 
 use crate::admin::nodes::identity::describe_replaced;
-use crate::cluster::DEFAULT_CLUSTER_NAME;
 use serde::{Deserialize, Serialize};
 use warren_consensus::{DataHistory, PeerHistories};
 use warren_model::NodeId;
+use warren_node_core::cluster::DEFAULT_CLUSTER_NAME;
 
 /// The id and the known history of each of some nodes.
 pub(crate) type HistoryList = Vec<(u64, Vec<(u64, u64)>)>;

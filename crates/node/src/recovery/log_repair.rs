@@ -18,9 +18,6 @@
 
 use super::RecoveryAction;
 use crate::admin::Admin;
-use crate::cluster::rpc::AdminRequest;
-use crate::placement::refills::Refill;
-use crate::worker::MissingEntries;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::io;
@@ -31,6 +28,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{HeartbeatSchedule, RepairOutcome, RollbackStatus};
 use warren_model::{NodeId, ShardId};
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_shards::placement::refills::Refill;
+use warren_node_shards::worker::MissingEntries;
 use warren_shard_store::repair::{DamagedSource, is_entry_lost};
 use warren_storage::StorageError;
 

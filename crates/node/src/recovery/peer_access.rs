@@ -1,10 +1,10 @@
 //! Probes the peers of a node that is not running.
 
 use super::identity::Statement;
-use crate::cluster::LINK_VERSION;
 use std::net::SocketAddr;
 use warren_consensus::{DataHistory, StoredGenerations};
 use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_node_core::cluster::LINK_VERSION;
 use warren_transport::{
     Hello, Network, PeerAddress, ProbeResult, RoundTripMax, ServiceState, StartError, Tls,
     probe_peers,

@@ -11,14 +11,14 @@
 
 use super::Dependence;
 use crate::admin::Admin;
-use crate::cluster::rpc::AdminRequest;
-use crate::placement::refills::Refill;
 use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::ShardId;
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_shards::placement::refills::Refill;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Nodes that have both withdrawn wait for a random time up to this, so that one of them is first.
@@ -74,7 +74,7 @@ impl Admin {
         let placement = &self.placement;
         let has_quorum = match self.cluster.metadata().is_suspended() {
             // The local routing table may be stale.
-            true => matches!(placement.query_dependence().await, Dependence::None),
+            true => matches!(super::query_dependence(placement).await, Dependence::None),
             false => placement.has_quorum_without_self().await,
         };
         has_quorum && placement.intact_copies().await.cover_node()

@@ -10,7 +10,6 @@
 
 use crate::admin::Admin;
 use crate::admin::nodes::integrity::ShardChecksums;
-use crate::cluster::rpc::AdminRequest;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{StateComparison, StateDifference, StateSample, Verdict};
 use warren_model::{NodeId, ShardId, mutant};
+use warren_node_core::cluster::rpc::AdminRequest;
 use warren_storage::{Space, StorageError, StorageLocation};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);

@@ -2,9 +2,9 @@
 
 use super::stored_cluster::StoredCluster;
 use crate::admin::backup::{BackupPlan, BackupScope};
-use crate::cluster::clock::backups::shift_times;
 use std::io;
 use warren_backup::{BackupHeader, Frame};
+use warren_node_core::cluster::clock::backups::shift_times;
 use warren_shard_store::backup::{BackupReader, Pass, queue_frame};
 
 impl StoredCluster {

@@ -7,9 +7,6 @@
 
 use super::stored_shard::{StoredMessage, StoredShard};
 use super::survivor_ranking::{find_rolled_back, have_rolled_back_more};
-use crate::cluster::clock::recorded_steps;
-use crate::cluster::clock::steps::{ClockSteps, shifted};
-use crate::local::load_number;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -17,6 +14,9 @@ use warren_consensus::SharedTable;
 use warren_consensus::offline::StoredMetadata;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueRef, ShardId, mutant};
+use warren_node_core::cluster::clock::recorded_steps;
+use warren_node_core::cluster::clock::steps::{ClockSteps, shifted};
+use warren_node_core::local::load_number;
 use warren_storage::Storage;
 
 /// The storage of a stopped node.

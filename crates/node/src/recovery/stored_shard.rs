@@ -1,12 +1,12 @@
 //! A shard's replica in the storage of a stopped node, as of the end of its log.
 
-use crate::streams::convert::to_amqp091;
 use bytes::Bytes;
 use std::io;
 use warren_consensus::offline::StoredShardLog;
 use warren_model::metadata::RecordFlags;
 use warren_model::stream::StreamPayload;
 use warren_model::{QueueId, ShardId};
+use warren_node_core::streams::convert::to_amqp091;
 use warren_queue::delivery_state::DeliveryPhase;
 use warren_queue::entry::record_at;
 use warren_queue::index::{Extent, ExtentLocation, QueueIndex};

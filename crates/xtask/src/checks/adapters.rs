@@ -1,4 +1,4 @@
-//! Checks that the shared parts of `node/src/connection` know no client protocol: only an adapter
+//! Checks that the shared parts of `node-clients` know no client protocol: only an adapter
 //! may import its protocol's crate, and no other module may import an adapter.
 //!
 //! The check is a text search, which the rules step calls. It leaves out `warren-amqp091`, whose
@@ -10,7 +10,7 @@ use anyhow::Result;
 
 use super::layers::rust_files;
 
-const CONNECTION: &str = "crates/node/src/connection";
+const CONNECTION: &str = "crates/node-clients/src";
 
 /// Each adapter's directory, and the crate of its protocol.
 const ADAPTERS: [(&str, &str); 5] = [
@@ -60,7 +60,7 @@ fn forbidden_imports(file: &Path, text: &str) -> Vec<&'static str> {
         .collect();
     for (adapter, protocol) in ADAPTERS {
         if !file.starts_with(adapter) {
-            let parents = ["connection", "super"];
+            let parents = ["crate", "super"];
             let names_adapter = parents
                 .iter()
                 .any(|parent| names(&format!("{parent}::{adapter}")));
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn adapters_are_not_imported_and_similar_names_are_allowed() {
         let imports = |text| forbidden_imports(Path::new("driver/mod.rs"), text);
-        assert_eq!(imports("use crate::connection::stream::X;"), ["stream"]);
+        assert_eq!(imports("use crate::stream::X;"), ["stream"]);
         assert_eq!(imports("use super::amqp091;"), ["amqp091"]);
         let allowed = "use super::streams::X;
 use futures::stream::Y;

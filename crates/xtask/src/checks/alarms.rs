@@ -9,9 +9,10 @@ use anyhow::Result;
 
 use super::layers::{library_lines, rust_files};
 
-const NODE: &str = "crates/node/src";
+/// The crates of a node.
+const NODE: [&str; 4] = ["node-core", "node-clients", "node-shards", "node"];
 
-/// Each name, with the paths below [`NODE`] that may use it besides `alarms`.
+/// Each name, with the paths in the sources of [`NODE`] that may use it besides `alarms`.
 const RESTRICTED: [(&str, &[&str]); 6] = [
     ("ClusterResources", &[]),
     ("NodeResources", &[]),
@@ -24,21 +25,22 @@ const RESTRICTED: [(&str, &[&str]); 6] = [
         &[
             "admin/nodes/process.rs",
             "admin/backup/source.rs",
-            "connection/unread/account.rs",
+            "unread/account.rs",
         ],
     ),
 ];
 
 /// Returns a message for each forbidden use in the repository at `root`.
 pub fn violations(root: &Path) -> Result<Vec<String>> {
-    let source = root.join(NODE);
     let mut violations = Vec::new();
-    for (path, text) in rust_files(&source)? {
-        for name in forbidden_names(path.strip_prefix(&source)?, &text) {
-            violations.push(format!(
-                "{}: uses {name}; ask Alarms::decide, and put the rule into warren-admission",
-                path.display()
-            ));
+    for source in NODE.map(|name| root.join("crates").join(name).join("src")) {
+        for (path, text) in rust_files(&source)? {
+            for name in forbidden_names(path.strip_prefix(&source)?, &text) {
+                violations.push(format!(
+                    "{}: uses {name}; ask Alarms::decide, and put the rule into warren-admission",
+                    path.display()
+                ));
+            }
         }
     }
     Ok(violations)

@@ -49,7 +49,7 @@ const CRATES: &[LayeredCrate] = &[
         ],
     },
     LayeredCrate {
-        directory: "node",
+        directory: "node-core",
         layers: &[
             "config",
             "tasks",
@@ -66,14 +66,15 @@ const CRATES: &[LayeredCrate] = &[
             "alarms",
             "publish",
             "streams",
-            "connection",
-            "worker",
-            "placement",
-            "links",
-            "admin",
-            "recovery",
-            "node",
         ],
+    },
+    LayeredCrate {
+        directory: "node-shards",
+        layers: &["worker", "placement"],
+    },
+    LayeredCrate {
+        directory: "node",
+        layers: &["links", "admin", "recovery", "node"],
     },
     LayeredCrate {
         directory: "management",

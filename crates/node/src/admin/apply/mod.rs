@@ -3,12 +3,12 @@
 pub(crate) mod prune;
 
 use crate::admin::Admin;
-use crate::audit::Actor;
-use crate::proposals::Proposer;
 use std::time::Duration;
 use warren_consensus::ProposeError;
 use warren_model::topology::TopologyChange;
 use warren_model::{Command, CommandOutcome, Definition, QueueId, Refusal, mutant};
+use warren_node_core::audit::Actor;
+use warren_node_core::proposals::Proposer;
 use warren_routing::changes::ChangeError;
 use warren_routing::plan::is_record_of;
 

@@ -7,14 +7,14 @@ use crate::admin::Admin;
 use crate::admin::browse::{
     RETRY_DELAY, held_age_min, publish_time_max, recoveries_of, request_once,
 };
-use crate::audit::Actor;
-use crate::cluster::wire::{QueueRequestKind, QueueResponse};
-use crate::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use warren_model::{Command, QueueId, QueueRef};
+use warren_node_core::audit::Actor;
+use warren_node_core::cluster::wire::{QueueRequestKind, QueueResponse};
+use warren_node_core::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 
 /// The number of queues that are deleted together.
 const BATCH_QUEUES: usize = 512;

@@ -2,8 +2,8 @@
 //! methods block on the disk.
 
 use super::protocol::SourceError;
-use crate::cluster::clock::backups::shift_times;
 use bytes::Bytes;
+use warren_node_core::cluster::clock::backups::shift_times;
 use warren_shard_store::backup::{BackupReader, Pass, SelectedQueue, ShardCopy};
 use warren_storage::StorageError;
 

@@ -28,7 +28,6 @@ pub use transfer::encode_frame;
 
 use crate::admin::Admin;
 use crate::admin::restore::Pacer;
-use crate::audit::{self, Actor};
 use bytes::Bytes;
 use sources::Sources;
 use std::sync::Arc;
@@ -37,6 +36,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use transfer::Transfer;
 use warren_admission::Writer;
 use warren_backup::{BackupHeader, Frame, Scope};
+use warren_node_core::audit::{self, Actor};
 use warren_routing::Table;
 
 /// The most backups that a node coordinates at a time. Each has a copy of the routing table.

@@ -6,8 +6,6 @@ use super::held_copy::HeldCopy;
 use super::protocol::{self, Outcome, Position, Request, Response, ShardRequest, SourceError};
 use super::run_blocking;
 use crate::admin::Admin;
-use crate::tasks::SpawnBoxed as _;
-use crate::worker::BackupQuery;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +13,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_memory::{Charge, Pool, round_down};
 use warren_model::{QueueId, ShardId};
+use warren_node_core::tasks::SpawnBoxed as _;
+use warren_node_shards::worker::BackupQuery;
 use warren_storage::StorageError;
 
 /// How long a copy outlasts its last renewal.

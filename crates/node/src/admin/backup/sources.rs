@@ -5,8 +5,6 @@ use super::BackupError;
 use super::protocol::{self, Outcome, Position, Request, Response, ShardRequest, SourceError};
 use super::source::{self, COPY_LEASE};
 use crate::admin::Admin;
-use crate::cluster::rpc::AdminRequest;
-use crate::tasks::SpawnBoxed as _;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use std::collections::BTreeMap;
@@ -15,6 +13,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use warren_model::{NodeId, ShardId};
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_core::tasks::SpawnBoxed as _;
 use warren_transport::Frame;
 
 /// How long a backup waits for an election, or for a source that does not respond.

@@ -6,9 +6,9 @@
 
 use super::{Bookmark, QueueBrowser, QueueOperationError, digest_of};
 use crate::admin::Admin;
-use crate::cluster::wire::{BrowseCursor, BrowsedMessage, MessageSet};
 use std::fmt;
 use warren_model::QueueRef;
+use warren_node_core::cluster::wire::{BrowseCursor, BrowsedMessage, MessageSet};
 
 /// The id of a delayed message. It is the same on all nodes, and lasts until the delay ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

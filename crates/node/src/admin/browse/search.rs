@@ -2,8 +2,8 @@
 //! matches cross the network.
 
 use super::{QueueBrowser, QueueOperationError, digest_of, execute_since};
-use crate::cluster::wire::{BrowsedMessage, QueueOperation, QueueResponse};
 use std::fmt;
+use warren_node_core::cluster::wire::{BrowsedMessage, QueueOperation, QueueResponse};
 use warren_queue::protocol::search::{SearchPurpose, SearchRequest, SearchStep, Selector};
 
 /// Identifies a ready message on all nodes. Like a [`DelayedId`](super::DelayedId) it includes a

@@ -9,11 +9,11 @@
 
 use super::{QueueOperationError, execute};
 use crate::admin::Admin;
-use crate::cluster::wire::{QueueOperation, QueueResponse};
-use crate::publish::outcome_timeout;
 use std::fmt;
 use std::time::Duration;
 use warren_model::{QueueId, QueueRef};
+use warren_node_core::cluster::wire::{QueueOperation, QueueResponse};
+use warren_node_core::publish::outcome_timeout;
 
 /// The end of a queue at some moment. It is valid on all nodes, until the queue is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

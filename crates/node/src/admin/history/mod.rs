@@ -16,7 +16,6 @@ mod retention;
 pub use node_metrics::NodeMetrics;
 
 use crate::admin::Admin;
-use crate::cluster::rpc::AdminRequest;
 use parking_lot::Mutex;
 use reading::{LastReading, NodeReading};
 use retention::RetainedSamples;
@@ -27,6 +26,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 use warren_model::NodeId;
+use warren_node_core::cluster::rpc::AdminRequest;
 
 const PERIOD: Duration = Duration::from_secs(5);
 const BUSIEST: usize = 100;

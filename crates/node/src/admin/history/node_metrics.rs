@@ -2,9 +2,9 @@
 //! clients' publishes, their churn, and the resources of the process.
 
 use crate::admin::nodes::process_usage::ProcessUsage;
-use crate::stats::meter::MessageStats;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use warren_node_core::stats::meter::MessageStats;
 
 /// A node's client rates and resources at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ fn nonzero_rates(rate_of: impl Fn(&str) -> f32) -> BTreeMap<String, f32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stats::meter::CountAndRate;
+    use warren_node_core::stats::meter::CountAndRate;
 
     #[test]
     fn summary_has_average_rates_and_least_free_space() {

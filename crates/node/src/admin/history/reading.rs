@@ -3,13 +3,13 @@
 
 use super::{BUSIEST, HistorySample, NodeLoad, NodeMetrics, QueueMetrics, TopObjects};
 use crate::admin::Admin;
-use crate::stats::meter::MessageStats;
-use crate::worker::queue_reports;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, QueueId};
+use warren_node_core::stats::meter::MessageStats;
+use warren_node_shards::worker::queue_reports;
 use warren_queue::MessageCounts;
 use warren_queue::stats::QueueSelection;
 

@@ -2,7 +2,6 @@
 //! [`crate::recovery`] determines the status and acts on it.
 
 use crate::admin::Admin;
-use crate::stats::repairs::RepairReport;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -11,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use warren_consensus::{RollbackStatus, StateDifference, StateSample};
 use warren_model::ShardId;
+use warren_node_core::stats::repairs::RepairReport;
 
 /// How long to wait for a queue worker's checksums.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(1);

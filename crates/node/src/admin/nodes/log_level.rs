@@ -1,12 +1,12 @@
 //! Changes the log level of a running node.
 
 use crate::admin::Admin;
-use crate::audit::{self, Actor};
-use crate::cluster::rpc::AdminRequest;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::Level;
 use warren_model::NodeId;
+use warren_node_core::audit::{self, Actor};
+use warren_node_core::cluster::rpc::AdminRequest;
 
 /// Why a node's log level was not changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

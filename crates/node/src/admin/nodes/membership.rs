@@ -7,12 +7,12 @@
 //! A node can be forgotten only while it is down, because a running node would rejoin immediately.
 
 use crate::admin::Admin;
-use crate::audit::Actor;
-use crate::proposals::Proposer;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::ProposeError;
 use warren_model::{Command, CommandOutcome, NodeId, Refusal};
+use warren_node_core::audit::Actor;
+use warren_node_core::proposals::Proposer;
 use warren_routing::Table;
 
 /// The pause before the nodes are queried again.

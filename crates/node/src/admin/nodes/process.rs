@@ -5,22 +5,22 @@ use super::identity::IdentityReport;
 use super::integrity::IntegrityReport;
 use super::process_usage::ProcessUsage;
 use crate::admin::Admin;
-use crate::alarms::status::DiskAlarmScope;
-use crate::cluster::clock::ClockStatus;
-use crate::config::ProcessFiles;
-use crate::health::HealthReport;
-use crate::placement::lag::ReplicaLag;
-use crate::placement::moves::ReplicaMove;
-use crate::stats::deleted_queues::StuckDeadLetters;
-use crate::stats::losses::Loss;
-use crate::stats::meter::MessageStats;
-use crate::stats::unroutable::UnroutableMessages;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_memory::PoolUsage;
+use warren_node_core::alarms::status::DiskAlarmScope;
+use warren_node_core::cluster::clock::ClockStatus;
+use warren_node_core::config::ProcessFiles;
+use warren_node_core::health::HealthReport;
+use warren_node_core::stats::deleted_queues::StuckDeadLetters;
+use warren_node_core::stats::losses::Loss;
+use warren_node_core::stats::meter::MessageStats;
+use warren_node_core::stats::unroutable::UnroutableMessages;
+use warren_node_shards::placement::lag::ReplicaLag;
+use warren_node_shards::placement::moves::ReplicaMove;
 use warren_transport::ClassTraffic;
 
 /// The state and resource usage of a node's process.
@@ -72,7 +72,7 @@ pub struct NodeInfo {
     /// Protocol and address of listeners other than those in the routing table.
     pub listeners: Vec<(String, String)>,
     /// The paths of the WebSocket listeners.
-    pub websocket_paths: crate::config::WebSocketPaths,
+    pub websocket_paths: warren_node_core::config::WebSocketPaths,
     /// Whether the node can route and therefore serves clients.
     #[serde(rename = "serves")]
     pub is_serving: bool,
@@ -288,7 +288,7 @@ impl Admin {
             queued_bytes_limit: self.alarms.memory.alarm_threshold(),
             memory_ceiling: self.alarms.memory.ceiling(),
             memory_pools: self.alarms.memory.usage(),
-            connections: self.registry.len() as u64,
+            connections: self.registry.open_count() as u64,
             churn: self.counters.churn.stats(),
             received_bytes,
             sent_bytes,

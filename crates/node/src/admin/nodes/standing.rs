@@ -5,13 +5,13 @@
 //! virtual host in use need more, successive requests take turns through them.
 
 use crate::admin::Admin;
-use crate::cluster::rpc::AdminRequest;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use tokio::time::Instant;
 use warren_model::{Incarnation, NodeId};
+use warren_node_core::cluster::rpc::AdminRequest;
 
 /// More than one peer is asked, because the network to any of them may be what makes the node lag.
 const ASKED_PEERS_MAX: usize = 3;

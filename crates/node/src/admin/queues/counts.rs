@@ -2,13 +2,6 @@
 //! listings, and the totals of the overview.
 
 use crate::admin::Admin;
-use crate::cluster::directory::leader_directory::LeaderDirectory;
-use crate::cluster::directory::leaders::AnnouncedLeader;
-use crate::cluster::rpc::AdminRequest;
-use crate::stats::queue_rows::{self, QueueStats, QueueStatsReport};
-use crate::stats::queue_totals::MessageTotals;
-use crate::tasks::SpawnBoxed as _;
-use crate::worker::queue_reports::{self, WantedRows};
 use bytes::Bytes;
 use futures::future::join_all;
 use rkyv::rancor;
@@ -19,6 +12,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId, ShardId};
+use warren_node_core::cluster::directory::leader_directory::LeaderDirectory;
+use warren_node_core::cluster::directory::leaders::AnnouncedLeader;
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_core::stats::queue_rows::{self, QueueStats, QueueStatsReport};
+use warren_node_core::stats::queue_totals::MessageTotals;
+use warren_node_core::tasks::SpawnBoxed as _;
+use warren_node_shards::worker::queue_reports::{self, WantedRows};
 use warren_queue::MessageCounts;
 use warren_queue::stats::QueueSelection;
 use warren_routing::Table;
@@ -384,9 +384,9 @@ fn send_rows(report: &QueueStatsReport, format: &[u8], reply: ReplyTo) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::directory::assignment::RingAssignment;
     use warren_model::command::{DeclareQueue, NodeUp};
     use warren_model::{Command, CommandOutcome, Incarnation, SessionId};
+    use warren_node_core::cluster::directory::assignment::RingAssignment;
     use warren_routing::ApplyOutput;
 
     fn up(node: u64) -> Command {

@@ -2,15 +2,15 @@
 
 use crate::admin::Admin;
 use crate::admin::browse::Displacement;
-use crate::publish::OutgoingMessage;
-use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
-use crate::publish::single::{PublishError, check_sizes};
 use tokio::sync::mpsc;
 use warren_admission::Writer;
 use warren_amqp091_session::check_properties;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata, forbid_displacement};
 use warren_model::{QueueRef, Refusal};
+use warren_node_core::publish::OutgoingMessage;
+use warren_node_core::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
+use warren_node_core::publish::single::{PublishError, check_sizes};
 
 impl Admin {
     /// Appends messages to a queue, in order, and waits for its decision on all. Each keeps its

@@ -2,11 +2,11 @@
 
 use crate::admin::Admin;
 use crate::admin::browse::execute;
-use crate::cluster::wire::{QueueOperation, QueueResponse};
 use futures::{StreamExt as _, stream};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use warren_model::QueueRef;
+use warren_node_core::cluster::wire::{QueueOperation, QueueResponse};
 use warren_queue::preview::{Forecast, Loss, Restriction};
 
 /// Maximum queues that one preview examines at a time.

@@ -5,8 +5,6 @@
 
 use crate::admin::Admin;
 use crate::admin::browse::{recoveries_of, request_once};
-use crate::cluster::wire::{QueueRequestKind, QueueResponse};
-use crate::proposals::COMMAND_TIMEOUT;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +13,8 @@ use tokio::time::timeout;
 use warren_consensus::ProposeError;
 use warren_model::command::QueueLocation;
 use warren_model::{Command, Definition, QueueRef};
+use warren_node_core::cluster::wire::{QueueRequestKind, QueueResponse};
+use warren_node_core::proposals::COMMAND_TIMEOUT;
 
 /// Maximum requests in flight to one shard or node.
 const REQUESTS_MAX: usize = 64;

@@ -2,11 +2,11 @@
 //! queues, because each leader has the totals of its idle ones ready.
 
 use crate::admin::Admin;
-use crate::stats::meter::add_stats;
-use crate::stats::queue_rows::{GroupReport, QueueStatsEntry, QueueStatsReport};
-use crate::stats::queue_totals::{MessageTotals, NodeQueueTotals};
-use crate::worker::queue_reports;
 use std::collections::{BTreeMap, BTreeSet};
+use warren_node_core::stats::meter::add_stats;
+use warren_node_core::stats::queue_rows::{GroupReport, QueueStatsEntry, QueueStatsReport};
+use warren_node_core::stats::queue_totals::{MessageTotals, NodeQueueTotals};
+use warren_node_shards::worker::queue_reports;
 use warren_queue::stats::{QueueMaxima, QueueSelection, QueueSums};
 use warren_routing::QueueView;
 

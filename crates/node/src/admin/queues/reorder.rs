@@ -8,7 +8,6 @@
 use super::losses::CONCURRENT_SURVEYS_MAX;
 use crate::admin::Admin;
 use crate::admin::browse::{QueueOperationError, execute};
-use crate::cluster::wire::{QueueOperation, QueueResponse};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +15,7 @@ use tokio::time::Instant;
 use warren_model::command::Destination;
 use warren_model::queue_settings::PriorityScale;
 use warren_model::{Definition, NodeId, QueueRef};
+use warren_node_core::cluster::wire::{QueueOperation, QueueResponse};
 use warren_queue::protocol::survey::{Survey, SurveyRequest};
 
 /// The time for each of the check's stages: message counts, surveys and memory reports.

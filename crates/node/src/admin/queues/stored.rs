@@ -4,14 +4,14 @@
 //! stores. During an outage, this count shows operators that the messages are not lost.
 
 use crate::admin::Admin;
-use crate::cluster::rpc::AdminRequest;
-use crate::worker::WorkerMessage;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_shards::worker::WorkerMessage;
 
 /// Number of queues looked up per acquisition of the routing table lock.
 const CHUNK: usize = 512;

@@ -16,10 +16,6 @@ mod sender;
 
 pub(super) use room::ReplayRoom;
 
-use crate::cluster::rpc::AdminRequest;
-use crate::proposals::COMMAND_TIMEOUT;
-use crate::publish::PublishHandles;
-use crate::tasks;
 use reader::HistoryReader;
 use room::{Admissions, Amount, RoomLedger};
 use sender::ReplaySender;
@@ -32,6 +28,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use warren_model::command::{QueueLocation, ReplayStep};
 use warren_model::{Command, QueueId, QueueRef};
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_core::proposals::COMMAND_TIMEOUT;
+use warren_node_core::publish::PublishHandles;
+use warren_node_core::tasks;
 use warren_routing::{ReplayRound, Retention};
 
 /// How often a node checks whether it must take over while any replay is pending.

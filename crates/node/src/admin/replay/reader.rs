@@ -4,14 +4,14 @@
 //! binding. A round therefore holds a few pages in memory, however long the history is.
 
 use super::super::browse::execute;
-use crate::cluster::wire::{
-    BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueResponse,
-};
-use crate::publish::PublishHandles;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use warren_model::{QueueId, QueueRef};
+use warren_node_core::cluster::wire::{
+    BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueResponse,
+};
+use warren_node_core::publish::PublishHandles;
 
 /// The record bytes of a recent history that a round replays. The history queue limits only bodies,
 /// and properties can be large too.

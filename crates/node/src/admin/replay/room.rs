@@ -9,9 +9,6 @@
 //! All rounds run on the metadata leader. Its [`RoomLedger`] keeps concurrent rounds from counting
 //! on the same room.
 
-use crate::alarms::Alarms;
-use crate::cluster::rpc::AdminRequest;
-use crate::publish::PublishHandles;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -19,6 +16,9 @@ use tokio::time::Instant;
 use warren_admission::Writer;
 use warren_memory::pools::low_mark;
 use warren_model::command::QueueLocation;
+use warren_node_core::alarms::Alarms;
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_core::publish::PublishHandles;
 use warren_storage::Purpose;
 
 /// The largest replay that counts as small.

@@ -4,10 +4,6 @@ use super::is_unavailable;
 use super::reader::HistoryReader;
 use super::room::Amount;
 use crate::admin::restore;
-use crate::cluster::wire::BrowsedMessage;
-use crate::proposals::COMMAND_TIMEOUT;
-use crate::publish::PublishHandles;
-use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -17,6 +13,10 @@ use warren_model::message::Message;
 use warren_model::metadata::{DELIVERY_DELAY, RecordFlags, RecordMetadata, delay_ms};
 use warren_model::mqtt::native::routed_topic;
 use warren_model::{QueueId, QueueRef};
+use warren_node_core::cluster::wire::BrowsedMessage;
+use warren_node_core::proposals::COMMAND_TIMEOUT;
+use warren_node_core::publish::PublishHandles;
+use warren_node_core::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use warren_routing::{Publish, ReplayBinding, ReplayRound, Route};
 
 /// The record bytes without a result at which a round waits for them.

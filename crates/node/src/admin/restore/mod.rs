@@ -23,8 +23,6 @@ pub use warren_queue::load::{LoadConflict, RestoreOptions, TargetState};
 
 use crate::admin::Admin;
 use crate::admin::browse::execute;
-use crate::cluster::clock::backups::shift_times;
-use crate::publish::{PublishHandles, stores};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,6 +36,8 @@ use warren_memory::Pool;
 use warren_model::command::{QueueLocation, VhostLimit};
 use warren_model::mqtt::Store;
 use warren_model::{QueueId, QueueRef};
+use warren_node_core::cluster::clock::backups::shift_times;
+use warren_node_core::publish::{PublishHandles, stores};
 use warren_queue::load::{LoadItem, LoadRequest, LoadResponse, LoadStep, LoadTarget};
 use warren_queue::protocol::{MessageSet, QueueOperation, QueueResponse};
 use warren_routing::Table;

@@ -4,13 +4,13 @@
 
 use super::{Matches, Observation, Page, TrafficRequest, TrafficResponse};
 use crate::admin::Admin;
-use crate::streams::super_streams;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_model::command::Destination;
+use warren_node_core::streams::super_streams;
 use warren_routing::{BindingCopy, BindingFilter, Table};
 
 /// The number of slots that are read under one lock of the routing table.

@@ -2,13 +2,13 @@
 
 use super::{Observation, Page, SeenKeys, TrafficRequest, TrafficResponse};
 use crate::admin::Admin;
-use crate::stats::traffic::ExchangeAccount;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
+use warren_node_core::stats::traffic::ExchangeAccount;
 
 /// A response ends with the exchange with which it reaches this number of keys and exchanges.
 const PAGE_ITEMS: usize = 2000;

@@ -8,23 +8,23 @@ mod bindings;
 mod exchanges;
 mod watch;
 
-pub use crate::stats::routing::bindings::Matches;
-pub use crate::stats::routing::keys::{KEY_RETENTION, SeenKey, SeenKeys};
-pub use crate::stats::routing::last_minute::RATE_STEP;
-pub use crate::stats::routing::sample::{MatchedBinding, Sample, Sender};
 pub use bindings::{BindingScope, BindingTraffic, BindingUsage, UncountedUse};
 pub use exchanges::ExchangeReport;
+pub use warren_node_core::stats::routing::bindings::Matches;
+pub use warren_node_core::stats::routing::keys::{KEY_RETENTION, SeenKey, SeenKeys};
+pub use warren_node_core::stats::routing::last_minute::RATE_STEP;
+pub use warren_node_core::stats::routing::sample::{MatchedBinding, Sample, Sender};
 pub use watch::{WatchError, Watched};
 
 use super::Admin;
-use crate::cluster::rpc::AdminRequest;
-use crate::stats::routing::watch::WatchCursor;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::NodeId;
+use warren_node_core::cluster::rpc::AdminRequest;
+use warren_node_core::stats::routing::watch::WatchCursor;
 
 /// A request to one node. Variant and field names are part of the wire format.
 #[derive(Serialize, Deserialize)]

@@ -4,16 +4,16 @@
 
 use super::{Observation, Sample, TrafficRequest, TrafficResponse};
 use crate::admin::Admin;
-use crate::audit::{self, Actor};
-use crate::stats::routing::watch::{WatchCursor, WatchPage};
-use crate::stats::traffic::ExchangeAccount;
-use crate::tasks;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::NodeId;
+use warren_node_core::audit::{self, Actor};
+use warren_node_core::stats::routing::watch::{WatchCursor, WatchPage};
+use warren_node_core::stats::traffic::ExchangeAccount;
+use warren_node_core::tasks;
 
 /// The reason why an exchange cannot be watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,21 +1,21 @@
 //! Turns the routing table's events and snapshots into messages for workers and sessions.
 
 use super::NodeCallbacks;
-use crate::auth::AccessControl;
-use crate::cluster::inbox::InboxMessage;
-use crate::connection::registry::{ConnectionInfo, Registry};
-use crate::events::Report;
 use crate::node::{Node, missed_losses};
-use crate::stats::churn::ChurnEvent;
-use crate::stats::connection_filter::ConnectionFilter;
-use crate::stats::losses::Loss;
-use crate::worker::{QueueChange, WorkerMessage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 use warren_consensus::MetadataHooks;
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, SessionId};
+use warren_node_clients::registry::{ConnectionInfo, Registry};
+use warren_node_core::auth::AccessControl;
+use warren_node_core::cluster::inbox::InboxMessage;
+use warren_node_core::events::Report;
+use warren_node_core::stats::churn::ChurnEvent;
+use warren_node_core::stats::connection_filter::ConnectionFilter;
+use warren_node_core::stats::losses::Loss;
+use warren_node_shards::worker::{QueueChange, WorkerMessage};
 use warren_routing::{RecordChange, Table, TableEvent};
 
 impl MetadataHooks for NodeCallbacks {
@@ -272,7 +272,7 @@ impl Node {
 
     /// Sends the notice of a deletion to the matching connections, and aborts those that do not end.
     fn revoke(&self, filter: &ConnectionFilter, notice: impl Fn() -> InboxMessage) {
-        self.notify_sessions(|info| filter.matches(info), notice);
+        self.notify_sessions(|info| info.matches(filter), notice);
         Registry::abort_after_grace(&self.registry.select(filter, 0, usize::MAX));
     }
 
@@ -316,12 +316,12 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proposals::COMMAND_TIMEOUT;
     use crate::testing::{TestClient, start};
     use std::time::Duration;
     use warren_amqp091::QueueDeclare;
     use warren_amqp091_client::request;
     use warren_model::Command;
+    use warren_node_core::proposals::COMMAND_TIMEOUT;
     use warren_queue::discard::DiscardReason;
     use warren_routing::ApplyOutput;
 

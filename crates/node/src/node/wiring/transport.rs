@@ -3,24 +3,26 @@
 use super::NodeCallbacks;
 use crate::admin::observe;
 use crate::admin::queues::counts;
-use crate::audit;
-use crate::cluster::Loopback;
-use crate::cluster::batch_group::BatchGroup;
-use crate::cluster::directory::leaders::{self, AnnouncedLeader};
-use crate::cluster::inbox::{InboxMessage, ResubscribeGuard};
-use crate::cluster::messaging::LocalWorkers;
-use crate::cluster::wire::{NodeMessage, PeerMessage, decode_from_peer, decode_to_session};
-use crate::events::Report;
 use crate::node::Node;
-use crate::placement::placer;
-use crate::publish::replies;
-use crate::worker::{ShardMessage, WorkerMessage};
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_consensus::RollbackStatus;
 use warren_model::NodeId;
+use warren_node_core::audit;
+use warren_node_core::cluster::Loopback;
+use warren_node_core::cluster::batch_group::BatchGroup;
+use warren_node_core::cluster::directory::leaders::{self, AnnouncedLeader};
+use warren_node_core::cluster::inbox::{InboxMessage, ResubscribeGuard};
+use warren_node_core::cluster::messaging::LocalWorkers;
+use warren_node_core::cluster::wire::{
+    NodeMessage, PeerMessage, decode_from_peer, decode_to_session,
+};
+use warren_node_core::events::Report;
+use warren_node_core::publish::replies;
+use warren_node_shards::placement::placer;
+use warren_node_shards::worker::{ShardMessage, WorkerMessage};
 use warren_routing::NodeRecord;
 use warren_transport::{
     AdmitError, Frame, Handler, Hello, MemberClaim, PeerAddress, PeerConnectionId, ReplyTo,

@@ -1,7 +1,6 @@
 //! Tests of whole nodes with damaged Raft logs.
 
 use super::{CLUSTER_TIMEOUT, HealthyHost, eventually, start_on, three_nodes_with};
-use crate::config::Config;
 use crate::node::Node;
 use crate::recovery::supervisor::RecoveryEvent;
 use crate::testing::TestClient;
@@ -11,6 +10,7 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use tokio::time::timeout;
 use warren_model::{FeatureLevel, ShardId};
+use warren_node_core::config::Config;
 use warren_storage::memory::Disk;
 use warren_storage::{Space, Storage, Write};
 use warren_transport::PeerAddress;

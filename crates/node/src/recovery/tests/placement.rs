@@ -3,12 +3,12 @@
 use super::damage::start_again;
 use super::{CLUSTER_TIMEOUT, SHARD, difference, eventually, three_nodes, three_nodes_with};
 use crate::node::Node;
-use crate::placement::placer::Placer;
 use crate::testing::TestClient;
 use futures::future::join_all;
 use std::sync::Arc;
 use warren_model::ring::RingCommand;
 use warren_model::{Command, CommandOutcome};
+use warren_node_shards::placement::placer::Placer;
 use warren_storage::memory::Disk;
 use warren_storage::{Space, Storage, Write};
 

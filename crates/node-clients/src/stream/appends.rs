@@ -1,0 +1,48 @@
+//! The appends of one connection that await their outcome.
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use std::collections::{BTreeMap, VecDeque};
+use std::task::{Context, Poll};
+use warren_model::QueueId;
+use warren_node_core::streams::StreamError;
+
+/// The indexes of an append's refused entries.
+pub(super) type AppendResult = Result<Vec<u32>, StreamError>;
+
+/// Reports the outcomes of each stream in order. A stream without a leader delays no other.
+#[derive(Default)]
+pub(super) struct Appends(BTreeMap<QueueId, VecDeque<(u64, BoxFuture<'static, AppendResult>)>>);
+
+impl Appends {
+    pub(super) fn push(
+        &mut self,
+        stream: QueueId,
+        ticket: u64,
+        outcome: impl Future<Output = AppendResult> + Send + 'static,
+    ) {
+        let pending = self.0.entry(stream).or_default();
+        pending.push_back((ticket, outcome.boxed()));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Calls `complete` with the ticket and outcome of each append that has finished.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut complete: impl FnMut(u64, AppendResult),
+    ) {
+        self.0.retain(|_, pending| {
+            while let Some((ticket, outcome)) = pending.front_mut()
+                && let Poll::Ready(result) = outcome.poll_unpin(cx)
+            {
+                complete(*ticket, result);
+                pending.pop_front();
+            }
+            !pending.is_empty()
+        });
+    }
+}

@@ -1,0 +1,68 @@
+//! Passes the creations and deletions in the routing table on to the leaders, one slice per iteration. One
+//! entry can change a hundred thousand queues, and the other queues of the worker must not wait for that.
+
+use super::Worker;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use warren_model::QueueId;
+
+/// Maximum queues of one slice.
+const QUEUES_PER_SLICE: usize = 256;
+
+/// An entry's effect on a list of queues.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum QueueChange {
+    Created,
+    Deleted,
+    /// The queues were deleted because their node was lost.
+    Lost,
+}
+
+/// The queues whose changes the leaders have yet to see, oldest first. Each list has the number of its
+/// queues that are done.
+#[derive(Default)]
+pub(super) struct QueueChanges(VecDeque<(QueueChange, Arc<[QueueId]>, usize)>);
+
+impl Worker {
+    /// Handles a change. One of a few queues is complete when this returns.
+    pub(super) fn queues_changed(&mut self, change: QueueChange, ids: Arc<[QueueId]>) {
+        if ids.len() <= QUEUES_PER_SLICE {
+            // This may overtake a large creation, which then skips the deleted queues.
+            self.apply_queue_change(change, &ids);
+        } else {
+            self.queue_changes.0.push_back((change, ids, 0));
+        }
+    }
+
+    /// Handles one slice. Returns whether any is left.
+    pub(super) fn continue_queue_changes(&mut self) -> bool {
+        if let Some((change, ids, start)) = self.queue_changes.0.pop_front() {
+            let end = ids.len().min(start + QUEUES_PER_SLICE);
+            self.apply_queue_change(change, &ids[start..end]);
+            if end < ids.len() {
+                self.queue_changes.0.push_front((change, ids, end));
+            }
+        }
+        !self.queue_changes.0.is_empty()
+    }
+
+    fn apply_queue_change(&mut self, change: QueueChange, ids: &[QueueId]) {
+        match change {
+            QueueChange::Created => {
+                for &id in ids {
+                    if let Ok(group) = self.group_of(id) {
+                        self.with_leader(group, |leader, context| {
+                            leader.refresh_queue(id, context)
+                        });
+                    }
+                }
+            }
+            QueueChange::Deleted => self.with_each_leader(|leader, context| {
+                ids.iter().for_each(|id| leader.queue_deleted(*id, context));
+            }),
+            QueueChange::Lost => self.with_each_leader(|leader, context| {
+                ids.iter().for_each(|id| leader.queue_lost(*id, context));
+            }),
+        }
+    }
+}

@@ -1,8 +1,0 @@
-//! The detectors of partial failures. Each only measures; the [policy](super::policy) reacts.
-
-pub(crate) mod disk;
-pub(crate) mod lag;
-pub(super) mod links;
-pub(super) mod lossy_links;
-pub(super) mod threads;
-pub(super) mod timed_storage;
