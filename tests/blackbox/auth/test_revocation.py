@@ -329,7 +329,7 @@ def test_bar_outlives_the_route(node, tenant, removal):
     remove = {
         "binding": lambda: tenant.amqp().channel().queue_unbind("q", "last", ""),
         "exchange": lambda: tenant.amqp().channel().exchange_delete("last"),
-        "queue": lambda: tenant.amqp().channel().queue_delete("first"),
+        "queue": lambda: tenant.admin.queue_delete("first"),
         "expiry": expire,
         "policy": lambda: api.delete("policies", tenant.name, "p"),
         "overriding policy": lambda: api.put("policies", tenant.name, "o", body={"pattern": "^first$", "priority": 9, "definition": {"max-length": 9}}),
@@ -338,6 +338,30 @@ def test_bar_outlives_the_route(node, tenant, removal):
     remove[removal]()
     assert is_barred(tenant)
     assert tenant.admin.bodies("q") == [b"secret"]
+
+
+def test_barred_user_cannot_redirect_dead_letters(node, tenant):
+    tenant.set_password(tenant.name, "policymaker")
+    collect_through_dead_letters(tenant)
+    with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'first'"):
+        tenant.amqp().channel().queue_delete("first")
+    policy = {"pattern": "^q$", "definition": {"dead-letter-exchange": "amq.fanout"}}
+    with pytest.raises(ApiError, match="an administrator removes or repeats"):
+        node.api(tenant.name, tenant.name).put("policies", tenant.name, "redirect", body=policy)
+
+
+def test_bar_of_every_queue_ends_only_with_its_binding(tenant):
+    tenant.admin.queue_declare("first", arguments={"x-dead-letter-exchange": ""})
+    tenant.admin.queue_declare("other")
+    forbid_binding_to(tenant, "q", "first")
+    with pytest.raises(ChannelClosed, match="binding to 'first' with key 'news.#'"):
+        tenant.amqp().channel().get("q")
+    tenant.admin.queue_delete("first")
+    tenant.admin.queue_bind("other", "amq.topic", "news.#")
+    assert is_barred(tenant)
+    tenant.admin.queue_declare("first")
+    tenant.admin.queue_bind("first", "amq.topic", "news.#")
+    assert not is_barred(tenant)
 
 
 @pytest.mark.parametrize("remedy", ["permission", "binding", "new queue"])

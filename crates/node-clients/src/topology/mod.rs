@@ -148,7 +148,10 @@ impl Topology for ClientIdentity {
     }
 
     fn check_configure_permission(&self, queue: &str) -> Result<(), Refusal> {
-        self.may(Access::Configure, "queue", queue)
+        let table = self.handles.cluster.metadata().table().read();
+        self.handles
+            .access
+            .check_queue_deletion(&table, self.principal(), self.vhost(), queue)
             .map_err(|refusal| self.audit_refusal("queue.delete", queue, refusal))
     }
 

@@ -190,7 +190,7 @@ impl Table {
             && !self.has_declarer(number, user)
     }
 
-    fn has_declarer(&self, number: u32, user: &str) -> bool {
+    pub(super) fn has_declarer(&self, number: u32, user: &str) -> bool {
         let user = self.names.find(user.as_bytes());
         user.is_some_and(|user| self.declarers.serial(number, user).is_some())
     }

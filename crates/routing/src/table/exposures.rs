@@ -16,9 +16,9 @@ use crate::table::bindings::DestinationSlot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 use std::sync::Arc;
-use warren_model::QueueId;
 use warren_model::command::{Binding, Destination};
 use warren_model::exposure::{Exposure, Holder, UserBinding};
+use warren_model::{QueueId, SessionId};
 
 /// Beyond this many records, a new one covers every queue of its virtual host.
 const RECORDS_MAX: usize = 100_000;
@@ -43,8 +43,13 @@ impl Exposures {
 
     /// Returns whether a record makes one of `holder` unnecessary.
     pub(super) fn covers(&self, binding: &UserBinding, holder: Holder) -> bool {
-        self.holders(binding)
-            .is_some_and(|all| all.contains(&Holder::EVERY) || all.contains(&holder))
+        self.holders(binding).is_some_and(|all| {
+            all.contains(&holder) || self.is_full() && all.contains(&Holder::EVERY)
+        })
+    }
+
+    fn is_full(&self) -> bool {
+        self.by_holder.len() >= RECORDS_MAX
     }
 
     pub(super) fn of_user(&self, user: &str) -> impl Iterator<Item = &UserBinding> {
@@ -126,17 +131,43 @@ impl Table {
     /// Stores the records that are new. The objects of some may be gone by now.
     pub(crate) fn record_exposures(&mut self, proposed: &[Exposure], applied: &mut ApplyOutput) {
         for exposure in proposed {
+            // An administrator may have removed or repeated the binding since it was reviewed.
+            let is_current =
+                |binding| self.exposures.holders(binding).is_some() || self.is_declared(binding);
             if self.has_objects_of(exposure)
                 && !self.exposures.covers(&exposure.binding, exposure.holder)
+                && is_current(&exposure.binding)
             {
                 let mut new = exposure.clone();
-                if self.exposures.by_holder.len() >= RECORDS_MAX {
+                if self.exposures.is_full() {
                     new.holder = Holder::EVERY;
                 }
                 self.put(applied, record::exposure_key(&new), record::empty_value());
                 self.exposures.insert(new);
             }
         }
+    }
+
+    /// Returns whether the user is a declarer of this binding, with any arguments.
+    fn is_declared(&self, wanted: &UserBinding) -> bool {
+        let binding = Binding {
+            vhost: wanted.vhost.clone(),
+            source: wanted.source.clone(),
+            destination: wanted.destination.clone(),
+            key: wanted.key.clone(),
+            arguments: Vec::new(),
+            session: SessionId::default(),
+        };
+        self.binding_arguments(&binding).any(|arguments| {
+            let found = self.find_binding(&Binding {
+                arguments: arguments.to_vec(),
+                ..binding.clone()
+            });
+            found
+                .ok()
+                .flatten()
+                .is_some_and(|number| self.has_declarer(number, &wanted.user))
+        })
     }
 
     fn has_objects_of(&self, Exposure { binding, holder }: &Exposure) -> bool {
@@ -170,7 +201,7 @@ impl Table {
         lifted.retain(|exposure| {
             exposure.binding.destination == binding.destination
                 || (self.holder_end(exposure.holder))
-                    .is_none_or(|end| self.destination(end) == binding.destination)
+                    .is_some_and(|end| self.destination(end) == binding.destination)
         });
         lifted
     }

@@ -19,7 +19,7 @@ use warren_model::exposure::{Exposure, Holder, UserBinding};
 /// virtual host as reached.
 const ROUTES_MAX: usize = 10_000;
 
-/// Limits the size of a log entry. The next update reports the remaining exposures.
+/// Limits the work of one review. The next update reports the remaining exposures.
 const UNRECORDED_MAX: usize = 1024;
 
 /// An object that messages reach, and whether they are [rekeyed](Holder::is_rekeyed).

@@ -229,3 +229,17 @@ fn declarers_need_their_feature_level() {
     world.run_as("ann", Command::Bind(binding("x", "k", "q")));
     assert_eq!(keys(&world, "ann"), [""; 0]);
 }
+
+#[test]
+fn late_exposure_does_not_undo_a_remedy() {
+    for remedy in [Command::Bind, Command::Unbind] {
+        let mut world = world_at(FeatureLevel::NEWEST);
+        world.run_as("ann", Command::Bind(binding("x", "k", "q")));
+        let mut routes = ForbiddenRoutes::default();
+        routes.update(&world.table, ("ann", "/"), |_, _| true);
+        assert_eq!(routes.unrecorded().len(), 1);
+        world.run_as("root", remedy(binding("x", "k", "q")));
+        world.run_ok(Command::RecordExposures(routes.unrecorded().to_vec()));
+        assert_eq!(exposure_keys(&world), [[0; 0]; 0]);
+    }
+}

@@ -19,11 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use warren_model::command::{Binding, Destination};
-use warren_model::exposure::{Exposure, UserBinding};
+use warren_model::exposure::{Exposure, Holder, UserBinding};
 use warren_model::{Command, Refusal};
 use warren_routing::{BindingView, ForbiddenRoutes, Table};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Limits the size of a log entry.
+const COMMAND_EXPOSURES_MAX: usize = 1024;
 
 /// The names of a user and of a virtual host.
 type Declarer = (String, String);
@@ -35,6 +38,9 @@ pub struct BindingReviews {
     /// The reviews that the next change of the table must repeat.
     watched: Mutex<BTreeSet<Declarer>>,
     changed: Notify,
+    /// The exposures that reviews have found. They stay until they are stored, even if their route ends.
+    unrecorded: Mutex<BTreeSet<(UserBinding, Holder)>>,
+    found: Notify,
 }
 
 struct Review {
@@ -111,6 +117,43 @@ impl AccessControl {
         self.check_declared_bindings(table, user, vhost, &source)
     }
 
+    /// Authorizes (403) the deletion of a queue. Its pending dead letters would outlive its exposures.
+    pub fn check_queue_deletion(
+        &self,
+        table: &Table,
+        user: &Principal,
+        vhost: &str,
+        name: &str,
+    ) -> Result<(), Refusal> {
+        user.check(table, vhost, Access::Configure, "queue", name)?;
+        let dead_letters = |queue| table.queue_settings(&queue).dead_letters.is_some();
+        self.check_declared_bindings(table, user, vhost, &Destination::Queue(name.to_owned()))
+            .or_else(
+                |refusal| match table.queue(vhost, name).is_some_and(dead_letters) {
+                    true => Err(refusal),
+                    false => Ok(()),
+                },
+            )
+    }
+
+    /// Returns a 403 refusal if an internal user has any forbidden binding in `vhost`.
+    pub(super) fn check_no_forbidden_binding(
+        &self,
+        table: &Table,
+        user: &Principal,
+        vhost: &str,
+    ) -> Result<(), Refusal> {
+        let has_any = |review: &mut Review| !review.routes.is_empty();
+        if !user.is_internal() || self.with_review(table, user.name(), vhost, has_any) != Some(true)
+        {
+            return Ok(());
+        }
+        Err(Refusal::access_refused(format!(
+            "user '{}' has a binding in vhost '{vhost}' that it may no longer create, until an administrator removes or repeats that binding",
+            user.name()
+        )))
+    }
+
     /// Returns a 403 refusal if an internal user has declared a binding that leads to `end`, and may
     /// no longer receive its messages. Administrators can grant themselves any permission.
     pub(crate) fn check_declared_bindings(
@@ -129,61 +172,80 @@ impl AccessControl {
         }
         let checked = self.with_review(table, user.name(), vhost, |review| {
             let binding = review.routes.leading_to(table, vhost, end)?;
-            self.check_source(table, &review.user, binding, true).err()
+            let refusal = self.check_source(table, &review.user, binding, true).err()?;
+            let (Destination::Queue(to) | Destination::Exchange(to)) = &binding.destination;
+            let (kind, name) = match end {
+                Destination::Queue(name) => ("queue", name),
+                Destination::Exchange(name) => ("exchange", name),
+            };
+            Some(Refusal::access_refused(format!(
+                "{}; {kind} '{name}' may hold such messages, until an administrator removes or repeats the user's binding to '{to}' with key '{}'",
+                refusal.text,
+                String::from_utf8_lossy(&binding.key)
+            )))
         });
-        let Some(Refusal { text, .. }) = checked.flatten() else {
-            return Ok(());
-        };
-        let (kind, name) = match end {
-            Destination::Queue(name) => ("queue", name),
-            Destination::Exchange(name) => ("exchange", name),
-        };
-        Err(Refusal::access_refused(format!(
-            "{text}; messages of the user's binding of it may be in {kind} '{name}', until an administrator removes or repeats that binding"
-        )))
+        checked.flatten().map_or(Ok(()), Err)
     }
 
-    /// Waits for a change of the table. Returns the users whose forbidden bindings now lead further, and
-    /// the exposures that the table lacks.
-    pub async fn next_review(&self) -> (BTreeSet<String>, Vec<Vec<Exposure>>) {
-        self.binding_reviews.changed.notified().await;
-        let watched = std::mem::take(&mut *self.binding_reviews.watched.lock());
-        let (mut barred, mut unrecorded) = (BTreeSet::new(), Vec::new());
+    /// Waits for a change of the table, and returns the users whose forbidden bindings now lead further.
+    pub async fn next_barred_users(&self) -> BTreeSet<String> {
+        let all = &self.binding_reviews;
+        all.changed.notified().await;
+        let watched = std::mem::take(&mut *all.watched.lock());
+        let mut barred = BTreeSet::new();
         for (user, vhost) in watched {
             tokio::task::consume_budget().await;
             let table = self.cluster.metadata().table().read();
             let has_grown = self.with_review(&table, &user, &vhost, |review| {
-                let exposures = review.routes.unrecorded();
-                unrecorded.extend((!exposures.is_empty()).then(|| exposures.to_vec()));
+                for Exposure { binding, holder } in review.routes.unrecorded() {
+                    all.unrecorded.lock().insert((binding.clone(), *holder));
+                    all.found.notify_one();
+                }
                 std::mem::take(&mut review.has_grown)
             });
             if has_grown == Some(true) {
                 barred.insert(user);
             }
         }
-        (barred, unrecorded)
+        barred
     }
 
-    /// Stores the exposures of a review, or has it repeated. Every node does this, because any may fail.
-    pub async fn record_exposures(&self, unrecorded: Vec<Vec<Exposure>>) {
-        if unrecorded.is_empty() {
-            return;
-        }
-        let metadata = self.cluster.metadata();
-        // The table of a node without a lease may show a binding that an administrator has since removed.
-        if metadata.may_route() {
-            let commands = unrecorded.into_iter().map(Command::RecordExposures);
-            if let Err(error) = metadata
-                .propose_all(commands.collect(), COMMAND_TIMEOUT)
+    /// Stores the exposures that the reviews find. Every node does this, because any may fail.
+    pub async fn record_exposures(&self) -> ! {
+        let all = &self.binding_reviews;
+        loop {
+            let next = Vec::from_iter(
+                all.unrecorded
+                    .lock()
+                    .iter()
+                    .take(COMMAND_EXPOSURES_MAX)
+                    .cloned(),
+            );
+            if next.is_empty() {
+                all.found.notified().await;
+                continue;
+            }
+            let exposures = next
+                .iter()
+                .cloned()
+                .map(|(binding, holder)| Exposure { binding, holder });
+            let command = Command::RecordExposures(exposures.collect());
+            match self
+                .cluster
+                .metadata()
+                .propose(command, COMMAND_TIMEOUT)
                 .await
             {
-                tracing::debug!(%error, "failed to record the queues behind a forbidden binding");
-                tokio::time::sleep(RETRY_DELAY).await;
+                Ok(_) => all
+                    .unrecorded
+                    .lock()
+                    .retain(|found| next.binary_search(found).is_err()),
+                Err(error) => {
+                    tracing::debug!(%error, "failed to record the queues behind a forbidden binding");
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
             }
-        } else {
-            metadata.wait_routable(RETRY_DELAY).await;
         }
-        self.binding_reviews.notify_changed();
     }
 
     /// Calls `read` with a user's current review, unless the user has declared no binding.

@@ -35,7 +35,7 @@ impl AccessControl {
         }
         if matches!(&user.rights, Rights::Link(link) if link.has_unknown_author) {
             return Err(Refusal::access_refused(format!(
-                "access to exchange '{EVENT_EXCHANGE}' refused: the link has no recorded author; once all nodes are upgraded, set it again as a user with the tag monitoring or administrator"
+                "access to exchange '{EVENT_EXCHANGE}' refused: the link has no recorded author; set it again as a user with the tag monitoring or administrator"
             )));
         }
         let user = user.refused_name();
@@ -134,7 +134,7 @@ impl AccessControl {
                 user.check_update(&table, update, self.cluster.settings().queue_write_checks)?;
                 self.check_declared_bindings(&table, user, &update.vhost, &update.target)
             } else if let Command::DeleteQueue { vhost, name, .. } = command {
-                user.check(&table, vhost, Access::Configure, "queue", name)
+                self.check_queue_deletion(&table, user, vhost, name)
             } else if let Command::Bind(binding) | Command::Unbind(binding) = command {
                 self.check_binding(&table, user, &binding.vhost, binding)
             } else {

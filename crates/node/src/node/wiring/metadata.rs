@@ -219,17 +219,21 @@ pub(in crate::node) async fn follow_forbidden_routes(node: Weak<Node>, access: A
             .binding_reviews
             .review_all(&node.metadata().table().read());
     }
-    loop {
-        let (users, unrecorded) = access.next_review().await;
-        match node.upgrade() {
-            None => return,
-            Some(_) if users.is_empty() => {}
-            Some(node) => {
+    // A proposal that waits for its commit must delay no cancel.
+    let review = async {
+        loop {
+            let users = access.next_barred_users().await;
+            let Some(node) = node.upgrade() else { return };
+            if !users.is_empty() {
                 let is_barred = |info: &ConnectionInfo| users.contains(info.user.as_str());
                 node.notify_sessions(is_barred, || InboxMessage::PermissionsChanged);
             }
         }
-        access.record_exposures(unrecorded).await;
+    };
+    tokio::select! {
+        biased;
+        () = review => {}
+        never = access.record_exposures() => never,
     }
 }
 
