@@ -35,6 +35,9 @@ const ATTEMPTS_BEFORE_GAP: u32 = 4;
 /// Limits the memory for sources that cannot be reached.
 const DELETIONS_MAX: usize = 1024;
 
+/// How long after the last attempt a corrected definition still starts new ones.
+const CORRECTION_TIMEOUT: Duration = Duration::from_hours(24);
+
 /// The queues of the current definitions, by name. A deletion looks up its queue's successor there.
 type Queues = BTreeMap<String, ShovelQueue>;
 
@@ -89,6 +92,14 @@ impl QueueCleanup {
                         "the source has another address; ignore this if it is the same broker",
                     );
                 }
+            }
+        }
+        // A paused shovel may be corrected before its new definition has ever been started.
+        for (name, queue) in queues.iter_mut() {
+            if !planned.contains(name)
+                && let Some(next) = queue.successor_in(plan).filter(|next| next.name == *name)
+            {
+                *queue = next;
             }
         }
         while self.deletions.try_join_next().is_some() {}
@@ -206,7 +217,7 @@ impl ShovelQueue {
             let changed = queues.wait_for(|_| self.definition() != definition);
             let delay = match attempt {
                 ..=ATTEMPTS => FIRST_DELAY * (2_u32.pow(attempt) / 2),
-                _ => Duration::MAX,
+                _ => CORRECTION_TIMEOUT,
             };
             match timeout(delay, changed).await.map(|woken| woken.is_ok()) {
                 Ok(true) => {
@@ -214,6 +225,7 @@ impl ShovelQueue {
                     continue;
                 }
                 Ok(false) => return,
+                Err(_) if attempt > ATTEMPTS => return,
                 Err(_) => {}
             }
             for uri in std::mem::take(&mut remaining) {
