@@ -25,7 +25,7 @@ pub struct DefinitionsPlan {
     pub pruned: Vec<PrunedStore>,
     /// The objects that the file lacks and pruning keeps, other than built-in ones.
     pub kept: Vec<KeptObject>,
-    /// The `keep` patterns that the node has applied.
+    /// The `keep` patterns that the node has applied. The `warrenctl` of 1.1.0 requires them.
     pub keep: Vec<String>,
     /// The settings that objects outside `match` lose. They need `allow_loss`.
     pub outside_match: Vec<String>,

@@ -68,12 +68,12 @@ pub enum Settlement {
     Discard,
     /// Requeued at the original position and flagged as redelivered.
     Requeue,
-    /// Like `Requeue`, but the delivery counts as failed. Requires feature level 3.
+    /// Like `Requeue`, but the delivery counts as failed.
     Fail,
-    /// Like `Discard`, but the delivery counts as failed. Requires feature level 9.
+    /// Like `Discard`, but the delivery counts as failed.
     FailAndDiscard,
     /// Stands for a [`Modification`] in a shard batch. In place of a position, its item has the
-    /// offset of the details in the batch's block. Requires feature level 9.
+    /// offset of the details in the batch's block.
     Modify,
 }
 

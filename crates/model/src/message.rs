@@ -23,9 +23,9 @@ pub const GET_RECORDS_CAPABILITY: &str = "warren.get_records";
 pub const RECORD_HEADER: usize = 12;
 const VERSION_AT: usize = 11;
 const VERSION_BASIC: u8 = 1;
-/// The version with a header extension. Requires feature level 4.
+/// The version with a header extension.
 const VERSION_EXTENDED: u8 = 2;
-/// The versions with a native part. They require feature level 9.
+/// The versions with a native part.
 const VERSION_NATIVE: u8 = 3;
 const VERSION_EXTENDED_NATIVE: u8 = 4;
 /// Offset of the flags byte. All bits except `PERSISTENT` are [`crate::metadata::RecordFlags`].
@@ -55,7 +55,7 @@ pub struct Message<'a> {
 pub enum Origin {
     /// AMQP 1.0.
     Amqp10 = 1,
-    /// MQTT; see [`crate::mqtt::native`]. Requires feature level 11.
+    /// MQTT; see [`crate::mqtt::native`].
     Mqtt = 2,
 }
 

@@ -350,10 +350,12 @@ impl Metadata {
             }
             let left = until - Instant::now();
             if let Some(index) = core.read_index(left).await {
-                return match tokio::time::timeout_at(until, core.wait_applied(index)).await {
-                    Ok(()) => Ok(core.machine.table().version()),
-                    Err(_) => Err(ProposeError::TimedOut { waited: timeout }),
-                };
+                let applied = tokio::time::timeout_at(until, core.wait_applied(index)).await;
+                applied.map_err(|_| ProposeError::TimedOut { waited: timeout })?;
+                // The caller's changes would otherwise apply under the rules of an old level.
+                if core.machine.table().has_served_level() {
+                    return Ok(core.machine.table().version());
+                }
             }
             tokio::time::sleep(pause.min(left)).await;
             pause = backoff.after(pause);

@@ -181,10 +181,6 @@ mod tests {
             self.request(to, TrafficClass::Shard, frame, timeout)
         }
 
-        fn has_link(&self, _: NodeId) -> bool {
-            true
-        }
-
         fn round_trip(&self, _: NodeId) -> Option<Duration> {
             Some(Duration::ZERO)
         }

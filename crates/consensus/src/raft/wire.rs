@@ -34,8 +34,6 @@ pub(crate) trait Wire: Send + Sync + 'static {
         frame: Frame,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>>;
-    /// Returns whether a link to a node is established.
-    fn has_link(&self, node: NodeId) -> bool;
     /// Returns the measured round-trip time to a node, or `None` if there is no link.
     fn round_trip(&self, node: NodeId) -> Option<Duration>;
     /// Whether a link to the node is up.
@@ -168,10 +166,6 @@ impl Wire for Transport {
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
         let transport = self.clone();
         Box::pin(async move { transport.request_for_shard(to, shard, frame, timeout).await })
-    }
-
-    fn has_link(&self, node: NodeId) -> bool {
-        self.is_linked(node)
     }
 
     fn round_trip(&self, node: NodeId) -> Option<Duration> {

@@ -266,7 +266,7 @@ fn review_leaders(groups: &Groups) -> Option<Instant> {
 
 /// Returns the heartbeats that this node owes to one peer.
 fn batch_for(groups: &Groups, wire: &dyn Wire, to: NodeId) -> Batch {
-    if !wire.has_link(to) {
+    if !wire.is_linked(to) {
         return Batch::new();
     }
     let heartbeat_of = |group: &Arc<ShardGroup>| {
@@ -384,7 +384,7 @@ impl ShardGroup {
         let mut needs_raft = false;
         let replicas = metrics.replication.iter().flatten();
         for (&node, &matched) in replicas.filter(|(node, _)| **node != self.me()) {
-            if !wire.has_link(node) {
+            if !wire.is_linked(node) {
                 continue;
             }
             match self.heartbeat(metrics, matched) {

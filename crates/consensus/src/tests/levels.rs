@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use warren_model::{FeatureLevel, Incarnation};
+use warren_model::{Command, FeatureLevel, Incarnation};
 use warren_storage::{Space, Storage, Write};
 
 use super::cluster::{MetadataCluster, declare_ok, eventually, seeds};
+use crate::ProposeError;
 use crate::metadata::machine::checksum;
 
 const SHORT: Duration = Duration::from_secs(2);
@@ -76,6 +77,12 @@ async fn feature_level_rises_after_last_upgrade() {
             assert!(world.at(name).may_route(), "{name} has stopped");
         }
     }
+    let command = || Command::RecordExposures(Vec::new());
+    let refused = world.at("a").propose(command(), SHORT).await;
+    assert!(
+        matches!(refused, Err(ProposeError::Level { .. })),
+        "{refused:?}"
+    );
     upgrade(&mut world, "c").await;
     for name in names {
         eventually("the feature level is raised", || {
@@ -83,6 +90,7 @@ async fn feature_level_rises_after_last_upgrade() {
         })
         .await;
     }
+    world.at("a").propose(command(), SHORT).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,6 +164,7 @@ async fn node_with_an_old_table_is_not_marked_up() {
     world.start(old).await;
     tokio::time::sleep(5 * SHORT).await;
     assert!(world.at(old).leader().is_some() && !world.at(old).may_route());
+    assert!(world.at(old).barrier(SHORT).await.is_err());
     let table = world.at(&leader).table().read();
     let record = table.node(world.id(old)).unwrap();
     assert_eq!(record.incarnation, Incarnation(1));

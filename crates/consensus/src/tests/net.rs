@@ -430,10 +430,6 @@ impl<G: Groups> Wire for Endpoint<G> {
         self.request(to, TrafficClass::Shard, frame, timeout)
     }
 
-    fn has_link(&self, node: NodeId) -> bool {
-        self.is_linked(node)
-    }
-
     fn round_trip(&self, node: NodeId) -> Option<Duration> {
         let Self { net, me } = self;
         self.is_linked(node)

@@ -281,7 +281,7 @@ pub enum VhostLimit {
     MaxConnections,
     /// Queues.
     MaxQueues,
-    /// Bytes of messages. Requires feature level 11.
+    /// Bytes of messages.
     MaxBytes,
 }
 

@@ -285,7 +285,10 @@ impl QueueLeader {
                 }
                 continue;
             }
-            served.queue.record_publish_ttl(step.now.table_is_current);
+            // A table from before the upgrade may lack the policy whose TTL the backlog must get.
+            if step.now.has_applied_upgrade() {
+                served.queue.record_publish_ttl(step.now.table_is_current);
+            }
             for (n, item) in run {
                 let record = &batch.block[item.offset as usize..][..item.len as usize];
                 let admission = if has_space {

@@ -250,7 +250,7 @@ fn check_losses(
             )));
         }
         // If the request is at fault, the change reports that itself.
-        Err(Failure::Data(_) | Failure::Protocol(_) | Failure::NoPermission(_)) => {}
+        Err(Failure::Data(_) | Failure::NoPermission(_)) => {}
         Err(failure) if !allow_loss.is_given() => return Err(failure),
         Err(failure) => output::write_status(&format!(
             "warning: failed to check for lost messages: {failure}"
