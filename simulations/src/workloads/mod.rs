@@ -224,6 +224,8 @@ pub(crate) struct WorkloadContext {
     habits: ClientHabits,
     shovel_scenario: shovel::ShovelScenario,
     mqtt_role: mqtt::Role,
+    /// The level at which the run starts.
+    first_level: warren_model::FeatureLevel,
 }
 
 /// Returns a client's name in the timeline.
@@ -245,6 +247,7 @@ impl WorkloadContext {
             habits: options.habits.clone(),
             shovel_scenario: shovels[client % shovels.len()],
             mqtt_role: roles[(first_role + client) % roles.len()],
+            first_level: options.level,
         }
     }
 

@@ -25,7 +25,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext, round: &Round) {
     let topic = SharedTopic {
         round,
         name: format!("{}/{}", round.name, ctx.pick(&["lamp", "lamp.v1"])),
-        is_checked: ctx.oracle.level() >= FeatureLevel::ORDERED_RETAINED,
+        is_checked: ctx.oracle.level().max(ctx.first_level) >= FeatureLevel::ORDERED_RETAINED,
         order: RefCell::default(),
         last_number: Cell::new(0),
         failure: RefCell::new(Ok(())),
