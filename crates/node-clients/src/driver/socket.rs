@@ -17,7 +17,7 @@ use warren_queue::MemoryUse;
 
 /// The initial read buffer size. It grows while reads fill the buffer.
 const READ_MIN: usize = 8 * 1024;
-pub const READ_MAX: usize = 256 * 1024;
+pub(crate) const READ_MAX: usize = 256 * 1024;
 /// Reading stops while this much of the pending output consists of responses to the client's
 /// requests.
 const WRITE_MAX: usize = 8 * 1024 * 1024;

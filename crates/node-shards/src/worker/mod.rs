@@ -45,7 +45,7 @@ pub use message::{ShardMessage, WorkerMessage};
 pub use queue_changes::QueueChange;
 pub use repair::{MissingEntries, ReplayMode, watch_evidence};
 pub use shards::backup::BackupQuery;
-pub use shards::raft_adapter::{load_replica, open_replica};
+pub(crate) use shards::raft_adapter::{load_replica, open_replica};
 pub use shards::scrub::run_scrub;
 
 use dead_letters::{DeadLetterForwarder, DeadLetterHold};

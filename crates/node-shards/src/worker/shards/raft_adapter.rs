@@ -14,7 +14,7 @@ use warren_storage::StorageError;
 
 /// Loads a shard's stored state into its worker and starts its Raft group. `bootstrap` lists the
 /// initial members if this node is one of them.
-pub async fn open_replica(
+pub(crate) async fn open_replica(
     shards: &Shards,
     workers: &WorkerInboxes,
     shard: ShardId,
@@ -31,7 +31,7 @@ pub async fn open_replica(
 }
 
 /// Loads a shard's stored state into its worker, and returns the log position of that state.
-pub async fn load_replica(
+pub(crate) async fn load_replica(
     workers: &WorkerInboxes,
     shard: ShardId,
 ) -> Result<Option<Bytes>, StorageError> {
