@@ -4,8 +4,9 @@
 //! percent-encoded. Any other address has version 1, which [`warren_session_host::Address`] parses. Every name and
 //! key that leaves this module is UTF-8 of at most [`NAME_MAX`] bytes, as AMQP 0-9-1 requires.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode, percent_encode};
+use percent_encoding::{PercentEncode, percent_decode, percent_encode};
 use std::borrow::Cow;
+use warren_model::URL_ESCAPED;
 use warren_session_host::{Address as AddressV1, AddressError as ErrorV1, NAME_MAX};
 
 /// The broker's terminus on a management link.
@@ -15,11 +16,6 @@ const QUEUES: &str = "/queues/";
 const EXCHANGES: &str = "/exchanges/";
 /// The punctuation that a path segment may contain without an escape (RFC 3986, section 3.3).
 const SEGMENT_PUNCTUATION: &[u8] = b"-._~!$&'()*+,;=:@";
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
 
 /// The node that an address of either version names.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -110,7 +106,7 @@ pub(crate) fn queue_address(queue: &str) -> String {
 }
 
 pub(crate) fn encode_segment(name: &[u8]) -> PercentEncode<'_> {
-    percent_encode(name, ESCAPED)
+    percent_encode(name, URL_ESCAPED)
 }
 
 /// Decodes a path segment, in which `+` is not a space.

@@ -5,8 +5,9 @@ use crate::names::{self, header, property};
 use crate::outgoing::{DeliveryCounts, write_head};
 use crate::sections::{Body, SectionKind};
 use crate::value::{MAX_NESTING, Value};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::percent_encode;
 use warren_amqp091::{Array, Properties, ShortStr, Table, Value as Field};
+use warren_model::URL_ESCAPED;
 use warren_model::message::Message;
 
 /// Longer header values become binary, which saves checking them for UTF-8.
@@ -14,12 +15,6 @@ const STRING_MAX: usize = 4096;
 /// A decimal with more places gets an exponent. Its zeros could otherwise make a delivery 40 times
 /// larger than the record that flow control has counted.
 const PLAIN_SCALE_MAX: u8 = 18;
-/// The characters that are escaped in a segment of an address.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
 
 /// Appends the AMQP 1.0 encoding of `message` to `out`, for a consumer of the stream protocol.
 pub fn from_amqp091(message: &Message<'_>, out: &mut Vec<u8>) {
@@ -117,7 +112,7 @@ fn write_annotations(
 
 fn write_properties(properties: &Properties<'_>, encoder: &mut Encoder<'_>) {
     let reply_to = bytes(properties.reply_to).map(|queue| {
-        let escaped = percent_encode(queue, ESCAPED).flat_map(str::bytes);
+        let escaped = percent_encode(queue, URL_ESCAPED).flat_map(str::bytes);
         let prefix = names::QUEUE_ADDRESS_PREFIX.iter().copied();
         prefix.chain(escaped).collect::<Vec<u8>>()
     });

@@ -47,3 +47,10 @@ pub use table::{
     author, change, command, consumer_group, definition, exposure, link, mqtt_client, outcome,
     ring, sweep, topology, update,
 };
+
+/// The characters to escape in a part of a URL or an address: all but the unreserved ones of RFC 3986.
+pub const URL_ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');

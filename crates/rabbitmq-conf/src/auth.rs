@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 use toml::{Table, Value};
+use warren_model::URL_ESCAPED;
 
 use crate::Error;
 use crate::convert::Conversion;
@@ -81,13 +82,6 @@ const HTTP: &[Rule] = &[
     ("http_method", "http_method", Text),
     ("ssl_options.cacertfile", "ca", Text),
 ];
-
-/// The characters that are escaped in a URL's query.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
 
 const NO_GROUPS: &str = "LDAP users have no tags or permissions until you map their groups to scopes in auth.ldap.groups.";
 const ONE_ACCOUNT: &str = "Warren has one LDAP service account. The account of auth_ldap.dn_lookup_bind also searches for groups.";
@@ -279,7 +273,7 @@ impl Conversion {
         for (index, setting) in parameters.iter().enumerate() {
             let (name, value) = (
                 suffix(setting, PARAMETERS),
-                utf8_percent_encode(&setting.value, ESCAPED),
+                utf8_percent_encode(&setting.value, URL_ESCAPED),
             );
             url += &format!("{}{name}={value}", if index == 0 { '?' } else { '&' });
         }

@@ -1,11 +1,12 @@
 //! The parts of a definition that only AMQP 1.0 has: addresses, and options of URIs.
 
 use super::error::UriError::{self, InvalidOption};
-use super::uri::{ESCAPED, FRAME_MAX, decode};
+use super::uri::{FRAME_MAX, decode};
 use percent_encoding::utf8_percent_encode;
 use warren_amqp10::MIN_MAX_FRAME_SIZE;
 use warren_amqp10_client::Mechanism;
 use warren_amqp091::ShortStr;
+use warren_model::URL_ESCAPED;
 
 /// The protocol of one end of a link. It has no effect on a URI without a host.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -68,7 +69,7 @@ impl Terminus {
 
 /// Returns the address of a queue, which is also its path in management requests.
 pub(crate) fn queue_address(name: &str) -> String {
-    format!("/queues/{}", utf8_percent_encode(name, ESCAPED))
+    format!("/queues/{}", utf8_percent_encode(name, URL_ESCAPED))
 }
 
 /// The options of RabbitMQ's AMQP 1.0 URIs.

@@ -6,19 +6,15 @@ use super::credentials::MASK;
 use super::error::UriError;
 use super::uri_query::{ConnectionOptions, Query, TlsOptions};
 use crate::host::LocalRouting;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 use warren_amqp10_client::Mechanism as Amqp10Mechanism;
 use warren_amqp091::ShortStr;
 use warren_amqp091_client::Mechanism;
+use warren_model::URL_ESCAPED;
 
-pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'_')
-    .remove(b'.')
-    .remove(b'~');
 /// The largest frame size that a link negotiates.
 pub(crate) const FRAME_MAX: u32 = 1 << 20;
 
@@ -289,7 +285,7 @@ impl fmt::Display for Uri {
             None => f.write_str("amqp://")?,
         }
         match &self.vhost {
-            Some(vhost) => write!(f, "/{}", utf8_percent_encode(vhost, ESCAPED)),
+            Some(vhost) => write!(f, "/{}", utf8_percent_encode(vhost, URL_ESCAPED)),
             None => Ok(()),
         }
     }

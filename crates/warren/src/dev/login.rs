@@ -2,17 +2,13 @@
 
 use super::error::DevError;
 use crate::config::ConfigFile;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 use std::net::SocketAddr;
+use warren_model::URL_ESCAPED;
 use warren_node::{FirstUser, Node, verify_password};
 
 /// The permission pattern that matches every name.
 pub(super) const ALL_NAMES: &str = ".*";
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
 
 /// The node's first user and virtual host. They exist whatever the definitions contain.
 pub(super) struct Login {
@@ -35,14 +31,14 @@ impl Login {
 
     /// Returns the URL with which a client logs in at `address`.
     pub(super) fn url(&self, scheme: &str, address: SocketAddr) -> String {
-        let vhost = utf8_percent_encode(&self.vhost, ESCAPED);
+        let vhost = utf8_percent_encode(&self.vhost, URL_ESCAPED);
         format!("{}/{vhost}", self.server_url(scheme, address))
     }
 
     /// Like [`Self::url`], for a protocol whose URLs name no virtual host.
     pub(super) fn server_url(&self, scheme: &str, address: SocketAddr) -> String {
         let [user, password] =
-            [&self.user, &self.password].map(|part| utf8_percent_encode(part, ESCAPED));
+            [&self.user, &self.password].map(|part| utf8_percent_encode(part, URL_ESCAPED));
         format!("{scheme}://{user}:{password}@{address}")
     }
 

@@ -1,16 +1,10 @@
 //! Builds the base URL, path segments and query string of API requests.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
+use warren_model::URL_ESCAPED;
 
 use crate::address_list::split_login;
 use crate::failure::Failure;
-
-/// Everything except the unreserved characters of RFC 3986.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
 
 /// Normalizes `address` to scheme, host and port. A bare `host:port` means HTTP.
 pub(super) fn base_url(address: &str) -> Result<String, Failure> {
@@ -48,7 +42,7 @@ pub fn exchange_segment(name: &str) -> String {
 /// Encodes `name` as one path segment. Everything except unreserved characters is percent-encoded,
 /// so `/` becomes `%2F`.
 pub fn segment(name: &str) -> String {
-    utf8_percent_encode(name, ESCAPED).to_string()
+    utf8_percent_encode(name, URL_ESCAPED).to_string()
 }
 
 #[cfg(test)]
