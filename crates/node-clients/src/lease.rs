@@ -1,8 +1,14 @@
-//! Tracks for how long a connection has been waiting for its node's lease.
+//! Tracks for how long a connection has been waiting for its node's lease, and wakes it when the lease
+//! returns or the routing table changes.
 
+use crate::identity::ClientIdentity;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::time::Instant;
+use warren_node_core::alarms::RECHECK_INTERVAL;
 use warren_node_core::cluster::Cluster;
+use warren_node_core::cluster::inbox::InboxMessage;
 use warren_session_host::NoLease;
 
 /// How many times longer input waits on a node that is catching up than on one that is cut off.
@@ -15,6 +21,10 @@ pub(super) struct LeaseWatch {
     waiting_since: Option<Instant>,
     /// Whether the node has been seen catching up during the wait.
     is_catching_up: bool,
+    /// The table's version at the start of this iteration, so that a wait misses no later change.
+    table_version: u64,
+    /// Whether a task is about to wake the connection. There is at most one.
+    has_waker: Arc<AtomicBool>,
 }
 
 impl LeaseWatch {
@@ -24,15 +34,54 @@ impl LeaseWatch {
             is_held: false,
             waiting_since: None,
             is_catching_up: false,
+            table_version: 0,
+            has_waker: Arc::default(),
         }
     }
 
     /// Reads the lease, once per iteration.
-    pub(super) fn refresh(&mut self) {
+    pub(super) fn refresh(&mut self, identity: &ClientIdentity) {
+        self.table_version = self.cluster.metadata().table().version();
         self.is_held = self.cluster.metadata().may_route();
         if self.is_held {
             (self.waiting_since, self.is_catching_up) = (None, false);
+        } else {
+            let cluster = self.cluster.clone();
+            self.wake_after(identity, async move {
+                cluster.metadata().wait_routable(Duration::MAX).await
+            });
         }
+    }
+
+    /// Wakes the connection once the table is newer than at the start of this iteration.
+    pub(super) fn wake_at_next_version(&self, identity: &ClientIdentity) {
+        let (cluster, next) = (self.cluster.clone(), self.table_version + 1);
+        self.wake_after(identity, async move {
+            cluster
+                .metadata()
+                .wait_applied(next, RECHECK_INTERVAL)
+                .await
+        });
+    }
+
+    #[cold]
+    fn wake_after(&self, identity: &ClientIdentity, event: impl Future + Send + 'static) {
+        if !self.has_waker.swap(true, Ordering::AcqRel) {
+            let has_waker = self.has_waker.clone();
+            identity.spawn_for_inbox(async move {
+                event.await;
+                has_waker.store(false, Ordering::Release);
+                InboxMessage::RoutingChanged
+            });
+        }
+    }
+
+    /// Returns when the wait for the lease times out, unless the node is catching up.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let deadline = self
+            .waiting_since?
+            .checked_add(self.cluster.settings().unroutable_wait)?;
+        (deadline > Instant::now()).then_some(deadline)
     }
 
     #[inline]

@@ -63,6 +63,7 @@ impl InboxPolicy {
             | InboxMessage::QueueDeleted(_)
             | InboxMessage::EventBindingsChanged
             | InboxMessage::AlarmsChanged
+            | InboxMessage::RoutingChanged
             | InboxMessage::TableReplaced => Self::Overtake,
             InboxMessage::Queue(ToSession::Response { .. })
             | InboxMessage::Reply { .. }

@@ -51,7 +51,7 @@ use warren_node_core::reclaim::spare::SpareUse;
 use warren_node_core::stats::connection::ConnectionStatus;
 use warren_session_host::{LoginError, ProtocolSession as _, Stage};
 
-/// Delay before input is retried that waits for the lease, a replay or its turn.
+/// Delay before input is retried whose wait no event ends, as that for a turn.
 pub(super) const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A connection whose input no protocol has consumed yet.

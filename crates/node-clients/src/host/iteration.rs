@@ -52,7 +52,7 @@ impl SessionHost {
     ) {
         self.review_awaited_event();
         self.now_ms = self.handles.cluster.local.started.elapsed().as_millis() as u64;
-        self.lease.refresh();
+        self.lease.refresh(&self.identity);
         if self.identity.expire_answers(now) {
             self.publisher.forget_routes();
         }
@@ -87,8 +87,9 @@ impl SessionHost {
             InboxMessage::QueueDeleted(queue) => self.queue_deleted(session, queue),
             InboxMessage::ProposalsAwaited => self.resume_proposals(session),
             InboxMessage::TableReplaced => self.review_watches(),
-            // Every iteration checks the alarms, the bindings and the client id.
+            // Every iteration checks the alarms, the lease, the bindings and the client id.
             InboxMessage::AlarmsChanged
+            | InboxMessage::RoutingChanged
             | InboxMessage::EventBindingsChanged
             | InboxMessage::ClientIdChanged => {}
             // These consumers belong to no consumer group.

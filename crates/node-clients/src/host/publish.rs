@@ -151,7 +151,10 @@ impl SessionHost {
     #[cold]
     pub(super) fn wait_for_replay(&mut self, reason: String) -> PublishStatus {
         match self.wait.wait_for_replay() {
-            true => PublishStatus::Busy,
+            true => {
+                self.lease.wake_at_next_version(&self.identity);
+                PublishStatus::Busy
+            }
             false => PublishStatus::Unavailable(reason),
         }
     }
@@ -168,12 +171,14 @@ impl SessionHost {
 
     /// Returns when a publish that had to wait must be retried.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
-        // No event announces the lease, which may have returned since the last attempt.
-        let awaits_event = self.lease.is_held() && self.verdict().is_err();
-        let start = awaits_event.then(|| self.handles.alarms.begin_wait());
+        let awaits_verdict = self.lease.is_held() && self.verdict().is_err();
+        let start = awaits_verdict.then(|| self.handles.alarms.begin_wait());
         self.wait.replace_awaited_event(start);
-        self.wait
-            .retry_at(awaits_event, || self.publisher.has_room_for_items())
+        let awaits_event = awaits_verdict || !self.lease.is_held();
+        let retry = self
+            .wait
+            .retry_at(awaits_event, || self.publisher.has_room_for_items())?;
+        Some(self.lease.deadline().map_or(retry, |end| end.min(retry)))
     }
 
     /// Reports the end of a wait for an event. Must precede all other work of an iteration.

@@ -91,23 +91,20 @@ impl PublishWait {
         self.awaits_window
     }
 
-    /// Returns when the publish must be retried. `awaits_event` is whether only a verdict blocks the session.
+    /// Returns when the publish must be retried. `awaits_event` is whether a verdict or the lease blocks the session.
     pub(super) fn retry_at(
         &self,
         awaits_event: bool,
         window_has_room: impl FnOnce() -> bool,
     ) -> Option<Instant> {
-        if let Some(since) = self.blocked_since
-            && awaits_event
-            && !self.awaits_turn
-            && !self.awaits_replay
-        {
+        let replay_since = self.replay_since.filter(|_| self.awaits_replay);
+        if let Some(since) = self.blocked_since.or(replay_since) {
+            if self.awaits_turn || !(awaits_event || self.awaits_replay) {
+                return Some(Instant::now() + BLOCKED_RETRY_DELAY);
+            }
             // Other wake-ups must not postpone the retry.
             let retries = since.elapsed().div_duration_f64(RECHECK_INTERVAL) as u32;
             return Some(since + RECHECK_INTERVAL * (retries + 1));
-        }
-        if self.blocked_since.is_some() || self.awaits_replay {
-            return Some(Instant::now() + BLOCKED_RETRY_DELAY);
         }
         let is_in_turn = self.awaits_order && self.has_order_advanced;
         (is_in_turn || (self.awaits_window && window_has_room())).then(Instant::now)
@@ -172,6 +169,8 @@ mod tests {
             |wait: &PublishWait, has_event| wait.retry_at(has_event, || false).map(|at| at - now);
         assert_eq!(delay(&wait, true), Some(RECHECK_INTERVAL));
         assert_eq!(delay(&wait, false), Some(BLOCKED_RETRY_DELAY));
+        assert!(wait.wait_for_replay());
+        assert_eq!(delay(&wait, false), Some(RECHECK_INTERVAL));
         wait.wait_for_turn();
         assert_eq!(delay(&wait, true), Some(BLOCKED_RETRY_DELAY));
     }

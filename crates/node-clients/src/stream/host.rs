@@ -92,7 +92,7 @@ impl StreamHost {
 
     /// Refreshes the lease and the permissions at the start of an iteration.
     pub(super) fn refresh(&mut self, session: &mut Session, now: Instant) {
-        self.lease.refresh();
+        self.lease.refresh(&self.identity);
         self.identity.expire_answers(now);
         // A member's group may soon have another active member. If the node only lags, the group
         // waits until the member leaves.

@@ -21,7 +21,7 @@ mod status;
 use super::ConnectionHandles;
 use super::driver::output::WRITE_HIGH;
 use super::driver::socket::{ClientSocket, READ_MAX};
-use super::driver::{self, BLOCKED_RETRY_DELAY, Profile, Protocol, Wakeup};
+use super::driver::{self, Profile, Protocol, Wakeup};
 use super::events::ConnectionEvents;
 use super::identity::ClientIdentity;
 use super::registry::{ClientGauges, ConnectionInfo, ConnectionOrigin, ListedObjects};
@@ -182,12 +182,8 @@ impl Protocol for StreamProtocol {
 
     fn deadline(&self) -> Option<Instant> {
         let until = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(self.host.now_ms()));
-        let retry_delay = || match self.host.has_lease() {
-            true => RECHECK_INTERVAL,
-            false => BLOCKED_RETRY_DELAY,
-        };
         let delays = [
-            self.is_blocked().then(retry_delay),
+            self.is_blocked().then_some(RECHECK_INTERVAL),
             (!self.host.memberships.is_empty()).then_some(LEASE_CHECK_INTERVAL),
             self.session.next_deadline_ms().map(until),
         ];

@@ -49,6 +49,8 @@ pub enum InboxMessage {
     ShardRecovered(ShardId),
     /// The alarms have changed in a way that may block or unblock the session.
     AlarmsChanged,
+    /// The lease has returned, or the routing table has changed, while the session waited for that.
+    RoutingChanged,
     /// Close the connection with code 320 and this reason.
     Close(String),
     /// An admin request for the connection's status.

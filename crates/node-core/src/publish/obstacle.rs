@@ -16,7 +16,7 @@ impl RoutingObstacle {
     /// Returns the obstacle that a route will have met if it reports a replay. Call this before routing,
     /// so that the end of the replay cannot be missed.
     pub(super) fn possible_replay(cluster: &Cluster) -> Self {
-        let table_index = cluster.metadata().table().read().index();
+        let table_index = cluster.metadata().table().version();
         Self::Replay { table_index }
     }
 
@@ -27,7 +27,7 @@ impl RoutingObstacle {
             Self::NoLease => metadata.wait_routable(RECHECK_INTERVAL).await,
             Self::Replay { table_index } => {
                 metadata
-                    .wait_until(RECHECK_INTERVAL, |table| table.index() != table_index)
+                    .wait_applied(table_index + 1, RECHECK_INTERVAL)
                     .await
             }
         };
