@@ -317,10 +317,9 @@ def collect_through_dead_letters(tenant):
 
 
 @pytest.mark.parametrize("removal", ["binding", "exchange", "queue", "expiry", "policy", "overriding policy", "prune"])
-def test_bar_outlives_the_route(node, tenant, removal):
-    tenant.set_password(tenant.name, "policymaker")
+def test_bar_outlives_the_route(tenant, removal):
     collect_through_dead_letters(tenant)
-    api = node.api(tenant.name, tenant.name)
+    api = tenant.api
 
     def expire():
         tenant.api.put("operator-policies", tenant.name, "e", body={"pattern": "^first$", "definition": {"expires": 100}, "apply-to": "queues"})
@@ -345,16 +344,29 @@ def test_barred_user_cannot_redirect_dead_letters(node, tenant):
     collect_through_dead_letters(tenant)
     with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'first'"):
         tenant.amqp().channel().queue_delete("first")
-    policy = {"pattern": "^q$", "definition": {"dead-letter-exchange": "amq.fanout"}}
-    with pytest.raises(ApiError, match="an administrator removes or repeats"):
-        node.api(tenant.name, tenant.name).put("policies", tenant.name, "redirect", body=policy)
+    api = node.api(tenant.name, tenant.name)
+    for change in (
+        lambda: api.put("policies", tenant.name, "o", body={"pattern": "^first$", "priority": 9, "definition": {"max-length": 9}}),
+        lambda: api.delete("policies", tenant.name, "p"),
+        lambda: api.request("POST", "definitions", tenant.name, "apply", body={"policies": []}, query="prune=true&match=%5Ep$&allow_loss=true"),
+    ):
+        with pytest.raises(ApiError, match="an administrator removes or repeats"):
+            change()
+
+
+def test_unreadable_exclusive_queue_stops_collecting_dead_letters(tenant):
+    channel = tenant.amqp().channel()
+    channel.queue_declare("own", exclusive=True, durable=False, arguments={"x-dead-letter-exchange": "amq.fanout"})
+    channel.queue_bind("own", "amq.topic", "news.#")
+    tenant.permit(read="^q$")
+    eventually(lambda: "own" not in [queue["name"] for queue in tenant.api.get("queues", tenant.name)], TIMEOUT_S, "the queue is deleted")
 
 
 def test_bar_of_every_queue_ends_only_with_its_binding(tenant):
     tenant.admin.queue_declare("first", arguments={"x-dead-letter-exchange": ""})
     tenant.admin.queue_declare("other")
     forbid_binding_to(tenant, "q", "first")
-    with pytest.raises(ChannelClosed, match="binding to 'first' with key 'news.#'"):
+    with pytest.raises(ChannelClosed, match="binding to 'first', key 'news.#'"):
         tenant.amqp().channel().get("q")
     tenant.admin.queue_delete("first")
     tenant.admin.queue_bind("other", "amq.topic", "news.#")

@@ -90,13 +90,15 @@ impl SessionHost {
         result
     }
 
-    /// Returns a 403 refusal if the user can read `queue`, but may no longer create one of the
-    /// connection's bindings of it.
+    /// Returns a 403 refusal if the user can read `queue` or perhaps its dead letters, but may no longer
+    /// create one of the connection's bindings of it.
     fn check_bindings(&self, table: &Table, queue: &QueueView<'_>) -> Result<(), Refusal> {
         let (user, vhost) = (self.identity.principal(), self.identity.vhost());
         let (own, is_subscription) = (&self.identity.own_bindings, is_subscription(queue));
+        let dead_letters =
+            || queue.exclusive.is_some() && table.queue_settings(queue).dead_letters.is_some();
         if !is_subscription && own.is_empty()
-            || !user.allows(table, vhost, Access::Read, "queue", queue.name)
+            || !user.allows(table, vhost, Access::Read, "queue", queue.name) && !dead_letters()
         {
             return Ok(());
         }

@@ -69,10 +69,6 @@ pub(super) struct StreamHost {
 }
 
 impl StreamHost {
-    pub(super) fn has_lease(&self) -> bool {
-        self.lease.is_held()
-    }
-
     pub(super) fn new(identity: ClientIdentity) -> Self {
         Self {
             handles: identity.handles.clone(),

@@ -16,9 +16,9 @@ use crate::table::bindings::DestinationSlot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 use std::sync::Arc;
+use warren_model::QueueId;
 use warren_model::command::{Binding, Destination};
 use warren_model::exposure::{Exposure, Holder, UserBinding};
-use warren_model::{QueueId, SessionId};
 
 /// Beyond this many records, a new one covers every queue of its virtual host.
 const RECORDS_MAX: usize = 100_000;
@@ -133,7 +133,7 @@ impl Table {
         for exposure in proposed {
             // An administrator may have removed or repeated the binding since it was reviewed.
             let is_current =
-                |binding| self.exposures.holders(binding).is_some() || self.is_declared(binding);
+                |binding| self.exposures.holders(binding).is_some() || !self.is_remedied(binding);
             if self.has_objects_of(exposure)
                 && !self.exposures.covers(&exposure.binding, exposure.holder)
                 && is_current(&exposure.binding)
@@ -148,17 +148,26 @@ impl Table {
         }
     }
 
-    /// Returns whether the user is a declarer of this binding, with any arguments.
-    fn is_declared(&self, wanted: &UserBinding) -> bool {
+    /// Returns whether both ends of a binding exist, but the user is no longer among its declarers, with
+    /// any arguments. The deletion of an end is no remedy, because the messages may have moved on.
+    fn is_remedied(&self, wanted: &UserBinding) -> bool {
+        let vhost = &wanted.vhost;
+        let owner = match &wanted.destination {
+            Destination::Queue(name) => self.queue(vhost, name).map(|queue| queue.exclusive),
+            Destination::Exchange(name) => self.exchange(vhost, name).map(|_| None),
+        };
+        let (Some(owner), Some(_)) = (owner, self.exchange(vhost, &wanted.source)) else {
+            return false;
+        };
         let binding = Binding {
             vhost: wanted.vhost.clone(),
             source: wanted.source.clone(),
             destination: wanted.destination.clone(),
             key: wanted.key.clone(),
             arguments: Vec::new(),
-            session: SessionId::default(),
+            session: owner.unwrap_or_default(),
         };
-        self.binding_arguments(&binding).any(|arguments| {
+        !self.binding_arguments(&binding).any(|arguments| {
             let found = self.find_binding(&Binding {
                 arguments: arguments.to_vec(),
                 ..binding.clone()

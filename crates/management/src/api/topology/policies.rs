@@ -127,9 +127,15 @@ pub(crate) async fn put(
 pub(crate) async fn delete(
     State(node): NodeState,
     Extension(kind): Extension<PolicyKind>,
+    Extension(access): Extension<Access>,
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     find_policy(&node, kind, &vhost, &name)?;
+    node.access().check_no_forbidden_binding(
+        &node.metadata().table().read(),
+        &access.principal,
+        &vhost,
+    )?;
     let operator = kind.is_operator();
     let delete = Command::DeletePolicy {
         vhost,

@@ -136,8 +136,9 @@ impl AccessControl {
             )
     }
 
-    /// Returns a 403 refusal if an internal user has any forbidden binding in `vhost`.
-    pub(super) fn check_no_forbidden_binding(
+    /// Returns a 403 refusal if an internal user has any forbidden binding in `vhost`. It guards the
+    /// changes of policies, which could redirect a backlog or pending dead letters before a review.
+    pub fn check_no_forbidden_binding(
         &self,
         table: &Table,
         user: &Principal,
@@ -172,14 +173,16 @@ impl AccessControl {
         }
         let checked = self.with_review(table, user.name(), vhost, |review| {
             let binding = review.routes.leading_to(table, vhost, end)?;
-            let refusal = self.check_source(table, &review.user, binding, true).err()?;
+            let refusal = self
+                .check_source(table, &review.user, binding, true)
+                .err()?;
             let (Destination::Queue(to) | Destination::Exchange(to)) = &binding.destination;
             let (kind, name) = match end {
                 Destination::Queue(name) => ("queue", name),
                 Destination::Exchange(name) => ("exchange", name),
             };
             Some(Refusal::access_refused(format!(
-                "{}; {kind} '{name}' may hold such messages, until an administrator removes or repeats the user's binding to '{to}' with key '{}'",
+                "{}; {kind} '{name}' is barred by its binding to '{to}', key '{}'",
                 refusal.text,
                 String::from_utf8_lossy(&binding.key)
             )))

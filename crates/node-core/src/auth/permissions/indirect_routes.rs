@@ -149,19 +149,7 @@ impl AccessControl {
                 return Ok(());
             }
             user.check_policy(&table, policy)?;
-            // A new route could deliver a whole backlog before a review cancels the user's consumers.
-            let keys = [
-                "alternate-exchange",
-                "dead-letter-exchange",
-                "dead-letter-routing-key",
-            ];
-            match keys
-                .iter()
-                .any(|key| text(&policy.definition, key).is_some())
-            {
-                true => self.check_no_forbidden_binding(&table, user, &policy.vhost),
-                false => Ok(()),
-            }
+            self.check_no_forbidden_binding(&table, user, &policy.vhost)
         };
         user.decide(check).await
     }

@@ -60,8 +60,14 @@ async fn check_removals(node: &Node, caller: &Access, removed: &[Definition]) ->
     for definition in removed {
         tokio::task::consume_budget().await;
         let command = match definition.clone() {
-            Definition::Policy(_) => {
+            Definition::Policy(policy) => {
                 caller.require_policymaker()?;
+                let table = node.metadata().table().read();
+                node.access().check_no_forbidden_binding(
+                    &table,
+                    &caller.principal,
+                    &policy.vhost,
+                )?;
                 continue;
             }
             // A user who may delete an object thereby deletes its bindings.
