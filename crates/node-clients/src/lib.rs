@@ -24,13 +24,13 @@
 )]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod adapter;
+mod adapter;
 pub mod amqp091;
 pub mod amqp10;
 pub mod driver;
 mod events;
-pub mod header;
-pub mod host;
+mod header;
+mod host;
 pub mod identity;
 mod lease;
 pub mod mqtt;

@@ -5,7 +5,7 @@ mod duplex;
 mod protocol;
 
 pub(super) use duplex::Duplex;
-pub use protocol::{Intake, QueueProtocol};
+pub(crate) use protocol::{Intake, QueueProtocol};
 
 use super::driver::socket::{ClientSocket, Heartbeats};
 use super::driver::{Profile, Protocol, Wakeup};

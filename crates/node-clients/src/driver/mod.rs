@@ -24,7 +24,7 @@ mod lingering_close;
 pub mod memory;
 pub mod output;
 mod protocol;
-pub mod socket;
+pub(crate) mod socket;
 
 pub use lifecycle::CLOSE_TIMEOUT;
 pub use protocol::{Profile, Protocol, Wakeup};

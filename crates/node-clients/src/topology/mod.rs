@@ -7,7 +7,7 @@
 
 pub(super) mod cleanup;
 pub(super) mod exclusives;
-pub mod own_bindings;
+pub(crate) mod own_bindings;
 
 use super::identity::ClientIdentity;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};

@@ -19,7 +19,7 @@ pub mod quorum;
 pub(crate) mod retained;
 pub mod round_trips;
 pub mod rpc;
-pub mod shard_watches;
+pub(crate) mod shard_watches;
 mod standing;
 mod stopping_peers;
 pub mod wire;

@@ -7,7 +7,7 @@ pub(super) mod deadlines;
 pub(super) mod fanout;
 pub(super) mod modifications;
 pub mod unreachable_peers;
-pub mod worker_batches;
+pub(crate) mod worker_batches;
 
 use super::history::HistoryWrite;
 use super::outcomes::ItemOutcome;

@@ -10,7 +10,6 @@ use tokio::time::{Instant, timeout};
 use warren_amqp091::{BasicGet, ConnectionClose, Method, QueuePurge};
 use warren_amqp091_client::Event;
 use warren_model::{Command, Incarnation, NodeId, QueueRef, SessionId};
-use warren_node_clients::adapter::{Intake, QueueProtocol};
 use warren_node_clients::driver::output::WRITE_HIGH;
 use warren_node_core::cluster::directory::leaders::{AnnouncedLeader, ReattachGuard};
 use warren_node_core::cluster::inbox::InboxMessage;

@@ -151,7 +151,7 @@ impl PeerConnection {
             thread_links: ThreadConnections::default(),
             stripe_senders: Vec::new(),
             stripe_receivers: Arc::default(),
-            arrival: Arrival::MainLink,
+            arrival: Arrival::MainConnection,
             dialled,
             since: Instant::now(),
             limits,

@@ -6,7 +6,7 @@
 
 pub(crate) mod ages;
 pub mod bindings;
-pub mod hits;
+pub(crate) mod hits;
 pub mod internal;
 pub mod keys;
 pub mod last_minute;

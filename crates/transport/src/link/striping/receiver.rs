@@ -18,7 +18,7 @@ const ENTRY_BYTES: usize = 128;
 /// The kind of link on which a message has arrived, which is also the kind of the current thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Arrival {
-    MainLink,
+    MainConnection,
     ThreadConnection,
 }
 
@@ -78,7 +78,7 @@ impl StripeReceiver {
     ) {
         while !self.state.lock().is_closed {
             self.changed.notified().await;
-            self.handle_run(self.state.lock(), Arrival::MainLink, &handle);
+            self.handle_run(self.state.lock(), Arrival::MainConnection, &handle);
             let announced_bytes = self.state.lock().announced_bytes;
             report_size(announced_bytes);
             tokio::task::yield_now().await;
@@ -138,7 +138,8 @@ impl State {
     /// Takes the next message, if it has arrived and this kind of thread may handle it.
     fn take_next(&mut self, thread: Arrival) -> Option<Frame> {
         let first = self.waiting.first_entry()?;
-        let may_handle = thread == Arrival::MainLink || first.get().0 == Arrival::ThreadConnection;
+        let may_handle =
+            thread == Arrival::MainConnection || first.get().0 == Arrival::ThreadConnection;
         if self.is_closed || *first.key() != self.last_handled + 1 || !may_handle {
             return None;
         }
@@ -152,7 +153,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::Arrival::{MainLink, ThreadConnection};
+    use super::Arrival::{MainConnection, ThreadConnection};
     use super::*;
     use futures::FutureExt;
     use std::cell::RefCell;
@@ -198,7 +199,7 @@ mod tests {
     #[test]
     fn message_from_main_link_is_left_to_main_runtime() {
         let fixture = Fixture::default();
-        fixture.receive(2, MainLink);
+        fixture.receive(2, MainConnection);
         fixture.receive(3, ThreadConnection);
         fixture.receive(1, ThreadConnection);
         assert_eq!(*fixture.handled.borrow(), [1]);
@@ -209,10 +210,10 @@ mod tests {
     #[test]
     fn lasting_gap_closes_receiver_at_its_limit() {
         let fixture = Fixture::default();
-        (2..100).for_each(|number| fixture.receive(number, MainLink));
+        (2..100).for_each(|number| fixture.receive(number, MainConnection));
         assert_eq!(fixture.receiver.state.lock().waiting.len(), 7);
         assert!(fixture.run_main());
-        fixture.receive(1, MainLink);
+        fixture.receive(1, MainConnection);
         assert!(fixture.handled.borrow().is_empty());
     }
 
