@@ -20,7 +20,8 @@ from targets import REPOSITORY, eventually
 
 BACKUPS = sorted(FOLDER.glob("*/backup.tar.xz"))
 #: What a later release has removed. The changelog gives the upgrade step for each.
-REMOVED = {"metric warren_log_entries_set_aside", "metric warren_messages_set_aside"}
+REMOVED = {"metric warren_log_entries_set_aside", "metric warren_messages_set_aside",
+           "metric warren_link_striped_frames_total", "metric warren_link_resent_frames_total"}
 
 
 @pytest.fixture(scope="module", params=RELEASES)

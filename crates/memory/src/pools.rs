@@ -63,8 +63,6 @@ macro_rules! pools {
 pools! {
     /// Messages of in-memory queues, and the bookkeeping and indexes of all queues.
     Queues, "queues", Queued;
-    /// Frames from peers that wait for earlier ones.
-    PeerFrames, "peer_frames", Queued;
     /// The copies of indexes and definitions that backups hold.
     Backups, "backups", Queued;
     /// Deliveries and direct replies that clients have not read.
@@ -118,7 +116,7 @@ impl Ledger {
         let encoded_message = (self.message_max / 2 * 3).clamp(4 * MIB, 128 * MIB);
         let exactly = |bytes: usize| (bytes as u64, bytes as u64);
         let (minimum, maximum) = match pool {
-            Pool::Queues | Pool::PeerFrames | Pool::Buffers => (0, watermark),
+            Pool::Queues | Pool::Buffers => (0, watermark),
             // A message that was read must stay until its consumer is ready for it.
             Pool::Caches => (2 * self.message_max, watermark),
             Pool::Backups => (watermark / 16, watermark),

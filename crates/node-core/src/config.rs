@@ -247,9 +247,6 @@ pub struct Settings {
     pub first_thread_port: u16,
     /// Whether packets for peers are passed to the kernel in batches, where the network allows it.
     pub segmentation_offload: bool,
-    /// The bytes of forwarded messages that take one thread link in a row. Simulations lower it, so
-    /// that their light traffic is striped too.
-    pub stripe_bytes: usize,
     /// This node's input to shard placement.
     pub ring: RingConfig,
     /// How long a node must be down until its replicas are restored on spare nodes. `None` disables
@@ -378,7 +375,6 @@ impl Default for Settings {
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
             segmentation_offload: true,
-            stripe_bytes: warren_transport::TransportLimits::default().stripe_bytes,
             ring: RingConfig::default(),
             restore_replicas_after: Some(Duration::from_secs(600)),
             logs: ShardLogLimits::default(),

@@ -1,10 +1,8 @@
 //! Transport configuration and its validation.
 
 use crate::{ConfigError, Hello, RoundTripMax, ShardThreads, Timing, Tls};
-use std::sync::Arc;
 use std::{net::SocketAddr, time::Duration};
 use tokio::runtime::Handle;
-use warren_memory::Ledger;
 
 /// The name and address of a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,8 +45,6 @@ pub struct Config {
     pub rng_seed: Option<[u8; 32]>,
     /// Resource limits.
     pub limits: TransportLimits,
-    /// The ledger that counts the buffers of striped messages.
-    pub memory: Arc<Ledger>,
 }
 
 impl Config {
@@ -69,7 +65,6 @@ impl Config {
             standby: None,
             rng_seed: None,
             limits: TransportLimits::default(),
-            memory: Arc::default(),
         }
     }
 
@@ -112,9 +107,6 @@ pub struct TransportLimits {
     /// stream's throughput. The window also bounds the delay of an urgent packet, which may wait
     /// behind in-flight data in the receiver's socket buffer.
     pub stream_window_bytes: u32,
-    /// The bytes of consecutive messages that take the same thread link. Traffic that does not fill
-    /// such a stripe in 100 ms stays on the main link.
-    pub stripe_bytes: usize,
     /// The maximum number of concurrent incoming handshakes. At the limit, a new connection evicts
     /// the oldest handshake of the host that has the most.
     pub handshakes_max: usize,
@@ -130,7 +122,6 @@ impl Default for TransportLimits {
             frame_bytes_max: 768 << 20,
             queued_bytes_max: 512 << 20,
             stream_window_bytes: 2 << 20,
-            stripe_bytes: 256 << 10,
             handshakes_max: 64,
             redial_min: Duration::from_millis(50),
             redial_max: Duration::from_secs(1),

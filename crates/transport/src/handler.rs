@@ -49,12 +49,10 @@ pub trait Handler: Send + Sync + 'static {
     /// failed, and its queued frames are lost.
     fn link_down(&self, peer: &Hello, link: PeerConnectionId);
 
-    /// Handles a one-way message. Calls for one peer and class are ordered and never overlap. A
-    /// message from [`crate::Transport::send_striped`] may be handled on a shard thread.
+    /// Handles a one-way message. Calls for one peer and class are ordered and never overlap.
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame);
 
-    /// Handles a request. Requests of one class arrive in order, but may overtake its messages while
-    /// those are striped. The reply may be sent later, from any task.
+    /// Handles a request. Requests of one class arrive in order. The reply may be sent later, from any task.
     fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo);
 
     /// Called when an outgoing connection to `peer_address` is refused by either side. Called once

@@ -41,7 +41,7 @@
 //! The main links run on the tokio runtime on which [`Transport::start`] was called, regardless of
 //! where other methods are called. Use a dedicated runtime to keep them alive while other runtimes
 //! are busy. [`Transport::request_for_shard`] moves replication to additional connections between
-//! the [`ShardThreads`] of two nodes, and [`Transport::send_striped`] spreads heavy traffic over them.
+//! the [`ShardThreads`] of two nodes.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod config;
@@ -70,7 +70,6 @@ pub use handshake::succession::{
     is_created_since_1_1, lineage, new_cluster, shares_lineage, successor_cluster,
 };
 pub use link::frame::{Frame, TrafficClass};
-pub use link::striping::Affinity;
 pub use link::traffic::{ClassTraffic, TrafficVolume};
 pub use link::{PeerConnectionId, PeerConnectionInfo};
 #[cfg(feature = "turmoil")]

@@ -48,9 +48,6 @@ pub struct Timing {
     pub unreachable_grace: Duration,
     /// The time in which a batch of packets is normally acknowledged.
     pub batch_ack: Duration,
-    /// The shortest timeout of a query on a thread link. A stalled thread delays striped messages for
-    /// this long, while a false alarm only sends some of them twice.
-    pub stripe_query_min: Duration,
     /// The time after a tick at which the next is overdue, and the interval between stall notices.
     pub stall_notice: Duration,
 
@@ -121,7 +118,6 @@ impl Timing {
             packet_loss_grace: unit * 30,
             unreachable_grace: unit * 30,
             batch_ack: round_trip * 8 / 5,
-            stripe_query_min: round_trip * 2,
             stall_notice: round_trip * 2,
             shard_heartbeat: round_trip * 6 / 5,
             shard_lease: round_trip * 4,
@@ -147,7 +143,7 @@ impl Timing {
     }
 
     fn assert_link_order(&self, round_trip: Duration) {
-        assert!(round_trip < self.batch_ack.min(self.stripe_query_min));
+        assert!(round_trip < self.batch_ack);
         assert!(self.keep_alive + round_trip <= self.keep_alive_overdue);
         // One lost keep-alive fails no request.
         assert!(self.keep_alive + self.keep_alive_overdue < self.request_silence);

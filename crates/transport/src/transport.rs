@@ -9,7 +9,7 @@ use crate::handshake::validation::{self, PeerRefusal};
 use crate::handshake::{self, Established};
 use crate::link::close::{CloseCode, Disconnect, SILENCE_REASON};
 use crate::link::thread_links::{self, ThreadEndpoint};
-use crate::link::{PeerConnection, Streams, striping};
+use crate::link::{PeerConnection, Streams};
 use crate::network::offload::{self, Offload};
 use crate::network::quic::{self, EndpointRole, PeerEndpoint};
 use crate::network::socket::PeerSocket;
@@ -40,7 +40,6 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout, timeout_at},
 };
-use warren_memory::Ledger;
 use warren_model::{NodeId, ShardId};
 
 /// A handle to a node's peer links. Clones share one transport, which runs until
@@ -70,7 +69,6 @@ pub(crate) struct TransportState {
     pub name: String,
     pub local: SocketAddr,
     pub limits: TransportLimits,
-    pub memory: Arc<Ledger>,
     /// Whether a peer's certificate must carry the peer's name.
     pub names_checked: bool,
     pub handshake_timeout: Duration,
@@ -150,7 +148,6 @@ impl Transport {
             options,
             threads,
             limits: config.limits,
-            memory: config.memory.clone(),
             names_checked: config.tls.checks_peer_names(&config.hello.name),
             handshake_timeout,
             handler,
@@ -231,24 +228,8 @@ impl Transport {
         }
     }
 
-    /// Like [`Transport::send`] and in the same order, but heavy traffic of the classes `Publish` and
-    /// `Delivery` is spread over the thread links. The peer may handle the message on any of its
-    /// threads.
-    pub fn send_striped(
-        &self,
-        to: NodeId,
-        class: TrafficClass,
-        frame: Frame,
-        affinity: striping::Affinity,
-    ) -> Result<(), SendFrameError> {
-        match self.inner.link(to) {
-            Some(link) => link.send_striped(class, frame, affinity),
-            None => Err(SendFrameError::NoLink { node: to }),
-        }
-    }
-
-    /// Sends a request and waits for the reply. It arrives in order with the messages of its class,
-    /// unless those are striped. Dropping the future cancels the request.
+    /// Sends a request and waits for the reply. It arrives in order with the messages of its class.
+    /// Dropping the future cancels the request.
     pub async fn request(
         &self,
         to: NodeId,
@@ -343,7 +324,7 @@ impl Transport {
     }
 
     /// Returns the number of bytes queued for a node and class. It grows when the node reads more
-    /// slowly than this node sends. It omits striped messages, which take at most 32 MiB.
+    /// slowly than this node sends.
     pub fn queued_bytes(&self, to: NodeId, class: TrafficClass) -> usize {
         self.inner
             .link(to)
@@ -481,7 +462,6 @@ impl TransportState {
         };
         let mut link = PeerConnection::new(id, hello, connection, dialled, self.limits);
         (link.thread_ports, link.process) = (thread_ports, process);
-        striping::prepare(self, &mut link);
         let link = Arc::new(link);
         let previous = self.links.write().insert(link.hello.node, link.clone());
         debug_assert!(previous.is_none(), "a peer must never have two links");
@@ -523,11 +503,9 @@ impl TransportState {
         let reason = tokio::select! {
             biased;
             reason = offload::watch_during(&socket, &link.connection, run) => reason,
-            never = striping::run(&self, &link) => match never {},
             never = close_when_silent => match never {},
         };
         link.thread_links.close();
-        link.stripe_receivers.close().await;
         tracing::info!(
             "link with node {:?} is down: {}, {reason}",
             link.hello.name,

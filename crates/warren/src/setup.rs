@@ -158,7 +158,6 @@ pub(crate) fn node_config(
                 .unwrap_or_default(),
             first_thread_port: file.cluster.first_thread_port,
             segmentation_offload: file.cluster.segmentation_offload,
-            stripe_bytes: Settings::default().stripe_bytes,
             memory_bytes: memory::available().unwrap_or(memory::FALLBACK_BYTES),
             memory_watermark: limits.memory_watermark,
             evictable_bytes_max: Settings::default().evictable_bytes_max,

@@ -49,7 +49,6 @@ impl Cluster {
             },
             wall_clock_ms: super::wall_clock::of_node(number),
             lease_clock: crate::faults::suspend::lease_clock(number),
-            stripe_bytes: tuning.stripe_bytes,
             paging: tuning.paging,
             grace_period: tuning.grace_period,
             keep_non_durable_exchanges: tuning.may_keep_exchanges

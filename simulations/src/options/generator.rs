@@ -172,7 +172,6 @@ impl Options {
         tuning.unreserved_bytes_max = draws.pick("unreserved", &[4 << 10, 100 << 10, unreserved]);
         tuning.unread_bytes_max = draws.pick("unread", &[32 << 10, unread]);
         tuning.shared_body_bytes_min = draws.pick("shared bodies", &[1, 1, shared]);
-        tuning.stripe_bytes = draws.pick("stripe", &[1, 1, 1_500, tuning.stripe_bytes]);
         tuning.entry_records_max =
             draws.pick("large entries", &[1, 4, 16, tuning.entry_records_max]);
         tuning.table_allowance_bytes =

@@ -93,7 +93,6 @@ pub(crate) struct Tuning {
     pub(crate) unread_bytes_max: u64,
     pub(crate) append_entries_max: u64,
     pub(crate) shared_body_bytes_min: usize,
-    pub(crate) stripe_bytes: usize,
     pub(crate) entry_records_max: usize,
     pub(crate) table_allowance_bytes: u64,
     /// The number of entries after which the metadata log is purged.
@@ -191,7 +190,6 @@ impl Options {
                 unread_bytes_max: defaults.unread_bytes_max,
                 append_entries_max: defaults.append_entries_max,
                 shared_body_bytes_min: defaults.shared_body_bytes_min,
-                stripe_bytes: defaults.stripe_bytes,
                 entry_records_max: defaults.entry_records_max,
                 table_allowance_bytes: defaults.table_allowance_bytes,
                 metadata_snapshot_every: defaults.metadata_snapshot_every,

@@ -59,27 +59,6 @@ def test_nodes_with_different_thread_counts_serve_all_queues(tmp_path):
             eventually(lambda node=node: min(thread_links(cluster, node), default=0) > 0, TIMEOUT_S, "the threads are linked")
 
 
-def test_shard_threads_carry_heavy_forwarded_traffic_in_order(tmp_path):
-    cluster = Cluster(tmp_path, 2)
-    for node, count in zip(cluster.nodes, [2, 3], strict=True):
-        node.config["runtime.threads"] = count
-    with cluster:
-        owner = Connection(cluster.amqp(1), timeout=TIMEOUT_S).channel()
-        owner.queue_declare("q", durable=False, auto_delete=True)
-        publisher, consumer = (Connection(cluster.amqp(2), timeout=TIMEOUT_S).channel() for _ in range(2))
-        publisher.confirm_select()
-        consumer.consume("q", no_ack=True)
-
-        def is_striped_in_both_directions():
-            bodies = [bytes([number]) * (600_000 if number % 2 else 10) for number in range(6)]
-            numbers = [publisher.publish("", "q", body) for body in bodies]
-            assert [event.body for event in consumer.deliveries(len(bodies))] == bodies
-            assert set(publisher.confirms(numbers).values()) == {"ack"}
-            return all(sum(link_metric(cluster, node, "striped_frames_total")) >= 10 for node in cluster.all())
-
-        eventually(is_striped_in_both_directions, TIMEOUT_S, "the shard threads carry publishes and deliveries")
-
-
 def test_slow_links_are_logged_and_make_the_node_unhealthy(tmp_path):
     with Cluster(tmp_path, far=True) as cluster:
         far = cluster.nodes[2]

@@ -49,7 +49,7 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
             out.sample(name, &[("peer", &link.peer)], value_of(link));
         }
     }
-    let counters: [Family<PeerConnectionStatus, u64>; 5] = [
+    let counters: [Family<PeerConnectionStatus, u64>; 3] = [
         (
             "warren_link_datagrams_received_bytes_total",
             "Datagram bytes received from the peer, including QUIC overhead",
@@ -64,16 +64,6 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
             "warren_link_lost_packets_total",
             "Packets to the peer that were lost and retransmitted",
             |link| link.lost_packets,
-        ),
-        (
-            "warren_link_striped_frames_total",
-            "Frames of forwarded messages that shard threads sent to the peer",
-            |link| link.striped_frames,
-        ),
-        (
-            "warren_link_resent_frames_total",
-            "Striped frames that were resent on the main connection",
-            |link| link.resent_frames,
         ),
     ];
     for (name, help, value_of) in counters {

@@ -11,7 +11,6 @@ import { gauge } from "./nodes.js";
 /** @type {Record<string, string | undefined>} */
 const POOL_CONTENTS = {
   queues: "Messages of in-memory queues, and the indexes of all queues",
-  peer_frames: "Frames from other nodes that wait for earlier ones",
   backups: "Indexes and definitions that running backups hold",
   deliveries: "Deliveries that clients have not read",
   publishes: "Partly received and uncommitted publishes",

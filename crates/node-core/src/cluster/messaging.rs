@@ -21,10 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::mpsc;
-use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId, SessionId, ShardId};
 use warren_routing::Table;
-use warren_transport::{Affinity, Frame, Hello, TrafficClass};
+use warren_transport::{Frame, Hello, TrafficClass};
 
 /// Close reason for connections that belong to an ended incarnation.
 pub const CUT_OFF_REASON: &str = "the node was cut off from the cluster; reconnect";
@@ -120,27 +119,8 @@ impl Messenger {
         self.cluster
             .transport()
             .ok_or(Unreachable)?
-            .send_striped(
-                address.node,
-                TrafficClass::Publish,
-                frame,
-                self.affinity(address, &message),
-            )
+            .send(address.node, TrafficClass::Publish, frame)
             .map_err(|_| Unreachable)
-    }
-
-    fn affinity(&self, address: WorkerAddress, message: &ToQueueLeader) -> Affinity {
-        if let ToQueueLeader::Shard(batch) = message {
-            return Affinity::ToShard(batch.shard);
-        }
-        // The caller may hold the table's lock already, so this must not wait for it.
-        let table = self.cluster.metadata().table().try_read();
-        match table.and_then(|table| Some(table.queue_by_id(message.newest_queue()?)?.place)) {
-            Some(QueueLocation::Shard(shard)) => Affinity::ToShard(shard),
-            // A slot's non-replicated queues share the thread of the shard with its number.
-            Some(QueueLocation::Node(..)) => Affinity::ToShard(ShardId(address.worker.into())),
-            None => Affinity::Any,
-        }
     }
 
     /// Sends a batch to a peer's worker, now or once the peer is reachable.
@@ -167,7 +147,7 @@ impl Messenger {
     fn send_retained_frame(&self, to: NodeId, frame: Frame) {
         if let Some(transport) = self.cluster.transport() {
             // After a failure the link closes, and the next one carries the frame.
-            let _ = transport.send_striped(to, TrafficClass::Publish, frame, Affinity::Any);
+            let _ = transport.send(to, TrafficClass::Publish, frame);
         }
     }
 
@@ -227,7 +207,7 @@ impl Messenger {
         })?;
         let transport = self.cluster.transport().ok_or(Unreachable)?;
         transport
-            .send_striped(to, TrafficClass::Publish, frame, Affinity::Any)
+            .send(to, TrafficClass::Publish, frame)
             .map_err(|_| Unreachable)
     }
 
@@ -244,16 +224,6 @@ impl Messenger {
     /// Sends a worker's events to a local or remote session. Events for an ended session are
     /// dropped; the worker learns of the end from the session or from its node.
     pub fn send_to_session(&self, session: SessionId, events: Vec<ToSession>) {
-        self.send_to_session_from(Affinity::Any, session, events);
-    }
-
-    /// Like [`Self::send_to_session`], for a caller that knows its thread.
-    pub fn send_to_session_from(
-        &self,
-        thread: Affinity,
-        session: SessionId,
-        events: Vec<ToSession>,
-    ) {
         if session.node == self.cluster.id() {
             if session.incarnation == self.cluster.incarnation() {
                 self.send_to_local_session(session.number, events);
@@ -263,8 +233,7 @@ impl Messenger {
         match encode_to_session(session, events) {
             Ok(frame) => {
                 if let Some(transport) = self.cluster.transport() {
-                    let _ =
-                        transport.send_striped(session.node, TrafficClass::Delivery, frame, thread);
+                    let _ = transport.send(session.node, TrafficClass::Delivery, frame);
                 }
             }
             Err(error) => {

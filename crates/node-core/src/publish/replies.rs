@@ -38,7 +38,7 @@ use warren_model::message::{Message, Native};
 use warren_model::{NodeId, mutant};
 use warren_queue::discard::DiscardReason;
 use warren_session_host::BufferedTotal;
-use warren_transport::{Affinity, Frame, ReplyTo, TrafficClass};
+use warren_transport::{Frame, ReplyTo, TrafficClass};
 
 /// First byte of a reply frame's head, where other frames have a worker index.
 const REPLY_TAG: u8 = 254;
@@ -161,9 +161,7 @@ pub fn send(handles: &Arc<PublishHandles>, to: NodeId, vhost: &str, reply: &Mess
     let counts = &handles.recipients.counts;
     let is_tracked = counts.send_reply(to, reply.routing_key, || {
         // Without a link the reply is lost, and its caller is cancelled once there is one.
-        transport
-            .send_striped(to, TrafficClass::Publish, frame, Affinity::Any)
-            .is_ok()
+        transport.send(to, TrafficClass::Publish, frame).is_ok()
     });
     if !is_tracked {
         count_dropped(handles, 1);

@@ -71,7 +71,6 @@ use warren_node_core::stats::queue_rows::ReplicaCounts;
 use warren_queue::MemoryUse;
 use warren_queue::leader::{LeaderOutput, QueueLeader, StepContext, StepTime};
 use warren_shard_store::ShardReplica;
-use warren_transport::Affinity;
 
 /// Maximum messages per iteration: enough for batching, but few enough that a session waits less
 /// than a millisecond for the results.
@@ -548,11 +547,8 @@ impl Worker {
     }
 
     fn send_events(&mut self) {
-        let thread = Affinity::FromThread(self.index.into());
         for (session, events) in self.out.outbox.take() {
-            self.handles
-                .messenger
-                .send_to_session_from(thread, session, events);
+            self.handles.messenger.send_to_session(session, events);
         }
     }
 }

@@ -238,8 +238,6 @@ impl Node {
         links.threads = Some(threads.clone());
         links.first_thread_port = config.settings.first_thread_port;
         links.segmentation_offload = config.settings.segmentation_offload;
-        links.limits.stripe_bytes = config.settings.stripe_bytes;
-        links.memory = node.alarms.memory.clone();
         links.standby = runtimes.standby;
         links.rng_seed = quic_seed;
         let transport = Transport::start(links, network, wiring).await?;

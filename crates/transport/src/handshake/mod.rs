@@ -354,7 +354,7 @@ async fn accept(
             // dropping the connection closes it.
             let lost = || Disconnect::Lost("the thread link has no main link".into());
             let main = inner.link(established.hello.node).ok_or_else(lost)?;
-            thread_links::install(inner, &main, established, Some(endpoint.role)).map(drop)
+            thread_links::install(inner, &main, established).map(drop)
         }
         Ok(None) => Ok(()),
         Err(problem @ Disconnect::Refused(_)) => Err(problem),

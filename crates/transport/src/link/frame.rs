@@ -2,7 +2,7 @@
 //!
 //! A frame consists of `u32 total` (the number of bytes that follow), `u8 kind`, `u64 id`,
 //! `u32 head_len`, the head and the bulk. Integers are little-endian. The id of a one-way message is
-//! its number if its class is [striped](super::striping), and otherwise 0.
+//! sent as 0, and ignored.
 //!
 //! A stream's writer uses [`Encoder`] to coalesce frames into large chunks. Its reader uses
 //! [`Decoder`] to split received bytes into frames.

@@ -7,7 +7,6 @@
 pub(crate) mod close;
 pub(crate) mod frame;
 pub(crate) mod queue;
-pub(crate) mod striping;
 pub(crate) mod thread_links;
 pub(crate) mod traffic;
 
@@ -16,7 +15,6 @@ use crate::handler::ReplyTo;
 use crate::link::close::{CloseCode, Disconnect};
 use crate::link::frame::{CLASSES, Decoder, Encoder, Envelope, FrameKind};
 use crate::link::queue::{PushError, SendQueue};
-use crate::link::striping::{Affinity, Arrival, Receivers, StripeSender};
 use crate::link::thread_links::{PacketCounts, ThreadConnections};
 use crate::link::traffic::{ClassTraffic, Counters};
 use crate::network::silence::Silence;
@@ -31,7 +29,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -73,10 +71,6 @@ pub struct PeerConnectionInfo {
     pub lost_packets: u64,
     /// The number of open thread links. The other figures include theirs.
     pub thread_links: usize,
-    /// Messages that were sent on thread links.
-    pub striped_frames: u64,
-    /// Those of them that were resent on the main link, because their thread link did not respond.
-    pub resent_frames: u64,
     /// The traffic of each stream.
     pub classes: [ClassTraffic; CLASSES],
 }
@@ -98,12 +92,7 @@ pub(crate) struct PeerConnection {
     /// The random id of the peer's process, if its release sends one.
     pub process: Option<u64>,
     pub thread_links: ThreadConnections,
-    /// One sender per striped class. Empty on a thread link, and if messages are not striped.
-    pub stripe_senders: Vec<StripeSender>,
-    /// Shared by a main link and its thread links.
-    pub stripe_receivers: Arc<Receivers>,
-    /// Whether this is a main link or a thread link.
-    arrival: Arrival,
+    is_thread_link: bool,
     /// A copy of the connection's address. Reading that takes a lock, which a stalled thread may hold.
     pub remote_address: SocketAddr,
     pub stalls: StallNotices,
@@ -115,8 +104,6 @@ pub(crate) struct PeerConnection {
     queues: [SendQueue; CLASSES],
     /// Shared by a main link and its thread links.
     counters: Arc<Counters>,
-    /// The bytes that were read from each stream of this connection alone.
-    received_bytes: [AtomicU64; CLASSES],
     requests: Mutex<PendingRequests>,
     /// Set as soon as the link starts closing, before it is removed from the link map.
     closing: AtomicBool,
@@ -149,15 +136,12 @@ impl PeerConnection {
             thread_ports: Vec::new(),
             process: None,
             thread_links: ThreadConnections::default(),
-            stripe_senders: Vec::new(),
-            stripe_receivers: Arc::default(),
-            arrival: Arrival::MainConnection,
+            is_thread_link: false,
             dialled,
             since: Instant::now(),
             limits,
             queues: Default::default(),
             counters: Arc::default(),
-            received_bytes: Default::default(),
             requests: Mutex::default(),
             closing: AtomicBool::new(false),
             local_close_reason: OnceLock::new(),
@@ -169,8 +153,7 @@ impl PeerConnection {
         let hello = self.hello.clone();
         Self {
             counters: self.counters.clone(),
-            stripe_receivers: self.stripe_receivers.clone(),
-            arrival: Arrival::ThreadConnection,
+            is_thread_link: true,
             ..Self::new(self.id, hello, connection, self.dialled, self.limits)
         }
     }
@@ -250,14 +233,13 @@ impl PeerConnection {
     /// Returns whether the link can no longer call the handler or complete a request.
     pub(crate) fn is_finished(&self) -> bool {
         let requests = self.requests.lock();
-        requests.closed && requests.pending.is_empty() && self.stripe_receivers.are_finished()
+        requests.closed && requests.pending.is_empty()
     }
 
     pub(crate) fn info(&self) -> PeerConnectionInfo {
         let (thread_links, ended) = self.thread_links.snapshot();
         let all = || thread_links.iter().map(Arc::as_ref).chain([self]);
         let packets = all().fold(ended, PacketCounts::plus);
-        let stripes = || self.stripe_senders.iter().map(StripeSender::counts);
         PeerConnectionInfo {
             hello: self.hello.clone(),
             link: self.id,
@@ -273,8 +255,6 @@ impl PeerConnection {
             sent_packets: packets.sent_packets,
             lost_packets: packets.lost_packets,
             thread_links: thread_links.len(),
-            striped_frames: stripes().map(|counts| counts.striped).sum(),
-            resent_frames: stripes().map(|counts| counts.resent).sum(),
             classes: self.counters.read(),
         }
     }
@@ -285,41 +265,7 @@ impl PeerConnection {
 
     /// Queues a message on this link.
     pub(crate) fn send(&self, class: TrafficClass, frame: Frame) -> Result<(), SendFrameError> {
-        self.check_size(&frame)?;
-        match self.stripe_sender(class) {
-            Some(sender) => sender.send_on_main(self, frame),
-            None => self.send_numbered(class, 0, frame),
-        }
-    }
-
-    /// Queues a message on this link or on one of its thread links.
-    pub(crate) fn send_striped(
-        &self,
-        class: TrafficClass,
-        frame: Frame,
-        affinity: Affinity,
-    ) -> Result<(), SendFrameError> {
-        self.check_size(&frame)?;
-        match self.stripe_sender(class) {
-            Some(sender) => sender.send(self, frame, affinity),
-            None => self.send_numbered(class, 0, frame),
-        }
-    }
-
-    fn stripe_sender(&self, class: TrafficClass) -> Option<&StripeSender> {
-        self.stripe_senders
-            .iter()
-            .find(|sender| sender.class == class)
-    }
-
-    /// Queues a message with its number in the class, or with 0 if the class is not striped.
-    fn send_numbered(
-        &self,
-        class: TrafficClass,
-        number: u64,
-        frame: Frame,
-    ) -> Result<(), SendFrameError> {
-        self.push(class, FrameKind::Message, number, frame)
+        self.push(class, FrameKind::Message, 0, frame)
     }
 
     /// Queues a request and returns its id and a receiver for the result. [`PeerConnection::cancel_request`]
@@ -375,15 +321,6 @@ impl PeerConnection {
         let _ = self.push(class, FrameKind::NoReply, id, Frame::default());
     }
 
-    fn check_size(&self, frame: &Frame) -> Result<(), SendFrameError> {
-        let node = self.hello.node;
-        let (bytes, limit) = (frame.wire_len(), self.limits.frame_bytes_max);
-        if bytes > limit {
-            return Err(SendFrameError::TooLarge { node, bytes, limit });
-        }
-        Ok(())
-    }
-
     fn push(
         &self,
         class: TrafficClass,
@@ -392,7 +329,10 @@ impl PeerConnection {
         frame: Frame,
     ) -> Result<(), SendFrameError> {
         let node = self.hello.node;
-        self.check_size(&frame)?;
+        let (bytes, limit) = (frame.wire_len(), self.limits.frame_bytes_max);
+        if bytes > limit {
+            return Err(SendFrameError::TooLarge { node, bytes, limit });
+        }
         let envelope = Envelope { kind, id, frame };
         match self.queues[class.index()].push(envelope, self.limits.queued_bytes_max) {
             Ok(()) => Ok(()),
@@ -461,7 +401,6 @@ impl PeerConnection {
                 }
             }
             self.counters.received[class.index()].add(frames, bytes);
-            self.received_bytes[class.index()].fetch_add(bytes as u64, Ordering::Relaxed);
             // A stream that is always readable must not starve the other tasks of its thread.
             tokio::task::consume_budget().await;
         }
@@ -471,26 +410,10 @@ impl PeerConnection {
         let Envelope { kind, id, frame } = envelope;
         let from: NodeId = self.hello.node;
         match kind {
-            FrameKind::Message => {
-                let handle = |frame| handler.message(from, class, frame);
-                let waiting_bytes_max = self.limits.queued_bytes_max;
-                match self.stripe_receivers.of(class) {
-                    Some(receiver) if id != 0 => {
-                        receiver.receive(id, frame, self.arrival, waiting_bytes_max, handle)
-                    }
-                    Some(_) | None => handle(frame),
-                }
-            }
-            FrameKind::Request
-                if class == TrafficClass::Control && self.arrival == Arrival::ThreadConnection =>
-            {
-                let received_bytes = |queried: TrafficClass| {
-                    self.received_bytes[queried.index()].load(Ordering::Relaxed)
-                };
-                match self.stripe_receivers.reply_to(&frame, received_bytes) {
-                    Some(reply) => self.reply(class, id, reply),
-                    None => self.send_no_reply(class, id),
-                }
+            FrameKind::Message => handler.message(from, class, frame),
+            // Release 1.1.0 asks whether it may send messages here, and otherwise uses the main link.
+            FrameKind::Request if class == TrafficClass::Control && self.is_thread_link => {
+                self.send_no_reply(class, id);
             }
             FrameKind::Request => handler.request(
                 from,

@@ -3,7 +3,7 @@
 //!
 //! Each shard thread has an endpoint, whose port the node announces in its hello. The first request
 //! between a pair of threads dials a thread link, which then carries that thread's requests and
-//! their replies. It also carries [striped](super::striping) messages.
+//! their replies.
 //!
 //! # Invariants
 //! - A thread link is only an optimization. While there is none, requests use the main link, so a
@@ -117,8 +117,6 @@ struct State {
     /// All open thread links, whether dialled or accepted.
     open: Vec<Arc<PeerConnection>>,
     outgoing: BTreeMap<ThreadPair, Outgoing>,
-    /// The open links that the peer has dialled.
-    accepted: BTreeMap<ThreadPair, Arc<PeerConnection>>,
     /// The packets of thread links that have ended, which keep the totals from falling.
     ended: PacketCounts,
     has_warned: bool,
@@ -189,16 +187,6 @@ pub(crate) fn for_shard(
     None
 }
 
-/// Returns the thread link that the peer has dialled for its own requests for a shard.
-pub(crate) fn accepted_for_shard(
-    inner: &TransportState,
-    main: &PeerConnection,
-    shard: ShardId,
-) -> Option<Arc<PeerConnection>> {
-    let pair = pair_of(inner, main, shard)?;
-    main.thread_links.0.lock().accepted.get(&pair).cloned()
-}
-
 fn pair_of(inner: &TransportState, main: &PeerConnection, shard: ShardId) -> Option<ThreadPair> {
     let ports = &main.thread_ports;
     if inner.threads.is_empty() || ports.is_empty() {
@@ -217,7 +205,7 @@ async fn dial(
     let mut target = main.connection.remote_address();
     target.set_port(pair.1);
     let dialled = handshake::dial_thread(&inner, pair.0, &main.hello.name, target).await;
-    let installed = dialled.and_then(|established| install(&inner, &main, established, None));
+    let installed = dialled.and_then(|established| install(&inner, &main, established));
     let mut state = main.thread_links.0.lock();
     let outcome = match installed {
         Ok(link) => Outgoing::Up(link),
@@ -229,7 +217,7 @@ async fn dial(
                     peer = main.hello.name,
                     address = %target,
                     cause = problem.into_message(),
-                    "failed to reach a peer's shard thread; replication and forwarded messages use the main link, which limits their throughput; set cluster.first_thread_port and allow those UDP ports"
+                    "failed to reach a peer's shard thread; replication uses the main link, which limits its throughput; set cluster.first_thread_port and allow those UDP ports"
                 );
             }
             let at = Instant::now();
@@ -244,7 +232,6 @@ pub(crate) fn install(
     inner: &TransportState,
     main: &Arc<PeerConnection>,
     established: Established,
-    accepted_by: Option<EndpointRole>,
 ) -> Result<Arc<PeerConnection>, Disconnect> {
     let Established {
         connection,
@@ -263,11 +250,6 @@ pub(crate) fn install(
     }
     let link = Arc::new(main.new_thread_link(connection));
     state.open.push(link.clone());
-    if let Some(EndpointRole::Thread(thread)) = accepted_by {
-        state
-            .accepted
-            .insert((thread, link.remote_address.port()), link.clone());
-    }
     let (main, running, handler) = (main.clone(), link.clone(), inner.handler.clone());
     tokio::spawn(async move {
         let run = running.run(streams, handler);
@@ -275,9 +257,6 @@ pub(crate) fn install(
         tracing::debug!(peer = main.hello.name, reason, "thread link is down");
         let mut state = main.thread_links.0.lock();
         state.open.retain(|open| !Arc::ptr_eq(open, &running));
-        state
-            .accepted
-            .retain(|_, open| !Arc::ptr_eq(open, &running));
         state.ended = state.ended.plus(&running);
     });
     Ok(link)

@@ -10,7 +10,6 @@ mod networks;
 mod resolver;
 #[cfg(feature = "turmoil")]
 mod simulated;
-mod striping;
 mod threads;
 mod tls;
 mod traffic;

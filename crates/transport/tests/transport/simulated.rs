@@ -4,17 +4,16 @@ use crate::common::{Ca, RecordingHandler, text};
 use std::{
     net::{IpAddr, Ipv4Addr},
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
 use turmoil::net::UdpSocket;
-use warren_memory::{Ledger, Pool};
 use warren_transport::{
-    Affinity, Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, SendFrameError,
-    ShardThreads, SimNetwork, Tls, TrafficClass, Transport,
+    Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, SimNetwork, Tls,
+    TrafficClass, Transport,
 };
 
 const PORT: u16 = 25_672;
@@ -266,142 +265,6 @@ fn simulation_is_deterministic_per_seed() {
     );
     assert_eq!(first, run(5));
     assert_ne!(first, run(6));
-}
-
-/// Two nodes with two shard threads each. Node b sends striped messages to node a.
-struct StripingPair {
-    sim: turmoil::Sim<'static>,
-    sender: Arc<OnceLock<Transport>>,
-    ledgers: [Arc<Ledger>; 2],
-    /// Only node a receives messages.
-    log: Arc<RecordingHandler>,
-}
-
-impl StripingPair {
-    /// Returns once node b has sent small messages on both thread links, one per 5 ms.
-    fn start(adjust: fn(&mut Config)) -> Self {
-        let (ca, mut sim) = (Ca::new(), simulation(3));
-        let log = Arc::new(RecordingHandler::default());
-        let sender = Arc::new(OnceLock::new());
-        let ledgers: [Arc<Ledger>; 2] = Default::default();
-        for ((name, id), ledger) in [("a", 1), ("b", 2)].into_iter().zip(ledgers.clone()) {
-            let (tls, sender, log) = (ca.tls(name), sender.clone(), log.clone());
-            sim.host(name, move || {
-                let mut config = config(tls.clone(), name, id, 1);
-                config.memory = ledger.clone();
-                adjust(&mut config);
-                let (sender, log) = (sender.clone(), log.clone());
-                async move {
-                    config.threads = ShardThreads::new(vec![tokio::runtime::Handle::current(); 2]);
-                    (config.first_thread_port, config.limits.stripe_bytes) = (PORT + 1, 1);
-                    let transport = Transport::start(config, Arc::new(SimNetwork), log).await?;
-                    if name == "a" {
-                        return std::future::pending().await;
-                    }
-                    sender.set(transport.clone()).unwrap();
-                    loop {
-                        // This fails until the link is up.
-                        let _ = transport.send_striped(
-                            NodeId(1),
-                            TrafficClass::Publish,
-                            text("x"),
-                            Affinity::Any,
-                        );
-                        sleep(Duration::from_millis(5)).await;
-                    }
-                }
-            });
-        }
-        let mut pair = Self {
-            sim,
-            sender,
-            ledgers,
-            log,
-        };
-        pair.run(500);
-        assert_eq!(pair.link().thread_links, 2);
-        pair
-    }
-
-    fn run(&mut self, milliseconds: u32) {
-        for _ in 0..milliseconds {
-            self.sim.step().unwrap();
-        }
-    }
-
-    fn link(&self) -> warren_transport::PeerConnectionInfo {
-        self.sender.get().unwrap().links().remove(0)
-    }
-}
-
-#[test]
-fn growing_network_delay_resends_no_striped_message() {
-    let mut pair = StripingPair::start(|_| {});
-    for delay in [30, 60, 120] {
-        pair.sim
-            .set_link_latency("a", "b", Duration::from_millis(delay));
-        pair.run(500);
-    }
-    let link = pair.link();
-    assert!(link.striped_frames > 300, "{link:?}");
-    assert_eq!(link.resent_frames, 0);
-}
-
-#[test]
-fn slow_message_on_main_link_resends_no_striped_message() {
-    assert_slow_message_causes_no_resend(|sender, frame| {
-        sender.send(NodeId(1), TrafficClass::Publish, frame)
-    });
-}
-
-#[test]
-fn slow_message_on_thread_link_resends_no_striped_message() {
-    assert_slow_message_causes_no_resend(|sender, frame| {
-        sender.send_striped(NodeId(1), TrafficClass::Publish, frame, Affinity::Any)
-    });
-}
-
-/// Sends a message that takes longer than the link timeout, and for which the later ones must wait.
-fn assert_slow_message_causes_no_resend(send: fn(&Transport, Frame) -> Result<(), SendFrameError>) {
-    // Flow control limits the rate without losing packets, so that no query times out.
-    let mut pair = StripingPair::start(|config| config.limits.stream_window_bytes = 64 << 10);
-    pair.sim
-        .set_link_latency("a", "b", Duration::from_millis(25));
-    let log = pair.log.clone();
-    let has_arrived = || log.messages().iter().any(|(.., f)| !f.bulk.is_empty());
-    send(
-        pair.sender.get().unwrap(),
-        Frame::new("x", vec![0; 3 << 20]),
-    )
-    .unwrap();
-    pair.run(2_000);
-    assert!(!has_arrived());
-    pair.run(4_000);
-    assert!(has_arrived());
-    let link = pair.link();
-    assert_eq!(link.resent_frames, 0);
-    assert!(link.striped_frames > 900, "{link:?}");
-}
-
-#[test]
-fn sizes_of_stripe_buffers_are_reported_until_they_are_empty() {
-    let mut pair = StripingPair::start(|_| {});
-    // The second message takes the other thread link, and has to wait for the longer first one.
-    for bytes in [5 << 20, 3 << 20] {
-        let (sender, frame) = (pair.sender.get().unwrap(), Frame::new("x", vec![0; bytes]));
-        sender
-            .send_striped(NodeId(1), TrafficClass::Publish, frame, Affinity::Any)
-            .unwrap();
-    }
-    let mut sizes = [vec![], vec![]];
-    for _ in 0..1_000 {
-        pair.run(1);
-        sizes[0].push(pair.ledgers[0].used(Pool::PeerFrames));
-        sizes[1].push(pair.ledgers[1].used(Pool::Buffers));
-    }
-    for (sizes, peak) in sizes.iter().zip([2 << 20, 8 << 20]) {
-        assert_eq!((sizes.iter().max(), sizes.last()), (Some(&peak), Some(&0)));
-    }
 }
 
 /// Receives numbered datagrams, and counts those that QUIC's default threshold of three packets

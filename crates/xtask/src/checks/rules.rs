@@ -58,13 +58,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-storage", &["warren-model", "warren-test-support"]),
     ("warren-storage-log", &["warren-storage", "warren-memory"]),
     ("warren-storage-rocksdb", &["warren-storage-log"]),
-    (
-        "warren-transport",
-        &["warren-model", "warren-memory", "warren-text"],
-    ),
+    ("warren-transport", &["warren-model", "warren-text"]),
     (
         "warren-consensus",
         &[
+            "warren-memory",
             "warren-routing",
             "warren-queue",
             "warren-placement",

@@ -5,8 +5,7 @@
 use warren_memory::{Ledger, Pool};
 
 /// The pools that are empty once the clients have finished and the faults have ended.
-const TRANSIENT_POOLS: [Pool; 12] = [
-    Pool::PeerFrames,
+const TRANSIENT_POOLS: [Pool; 11] = [
     Pool::Backups,
     Pool::Deliveries,
     Pool::Publishes,

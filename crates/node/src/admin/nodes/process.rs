@@ -195,10 +195,6 @@ pub struct PeerConnectionStatus {
     pub lost_packets: u64,
     /// Open connections between the shard threads of the two nodes.
     pub thread_links: usize,
-    /// Frames of forwarded messages that were sent on those connections.
-    pub striped_frames: u64,
-    /// Those of them that were resent on the main connection.
-    pub resent_frames: u64,
     /// Frame counts per traffic class.
     pub classes: Vec<ClassTraffic>,
 }
@@ -218,8 +214,6 @@ impl Admin {
                 sent_bytes: link.sent_bytes,
                 lost_packets: link.lost_packets,
                 thread_links: link.thread_links,
-                striped_frames: link.striped_frames,
-                resent_frames: link.resent_frames,
                 classes: link.classes.into(),
             })
             .collect()
