@@ -208,7 +208,7 @@ def test_forbidden_binding_of_an_earlier_connection_bars_only_its_user(node, ten
     assert tenant.admin.routed("amq.topic", "news.a", b"secret")
 
     for read in (lambda: running.consume("q"), lambda: tenant.amqp().channel().get("q")):
-        with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'q'"):
+        with pytest.raises(ChannelClosed, match="key 'news.#' bars queue 'q'"):
             read()
     with pytest.raises(ApiError, match="HTTP 401.*news.#"):
         api.post("queues", tenant.name, "q", "get", body={"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"})
@@ -262,7 +262,7 @@ def test_forbidden_binding_bars_the_queues_behind_every_route(tenant, route, is_
         assert running.wait("basic.cancel").consumer_tag == "barred"
     assert admin.routed("amq.topic", "news.a", b"secret")
     tenant.await_ready(1)
-    with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'q'"):
+    with pytest.raises(ChannelClosed, match="key 'news.#' bars queue 'q'"):
         running.get("q")
 
 
@@ -274,14 +274,14 @@ def test_dead_letter_key_bars_only_the_queues_that_it_selects(tenant):
     forbid_binding_to(tenant, "q", "first")
     assert tenant.admin.routed("amq.direct", "other", b"granted")
     assert tenant.amqp().channel().bodies("other") == [b"granted"]
-    with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'q'"):
+    with pytest.raises(ChannelClosed, match="key 'news.#' bars queue 'q'"):
         tenant.amqp().channel().get("q")
 
 
 def test_user_cannot_extend_or_adopt_its_forbidden_binding(node, tenant):
     forbid_binding_to(tenant, "e", "amq.fanout")
     tenant.set_password(tenant.name, "policymaker")
-    with pytest.raises(ChannelClosed, match="topic 'news.#'.*exchange 'amq.fanout'"):
+    with pytest.raises(ChannelClosed, match="key 'news.#' bars exchange 'amq.fanout'"):
         tenant.amqp().channel().queue_bind("q", "amq.fanout", "")
     tenant.admin.queue_bind("q", "amq.fanout", "")
     api, own = node.api(tenant.name, tenant.name), {"source": "amq.topic", "destination": "amq.fanout", "destination_type": "exchange", "routing_key": "news.#"}
@@ -292,7 +292,7 @@ def test_user_cannot_extend_or_adopt_its_forbidden_binding(node, tenant):
         tenant.amqp().channel().exchange_bind("amq.fanout", "amq.topic", "news.#")
     with contextlib.suppress(ApiError):
         api.post("definitions", tenant.name, "apply", body={"bindings": [own]})
-    with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'q'"):
+    with pytest.raises(ChannelClosed, match="key 'news.#' bars queue 'q'"):
         tenant.amqp().channel().get("q")
 
 
@@ -300,7 +300,7 @@ def is_barred(tenant, queue="q"):
     try:
         tenant.amqp().channel().get(queue, no_ack=False)
     except ChannelClosed as closed:
-        assert "topic 'news.#'" in str(closed)
+        assert "key 'news.#' bars" in str(closed)
         return True
     return False
 
@@ -342,7 +342,7 @@ def test_bar_outlives_the_route(tenant, removal):
 def test_barred_user_cannot_redirect_dead_letters(node, tenant):
     tenant.set_password(tenant.name, "policymaker")
     collect_through_dead_letters(tenant)
-    with pytest.raises(ChannelClosed, match="topic 'news.#'.*queue 'first'"):
+    with pytest.raises(ChannelClosed, match="key 'news.#' bars queue 'first'"):
         tenant.amqp().channel().queue_delete("first")
     api = node.api(tenant.name, tenant.name)
     for change in (
@@ -350,7 +350,7 @@ def test_barred_user_cannot_redirect_dead_letters(node, tenant):
         lambda: api.delete("policies", tenant.name, "p"),
         lambda: api.request("POST", "definitions", tenant.name, "apply", body={"policies": []}, query="prune=true&match=%5Ep$&allow_loss=true"),
     ):
-        with pytest.raises(ApiError, match="an administrator removes or repeats"):
+        with pytest.raises(ApiError, match="key 'news.#' bars changes of policies"):
             change()
 
 
@@ -366,7 +366,7 @@ def test_bar_of_every_queue_ends_only_with_its_binding(tenant):
     tenant.admin.queue_declare("first", arguments={"x-dead-letter-exchange": ""})
     tenant.admin.queue_declare("other")
     forbid_binding_to(tenant, "q", "first")
-    with pytest.raises(ChannelClosed, match="binding to 'first', key 'news.#'"):
+    with pytest.raises(ChannelClosed, match="from 'amq.topic' to 'first' with key 'news.#'"):
         tenant.amqp().channel().get("q")
     tenant.admin.queue_delete("first")
     tenant.admin.queue_bind("other", "amq.topic", "news.#")
@@ -433,6 +433,8 @@ def test_dead_letters_of_a_forbidden_exclusive_queue_are_barred(tenant):
     channel.queue_declare("own", exclusive=True, durable=False, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"})
     channel.queue_bind("own", "amq.topic", "news.#")
     tenant.permit_topics("^other")
+    assert tenant.admin.routed("amq.topic", "news.a", b"secret")
+    tenant.await_ready(1)
     assert is_barred(tenant)
     connection.drop()
     eventually(lambda: "own" not in [queue["name"] for queue in tenant.api.get("queues", tenant.name)], TIMEOUT_S, "the queue is deleted")

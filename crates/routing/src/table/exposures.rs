@@ -133,7 +133,7 @@ impl Table {
         for exposure in proposed {
             // An administrator may have removed or repeated the binding since it was reviewed.
             let is_current =
-                |binding| self.exposures.holders(binding).is_some() || !self.is_remedied(binding);
+                |binding| self.exposures.holders(binding).is_some() || self.is_declared(binding);
             if self.has_objects_of(exposure)
                 && !self.exposures.covers(&exposure.binding, exposure.holder)
                 && is_current(&exposure.binding)
@@ -148,16 +148,13 @@ impl Table {
         }
     }
 
-    /// Returns whether both ends of a binding exist, but the user is no longer among its declarers, with
-    /// any arguments. The deletion of an end is no remedy, because the messages may have moved on.
-    fn is_remedied(&self, wanted: &UserBinding) -> bool {
-        let vhost = &wanted.vhost;
+    /// Returns whether the user is a declarer of this binding, with any arguments.
+    fn is_declared(&self, wanted: &UserBinding) -> bool {
         let owner = match &wanted.destination {
-            Destination::Queue(name) => self.queue(vhost, name).map(|queue| queue.exclusive),
-            Destination::Exchange(name) => self.exchange(vhost, name).map(|_| None),
-        };
-        let (Some(owner), Some(_)) = (owner, self.exchange(vhost, &wanted.source)) else {
-            return false;
+            Destination::Queue(name) => self
+                .queue(&wanted.vhost, name)
+                .and_then(|queue| queue.exclusive),
+            Destination::Exchange(_) => None,
         };
         let binding = Binding {
             vhost: wanted.vhost.clone(),
@@ -167,7 +164,7 @@ impl Table {
             arguments: Vec::new(),
             session: owner.unwrap_or_default(),
         };
-        !self.binding_arguments(&binding).any(|arguments| {
+        self.binding_arguments(&binding).any(|arguments| {
             let found = self.find_binding(&Binding {
                 arguments: arguments.to_vec(),
                 ..binding.clone()

@@ -5,7 +5,8 @@
 //! A message may have any key, unless a dead-letter route fixes it.
 //!
 //! Cost: each of the user's bindings is judged once, and again after the user changes. While any is
-//! forbidden, each new version of the table repeats the walk, for at most [`ROUTES_MAX`] routes.
+//! forbidden, each change of the virtual host repeats the walk, for at most [`ROUTES_MAX`] routes.
+//! Bindings with the same ends share a walk.
 
 use crate::route::{Publish, Route};
 use crate::table::Table;
@@ -30,7 +31,8 @@ type Arrival = (DestinationSlot, bool);
 pub struct ForbiddenRoutes {
     /// Identifies the table whose slots and serial numbers are meant.
     table_token: Arc<()>,
-    index: u64,
+    /// The table's count of changes for the virtual host.
+    changes: u64,
     access_digest: u64,
     /// The serial number of the first declaration that has not been judged.
     next_serial: u64,
@@ -50,6 +52,10 @@ struct Reach {
     /// Set if the walk has ended at [`ROUTES_MAX`].
     everything: Option<Arc<UserBinding>>,
     routes: usize,
+    /// What the walks from each source and its starts have reached, if no key has affected them.
+    walks: BTreeMap<(String, Vec<Arrival>), Arc<BTreeSet<Arrival>>>,
+    /// The dead-letter routing keys that walks have met. A binding with such a key needs its own walk.
+    met_keys: BTreeSet<Vec<u8>>,
     unrecorded: Vec<Exposure>,
 }
 
@@ -65,7 +71,8 @@ impl ForbiddenRoutes {
     ) -> bool {
         let token = table.bindings.slab_token();
         let is_same_table = Arc::ptr_eq(&self.table_token, token);
-        if is_same_table && self.index == table.index() {
+        let changes = table.change_counts.of(vhost);
+        if is_same_table && self.changes == changes {
             return false;
         }
         let access_digest = table.access_digest(user, vhost);
@@ -76,7 +83,7 @@ impl ForbiddenRoutes {
                 ..Self::default()
             };
         }
-        self.index = table.index();
+        self.changes = changes;
         let (declarers, exposures) = (&table.declarers, &table.exposures);
         let declarer = table.find_declarer(user, vhost);
         let is_visible = |number| table.bindings.try_get(number).is_some();
@@ -126,6 +133,11 @@ impl ForbiddenRoutes {
         self.bindings.is_empty()
     }
 
+    /// Returns any one forbidden binding.
+    pub fn first(&self) -> Option<&UserBinding> {
+        self.bindings.keys().next().map(|binding| &**binding)
+    }
+
     /// Returns exposures that the table of the last update lacks.
     pub fn unrecorded(&self) -> &[Exposure] {
         &self.reach.unrecorded
@@ -138,7 +150,7 @@ impl ForbiddenRoutes {
         vhost: &str,
         end: &Destination,
     ) -> Option<&UserBinding> {
-        debug_assert_eq!(self.index, table.index());
+        debug_assert_eq!(self.changes, table.change_counts.of(vhost));
         let (vhost, reach) = (table.find_vhost(vhost)?, &self.reach);
         let (slot, every) = match end {
             Destination::Queue(name) => (
@@ -164,18 +176,50 @@ impl Reach {
         }
         let recorded = recorded.into_iter().flatten();
         let recorded = recorded.filter_map(|h| Some((table.holder_end(*h)?, h.is_rekeyed)));
-        let mut visited = BTreeSet::new();
-        for start in first.map(|end| (end, false)).into_iter().chain(recorded) {
-            if !visited.contains(&start) && !self.walk(table, origin, start, &mut visited) {
-                self.everything = Some(origin.clone());
-                return self.expose(table, origin, Holder::EVERY);
-            }
-        }
-        for (end, is_rekeyed) in visited {
+        let starts = first.map(|end| (end, false)).into_iter().chain(recorded);
+        let Some(reached) = self.walk_once(table, origin, starts.collect()) else {
+            self.everything = Some(origin.clone());
+            return self.expose(table, origin, Holder::EVERY);
+        };
+        for &(end, is_rekeyed) in &*reached {
             if let Some(queue) = table.held_queue(end) {
                 self.expose(table, origin, Holder { queue, is_rekeyed });
+            } else if end
+                .as_exchange()
+                .is_some_and(|slot| table.exchanges[slot].name.is_empty())
+            {
+                self.every_queue = Some(origin.clone());
+                self.expose(table, origin, Holder::EVERY);
             }
         }
+    }
+
+    /// Returns what messages reach from `starts`, or `None` at [`ROUTES_MAX`].
+    fn walk_once(
+        &mut self,
+        table: &Table,
+        origin: &Arc<UserBinding>,
+        starts: Vec<Arrival>,
+    ) -> Option<Arc<BTreeSet<Arrival>>> {
+        let walk = (origin.source.clone(), starts);
+        if let Some(reached) = self
+            .walks
+            .get(&walk)
+            .filter(|_| !self.met_keys.contains(&origin.key))
+        {
+            return Some(reached.clone());
+        }
+        let mut visited = BTreeSet::new();
+        for &start in &walk.1 {
+            if !visited.contains(&start) && !self.walk(table, origin, start, &mut visited) {
+                return None;
+            }
+        }
+        let reached = Arc::new(visited);
+        if !self.met_keys.contains(&origin.key) {
+            self.walks.insert(walk, reached.clone());
+        }
+        Some(reached)
     }
 
     /// Returns false at [`ROUTES_MAX`].
@@ -204,10 +248,6 @@ impl Reach {
                 self.follow_dead_letters(table, (queue, is_rekeyed), origin, &mut pending);
             } else if let Some(slot) = end.as_exchange() {
                 let exchange = &table.exchanges[slot];
-                if exchange.name.is_empty() {
-                    self.every_queue = Some(origin.clone());
-                    self.expose(table, origin, Holder::EVERY);
-                }
                 let bound = table
                     .bindings
                     .iter(BindingList::Source, exchange.outgoing.head);
@@ -239,6 +279,7 @@ impl Reach {
                 .map(DestinationSlot::exchange)
         };
         let key = target.routing_key.as_deref();
+        self.met_keys.extend(key.map(<[u8]>::to_vec));
         let is_rekeyed = key.map_or(was_rekeyed, |key| *key != *origin.key);
         let is_retry = !is_rekeyed && target.exchange[..] == *origin.source.as_bytes();
         let route = key.filter(|_| !is_retry).and_then(|key| {

@@ -8,6 +8,7 @@ pub(crate) mod accounts;
 pub(crate) mod binding_id;
 pub(crate) mod binding_scan;
 pub(crate) mod bindings;
+pub(crate) mod change_counts;
 pub(crate) mod declarers;
 pub(crate) mod dependencies;
 pub(crate) mod digest;
@@ -100,6 +101,7 @@ pub struct Table {
     pub(crate) bindings: Bindings,
     pub(crate) declarers: declarers::Declarers,
     pub(crate) exposures: exposures::Exposures,
+    pub(crate) change_counts: change_counts::ChangeCounts,
     pub(crate) hidden: HiddenObjects,
 }
 
@@ -413,6 +415,7 @@ impl Table {
             self.digest.add(&key, value);
         }
         if previous.is_some() || value.is_some() {
+            self.change_counts.count(&key);
             applied.changes.push(RecordChange {
                 key,
                 value,

@@ -243,3 +243,19 @@ fn late_exposure_does_not_undo_a_remedy() {
         assert_eq!(exposure_keys(&world), [[0; 0]; 0]);
     }
 }
+
+#[test]
+fn bindings_with_the_same_ends_share_their_routes() {
+    let mut world = world_at(FeatureLevel::NEWEST);
+    world.queue("unrelated");
+    for key in 0..10_001 {
+        world.run_as("ann", Command::Bind(binding("x", &key.to_string(), "q")));
+    }
+    let mut routes = ForbiddenRoutes::default();
+    routes.update(&world.table, ("ann", "/"), |_, _| true);
+    let is_barred = |name: &str| {
+        let end = warren_model::command::Destination::Queue(name.into());
+        routes.leading_to(&world.table, "/", &end).is_some()
+    };
+    assert_eq!(["q", "unrelated"].map(is_barred), [true, false]);
+}

@@ -38,7 +38,7 @@ pub struct BindingReviews {
     /// The reviews that the next change of the table must repeat.
     watched: Mutex<BTreeSet<Declarer>>,
     changed: Notify,
-    /// The exposures that reviews have found. They stay until they are stored, even if their route ends.
+    /// The exposures that reviews have found. They stay until they are proposed, even if their route ends.
     unrecorded: Mutex<BTreeSet<(UserBinding, Holder)>>,
     found: Notify,
 }
@@ -144,15 +144,12 @@ impl AccessControl {
         user: &Principal,
         vhost: &str,
     ) -> Result<(), Refusal> {
-        let has_any = |review: &mut Review| !review.routes.is_empty();
-        if !user.is_internal() || self.with_review(table, user.name(), vhost, has_any) != Some(true)
-        {
-            return Ok(());
-        }
-        Err(Refusal::access_refused(format!(
-            "user '{}' has a binding in vhost '{vhost}' that it may no longer create, until an administrator removes or repeats that binding",
-            user.name()
-        )))
+        let refuse =
+            |review: &mut Review| Some(barred(review.routes.first()?, "changes of policies"));
+        let refusal = user
+            .is_internal()
+            .then(|| self.with_review(table, user.name(), vhost, refuse));
+        refusal.flatten().flatten().map_or(Ok(()), Err)
     }
 
     /// Returns a 403 refusal if an internal user has declared a binding that leads to `end`, and may
@@ -173,19 +170,15 @@ impl AccessControl {
         }
         let checked = self.with_review(table, user.name(), vhost, |review| {
             let binding = review.routes.leading_to(table, vhost, end)?;
-            let refusal = self
-                .check_source(table, &review.user, binding, true)
+            self.check_source(table, &review.user, binding, true)
                 .err()?;
-            let (Destination::Queue(to) | Destination::Exchange(to)) = &binding.destination;
-            let (kind, name) = match end {
-                Destination::Queue(name) => ("queue", name),
-                Destination::Exchange(name) => ("exchange", name),
-            };
-            Some(Refusal::access_refused(format!(
-                "{}; {kind} '{name}' is barred by its binding to '{to}', key '{}'",
-                refusal.text,
-                String::from_utf8_lossy(&binding.key)
-            )))
+            Some(barred(
+                binding,
+                &match end {
+                    Destination::Queue(name) => format!("queue '{name}'"),
+                    Destination::Exchange(name) => format!("exchange '{name}'"),
+                },
+            ))
         });
         checked.flatten().map_or(Ok(()), Err)
     }
@@ -327,4 +320,14 @@ impl AccessControl {
         user.check_binding_source(table, view.vhost, &binding)?;
         self.check_event_source(table, user, view.source)
     }
+}
+
+/// Names the binding first, because AMQP 0-9-1 cuts a refusal at 255 bytes and the remedy needs it.
+fn barred(binding: &UserBinding, object: &str) -> Refusal {
+    let (Destination::Queue(to) | Destination::Exchange(to)) = &binding.destination;
+    Refusal::access_refused(format!(
+        "the user's forbidden binding from '{}' to '{to}' with key '{}' bars {object}; an administrator must remove or repeat it",
+        binding.source,
+        String::from_utf8_lossy(&binding.key)
+    ))
 }
