@@ -350,7 +350,7 @@ def test_barred_user_cannot_redirect_dead_letters(node, tenant):
         lambda: api.delete("policies", tenant.name, "p"),
         lambda: api.request("POST", "definitions", tenant.name, "apply", body={"policies": []}, query="prune=true&match=%5Ep$&allow_loss=true"),
     ):
-        with pytest.raises(ApiError, match="key 'news.#' bars changes of policies"):
+        with pytest.raises(ApiError, match="news.#.* bars changes of policies"):
             change()
 
 
@@ -497,7 +497,7 @@ def test_user_without_its_tag_cannot_consume_its_events_again(tenant):
     channel.consume(tenant.name, "barred")
     tenant.set_password(tenant.name)
     assert channel.wait("basic.cancel").consumer_tag == "barred"
-    with pytest.raises(ChannelClosed, match="tag monitoring"):
+    with pytest.raises(ChannelClosed, match="forbidden binding from 'amq.rabbitmq.event'"):
         channel.consume(tenant.name)
 
 

@@ -6,7 +6,7 @@
 //!
 //! Cost: each of the user's bindings is judged once, and again after the user changes. While any is
 //! forbidden, each change of the virtual host repeats the walk, for at most [`ROUTES_MAX`] routes.
-//! Bindings with the same ends share a walk.
+//! Bindings with the same ends share a walk, for at most [`SHARED_MAX`] further exposures.
 
 use crate::route::{Publish, Route};
 use crate::table::Table;
@@ -19,6 +19,9 @@ use warren_model::exposure::{Exposure, Holder, UserBinding};
 /// The walk holds the table's lock. Beyond this many routes it therefore ends, and counts every object of the
 /// virtual host as reached.
 const ROUTES_MAX: usize = 10_000;
+
+/// Each binding that shares a walk has its own exposures. Beyond this many, the result is as at [`ROUTES_MAX`].
+const SHARED_MAX: usize = 25_000;
 
 /// Limits the work of one review. The next update reports the remaining exposures.
 const UNRECORDED_MAX: usize = 1024;
@@ -52,6 +55,8 @@ struct Reach {
     /// Set if the walk has ended at [`ROUTES_MAX`].
     everything: Option<Arc<UserBinding>>,
     routes: usize,
+    /// The objects that bindings have reached through a shared walk.
+    shared: usize,
     /// What the walks from each source and its starts have reached, if no key has affected them.
     walks: BTreeMap<(String, Vec<Arrival>), Arc<BTreeSet<Arrival>>>,
     /// The dead-letter routing keys that walks have met. A binding with such a key needs its own walk.
@@ -207,7 +212,8 @@ impl Reach {
             .get(&walk)
             .filter(|_| !self.met_keys.contains(&origin.key))
         {
-            return Some(reached.clone());
+            self.shared += reached.len();
+            return (self.shared <= SHARED_MAX).then(|| reached.clone());
         }
         let mut visited = BTreeSet::new();
         for &start in &walk.1 {

@@ -326,8 +326,9 @@ impl AccessControl {
 fn barred(binding: &UserBinding, object: &str) -> Refusal {
     let (Destination::Queue(to) | Destination::Exchange(to)) = &binding.destination;
     Refusal::access_refused(format!(
-        "the user's forbidden binding from '{}' to '{to}' with key '{}' bars {object}; an administrator must remove or repeat it",
+        "the forbidden binding from '{}' to '{to}' with key '{}' bars {object} for user '{}'; an administrator must remove or repeat it",
         binding.source,
-        String::from_utf8_lossy(&binding.key)
+        String::from_utf8_lossy(&binding.key),
+        binding.user
     ))
 }
