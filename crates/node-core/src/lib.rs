@@ -25,6 +25,10 @@
     missing_docs,
     reason = "most items are public only for the other crates of a node"
 )]
+#![allow(
+    rustdoc::private_intra_doc_links,
+    reason = "these pages are read with their private items"
+)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod alarms;

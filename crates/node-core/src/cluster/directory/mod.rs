@@ -1,7 +1,7 @@
 //! The directory of which node and worker serve each queue.
 //!
 //! [`assignment`] derives preferred leaders from the placement ring, [`leaders`] tracks the shard
-//! leaders that have announced themselves, and [`queue_leaders`] combines both for listings.
+//! leaders that have announced themselves, and [`leader_directory`] combines both for listings.
 //! [`new_queues`] chooses the location of a new queue, with the help of [`queue_hosts`].
 //! [`incarnations`] tracks which incarnations, and so which sessions, have ended.
 
