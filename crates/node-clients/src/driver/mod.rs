@@ -51,7 +51,7 @@ use warren_node_core::reclaim::spare::SpareUse;
 use warren_node_core::stats::connection::ConnectionStatus;
 use warren_session_host::{LoginError, ProtocolSession as _, Stage};
 
-/// Delay before input is retried whose wait no event ends, as that for a turn.
+/// Delay before blocked input is retried if no event will end its wait, such as the wait for a turn.
 pub(super) const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A connection whose input no protocol has consumed yet.

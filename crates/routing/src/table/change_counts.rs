@@ -1,5 +1,5 @@
-//! Counts the changes of a table's records, so that a costly view of one virtual host can tell that
-//! the declarations of other tenants have left it current.
+//! Counts the changes of a table's records, so that a costly view of one virtual host need not be
+//! rebuilt after the declarations of other tenants.
 
 use crate::record::{self, kind};
 use crate::table::hash;

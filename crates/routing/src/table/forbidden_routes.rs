@@ -57,7 +57,7 @@ struct Reach {
     routes: usize,
     /// The objects that bindings have reached through a shared walk.
     shared: usize,
-    /// What the walks from each source and its starts have reached, if no key has affected them.
+    /// The results of the walks that no binding key has affected, by source and starting points.
     walks: BTreeMap<(String, Vec<Arrival>), Arc<BTreeSet<Arrival>>>,
     /// The dead-letter routing keys that walks have met. A binding with such a key needs its own walk.
     met_keys: BTreeSet<Vec<u8>>,
@@ -199,7 +199,7 @@ impl Reach {
         }
     }
 
-    /// Returns what messages reach from `starts`, or `None` at [`ROUTES_MAX`].
+    /// Returns the objects that messages reach from `starts`, or `None` at [`ROUTES_MAX`].
     fn walk_once(
         &mut self,
         table: &Table,
