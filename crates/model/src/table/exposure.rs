@@ -5,7 +5,7 @@ use crate::command::Destination;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// States that a queue may hold the messages of a binding that its user was forbidden to create.
-#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Exposure {
     /// The binding, which need not exist any more.
     pub binding: UserBinding,

@@ -161,15 +161,31 @@ impl Table {
     }
 
     /// Returns the arguments of the bindings that have the source, destination and key of `binding`.
-    /// Scans the bindings of the end that has fewer.
     pub fn binding_arguments(&self, binding: &Binding) -> impl Iterator<Item = &[u8]> {
+        self.bindings_between(
+            &binding.vhost,
+            &binding.source,
+            &binding.destination,
+            &binding.key,
+        )
+        .map(|number| self.names.get(self.bindings.get(number).arguments))
+    }
+
+    /// Returns the slots of the bindings with these ends and this key. Scans the bindings of the end that has fewer.
+    pub(super) fn bindings_between(
+        &self,
+        vhost: &str,
+        source: &str,
+        destination: &Destination,
+        key: &[u8],
+    ) -> impl Iterator<Item = u32> {
         let scan = || {
-            let resolve = |filter| self.resolve_filter(&binding.vhost, filter);
+            let resolve = |filter| self.resolve_filter(vhost, filter);
             let ends = [
-                resolve(BindingFilter::From(&binding.source))?,
-                resolve(BindingFilter::To(&binding.destination))?,
+                resolve(BindingFilter::From(source))?,
+                resolve(BindingFilter::To(destination))?,
             ];
-            let key = self.names.find(&binding.key)?;
+            let key = self.names.find(key)?;
             let lists = ends.iter().filter_map(|end| self.list_for_filter(*end));
             let (list, chain) = lists.min_by_key(|(_, chain)| chain.len)?;
             Some(self.bindings.iter(list, chain.head).filter(move |number| {
@@ -177,8 +193,7 @@ impl Table {
                     && ends.iter().all(|end| self.matches_filter(*number, *end))
             }))
         };
-        let numbers = scan().into_iter().flatten();
-        numbers.map(|number| self.names.get(self.bindings.get(number).arguments))
+        scan().into_iter().flatten()
     }
 
     fn resolve_filter(&self, vhost: &str, filter: BindingFilter<'_>) -> Option<ResolvedFilter> {

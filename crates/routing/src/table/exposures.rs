@@ -9,10 +9,11 @@
 //! Cost: at most [`RECORDS_MAX`] records, and one more for each forbidden binding.
 
 use crate::command::apply::ApplyOutput;
-use crate::record;
 use crate::record::restore::reject_duplicate;
+use crate::record::{self, BindingKey};
 use crate::table::Table;
 use crate::table::bindings::DestinationSlot;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 use std::sync::Arc;
@@ -150,30 +151,29 @@ impl Table {
 
     /// Returns whether the user is a declarer of this binding, with any arguments.
     fn is_declared(&self, wanted: &UserBinding) -> bool {
-        let owner = match &wanted.destination {
-            Destination::Queue(name) => self
-                .queue(&wanted.vhost, name)
-                .and_then(|queue| queue.exclusive),
-            Destination::Exchange(_) => None,
+        let UserBinding {
+            user,
+            vhost,
+            source,
+            key,
+            destination,
+        } = wanted;
+        let (Destination::Queue(name) | Destination::Exchange(name)) = destination;
+        // Most bindings have no arguments, and a scan for each of them would take quadratic time.
+        let plain = BindingKey {
+            vhost: vhost.into(),
+            source: source.into(),
+            to_exchange: matches!(destination, Destination::Exchange(_)),
+            destination: name.into(),
+            key: key.into(),
+            arguments: Cow::default(),
         };
-        let binding = Binding {
-            vhost: wanted.vhost.clone(),
-            source: wanted.source.clone(),
-            destination: wanted.destination.clone(),
-            key: wanted.key.clone(),
-            arguments: Vec::new(),
-            session: owner.unwrap_or_default(),
-        };
-        self.binding_arguments(&binding).any(|arguments| {
-            let found = self.find_binding(&Binding {
-                arguments: arguments.to_vec(),
-                ..binding.clone()
-            });
-            found
-                .ok()
-                .flatten()
-                .is_some_and(|number| self.has_declarer(number, &wanted.user))
-        })
+        let found = self
+            .find_vhost(vhost)
+            .and_then(|vhost| self.stored_binding(vhost, &plain));
+        (found.into_iter())
+            .chain(self.bindings_between(vhost, source, destination, key))
+            .any(|number| self.has_declarer(number, user))
     }
 
     fn has_objects_of(&self, Exposure { binding, holder }: &Exposure) -> bool {

@@ -133,11 +133,6 @@ impl ForbiddenRoutes {
         self.reach.exceeds(&before)
     }
 
-    /// Returns whether no binding is forbidden.
-    pub fn is_empty(&self) -> bool {
-        self.bindings.is_empty()
-    }
-
     /// Returns any one forbidden binding.
     pub fn first(&self) -> Option<&UserBinding> {
         self.bindings.keys().next().map(|binding| &**binding)

@@ -245,17 +245,33 @@ fn late_exposure_does_not_undo_a_remedy() {
 }
 
 #[test]
-fn bindings_with_the_same_ends_share_their_routes() {
+fn bindings_with_the_same_ends_share_their_routes_up_to_a_limit() {
     let mut world = world_at(FeatureLevel::NEWEST);
     world.queue("unrelated");
-    for key in 0..10_001 {
-        world.run_as("ann", Command::Bind(binding("x", &key.to_string(), "q")));
+    let mut routes = ForbiddenRoutes::default();
+    for (keys, expected) in [(0..25_001, [true, false]), (25_001..25_002, [true, true])] {
+        for key in keys {
+            world.run_as("ann", Command::Bind(binding("x", &key.to_string(), "q")));
+        }
+        routes.update(&world.table, ("ann", "/"), |_, _| true);
+        let is_barred = |name: &str| {
+            let end = warren_model::command::Destination::Queue(name.into());
+            routes.leading_to(&world.table, "/", &end).is_some()
+        };
+        assert_eq!(["q", "unrelated"].map(is_barred), expected);
     }
+}
+
+#[test]
+fn binding_with_arguments_gets_its_exposure() {
+    let mut world = world_at(FeatureLevel::NEWEST);
+    let mut with_arguments = binding("x", "k", "q");
+    let mut arguments = warren_amqp091::TableBuilder::new();
+    arguments.put_value(b"a", &warren_amqp091::Value::LongStr(b"b"));
+    with_arguments.arguments = arguments.into_bytes();
+    world.run_as("ann", Command::Bind(with_arguments));
     let mut routes = ForbiddenRoutes::default();
     routes.update(&world.table, ("ann", "/"), |_, _| true);
-    let is_barred = |name: &str| {
-        let end = warren_model::command::Destination::Queue(name.into());
-        routes.leading_to(&world.table, "/", &end).is_some()
-    };
-    assert_eq!(["q", "unrelated"].map(is_barred), [true, false]);
+    world.run_ok(Command::RecordExposures(routes.unrecorded().to_vec()));
+    assert_eq!(exposure_keys(&world).len(), 1);
 }

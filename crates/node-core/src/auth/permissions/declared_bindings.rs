@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use warren_model::command::{Binding, Destination};
-use warren_model::exposure::{Exposure, Holder, UserBinding};
+use warren_model::exposure::{Exposure, UserBinding};
 use warren_model::{Command, Refusal};
 use warren_routing::{BindingView, ForbiddenRoutes, Table};
 
@@ -39,7 +39,7 @@ pub struct BindingReviews {
     watched: Mutex<BTreeSet<Declarer>>,
     changed: Notify,
     /// The exposures that reviews have found. They stay until they are proposed, even if their route ends.
-    unrecorded: Mutex<BTreeSet<(UserBinding, Holder)>>,
+    unrecorded: Mutex<BTreeSet<Exposure>>,
     found: Notify,
 }
 
@@ -193,8 +193,8 @@ impl AccessControl {
             tokio::task::consume_budget().await;
             let table = self.cluster.metadata().table().read();
             let has_grown = self.with_review(&table, &user, &vhost, |review| {
-                for Exposure { binding, holder } in review.routes.unrecorded() {
-                    all.unrecorded.lock().insert((binding.clone(), *holder));
+                for exposure in review.routes.unrecorded() {
+                    all.unrecorded.lock().insert(exposure.clone());
                     all.found.notify_one();
                 }
                 std::mem::take(&mut review.has_grown)
@@ -221,11 +221,7 @@ impl AccessControl {
                 all.found.notified().await;
                 continue;
             }
-            let exposures = next
-                .iter()
-                .cloned()
-                .map(|(binding, holder)| Exposure { binding, holder });
-            let command = Command::RecordExposures(exposures.collect());
+            let command = Command::RecordExposures(next.clone());
             match self
                 .cluster
                 .metadata()
@@ -275,7 +271,7 @@ impl AccessControl {
                         .is_err()
             });
         // The caller has locked the table, so no change can precede this.
-        if !review.routes.is_empty() {
+        if review.routes.first().is_some() {
             all.watch(name, vhost);
         }
         Some(read(review))
