@@ -208,7 +208,7 @@ def test_forbidden_binding_of_an_earlier_connection_bars_only_its_user(node, ten
     assert tenant.admin.routed("amq.topic", "news.a", b"secret")
 
     for read in (lambda: running.consume("q"), lambda: tenant.amqp().channel().get("q")):
-        with pytest.raises(ChannelClosed, match="key 'news.#' bars queue 'q'"):
+        with pytest.raises(ChannelClosed, match=f"key 'news.#' bars queue 'q' for user '{tenant.name}'"):
             read()
     with pytest.raises(ApiError, match="HTTP 401.*news.#"):
         api.post("queues", tenant.name, "q", "get", body={"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"})

@@ -6,7 +6,8 @@
 //!
 //! Invariant: a record is erased with its queue, its user and its virtual host.
 //!
-//! Cost: at most [`RECORDS_MAX`] records, and one more for each forbidden binding.
+//! Cost: at most [`RECORDS_MAX`] records, and one more for each forbidden binding. The first record of a
+//! binding that has arguments, or is gone, scans the bindings of one end.
 
 use crate::command::apply::ApplyOutput;
 use crate::record::restore::reject_duplicate;
@@ -171,9 +172,11 @@ impl Table {
         let found = self
             .find_vhost(vhost)
             .and_then(|vhost| self.stored_binding(vhost, &plain));
-        (found.into_iter())
-            .chain(self.bindings_between(vhost, source, destination, key))
-            .any(|number| self.has_declarer(number, user))
+        (found
+            .filter(|&number| !self.bindings.is_hidden(number))
+            .into_iter())
+        .chain(self.bindings_between(vhost, source, destination, key))
+        .any(|number| self.has_declarer(number, user))
     }
 
     fn has_objects_of(&self, Exposure { binding, holder }: &Exposure) -> bool {

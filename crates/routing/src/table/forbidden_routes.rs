@@ -52,7 +52,7 @@ struct Reach {
     ends: BTreeMap<DestinationSlot, Arc<UserBinding>>,
     /// Set if messages enter the default exchange with their own keys, which can name any queue.
     every_queue: Option<Arc<UserBinding>>,
-    /// Set if the walk has ended at [`ROUTES_MAX`].
+    /// Set if the walk has ended at [`ROUTES_MAX`] or [`SHARED_MAX`].
     everything: Option<Arc<UserBinding>>,
     routes: usize,
     /// The objects that bindings have reached through a shared walk.
@@ -194,7 +194,7 @@ impl Reach {
         }
     }
 
-    /// Returns the objects that messages reach from `starts`, or `None` at [`ROUTES_MAX`].
+    /// Returns the objects that messages reach from `starts`, or `None` at either limit.
     fn walk_once(
         &mut self,
         table: &Table,

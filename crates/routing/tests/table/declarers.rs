@@ -1,6 +1,6 @@
 //! Tests the records of the users who have declared a binding.
 
-use crate::world::{TableFixture, binding, delete_queue, exchange_binding};
+use crate::world::{TableFixture, binding, delete_exchange, delete_queue, exchange_binding};
 use warren_model::command::{Destination, PasswordHashing, User};
 use warren_model::sweep::SweepCommand;
 use warren_model::{Command, Definition, FeatureLevel};
@@ -255,7 +255,7 @@ fn bindings_with_the_same_ends_share_their_routes_up_to_a_limit() {
         }
         routes.update(&world.table, ("ann", "/"), |_, _| true);
         let is_barred = |name: &str| {
-            let end = warren_model::command::Destination::Queue(name.into());
+            let end = Destination::Queue(name.into());
             routes.leading_to(&world.table, "/", &end).is_some()
         };
         assert_eq!(["q", "unrelated"].map(is_barred), expected);
@@ -274,4 +274,21 @@ fn binding_with_arguments_gets_its_exposure() {
     routes.update(&world.table, ("ann", "/"), |_, _| true);
     world.run_ok(Command::RecordExposures(routes.unrecorded().to_vec()));
     assert_eq!(exposure_keys(&world).len(), 1);
+}
+
+#[test]
+fn late_exposure_ignores_a_hidden_binding() {
+    for step in [1, 1000] {
+        let mut world = world_at(FeatureLevel::NEWEST);
+        world.run_ok(Command::Sweep(SweepCommand::SetStep(step).into()));
+        for key in ["a", "b", "c"] {
+            world.run_as("ann", Command::Bind(binding("x", key, "q")));
+        }
+        let mut routes = ForbiddenRoutes::default();
+        routes.update(&world.table, ("ann", "/"), |_, _| true);
+        assert_eq!(routes.unrecorded().len(), 3);
+        world.run_ok(delete_exchange("x"));
+        world.run_ok(Command::RecordExposures(routes.unrecorded().to_vec()));
+        assert_eq!(exposure_keys(&world).len(), 0, "step {step}");
+    }
 }

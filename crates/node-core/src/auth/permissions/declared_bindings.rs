@@ -38,7 +38,8 @@ pub struct BindingReviews {
     /// The reviews that the next change of the table must repeat.
     watched: Mutex<BTreeSet<Declarer>>,
     changed: Notify,
-    /// The exposures that reviews have found. They stay until they are proposed, even if their route ends.
+    /// The exposures that reviews have found. They stay until they are proposed, but the table drops a
+    /// binding's first one if that binding is gone by then.
     unrecorded: Mutex<BTreeSet<Exposure>>,
     found: Notify,
 }
