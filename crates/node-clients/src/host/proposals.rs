@@ -12,7 +12,6 @@ use std::iter::{once, repeat};
 use tokio::time::Instant;
 use warren_model::command::DeclareQueue;
 use warren_model::{Command, Refusal};
-use warren_node_core::alarms::additions::ADMISSION_INTERVAL;
 use warren_node_core::cluster::inbox::InboxMessage;
 use warren_node_core::proposals::{COMMAND_TIMEOUT, refusal_for};
 use warren_node_core::tasks;
@@ -113,11 +112,12 @@ impl SessionHost {
             (!lacks_space).then(|| command.clone()),
         );
         self.unsent_proposals.waiting_until = Some(until);
+        let chance = self.handles.alarms.next_chance();
         self.identity.spawn_for_inbox(async move {
             let left = until.saturating_duration_since(Instant::now());
             match awaited {
                 Some(command) => cluster.metadata().wait_swept(&command, left).await,
-                None => tokio::time::sleep(ADMISSION_INTERVAL).await,
+                None => chance.await,
             }
             InboxMessage::ProposalsAwaited
         });

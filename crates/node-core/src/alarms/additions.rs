@@ -14,7 +14,7 @@ use warren_model::{Command, Definition, Refusal};
 use warren_routing::{CheckResult, Table};
 
 /// How often a change that was held back asks again, because its allowance refills with time.
-pub const ADMISSION_INTERVAL: Duration = Duration::from_millis(100);
+const ADMISSION_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of the encoded arguments above which a change is large.
 const SMALL_ARGUMENTS_BYTES_MAX: usize = 4 << 10;
 /// The estimated size of an object without its names and arguments.
@@ -51,12 +51,22 @@ impl Alarms {
     /// # Errors
     /// Refuses the change if it still has to wait after `timeout`.
     pub async fn admit(&self, command: &Command, timeout: Duration) -> Result<(), Refusal> {
-        let (until, mut changes) = (Instant::now() + timeout, self.changes());
+        let until = Instant::now() + timeout;
         loop {
+            let chance = self.next_chance();
             let result = self.admission(false).admit(command);
             if result.is_ok() || Instant::now() >= until {
                 return result;
             }
+            chance.await;
+        }
+    }
+
+    /// Waits until a refused change may be admitted: the alarms have changed since this call, or the
+    /// allowances have grown with time.
+    pub fn next_chance(&self) -> impl Future<Output = ()> + use<> {
+        let mut changes = self.changes();
+        async move {
             let _ = tokio::time::timeout(ADMISSION_INTERVAL, changes.next()).await;
         }
     }
