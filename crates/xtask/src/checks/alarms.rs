@@ -9,14 +9,24 @@ use anyhow::Result;
 
 use super::layers::{library_lines, rust_files};
 
-/// The crates of a node.
-const NODE: [&str; 4] = ["node-core", "node-clients", "node-shards", "node"];
+/// The crates that can reach the alarms of a node.
+const NODE: [&str; 6] = [
+    "node-core",
+    "node-clients",
+    "node-shards",
+    "node",
+    "management",
+    "warren",
+];
 
 /// Each name, with the paths in the sources of [`NODE`] that may use it besides `alarms`.
 const RESTRICTED: [(&str, &[&str]); 6] = [
     ("ClusterResources", &[]),
     ("NodeResources", &[]),
-    ("alarms.is_active()", &[]),
+    (
+        "alarms.is_active()",
+        &["api/messages/amqp.rs", "metrics/resources.rs"],
+    ),
     ("alarms.disk_alarm_scope()", &["admin/nodes/process.rs"]),
     ("alarms.peers_with_alarms()", &["admin/observe.rs"]),
     // The last two free this node's memory or disk space, and hold back no write.
@@ -24,6 +34,8 @@ const RESTRICTED: [(&str, &[&str]); 6] = [
         "alarms.low()",
         &[
             "admin/nodes/process.rs",
+            "api/health/checks.rs",
+            "metrics/resources.rs",
             "admin/backup/source.rs",
             "unread/account.rs",
         ],
@@ -55,7 +67,7 @@ fn forbidden_names(file: &Path, text: &str) -> Vec<&'static str> {
         return Vec::new();
     }
     // A call may be wrapped over several lines.
-    let code = String::from_iter(library_lines(text));
+    let code = String::from_iter(library_lines(text)).replace(".alarms()", ".alarms");
     let is_allowed = |paths: &[&str]| paths.iter().any(|path| file == Path::new(path));
     let found = RESTRICTED
         .iter()
@@ -72,6 +84,8 @@ mod tests {
         let text = "if self.alarms\n    .low()\n    .disk {}\n// alarms.is_active()";
         let found = |file| forbidden_names(Path::new(file), text);
         assert_eq!(found("publish/single.rs"), ["alarms.low()"]);
+        let accessor = forbidden_names(Path::new("api/mod.rs"), "node.alarms().low()");
+        assert_eq!(accessor, ["alarms.low()"]);
         assert!(found("admin/nodes/process.rs").is_empty() && found("alarms/disk.rs").is_empty());
     }
 }

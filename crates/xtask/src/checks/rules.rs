@@ -223,7 +223,7 @@ pub fn pure_packages(flag: &'static str) -> Vec<&'static str> {
 }
 
 /// Checks the workspace manifests, the pure crates' clippy configuration and the layering of the
-/// node crate.
+/// large crates.
 pub fn check(repository: &Repository) -> Result<()> {
     let output = repository
         .cargo(&[

@@ -1,4 +1,4 @@
-//! Checks that no crate outgrows one reader, or one core of a build. The rules step calls it.
+//! Checks that no crate outgrows one reader, or delays a build. The rules step calls it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
