@@ -1,5 +1,5 @@
 //! The `warren` program. Its code is a library, which cargo compiles beside its largest dependencies.
-//! A program would have to wait for them, and then compile on one core.
+//! A program would have to wait for them.
 
 /// The cost of an allocation in glibc grows with the number of free chunks, which stalls the event
 /// loops of a node with many queues.
