@@ -2,7 +2,7 @@
 //!
 //! Rows stay text, because parsing and printing could change a floating-point argument.
 
-use crate::frame::{QueueInfo, QueueKind};
+use crate::frame::{MissingQueue, QueueInfo, QueueKind, SelectedKind};
 use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
@@ -74,11 +74,18 @@ impl Scope {
     /// Whether the messages of `queue` are in the scope.
     pub fn has_queue(&self, queue: &QueueInfo) -> bool {
         let has_name = matches!(queue.kind, QueueKind::Queue | QueueKind::Stream(_));
-        let is_named = |name: &String| has_name && *name == queue.name;
-        self.vhost
-            .as_ref()
-            .is_none_or(|vhost| *vhost == queue.vhost)
-            && self.queue.as_ref().is_none_or(is_named)
+        self.selects(&queue.vhost, has_name.then_some(&queue.name))
+    }
+
+    /// Whether a queue that a backup lacks is in the scope.
+    pub fn has_missing(&self, queue: &MissingQueue) -> bool {
+        let has_name = matches!(queue.kind, SelectedKind::Queue | SelectedKind::Stream);
+        self.selects(&queue.vhost, has_name.then_some(&queue.name))
+    }
+
+    fn selects(&self, vhost: &str, queue: Option<&String>) -> bool {
+        self.vhost.as_ref().is_none_or(|only| only == vhost)
+            && self.queue.as_ref().is_none_or(|only| Some(only) == queue)
     }
 
     /// Returns a document with only those of `definitions` that are in the scope.

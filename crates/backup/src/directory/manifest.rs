@@ -4,7 +4,7 @@
 
 use super::ReadError;
 use super::file_name::FileName;
-use crate::{FORMAT_VERSION, Scope};
+use crate::{FORMAT_VERSION, MissingQueue, Scope};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,6 +41,9 @@ pub struct Manifest {
     /// The number of queues that may be incomplete, because a restore was loading them.
     #[serde(default)]
     pub restoring_queues: u64,
+    /// The queues whose present contents are missing, because their shard had no leader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_queues: Vec<MissingQueue>,
     pub(super) files: BTreeMap<FileName, FileSummary>,
     /// The BLAKE3 hash of the manifest, in hexadecimal. It identifies the backup.
     pub checksum: String,

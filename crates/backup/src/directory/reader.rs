@@ -11,8 +11,8 @@ use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 const READ_BYTES: u64 = 256 << 10;
-/// A manifest takes about 150 bytes for each file.
-const MANIFEST_BYTES_MAX: u64 = 16 << 20;
+/// A manifest takes about 150 bytes for each file and for each missing queue.
+const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 
 /// A backup whose manifest is intact.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use super::file_name::FileName;
 use super::manifest::{FileSummary, Manifest};
 use super::{ArchiveWriter, WriteError};
-use crate::{BASE_VERSION, BackupHeader, FORMAT_VERSION, Frame, Scope};
+use crate::{BASE_VERSION, BackupHeader, FORMAT_VERSION, Frame, Scope, TTLS_VERSION};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -50,6 +50,7 @@ impl<'a> BackupWriter<'a> {
                 lost_queues: 0,
                 unreadable_messages: 0,
                 restoring_queues: 0,
+                missing_queues: Vec::new(),
                 files: BTreeMap::new(),
                 checksum: String::new(),
             },
@@ -92,9 +93,13 @@ impl<'a> BackupWriter<'a> {
                 self.manifest.restoring_queues += u64::from(queue.is_restoring);
                 self.manifest.queues += 1;
                 if !queue.ttls.is_empty() {
-                    self.manifest.format = FORMAT_VERSION;
+                    self.manifest.format = self.manifest.format.max(TTLS_VERSION);
                 }
                 frame.encode(self.buffer_for(FileName::Queues)?);
+            }
+            Frame::Missing(_, queue) => {
+                self.manifest.format = FORMAT_VERSION;
+                self.manifest.missing_queues.push(queue.clone());
             }
             Frame::Section(number) => self.section = *number,
             Frame::Message(message) => {
@@ -105,7 +110,7 @@ impl<'a> BackupWriter<'a> {
                 frame.encode(self.buffer_for(FileName::State)?)
             }
             Frame::Heartbeat => {}
-            Frame::Begin(_) | Frame::End { .. } | Frame::Failed { .. } => {
+            Frame::Begin(_) | Frame::Change(_) | Frame::End { .. } | Frame::Failed { .. } => {
                 return Err(WriteError::Invalid("a frame is out of place".to_owned()));
             }
         }

@@ -13,6 +13,8 @@
 //! heartbeat    8
 //! end          9 messages (8)
 //! failed      10 retryable (1) text
+//! missing     11 queue (8) vhost name kind (1) optional time (8)
+//! change      12 kind (1) fields
 //! ```
 //!
 //! The length has its own checksum, so that a damaged one cannot make a reader buffer a file.
@@ -35,6 +37,8 @@ const TRACKING: u8 = 7;
 const HEARTBEAT: u8 = 8;
 const END: u8 = 9;
 const FAILED: u8 = 10;
+const MISSING: u8 = 11;
+const CHANGE: u8 = 12;
 
 /// The maximum length of a stored offset's name and of a publisher's reference.
 const STREAM_NAME_BYTES_MAX: usize = 255;
@@ -79,6 +83,14 @@ impl Frame {
             Self::Tracking(queue, names) => {
                 (TRACKING, *queue).put(out);
                 names.put(out);
+            }
+            Self::Missing(number, queue) => {
+                (MISSING, *number).put(out);
+                queue.put(out);
+            }
+            Self::Change(change) => {
+                out.push(CHANGE);
+                change.put(out);
             }
             Self::Heartbeat => out.push(HEARTBEAT),
             Self::End { messages } => (END, *messages).put(out),
@@ -125,6 +137,8 @@ impl Frame {
                 Field::take(input)?,
                 Field::take(input).filter(has_valid_names)?,
             ),
+            MISSING => Self::Missing(Field::take(input)?, Field::take(input)?),
+            CHANGE => Self::Change(Field::take(input)?),
             HEARTBEAT => Self::Heartbeat,
             END => Self::End {
                 messages: Field::take(input)?,

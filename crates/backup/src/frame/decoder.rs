@@ -32,7 +32,7 @@ pub enum FrameError {
 }
 
 /// Decodes frames from bytes that arrive in pieces. It must not be used after an error.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct FrameDecoder {
     buffer: BytesMut,
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! flag        0 or 1 (1)
+//! optional    flag [value]
 //! list, text  count (4) element*
 //! placement   queue (8) position (8) present (1) [state] [key] [offset (8)]
 //! state       phase (1) reason (1) at (8) returns (4) failures (4)
@@ -13,12 +14,14 @@
 //! ```
 //!
 //! `present` has one bit for each optional field, lowest bit first. Other structs are their fields,
-//! in the order of `struct_fields!`.
+//! in the order of `struct_fields!`. Other enums are a code (1) and the fields in `enum_fields!`.
 
 use super::{
-    BackupHeader, DetachedKey, Key, MessageState, Phase, Placement, PublisherSequence, QueueInfo,
-    QueueKind, QueueNumber, Reason, StreamNames, StreamOffsets,
+    Amendment, BackupHeader, Change, Checkpoint, DetachedKey, Edit, InstantInfo, Key, MessageState,
+    MissingQueue, Phase, Placement, PublisherSequence, QueueInfo, QueueKind, QueueNumber, Reason,
+    SelectedKind, StreamNames, StreamOffsets,
 };
+use bytes::Bytes;
 
 /// A value with exactly one encoding.
 pub(super) trait Field: Sized {
@@ -56,7 +59,32 @@ macro_rules! struct_fields {
     )*};
 }
 
-integer_fields!(u8, u32, u64);
+macro_rules! enum_fields {
+    ($($name:ident { $($code:literal => $variant:ident $(($($field:ident),*))?,)* })*) => {$(
+        impl Field for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                match self {$(
+                    Self::$variant $(($($field),*))? => {
+                        out.push($code);
+                        $($($field.put(out);)*)?
+                    }
+                )*}
+            }
+
+            fn take(input: &mut &[u8]) -> Option<Self> {
+                match u8::take(input)? {
+                    $($code => {
+                        $($(let $field = Field::take(input)?;)*)?
+                        Some(Self::$variant $(($($field),*))?)
+                    })*
+                    _ => None,
+                }
+            }
+        }
+    )*};
+}
+
+integer_fields!(u8, u16, u32, u64);
 
 struct_fields! {
     BackupHeader {
@@ -69,6 +97,75 @@ struct_fields! {
     DetachedKey { key, position }
     StreamNames { offsets, publishers }
     PublisherSequence { reference, sequence, offset }
+    MissingQueue { vhost, name, kind, as_of_ms }
+    InstantInfo { checkpoint, has_definitions, copy_ms }
+    Checkpoint {
+        cluster_id, backup, digest, shards, silent_shards, is_complete, non_durable_queues,
+        exclusive_queues, deleted_queues
+    }
+    Amendment { head, tail }
+}
+
+enum_fields! {
+    SelectedKind {
+        0 => Queue,
+        1 => Stream,
+        2 => History,
+        3 => Retained,
+    }
+    Change {
+        0 => Instant(info),
+        1 => Listed(queues),
+        2 => Deleted(queues),
+        3 => ReusedText(start, end),
+        4 => Edits(queue, edits),
+        5 => StateEnd,
+    }
+    Edit {
+        0 => Reset,
+        1 => Cut(cut, next),
+        2 => Removed(start, end),
+        3 => Totals(messages, bytes),
+        4 => State(position, state),
+        5 => Key(expires_ms, position, hash),
+        6 => Offset(position, offset),
+        7 => Amended(position, amendment),
+        8 => StoredOffset(name, offset),
+        9 => Publisher(reference, last),
+    }
+}
+
+impl<T: Field> Field for Option<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.is_some().put(out);
+        self.iter().for_each(|value| value.put(out));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        take_if(bool::take(input)?, input)
+    }
+}
+
+impl<T: Field> Field for Box<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        T::put(self, out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        T::take(input).map(Self::new)
+    }
+}
+
+impl Field for Bytes {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.len() as u32).put(out);
+        out.extend_from_slice(self);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let length = u32::take(input)? as usize;
+        input.split_off(..length).map(Self::copy_from_slice)
+    }
 }
 
 impl<const N: usize> Field for [u8; N] {

@@ -10,15 +10,22 @@
 //! Invariant: if sections are read in the order of their numbers, the positions of each queue
 //! strictly increase.
 
+mod change;
 mod codec;
 mod decoder;
 mod fields;
+mod missing;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use change::{Amendment, Change, Checkpoint, Edit, InstantInfo};
 pub use decoder::{FRAME_BYTES_MAX, FrameDecoder, FrameError};
+pub use missing::{MissingQueue, SelectedKind, describe_missing};
 
 use bytes::Bytes;
+
+/// The most keys that a writer puts into one frame.
+pub const KEYS_PER_FRAME: usize = 16_384;
 
 /// Identifies a queue within one backup. Numbers need not be consecutive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -41,6 +48,10 @@ pub enum Frame {
     Keys(QueueNumber, Vec<DetachedKey>),
     /// A stream's stored offsets and publisher sequences.
     Tracking(QueueNumber, StreamNames),
+    /// Names a queue that could not be read.
+    Missing(QueueNumber, MissingQueue),
+    /// A part of a continuous backup's state.
+    Change(Change),
     /// Shows that the sender is still working.
     Heartbeat,
     /// Completes a backup.

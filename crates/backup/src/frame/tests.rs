@@ -124,6 +124,66 @@ fn every_frame() -> Vec<Frame> {
     ]
 }
 
+/// The frames of incomplete and continuous backups.
+fn later_frames() -> Vec<Frame> {
+    let (number, state) = (
+        QueueNumber(1),
+        MessageState {
+            phase: Phase::Delayed,
+            at: 3,
+            returns: 2,
+            failures: 1,
+        },
+    );
+    let amendment = Amendment {
+        head: "h".into(),
+        tail: "t".into(),
+    };
+    let edits = vec![
+        Edit::Reset,
+        Edit::Cut(1, 2),
+        Edit::Removed(3, 4),
+        Edit::Totals(5, 6),
+        Edit::State(7, Some(state)),
+        Edit::Key(8, 9, Some([7; 16])),
+        Edit::Offset(10, None),
+        Edit::Amended(11, Box::new(amendment)),
+        Edit::StoredOffset(b"o".into(), Some(12)),
+        Edit::Publisher(b"p".into(), Some((13, 14))),
+    ];
+    let checkpoint = Checkpoint {
+        cluster_id: "c".into(),
+        backup: "b".into(),
+        digest: [1; 32],
+        shards: vec![2],
+        silent_shards: vec![3],
+        is_complete: false,
+        non_durable_queues: 4,
+        exclusive_queues: 5,
+        deleted_queues: 6,
+    };
+    let changes = [
+        Change::Instant(InstantInfo {
+            checkpoint,
+            has_definitions: true,
+            copy_ms: 7,
+        }),
+        Change::Listed(vec![number]),
+        Change::Deleted(vec![number]),
+        Change::ReusedText(1, 2),
+        Change::Edits(number, edits),
+        Change::StateEnd,
+    ];
+    let missing = MissingQueue {
+        vhost: "/".into(),
+        name: "s".into(),
+        kind: SelectedKind::Stream,
+        as_of_ms: Some(1),
+    };
+    let changes = changes.into_iter().map(Frame::Change);
+    changes.chain([Frame::Missing(number, missing)]).collect()
+}
+
 fn encode(frames: &[Frame]) -> Vec<u8> {
     let mut bytes = Vec::new();
     frames.iter().for_each(|frame| frame.encode(&mut bytes));
@@ -143,6 +203,13 @@ fn bit_flips(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
 fn format_1_is_unchanged() {
     assert_eq!(encode(&every_frame()), GOLDEN);
     assert_eq!(Frame::decode_all(GOLDEN.into()), Ok(every_frame()));
+}
+
+#[test]
+fn frames_of_level_12_are_unchanged() {
+    let golden: &[u8] = include_bytes!("../../golden/level-12.frames");
+    assert_eq!(encode(&later_frames()), golden);
+    assert_eq!(Frame::decode_all(golden.into()), Ok(later_frames()));
 }
 
 #[test]
@@ -180,7 +247,7 @@ fn every_flipped_bit_fails_a_checksum() {
 
 #[test]
 fn changed_body_is_refused_or_has_one_encoding() {
-    for frame in every_frame() {
+    for frame in [every_frame(), later_frames()].concat() {
         let body = Bytes::from(encode(&[frame])).slice(HEADER_BYTES..);
         for changed in bit_flips(&body).chain((0..body.len()).map(|end| body.slice(..end))) {
             if let Ok(frame) = Frame::decode_body(&changed) {

@@ -98,7 +98,8 @@ impl SavedBackup {
                 Frame::Keys(queue, _) | Frame::Tracking(queue, _) => {
                     backup.states.entry(queue).or_default().push(frame)
                 }
-                Frame::Begin(_) | Frame::Heartbeat => {}
+                Frame::Missing(..) => break,
+                Frame::Begin(_) | Frame::Change(_) | Frame::Heartbeat => {}
             }
         }
         Ok(None)

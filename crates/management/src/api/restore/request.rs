@@ -68,6 +68,8 @@ fn items_in(frame: &Frame) -> usize {
         | Frame::Definitions(_)
         | Frame::Queue(_)
         | Frame::Section(_)
+        | Frame::Missing(..)
+        | Frame::Change(_)
         | Frame::Heartbeat
         | Frame::End { .. }
         | Frame::Failed { .. } => 0,

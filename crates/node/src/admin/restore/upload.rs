@@ -57,6 +57,8 @@ impl Upload {
                 Frame::Begin(_)
                 | Frame::Definitions(_)
                 | Frame::Section(_)
+                | Frame::Missing(..)
+                | Frame::Change(_)
                 | Frame::Heartbeat
                 | Frame::End { .. }
                 | Frame::Failed { .. } => {

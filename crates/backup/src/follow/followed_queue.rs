@@ -1,0 +1,95 @@
+//! What a follower remembers about one queue: the positions that its chain holds, and witnesses for them.
+
+use super::live_ranges::{LiveRanges, remove_entries};
+use super::request::Witness;
+use crate::{Edit, MessageFrame, MissingQueue, QueueInfo};
+use std::collections::BTreeMap;
+
+/// Each block of this many positions keeps its first and its newest witness. The first one outlasts a
+/// newer message that is consumed early.
+const BLOCK_POSITIONS: u64 = 4096;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct FollowedQueue {
+    vhost: String,
+    name: String,
+    live: LiveRanges<()>,
+    bytes: u64,
+    /// The hashes of some live messages, by position.
+    witnesses: BTreeMap<u64, u64>,
+}
+
+impl FollowedQueue {
+    pub(super) fn messages(&self) -> u64 {
+        self.live.count()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn describe(&mut self, info: &QueueInfo) {
+        (self.vhost, self.name) = (info.vhost.clone(), info.name.clone());
+    }
+
+    /// Rolled-back data can give a queue's number to another queue.
+    pub(super) fn is_same_as(&self, missing: &MissingQueue) -> bool {
+        self.vhost == missing.vhost && self.name == missing.name
+    }
+
+    /// Returns false if the source has a message below the cut that the chain lacks.
+    pub(super) fn apply(&mut self, edit: &Edit) -> bool {
+        match *edit {
+            Edit::Cut(cut, next) => {
+                self.live.replace_tail(cut..next, ());
+                remove_entries(&mut self.witnesses, cut..u64::MAX);
+            }
+            Edit::Removed(start, end) => {
+                self.live.remove(start..end);
+                remove_entries(&mut self.witnesses, start..end);
+            }
+            Edit::Totals(messages, bytes) => {
+                self.bytes = bytes;
+                return messages == self.live.count();
+            }
+            Edit::Reset
+            | Edit::State(..)
+            | Edit::Key(..)
+            | Edit::Offset(..)
+            | Edit::Amended(..)
+            | Edit::StoredOffset(..)
+            | Edit::Publisher(..) => {}
+        }
+        true
+    }
+
+    /// Notes a received message. Returns false if its position is not live.
+    pub(super) fn receive(&mut self, position: u64, message: &MessageFrame) -> bool {
+        if self.live.get(position).is_none() {
+            return false;
+        }
+        let (block, next) = (
+            position / BLOCK_POSITIONS,
+            self.live.first_from(position + 1),
+        );
+        if next.is_none_or(|next| next / BLOCK_POSITIONS != block) {
+            let first = self.witnesses.range(block * BLOCK_POSITIONS..).next();
+            let replaced = first.map_or(position, |(first, _)| first + 1)..position;
+            remove_entries(&mut self.witnesses, replaced);
+            let hash = Witness::hash(message.arrived_ms, &message.record);
+            self.witnesses.insert(position, hash);
+        }
+        true
+    }
+
+    /// Returns the positions and hashes of the witnesses, newest first.
+    pub(super) fn witnesses(&self) -> impl Iterator<Item = (u64, u64)> {
+        let newest = self.witnesses.iter().rev();
+        newest.map(|(position, hash)| (*position, *hash))
+    }
+
+    /// Makes the next comparison by witnesses resend the whole queue.
+    pub(super) fn forget_witnesses(&mut self) {
+        self.witnesses.clear();
+    }
+}

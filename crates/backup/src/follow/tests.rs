@@ -1,0 +1,293 @@
+//! Chains of responses that are written by hand. The tests of the shard store and the simulator use real
+//! sources.
+
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::frame::tests::{at, message, queue};
+use crate::{
+    BackupHeader, Change, Checkpoint, Edit, Frame, InstantInfo, MissingQueue, QueueKind,
+    QueueNumber, Scope, SelectedKind,
+};
+
+const Q: QueueNumber = QueueNumber(1);
+const DEFINITIONS: &str = r#"{"vhosts":[{"name":"/"}],"queues":[{"vhost":"/","name":"q"}]}"#;
+
+#[derive(Default)]
+struct Chain {
+    follower: Follower,
+    instants: Vec<Vec<u8>>,
+}
+
+impl Chain {
+    /// Starts with a queue that has the positions 1 to 3.
+    fn new() -> Self {
+        let mut chain = Self::default();
+        let state = [
+            listed(&[Q]),
+            queue(1, "q", QueueKind::Queue),
+            edits([Edit::Reset, Edit::Cut(1, 4), Edit::Totals(3, 30)]),
+            Frame::Definitions(DEFINITIONS.into()),
+        ];
+        chain.store(&state, &[1, 2, 3]).unwrap();
+        chain
+    }
+
+    fn response(&self, state: &[Frame], positions: &[u64]) -> Vec<u8> {
+        let header = BackupHeader {
+            created_ms: 100 + self.instants.len() as u64,
+            ..BackupHeader::default()
+        };
+        let info = InstantInfo {
+            checkpoint: Checkpoint {
+                cluster_id: "c1".into(),
+                shards: vec![0],
+                ..Checkpoint::default()
+            },
+            has_definitions: matches!(state.last(), Some(Frame::Definitions(_))),
+            copy_ms: 0,
+        };
+        let mut frames = vec![Frame::Begin(header), Frame::Change(Change::Instant(info))];
+        frames.extend_from_slice(state);
+        frames.push(Frame::Change(Change::StateEnd));
+        frames.extend(
+            positions
+                .iter()
+                .map(|position| message(&[at(1, *position)])),
+        );
+        frames.push(Frame::End {
+            messages: positions.len() as u64,
+        });
+        let mut bytes = Vec::new();
+        frames.iter().for_each(|frame| frame.encode(&mut bytes));
+        bytes
+    }
+
+    fn receive(&mut self, response: &[u8]) -> Result<(Received, Vec<u8>), FollowError> {
+        let (mut increment, mut stored) = (self.follower.receive(), Vec::new());
+        for piece in response.chunks(7) {
+            increment.push(piece, &mut stored)?;
+        }
+        Ok((increment.finish()?, stored))
+    }
+
+    fn store(&mut self, state: &[Frame], positions: &[u64]) -> Result<InstantSummary, FollowError> {
+        let (received, stored) = self.receive(&self.response(state, positions))?;
+        let summary = received.summary().clone();
+        self.follower.commit(received);
+        self.instants.push(stored);
+        Ok(summary)
+    }
+
+    fn select(&self, scope: &Scope) -> Result<Extraction, FoldError> {
+        let mut fold = Fold::default();
+        for instant in &self.instants {
+            assert!(instant.chunks(5).any(|piece| fold.push(piece).unwrap()));
+        }
+        fold.select(scope)
+    }
+
+    /// Returns each live position with the instant that it is read from.
+    fn positions(&self) -> Vec<(u64, usize)> {
+        let (mut extraction, mut found) = (self.select(&Scope::default()).unwrap(), Vec::new());
+        for instant in extraction.instants() {
+            extraction.begin(instant);
+            for frame in extraction.push(&self.instants[instant]).unwrap() {
+                if let Frame::Message(message) = frame {
+                    found.push((message.placements[0].position, instant));
+                }
+            }
+        }
+        extraction.finish().unwrap();
+        found
+    }
+
+    fn state(&self) -> Vec<Frame> {
+        let extraction = self.select(&Scope::default()).unwrap();
+        extraction.state_frames().collect()
+    }
+
+    fn request(&self) -> FollowRequest {
+        serde_json::from_slice(&self.follower.request(0)).unwrap()
+    }
+
+    fn witnessed(&self) -> Vec<u64> {
+        let witnesses = self.request().witnesses;
+        witnesses.iter().map(|witness| witness.1).collect()
+    }
+}
+
+fn edits<const N: usize>(edits: [Edit; N]) -> Frame {
+    Frame::Change(Change::Edits(Q, edits.into()))
+}
+
+fn listed(numbers: &[QueueNumber]) -> Frame {
+    Frame::Change(Change::Listed(numbers.to_vec()))
+}
+
+fn missing(name: &str, as_of_ms: Option<u64>) -> MissingQueue {
+    MissingQueue {
+        vhost: "/".into(),
+        name: name.into(),
+        kind: SelectedKind::Queue,
+        as_of_ms,
+    }
+}
+
+fn without(name: &str) -> [Frame; 3] {
+    [
+        listed(&[Q]),
+        Frame::Missing(Q, missing(name, None)),
+        Frame::Definitions(DEFINITIONS.into()),
+    ]
+}
+
+#[test]
+fn later_cut_replaces_the_messages_at_reused_positions() {
+    let mut chain = Chain::new();
+    let appended = edits([Edit::Cut(4, 6), Edit::Removed(1, 2), Edit::Totals(4, 40)]);
+    chain.store(&[appended], &[4, 5]).unwrap();
+    assert_eq!(chain.positions(), [(2, 0), (3, 0), (4, 1), (5, 1)]);
+    let replaced = edits([Edit::Reset, Edit::Cut(3, 5), Edit::Totals(3, 30)]);
+    let summary = chain.store(&[replaced], &[3, 4]).unwrap();
+    assert_eq!(chain.positions(), [(2, 0), (3, 2), (4, 2)]);
+    assert_eq!(
+        (summary.queues, summary.messages, summary.live_bytes),
+        (1, 3, 30)
+    );
+}
+
+#[test]
+fn instant_that_is_not_committed_changes_nothing() {
+    let mut chain = Chain::new();
+    let before = chain.request();
+    let purged = chain.response(&[edits([Edit::Removed(1, 4), Edit::Totals(0, 0)])], &[]);
+    chain.receive(&purged).unwrap();
+    for end in 0..purged.len() {
+        assert!(chain.receive(&purged[..end]).is_err());
+    }
+    assert_eq!(chain.request(), before);
+    assert_eq!(chain.store(&[], &[]).unwrap().messages, 3);
+}
+
+#[test]
+fn conflict_sends_the_first_and_the_newest_live_witness_of_each_block() {
+    let mut chain = Chain::new();
+    for position in 4..7 {
+        let appended = edits([Edit::Cut(position, position + 1)]);
+        chain.store(&[appended], &[position]).unwrap();
+    }
+    assert!(chain.witnessed().is_empty());
+    chain.follower.on_conflict();
+    assert_eq!(chain.witnessed(), [6, 3]);
+    let appended = edits([Edit::Cut(7, 4098), Edit::Removed(6, 4095)]);
+    chain.store(&[appended], &[4095, 4096, 4097]).unwrap();
+    chain.follower.on_conflict();
+    assert_eq!(chain.witnessed(), [4097, 4095, 3]);
+}
+
+#[test]
+fn revived_position_makes_the_follower_ask_for_the_whole_queue() {
+    let mut chain = Chain::new();
+    chain.store(&[edits([Edit::Removed(1, 2)])], &[]).unwrap();
+    let revived = edits([Edit::Reset, Edit::Cut(4, 4), Edit::Totals(3, 30)]);
+    assert_eq!(chain.store(&[revived], &[]), Err(FollowError::Diverged));
+    let request = chain.request();
+    assert!(request.has_all_witnesses && request.witnesses.is_empty());
+    assert!(request.since.unwrap().shards.is_empty());
+}
+
+#[test]
+fn missing_queue_stays_as_it_last_was_until_it_returns() {
+    let mut chain = Chain::new();
+    for _ in 0..2 {
+        let summary = chain.store(&without("q"), &[]).unwrap();
+        assert_eq!(summary.missing, [missing("q", Some(100))]);
+    }
+    assert!(
+        chain
+            .state()
+            .contains(&Frame::Missing(Q, missing("q", Some(100))))
+    );
+    assert_eq!((chain.positions().len(), chain.witnessed()), (3, vec![3]));
+    let returned = [queue(1, "q", QueueKind::Queue), edits([Edit::Reset])];
+    assert_eq!(chain.store(&returned, &[]).unwrap().missing, []);
+    assert_eq!(chain.state().len(), 2);
+}
+
+#[test]
+fn missing_queue_does_not_inherit_the_messages_of_its_number() {
+    let mut chain = Chain::new();
+    let summary = chain.store(&without("other"), &[]).unwrap();
+    assert_eq!(summary.missing, [missing("other", None)]);
+    assert_eq!(chain.positions(), []);
+}
+
+#[test]
+fn unlisted_queue_is_deleted() {
+    let mut chain = Chain::new();
+    chain.store(&without("q"), &[]).unwrap();
+    let empty = Frame::Definitions("{}".into());
+    assert_eq!(
+        chain
+            .store(std::slice::from_ref(&empty), &[])
+            .unwrap()
+            .queues,
+        0
+    );
+    assert_eq!(chain.state(), [empty]);
+}
+
+#[test]
+fn changed_definitions_store_only_their_new_rows() {
+    let (mut chain, mut rows) = (Chain::default(), Vec::from_iter(0..2000));
+    for step in 0..20 {
+        rows.remove(step * 97);
+        rows.insert(step * 53, 5000 + step);
+        let row = |n: &usize| format!(r#"{{"name":"q{n}","arguments":{{}},"vhost":"/"}},"#);
+        let text = Frame::Definitions(String::from_iter(rows.iter().map(row)).into());
+        chain.store(std::slice::from_ref(&text), &[]).unwrap();
+        assert_eq!(chain.state(), [text]);
+        assert!(step == 0 || chain.instants[step].len() < 500);
+    }
+}
+
+#[test]
+fn selection_must_exist_in_the_instant() {
+    let select = |vhost: &str, queue: Option<&str>| {
+        let (vhost, queue) = (Some(vhost.into()), queue.map(Into::into));
+        let selected = Chain::new().select(&Scope { vhost, queue });
+        selected.map(|extraction| extraction.header().expected_messages)
+    };
+    assert_eq!(select("/", Some("q")), Ok(3));
+    assert_eq!(
+        select("v", None),
+        Err(FoldError::NoMatch("vhost 'v'".into()))
+    );
+    assert!(matches!(select("/", Some("r")), Err(FoldError::NoMatch(_))));
+}
+
+#[test]
+fn extraction_fails_without_all_messages() {
+    let extraction = Chain::new().select(&Scope::default()).unwrap();
+    assert!(matches!(extraction.finish(), Err(FoldError::Damaged(_))));
+}
+
+#[test]
+fn other_cluster_and_ordinary_backup_are_refused() {
+    let mut chain = Chain {
+        follower: Follower::new(Some("c2".into())),
+        instants: Vec::new(),
+    };
+    assert_eq!(
+        chain.store(&[], &[]),
+        Err(FollowError::OtherCluster("c1".into()))
+    );
+    let mut ordinary = Vec::new();
+    Frame::Begin(BackupHeader::default()).encode(&mut ordinary);
+    Frame::End { messages: 0 }.encode(&mut ordinary);
+    assert_eq!(
+        chain.receive(&ordinary).err(),
+        Some(FollowError::Unsupported)
+    );
+}
