@@ -70,6 +70,10 @@ pub enum Case {
     ElectionDelay,
     /// A virtual host reached its `max-bytes`.
     BlockedVhost,
+    /// A tenant was blocked for its share of memory or disk space. This case needs no fault.
+    BlockedHoarder,
+    /// A publish rate was saturated for a whole round. This case needs no fault.
+    SaturatedQuota,
     /// A node paged an in-memory queue to disk.
     Paging,
     /// A publish was confirmed while a node had the disk alarm.
@@ -112,7 +116,7 @@ pub enum Case {
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 39] = [
+    const ALL: [(Self, &'static str, &'static str); 41] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -153,6 +157,16 @@ impl Case {
         ),
         (Self::ElectionDelay, "election-delay", "delaying elections"),
         (Self::BlockedVhost, "blocked-vhost", "reached its max-bytes"),
+        (
+            Self::BlockedHoarder,
+            "blocked-hoarder",
+            "the hoarder was blocked",
+        ),
+        (
+            Self::SaturatedQuota,
+            "saturated-quota",
+            "a quota was saturated",
+        ),
         (Self::Paging, "paging", "has paged"),
         (Self::SweepSnapshot, "sweep-snapshot", "is_sweeping=true"),
         (Self::Sweep, "sweep", "records of a large deletion"),
@@ -287,7 +301,8 @@ impl Coverage {
             self.subjects()
                 .any(|other| matches!(other, Subject::Fault(_)))
         };
-        if !matches!(subject, Subject::Case(_)) || has_fault() {
+        let needs_fault = matches!(subject, Subject::Case(case) if !matches!(case, Case::BlockedHoarder | Case::SaturatedQuota));
+        if !needs_fault || has_fault() {
             self.0.insert(subject, 1);
         }
     }

@@ -203,6 +203,10 @@ impl<'a> Run<'a> {
             oracle.state().retry_loops.record_failure();
         }
         let cluster = Cluster::new(options, certificates);
+        if let Some(small) = options.small_nodes {
+            (0..options.hosts())
+                .for_each(|node| cluster.disk(node).set_capacity(small.disk_capacity()));
+        }
         cluster.add_hosts(&mut sim, &oracle);
         let clients = clients(options, &cluster, &oracle);
         sim.client(CLIENTS, async move {

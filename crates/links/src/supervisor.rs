@@ -8,7 +8,7 @@
 //!   keeps its tasks, because an abort counts as a failed delivery at each source.
 //!
 //! Cost: none while no shovel or upstream has been started. Otherwise the supervisor wakes every
-//! [`TICK`], and plans again if the routing table has changed.
+//! [`TICK`], and plans again if the routing table has changed, except in virtual hosts without links.
 
 use crate::definition::DefinitionError;
 use crate::host::Host;
@@ -58,6 +58,8 @@ pub struct Supervisor {
     /// Each task holds a receiver, so the channel closes when the last one ends.
     live_tasks: watch::Sender<()>,
     wake: Notify,
+    /// Set by [`Self::wake`], because a replaced table counts its changes anew.
+    must_plan: AtomicBool,
     is_stopping: AtomicBool,
 }
 
@@ -74,6 +76,7 @@ impl Supervisor {
             allowances: Mutex::default(),
             live_tasks: watch::Sender::new(()),
             wake: Notify::new(),
+            must_plan: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
         }
     }
@@ -86,6 +89,7 @@ impl Supervisor {
     /// Must be called when the state of a link changes in the routing table, or the table is
     /// replaced.
     pub fn wake(&self) {
+        self.must_plan.store(true, Ordering::Release);
         self.wake.notify_one();
     }
 
@@ -104,7 +108,10 @@ impl Supervisor {
             }
             if self.host.has_lease() {
                 last_leased = Instant::now();
-                let version = Some(self.host.table_version());
+                if self.must_plan.swap(false, Ordering::AcqRel) {
+                    planned_version = None;
+                }
+                let version = Some(plan.input_count(&self.host.table()));
                 if version != planned_version && last_leased >= next_plan {
                     let started = last_leased;
                     let Some(new) = self.plan_while_leased(&mut last_leased).await else {
@@ -113,7 +120,8 @@ impl Supervisor {
                     cleanup.update(&self.host, &new);
                     let by_cost = PAUSE_PER_OBJECT * u32::try_from(new.cost).unwrap_or(u32::MAX);
                     next_plan = Instant::now() + by_cost.max(started.elapsed());
-                    (plan, planned_version) = (new, version);
+                    planned_version = version.filter(|_| new.vhosts == plan.vhosts);
+                    plan = new;
                 }
                 self.reconcile(&plan);
             } else if last_leased.elapsed().max(self.host.lease_expired_for()) > LEASE_GRACE

@@ -64,6 +64,8 @@ pub struct Config {
     pub first_vhost: String,
     /// The virtual host that gets the event exchange at bootstrap, in place of `first_vhost`.
     pub event_vhost: Option<String>,
+    /// The JSON value that the global parameter `default_vhost_limits` gets at bootstrap.
+    pub default_vhost_limits: Option<String>,
 }
 
 /// The paths in the URLs of a node's WebSocket listeners.
@@ -269,7 +271,7 @@ pub struct PagingLimits {
     /// An upper bound on the memory of messages at which paging starts, which otherwise follows the
     /// watermark.
     pub memory_bytes_max: u64,
-    /// A queue with fewer bytes in memory is never paged.
+    /// Queues with fewer bytes in memory are paged only if there are many.
     pub backlog_bytes_min: u64,
     /// The size of a full page file.
     pub file_bytes: u64,
@@ -321,6 +323,7 @@ impl Settings {
         let mut settings = table.queue_settings(queue);
         settings.default_prefetch =
             Some(self.quorum_default_prefetch).filter(|prefetch| settings.quorum && *prefetch > 0);
+        settings.exempt_bytes = table.exempt_bytes(queue.id, &settings);
         if settings.stream.is_none() {
             settings.consumer_timeout_ms =
                 settings.consumer_timeout_ms.or(self.consumer_timeout_ms);

@@ -21,7 +21,7 @@ impl Cluster {
             (roster.nodes[number].clone(), roster.address(number).address)
         };
         // Simulated clients connect from another host, so guest must not be restricted to loopback.
-        let settings = Settings {
+        let mut settings = Settings {
             loopback_users: Vec::new(),
             logs: tuning.logs,
             round_trip_max: options.round_trip_max(),
@@ -60,6 +60,9 @@ impl Cluster {
             restore_replicas_after: tuning.restore_replicas_after,
             ..Settings::default()
         };
+        if let Some(small) = options.small_nodes {
+            small.configure(&mut settings);
+        }
         Config {
             name: node_name(number),
             cluster_name: "simulated".into(),
@@ -85,6 +88,7 @@ impl Cluster {
             max_feature_level: own.level,
             first_user: Some(warren_node::FirstUser::default()),
             first_vhost: "/".into(),
+            default_vhost_limits: None,
             event_vhost: None,
         }
     }

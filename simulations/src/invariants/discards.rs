@@ -30,7 +30,7 @@ fn may_occur(reason: DiscardReason, options: &Options) -> bool {
         }
         DiscardReason::Expired => runs(&[Rules, MessageGroups]),
         DiscardReason::Rejected => runs(&[AwaitSettled, MessageGroups]),
-        DiscardReason::DeadLetterFailed => runs(&[Rules, MessageGroups, DeadLetter]),
+        DiscardReason::DeadLetterFailed => runs(&[Rules, MessageGroups, DeadLetter, Hoarder]),
         DiscardReason::Duplicate => runs(&[Deduplicate, Stream, Backup, MqttFleet]),
         DiscardReason::ReplyDropped => runs(&[Rules]),
         DiscardReason::Retention => runs(&[Stream]),

@@ -80,13 +80,14 @@ pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 pub(crate) const DYNAMIC_QUEUES: &str = "dynamic-queues";
+pub(crate) const ISOLATION: &str = "isolation";
 pub(crate) const LINK_CREDIT: &str = "link-credit";
 pub(crate) const LINKS_CONTINUE: &str = "links-continue";
 pub(crate) const PAGE_FILES: &str = "page-files";
 pub(crate) const UPDATE: &str = "update";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 60] = [
+pub const ALL: [(&str, &str); 61] = [
     (
         BindingCounts::NAME,
         "a confirmed message counts for the bindings that it matched, and a watch shows or skips it, unless a node is reported as not observed",
@@ -253,7 +254,11 @@ pub const ALL: [(&str, &str); 60] = [
     ),
     (
         Memory::NAME,
-        "after the queues are drained, memory usage is bounded by the remaining messages",
+        "no memory pool exceeds its limit, and after the queues are drained, memory usage is bounded by the remaining messages",
+    ),
+    (
+        ISOLATION,
+        "without a fault, a tenant that exhausts memory or disk space is stopped, and a modest one beside it is never blocked, closed or nacked",
     ),
     (
         PAGE_FILES,

@@ -8,13 +8,14 @@
 //! shards always have three replicas, so the oracle can also demand a reason for each change of leader.
 //!
 //! A few runs are overloaded. Half of those have no other fault, so that the `overload` invariant
-//! holds throughout.
+//! holds throughout. A few others have no fault at all, and two [tenants](crate::workloads::tenants) on small nodes.
 
 use super::{Draws, HOSTS_MAX, Options, log_limits};
 use crate::cluster::roster::zone_name;
 use crate::faults::{self, Fault, FaultKind};
 use crate::random_operator::{Operation, OperatorPlan};
 use crate::workloads::shovel::ShovelScenario;
+use crate::workloads::tenants::{SmallNodes, WATERMARK_BYTES};
 use crate::workloads::{ConsumeMode, Workload};
 use std::time::Duration;
 use warren_model::FeatureLevel;
@@ -95,6 +96,11 @@ impl Options {
         let drawn = Duration::from_secs(draws.within("duration", 10..28));
         let mut options = Self::environment(seed, work.unwrap_or(drawn));
         options.shards = draws.pick("shards", &[1, 1, 2, 2, 3, 3, 4, 4, 8, 16]);
+        if draws.chance("tenants on small nodes", 0.03) {
+            options.nodes = draws.pick("shared nodes", &[1, 3, 3]);
+            options.draw_tenants(draws.chance("small disks", 0.3));
+            return options;
+        }
         options.tuning.grace_period =
             Duration::from_secs(draws.pick("grace period", &[0, 5, 10, 10]));
         options.tuning.may_keep_exchanges = draws.chance("kept exchanges", 0.3);
@@ -186,6 +192,19 @@ impl Options {
         paging.file_bytes = draws.pick("page files", &[1 << 10, 16 << 10, 256 << 10]);
     }
 
+    /// Puts a hoarder on small nodes, and a client of the modest tenant on each.
+    pub(super) fn draw_tenants(&mut self, have_small_disks: bool) {
+        self.small_nodes = Some(SmallNodes { have_small_disks });
+        self.workloads = Vec::from_iter((0..self.nodes).map(Workload::Modest));
+        self.workloads.push(Workload::Hoarder);
+        // Wider jitter makes a flood look like packet loss, which is a fault.
+        self.latency.1 = self.latency.0 + Duration::from_millis(1);
+        self.tuning.logs = log_limits(256 << 10, 1 << 20);
+        let (draws, paging) = (self.draws(), &mut self.tuning.paging);
+        paging.bytes_max = draws.pick("paging limit", &[0, WATERMARK_BYTES, WATERMARK_BYTES]);
+        (paging.backlog_bytes_min, paging.file_bytes) = (64 << 10, 256 << 10);
+    }
+
     fn draw_clock_step(&mut self) {
         // A step counts as downtime if the operator is restarting a node that the majority needs, and it
         // ages a backup, which has Unix times.
@@ -233,9 +252,15 @@ impl Options {
             self.workloads
                 .extend(std::iter::repeat_n(workload, workload.clients()));
         }
-        // It is the only other workload that can run beside the operations that lose data.
+        if draws.chance("publish quota", share / 2.0) {
+            self.workloads.push(Workload::Quota);
+        }
+        // These are the only other workloads that can run beside the operations that lose data.
         if share == 0.0 && draws.chance("undo beside losses", 0.3) {
             self.workloads.push(Workload::Undo);
+        }
+        if share == 0.0 && draws.chance("follow beside losses", 0.3) {
+            self.workloads.push(Workload::Follow);
         }
         self.habits.amqp10_share = draws.pick("AMQP 1.0", &[0.0, 0.5, 0.5, 1.0]);
         if self.workloads.iter().any(|w| w.needs_amqp10()) {

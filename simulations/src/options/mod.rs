@@ -18,6 +18,7 @@ use crate::placement::PlacementChecks;
 use crate::random_operator::{Operation, OperatorPlan, SCRUB_INTERVAL};
 use crate::workloads::rules::Rule;
 use crate::workloads::shovel::ShovelScenario;
+use crate::workloads::tenants::SmallNodes;
 use crate::workloads::{ConsumeMode, Workload, mqtt};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -46,6 +47,8 @@ pub struct Options {
     pub(crate) machines: Vec<Machine>,
     /// The settings that all nodes share.
     pub(crate) tuning: Tuning,
+    /// Set if the nodes have so little memory that a tenant can exhaust it.
+    pub(crate) small_nodes: Option<SmallNodes>,
     /// Minimum and maximum packet latency.
     pub(crate) latency: (Duration, Duration),
     /// How long a disk takes to sync.
@@ -200,6 +203,7 @@ impl Options {
                 restore_replicas_after: defaults.restore_replicas_after,
                 awaits_all: false,
             },
+            small_nodes: None,
             latency: (Duration::from_micros(500), Duration::from_millis(2)),
             sync_delay: Duration::from_millis(1),
             workloads: vec![Publish, Publish, Consume, Consume, Consume],
@@ -336,6 +340,11 @@ impl fmt::Display for Options {
             (
                 self.tuning.paging.memory_bytes_max < u64::MAX,
                 "early paging",
+            ),
+            (self.small_nodes.is_some(), "little memory"),
+            (
+                self.small_nodes.is_some_and(|nodes| nodes.have_small_disks),
+                "small disks",
             ),
             (self.operator.is_some(), "an operator"),
         ];

@@ -115,9 +115,9 @@ async fn freeze(node: Arc<Node>, queue: Arc<str>, pause: Duration, resumes: bool
         request::frame(request::consume(&queue, "frozen", false)),
     ]
     .concat();
-    let mut pipes = vec![open(&node, &request::frame(get).repeat(15)).await?];
+    let mut pipes = vec![open(&node, "/", &request::frame(get).repeat(15)).await?];
     for _ in 0..3 {
-        pipes.push(open(&node, &consume).await?);
+        pipes.push(open(&node, "/", &consume).await?);
     }
     tokio::time::sleep(pause).await;
     for pipe in pipes.iter_mut().filter(|_| resumes) {
@@ -130,10 +130,11 @@ async fn freeze(node: Arc<Node>, queue: Arc<str>, pause: Duration, resumes: bool
 }
 
 /// Opens a connection, and sends `requests` without reading their responses.
-async fn open(node: &Arc<Node>, requests: &[u8]) -> Option<DuplexStream> {
+pub(super) async fn open(node: &Arc<Node>, vhost: &str, requests: &[u8]) -> Option<DuplexStream> {
     let (mut near, far) = tokio::io::duplex(PIPE_BYTES);
     tokio::spawn(node.clone().serve(far, (Ipv4Addr::LOCALHOST, 0).into()));
     let mut handshake = Handshake::new(Login {
+        vhost: ShortStr::truncated(vhost),
         channel_max: Limit::Exactly(1),
         frame_max: Limit::Exactly(FRAME_MAX),
         heartbeat_s: Limit::Exactly(0),

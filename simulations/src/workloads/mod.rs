@@ -16,11 +16,13 @@ mod history;
 pub(crate) mod mqtt;
 mod publish;
 mod queues;
+mod quota;
 mod rounds;
 pub(crate) mod rules;
 pub(crate) mod shovel;
 mod stomp;
 mod stream;
+pub(crate) mod tenants;
 mod topology;
 pub(crate) mod traffic;
 pub(crate) mod undo;
@@ -80,6 +82,8 @@ pub enum Workload {
     Update,
     /// Creates backups while messages circulate between private queues, and restores them.
     Backup,
+    /// Keeps a continuous backup, and compares each instant with an ordinary one.
+    Follow,
     /// Undoes changes to private objects, and compares the nodes' routing histories.
     Undo,
     /// Applies, undoes and prunes private topologies while messages are published to them.
@@ -104,11 +108,17 @@ pub enum Workload {
     StompClient,
     /// Keeps messages circling between two private queues as dead letters, and counts their copies.
     RetryLoop,
+    /// Saturates the publish rate of a private virtual host from all nodes.
+    Quota,
+    /// Exhausts the memory or disks of small nodes with one feature after another.
+    Hoarder,
+    /// Sends a few messages through the node with this number, and must never be disturbed.
+    Modest(usize),
 }
 
 impl Workload {
-    /// All workloads.
-    pub const ALL: [Self; 31] = [
+    /// All workloads that can run beside any other, and under faults.
+    pub const ALL: [Self; 32] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -128,6 +138,7 @@ impl Workload {
         Self::AwaitSettled,
         Self::Update,
         Self::Backup,
+        Self::Follow,
         Self::Undo,
         Self::Apply,
         Self::DeadLetter,
@@ -166,6 +177,7 @@ impl Workload {
             Self::Cancel => "cancel",
             Self::Select => "select",
             Self::Backup => "backup",
+            Self::Follow => "follow",
             Self::Undo => "undo",
             Self::Apply => "apply",
             Self::DeadLetter => "dead-letter",
@@ -177,6 +189,9 @@ impl Workload {
             Self::MqttFleet => "mqtt",
             Self::StompClient => "stomp",
             Self::RetryLoop => "retry-loop",
+            Self::Quota => "quota",
+            Self::Hoarder => "hoarder",
+            Self::Modest(_) => "modest",
         }
     }
 
@@ -195,7 +210,10 @@ impl Workload {
 
     /// Returns whether the workload knows what an operation that loses data leaves.
     pub(crate) fn models_losses(self) -> bool {
-        matches!(self, Self::Publish | Self::Consume | Self::Undo)
+        matches!(
+            self,
+            Self::Publish | Self::Consume | Self::Undo | Self::Follow
+        )
     }
 
     pub(crate) fn needs_amqp10(self) -> bool {
@@ -224,6 +242,7 @@ pub(crate) struct WorkloadContext {
     habits: ClientHabits,
     shovel_scenario: shovel::ShovelScenario,
     mqtt_role: mqtt::Role,
+    small_nodes: Option<tenants::SmallNodes>,
     /// The level at which the run starts.
     first_level: warren_model::FeatureLevel,
 }
@@ -247,6 +266,7 @@ impl WorkloadContext {
             habits: options.habits.clone(),
             shovel_scenario: shovels[client % shovels.len()],
             mqtt_role: roles[(first_role + client) % roles.len()],
+            small_nodes: options.small_nodes,
             first_level: options.level,
         }
     }
@@ -265,6 +285,9 @@ impl WorkloadContext {
             Workload::Subscribe => queues::subscribe::run(&mut self).await,
             Workload::Freeze => freeze::run(&mut self).await,
             Workload::Greedy => greedy::run(&mut self).await,
+            Workload::Quota => quota::run(&mut self).await,
+            Workload::Hoarder => tenants::hoarder::run(&mut self).await,
+            Workload::Modest(node) => tenants::modest::run(&mut self, node).await,
             Workload::Hash => hash::run(&mut self).await,
             Workload::Contend => contend::run(&mut self).await,
             Workload::Inspect => queues::inspect::run(&mut self).await,
@@ -286,6 +309,7 @@ impl WorkloadContext {
             Workload::Detach => queues::detach::run(&mut self).await,
             Workload::DynamicQueue => queues::dynamic_queue::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,
+            Workload::Follow => backup::follow::run(&mut self).await,
             Workload::MqttFleet => mqtt::run(&mut self).await,
             Workload::StompClient => stomp::run(&mut self).await,
         }

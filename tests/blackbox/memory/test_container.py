@@ -13,6 +13,7 @@ import pytest
 
 from launcher import Cluster, Node
 from memory_workloads import KIB, MIB, TIMEOUT_S, WORKLOADS, Driver, names, peak_rss
+from modest_tenant import beside_modest_tenant
 from ports import free_ports
 from programs import warrenctl
 from small_disks import UNSHARE
@@ -99,7 +100,7 @@ def run_together(cluster: Cluster, port: int, *phases: tuple[str, ...]) -> None:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", STORING + STALLING + FLOODING)
 def test_workload_alone_fits(tmp_path: Path, name: str) -> None:
-    with container(tmp_path) as (cluster, port):
+    with container(tmp_path) as (cluster, port), beside_modest_tenant(cluster):
         run_together(cluster, port, (name,))
 
 

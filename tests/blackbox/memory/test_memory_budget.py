@@ -1,4 +1,4 @@
-"""One memory budget: no workload takes a node far beyond its watermark, and no feature lacks a workload."""
+"""One memory budget: no workload takes a node far beyond its watermark or disturbs another tenant, and no feature lacks a workload."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 
 from launcher import Cluster
 from memory_workloads import BOUNDED, MIB, STREAM, TIMEOUT_S, WATERMARK, WORKLOADS, Driver, names, peak_rss
+from modest_tenant import beside_modest_tenant
 from ports import free_ports
 from stream_client import CREDIT, OK, at_offset
 from targets import HOST, REPOSITORY, eventually
@@ -45,9 +46,10 @@ def test_resident_size_stays_near_the_watermark(tmp_path: Path, name: str) -> No
     workload = WORKLOADS[name]
     with driven_cluster(tmp_path, workload.nodes) as driver:
         cluster, api = driver.cluster, driver.cluster.api(1)
-        idle = max(cluster.rss(node) for node in cluster.all())
-        workload.run(driver)
-        driver.await_quiet()
+        with beside_modest_tenant(cluster):
+            idle = max(cluster.rss(node) for node in cluster.all())
+            workload.run(driver)
+            driver.await_quiet()
         growth = max(peak_rss(cluster.pid(node)) for node in cluster.all()) - idle
         print(f"{name}: {growth // MIB} MiB")
         assert growth < WATERMARK + ALLOWANCE
@@ -57,7 +59,7 @@ def test_resident_size_stays_near_the_watermark(tmp_path: Path, name: str) -> No
         driver.close()
 
         def is_released() -> bool:
-            for queue in api.get("queues") if workload.may_block else ():
+            for queue in api.get("queues", "/") if workload.may_block else ():
                 api.delete("queues", "/", queue["name"], "contents")
             return not any(node["mem_alarm"] for node in api.get("nodes"))
 

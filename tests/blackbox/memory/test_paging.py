@@ -47,6 +47,33 @@ def test_backlog_beyond_the_watermark_is_confirmed_and_drains_in_order(tmp_path:
         eventually(lambda: paged_bytes(node) == 0 and not page_files(node), TIMEOUT_S, "the page files are deleted")
 
 
+def test_fanout_is_paged_once_for_all_its_queues(tmp_path: Path) -> None:
+    messages, queues = range(24 * MIB // SIZE), [f"q{number}" for number in range(40)]
+    with Node(tmp_path, {**CONFIG, "limits.paging_bytes_max": "128MiB"}) as node:
+        channel = open_channel(node)
+        for queue in queues:
+            channel.queue_declare(queue, durable=False)
+            channel.queue_bind(queue, "amq.fanout")
+        publish_confirmed(channel, "amq.fanout", "", messages, SIZE)
+        assert paged_bytes(node) > 0 and "failed to page" not in node.log
+        for queue in queues[1:]:
+            channel.queue_purge(queue)
+        consume_exactly(channel, queues[0], messages, SIZE)
+        eventually(lambda: paged_bytes(node) == 0 and not page_files(node), TIMEOUT_S, "the page files are deleted")
+
+
+def test_many_short_queues_are_paged(tmp_path: Path) -> None:
+    queues = [f"q{number}" for number in range(400)]
+    with Node(tmp_path, CONFIG) as node:
+        channel = open_channel(node)
+        for queue in queues:
+            channel.queue_declare(queue, durable=False)
+            publish_confirmed(channel, "", queue, range(4), SIZE)
+        assert paged_bytes(node) > 16 * MIB
+        for queue in queues[::50]:
+            consume_exactly(channel, queue, range(4), SIZE)
+
+
 def test_start_after_a_crash_discards_the_page_files(tmp_path: Path) -> None:
     with Node(tmp_path, CONFIG) as node:
         channel = open_channel(node)

@@ -20,6 +20,7 @@ from typing import Any
 
 import backups
 import listener_clients
+import modest_tenant
 import mqtt_client
 import stomp_client
 import wire
@@ -132,8 +133,8 @@ class Driver:
             channel.connection.send_raw(wire.method_frame(channel.number, "basic.consume", queue=queue, consumer_tag="c", arguments=arguments))
 
     def sent_bytes(self) -> int:
-        """Returns the bytes that the sockets of the open connections have accepted."""
-        return sum(row.get("send_oct", 0) for row in self.cluster.api(1).get("connections"))
+        """Returns the bytes that the sockets of the workloads' open connections have accepted."""
+        return sum(row.get("send_oct", 0) for row in self.cluster.api(1).get("connections") if row.get("vhost") != modest_tenant.VHOST)
 
     def await_quiet(self) -> None:
         """Waits until the node has sent nothing to its clients for twenty polls."""
@@ -186,6 +187,19 @@ def names(count: int) -> list[str]:
 def backlog_in_memory(driver: Driver) -> None:
     driver.declare("q", durable=False)
     driver.flood("", "q")
+
+
+@workload()
+def fanout_in_memory(driver: Driver) -> None:
+    driver.declare(*names(100), durable=False, bound_to="amq.fanout")
+    driver.flood("amq.fanout", "", total=LOAD // 4)
+
+
+@workload()
+def short_queues_in_memory(driver: Driver) -> None:
+    queues, channel = names(LOAD // (128 * KIB)), driver.channel()
+    driver.declare(*queues, durable=False)
+    driver.send(channel, ([channel.publish_bytes("", name, bytes(16 * KIB))] * 8 for name in queues))
 
 
 @workload("Memory", "x-queue-mode", "x-queue-version", "x-max-in-memory-bytes", "x-max-in-memory-length")

@@ -46,6 +46,8 @@ pub(crate) struct Plan {
     pub(crate) links: BTreeMap<LinkId, Link>,
     /// The virtual host, kind and name of each object whose links the limit may have left out.
     incomplete: BTreeSet<(String, LinkKind, String)>,
+    /// The virtual hosts that define links.
+    pub(crate) vhosts: Vec<String>,
     /// The number of objects examined.
     pub(crate) cost: usize,
 }
@@ -65,6 +67,7 @@ impl Plan {
             let Some(definitions) = Definitions::copy_if_any(&lock_table(), vhost) else {
                 continue;
             };
+            plan.vhosts.push(vhost.clone());
             let mut quota = Quota::new(limit);
             plan.add_shovels(vhost, &definitions, &mut quota);
             plan.add_federation(&lock_table, vhost, &definitions, &mut quota)
@@ -83,6 +86,11 @@ impl Plan {
         }
         plan.cost += vhosts.len() + plan.links.len();
         plan
+    }
+
+    /// Returns a number that grows with every change to `table` that could change the plan.
+    pub(crate) fn input_count(&self, table: &Table) -> u64 {
+        table.change_count(self.vhosts.iter().map(String::as_str))
     }
 
     /// Returns whether a link no longer exists. One that may only be left out has not been removed,

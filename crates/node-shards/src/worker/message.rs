@@ -23,7 +23,7 @@ pub enum WorkerMessage {
     Shared(Arc<SharedMessage>),
     /// A message about one of this worker's shards.
     Shard(ShardId, ShardMessage),
-    /// These queues were added to the routing table or removed from it.
+    /// These queues were added to the routing table, changed in it, or removed from it.
     QueuesChanged(QueueChange, Arc<[QueueId]>),
     /// The results of forwarding a leader's dead letters, by queue position.
     Forwarded {
@@ -46,8 +46,8 @@ pub enum WorkerMessage {
     PeerSilent(NodeId),
     /// A node has attached its consumers to non-replicated queues again, over a new link.
     PeerResubscribed(NodeId),
-    /// The routing table was replaced by a snapshot or confirmed by the peers, or queue settings
-    /// may have changed.
+    /// The routing table was replaced by a snapshot or confirmed by the peers, or the feature
+    /// level has risen.
     Reconcile,
     /// The routing table has caught up with a deferred message, or that message has timed out.
     CaughtUp,
@@ -80,7 +80,7 @@ impl WorkerMessage {
             self,
             Self::Session(_)
                 | Self::Shared(_)
-                | Self::QueuesChanged(QueueChange::Created, _)
+                | Self::QueuesChanged(QueueChange::Created | QueueChange::Reconfigured, _)
                 | Self::Shard(_, ShardMessage::Leadership(Leadership::Leading { .. }))
         )
     }

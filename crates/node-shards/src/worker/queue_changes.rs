@@ -1,4 +1,4 @@
-//! Passes the creations and deletions in the routing table on to the leaders, one slice per iteration. One
+//! Passes the changes of queues in the routing table on to the leaders, one slice per iteration. One
 //! entry can change a hundred thousand queues, and the other queues of the worker must not wait for that.
 
 use super::Worker;
@@ -8,11 +8,15 @@ use warren_model::QueueId;
 
 /// Maximum queues of one slice.
 const QUEUES_PER_SLICE: usize = 256;
+/// Maximum queues whose settings are marked as outdated one by one, which cannot be sliced.
+const MARKED_QUEUES_MAX: usize = 32 * QUEUES_PER_SLICE;
 
 /// An entry's effect on a list of queues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QueueChange {
     Created,
+    /// The settings of the queues may have changed.
+    Reconfigured,
     Deleted,
     /// The queues were deleted because their node was lost.
     Lost,
@@ -30,7 +34,20 @@ impl Worker {
             // This may overtake a large creation, which then skips the deleted queues.
             self.apply_queue_change(change, &ids);
         } else {
+            if change == QueueChange::Reconfigured {
+                self.invalidate_settings(&ids);
+            }
             self.queue_changes.0.push_back((change, ids, 0));
+        }
+    }
+
+    /// Makes the queues look up their settings if they are used before their slice.
+    fn invalidate_settings(&mut self, ids: &[QueueId]) {
+        for active in self.leaders.values_mut() {
+            match ids.len() <= MARKED_QUEUES_MAX {
+                true => active.leader.invalidate_settings_of(ids),
+                false => active.leader.invalidate_settings(),
+            }
         }
     }
 
@@ -48,7 +65,7 @@ impl Worker {
 
     fn apply_queue_change(&mut self, change: QueueChange, ids: &[QueueId]) {
         match change {
-            QueueChange::Created => {
+            QueueChange::Created | QueueChange::Reconfigured => {
                 for &id in ids {
                     if let Ok(group) = self.group_of(id) {
                         self.with_leader(group, |leader, context| {

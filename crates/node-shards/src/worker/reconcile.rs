@@ -1,4 +1,4 @@
-//! Compares a leader's queues with the routing table, after an election and whenever settings may
+//! Compares a leader's queues with the routing table, after an election and whenever any queue may
 //! have changed.
 //!
 //! A *pass* first visits the queues that the leader knows, and then looks in the table for unused

@@ -4,7 +4,7 @@
 use super::proposals::DeferredAction;
 use super::{QueueLeader, StepContext};
 use crate::format::entry::{MessageRun, MessageSpan, record_at};
-use crate::queue::Record;
+use crate::queue::{BlockHolder, Record};
 use crate::replica::shard::ApplyEffect;
 use crate::types::discard::DiscardReason;
 use bytes::Bytes;
@@ -68,7 +68,7 @@ impl QueueLeader {
                 ApplyEffect::DeliveredTo(queue, _) => self.update_service_mode(queue, step),
             }
         }
-        self.finish_block(receivers, payload);
+        self.finish_block(receivers, payload, false);
         self.counted_deletions.forget_dropped(step);
         let own = self
             .term
@@ -107,21 +107,35 @@ impl QueueLeader {
         });
     }
 
-    /// Notifies the queues that they have received all their records from `block`.
-    pub(super) fn finish_block(&mut self, mut queues: Vec<QueueId>, block: &Bytes) {
+    /// Notifies the queues that they have received all their records from `block`. Those of a fanout do
+    /// not copy theirs out, because the copies would be larger than the block.
+    pub(super) fn finish_block(
+        &mut self,
+        mut queues: Vec<QueueId>,
+        block: &Bytes,
+        is_fanout: bool,
+    ) {
         queues.sort_unstable();
         queues.dedup();
-        let (is_shared, mut shared) = (queues.len() > 1, None);
-        for id in queues {
-            if let Some(served) = self.queues.get_mut(&id) {
+        let (is_shared, mut shared, mut holders) = (queues.len() > 1, None, Vec::new());
+        for queue in queues {
+            let Some(served) = self.queues.get_mut(&queue) else {
+                continue;
+            };
+            if !is_fanout {
                 served.queue.finish_block(block);
-                if is_shared {
-                    served.queue.share_block(block, || {
-                        let add = || self.shared_blocks.add(block.len());
-                        shared.get_or_insert_with(add).clone()
-                    });
-                }
             }
+            if is_shared {
+                let first = served.queue.share_block(block, || {
+                    let add = || self.shared_blocks.add(block.len());
+                    shared.get_or_insert_with(add).clone()
+                });
+                let first = first.filter(|_| self.paging.is_some());
+                holders.extend(first.map(|first| BlockHolder { queue, first }));
+            }
+        }
+        if let Some(shared) = shared {
+            shared.set_holders(holders);
         }
     }
 
@@ -153,6 +167,7 @@ impl QueueLeader {
                 self.process_request(step.now.monotonic, request, step)
             }
             DeferredAction::CompleteFlush => step.out.completed_flushes += 1,
+            DeferredAction::EndHandover(number) => self.end_handover(number, step),
             DeferredAction::DeleteSealed(deletion) => step.out.deletions.push(*deletion),
             DeferredAction::Delete(request) => self.delete_requested(request, step),
         }

@@ -31,9 +31,7 @@ const BURST_DELAY: Duration = Duration::from_millis(5);
 /// A shard leader's bookkeeping for the batches of its sessions.
 #[derive(Debug, Default)]
 pub(super) struct BatchIntake {
-    /// The number of each session's last batch accepted in this term, and the time until which its
-    /// next one may wait for others.
-    accepted: BTreeMap<SessionId, (u64, Duration)>,
+    accepted: BTreeMap<SessionId, AcceptedBatches>,
     /// The latest ended incarnation of each node. The shard state no longer has sequence numbers
     /// for its sessions, so their batches would be skipped.
     ended: BTreeMap<NodeId, Incarnation>,
@@ -51,6 +49,16 @@ pub(super) struct BatchIntake {
     refused: BTreeMap<(SessionId, u64), Vec<u32>>,
     /// The in-flight batches whose outcomes may have to wait for the dead letters of a queue.
     paced_by: BTreeMap<(SessionId, u64), QueueId>,
+}
+
+/// What a leader has accepted from one session in this term.
+#[derive(Debug, Default)]
+struct AcceptedBatches {
+    last_number: u64,
+    /// The time until which the next batch may wait for others.
+    next_due: Duration,
+    /// The number of the entry with the session's last publish.
+    last_publish_entry: u64,
 }
 
 /// The result of admitting a batch. Items are identified by their index in the batch.
@@ -135,7 +143,15 @@ impl QueueLeader {
                 }
             });
         }
-        self.finish_block(receivers, &batch.block);
+        let item_bytes = || {
+            batch
+                .items
+                .iter()
+                .map(|item| item.len as usize)
+                .sum::<usize>()
+        };
+        let is_fanout = receivers.len() > 1 && item_bytes() >= 2 * batch.block.len();
+        self.finish_block(receivers, &batch.block, is_fanout);
         refused
     }
 
@@ -185,21 +201,22 @@ impl QueueLeader {
             .term
             .as_ref()
             .and_then(|term| term.intake.accepted.get(&session));
-        last.is_some_and(|(last, _)| *last >= number)
+        last.is_some_and(|accepted| accepted.last_number >= number)
     }
 
     /// Lets a session's next batch wait briefly, if it arrives soon. A client that redeclares between its
     /// publishes would otherwise cause a commit for each, although neither it nor a consumer awaits them.
     pub(super) fn expect_burst(&mut self, session: SessionId, now: Duration) {
         if let Some(term) = &mut self.term
-            && let Some((_, due)) = term.intake.accepted.get_mut(&session)
+            && let Some(accepted) = term.intake.accepted.get_mut(&session)
         {
-            *due = now + BURST_DELAY;
+            accepted.next_due = now + BURST_DELAY;
         }
     }
 
     fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
         let ignored = self.settle_batch(batch.session, (&batch.settled, &batch.block), step);
+        let is_quiet = self.is_quiet(batch);
         let mut admitted = self.admit(batch, step);
         let indexes = ignored.into_iter().map(|n| batch.settlement_index(n));
         admitted.refused.extend(indexes);
@@ -209,13 +226,14 @@ impl QueueLeader {
         if let Some(queue) = paced_by {
             term.intake.paced_by.insert((session, number), queue);
         }
-        let previous = term
-            .intake
-            .accepted
-            .insert(session, (number, Duration::ZERO));
+        let accepted = term.intake.accepted.entry(session).or_default();
+        let due = std::mem::take(&mut accepted.next_due);
+        accepted.last_number = number;
+        if !batch.items.is_empty() {
+            accepted.last_publish_entry = term.proposals.pending_entry();
+        }
         let entry = if batch.is_urgent() {
-            term.proposals
-                .due_by(previous.map_or(Duration::ZERO, |(_, due)| due))
+            term.proposals.due_by(due)
         } else {
             term.proposals.lazily()
         };
@@ -237,6 +255,9 @@ impl QueueLeader {
         }
         let entry = term.proposals.last_entry();
         term.intake.window.admit(batch, entry, step.now.monotonic);
+        if is_quiet {
+            term.intake.window.cap(step.now.monotonic);
+        }
         term.proposals.complete_if_large();
         if !admitted.refused.is_empty() {
             let refusals = BatchRefusals::new(&batch.items, admitted.refused);
@@ -247,6 +268,23 @@ impl QueueLeader {
         if mutant!(ConfirmBeforeCommit) {
             self.confirm(session, number, step);
         }
+    }
+
+    /// Whether a batch is a reason to cap the [`window`].
+    fn is_quiet(&self, batch: &ShardBatch) -> bool {
+        let Some(term) = &self.term else { return false };
+        let applied = term.proposals.applied_count();
+        let session_is_quiet = || {
+            let accepted = term.intake.accepted.get(&batch.session);
+            accepted.is_none_or(|accepted| accepted.last_publish_entry <= applied)
+        };
+        let queue_is_quiet = |id| {
+            let served = self.queues.get(&id);
+            served.is_none_or(|served| served.last_publish_entry <= applied)
+        };
+        term.intake.window.may_be_quiet(batch)
+            && session_is_quiet()
+            && runs(&batch.items).all(|(id, _)| queue_is_quiet(id))
     }
 
     fn admit(&mut self, batch: &ShardBatch, step: &StepContext<'_>) -> BatchAdmission {
@@ -262,6 +300,9 @@ impl QueueLeader {
                 admitted.omitted.extend(run.map(|(n, _)| n));
                 continue;
             };
+            if let Some(term) = &self.term {
+                served.last_publish_entry = term.proposals.pending_entry();
+            }
             if let Some(stream) = &mut served.stream {
                 let may_grow = has_space && step.env.streams_may_grow();
                 let bytes_max = served.definition.settings.stream.and_then(|s| s.bytes_max);

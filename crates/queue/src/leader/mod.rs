@@ -32,6 +32,7 @@ mod damage;
 mod deletion;
 mod discards;
 mod groups;
+mod holdings;
 mod keys;
 mod load;
 mod pacing;
@@ -268,6 +269,18 @@ impl QueueLeader {
     /// next use. The caller must also refresh them all in time, because some may get no use.
     pub fn invalidate_settings(&mut self) {
         self.settings_version = self.settings_version.wrapping_add(1);
+    }
+
+    /// Like [`Self::invalidate_settings`], for those of `ids` that the leader serves.
+    pub fn invalidate_settings_of(&mut self, ids: &[QueueId]) {
+        let outdated = self.settings_version.wrapping_sub(1);
+        for id in ids {
+            if let Some(served) = self.queues.get_mut(id) {
+                served.settings_version = outdated;
+            } else if let Some(closed) = self.closed.get_mut(id) {
+                closed.settings_version = outdated;
+            }
+        }
     }
 
     /// Handles a new queue or changed settings in the routing table. The queue is opened before any

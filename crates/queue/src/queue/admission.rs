@@ -401,9 +401,14 @@ impl Queue {
         self.records.finish_block(block);
     }
 
-    /// Signals that other queues received `block` too. `share` is called if this queue keeps it.
-    pub(crate) fn share_block(&mut self, block: &Bytes, share: impl FnMut() -> Arc<SharedBlock>) {
-        self.records.share_block(block, share);
+    /// Signals that other queues received `block` too. If this queue keeps it, calls `share` and returns
+    /// the queue's first position in it.
+    pub(crate) fn share_block(
+        &mut self,
+        block: &Bytes,
+        share: impl FnMut() -> Arc<SharedBlock>,
+    ) -> Option<u64> {
+        self.records.share_block(block, share)
     }
 
     /// Drops or dead-letters messages from the head until the queue is within its limits.

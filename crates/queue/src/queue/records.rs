@@ -11,6 +11,7 @@
 
 pub(super) mod lookup;
 pub(super) mod memory;
+pub(super) mod oldest;
 pub(super) mod order;
 pub(super) mod quarantine;
 pub(super) mod read_ahead;
@@ -121,6 +122,12 @@ impl Chunk {
 
     fn bytes(&self) -> usize {
         self.slots.iter().map(|slot| slot.len as usize).sum()
+    }
+
+    fn records(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
+        let slots = (self.first..).zip(&self.slots);
+        let filled = slots.filter(|(_, slot)| slot.is_filled());
+        filled.map(|(position, slot)| (position, slot.record_in(&self.block)))
     }
 
     #[inline]
@@ -240,23 +247,13 @@ impl RecordBuffer {
 
     /// Returns the records outside windows, in the order of their positions.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
-        self.chunks.iter().flat_map(|chunk| {
-            let slots = (chunk.first..).zip(&chunk.slots);
-            let filled = slots.filter(|(_, slot)| slot.is_filled());
-            filled.map(|(position, slot)| (position, slot.record_in(&chunk.block)))
-        })
+        self.chunks.iter().flat_map(Chunk::records)
     }
 
-    /// Returns the first records outside windows, until they reach `bytes_max`. It copies no block.
-    pub(super) fn share_oldest(&self, bytes_max: u64) -> Self {
-        let mut oldest = Self::default();
-        for (position, record) in self.iter() {
-            oldest.push(position, &record);
-            if oldest.bytes >= bytes_max {
-                break;
-            }
-        }
-        oldest
+    /// Returns the first chunk with records that ends after `position`.
+    fn chunk_from(&self, position: u64) -> Option<&Chunk> {
+        let at = self.chunks.partition_point(|chunk| chunk.end() <= position);
+        self.chunks.range(at..).find(|chunk| chunk.filled > 0)
     }
 
     pub(super) fn clear_windows(&mut self) {
@@ -361,18 +358,20 @@ impl RecordBuffer {
     }
 
     /// Marks `block`, from which the newest records came, as shared with other queues. `share` is
-    /// called only if the buffer still uses the block.
+    /// called only if the buffer still uses the block. Returns the first position in it.
     pub(super) fn share_block(
         &mut self,
         block: &Bytes,
         mut share: impl FnMut() -> Arc<SharedBlock>,
-    ) {
-        let newest = self.chunks.iter_mut().rev();
+    ) -> Option<u64> {
+        let (newest, mut first) = (self.chunks.iter_mut().rev(), None);
         for chunk in newest.take_while(|chunk| chunk.is_in_block(block) && chunk.filled > 0) {
             self.allocated.remove(chunk);
             chunk.shared = Some(share());
             self.allocated.add(chunk);
+            first = Some(chunk.first);
         }
+        first
     }
 
     /// Compacts the buffer once its waste has grown by more than the size of its records, which

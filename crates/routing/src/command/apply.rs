@@ -157,8 +157,13 @@ pub enum TableEvent {
     },
     /// A user or virtual host limit changed. Nodes may have to start exchanging connection counts.
     LimitsChanged,
-    /// Policies, arguments or the feature level changed, so queue settings must be recomputed.
-    QueueSettingsChanged,
+    /// The settings of some queues must be recomputed, for example because a policy changed.
+    QueueSettingsChanged {
+        /// Those queues, with their locations.
+        queues: Vec<(QueueId, warren_model::command::QueueLocation)>,
+    },
+    /// The feature level rose, so the settings of all queues must be recomputed.
+    LevelRaised,
     /// The state of a shovel or federation upstream changed.
     LinksChanged,
     /// A shard's preferred leader was changed.
@@ -293,6 +298,7 @@ impl Table {
                 .push(first_change..applied.changes.len());
             next = next.wrapping_add(1);
         }
+        self.report_policy_changes(applied);
         outcomes
     }
 
@@ -335,7 +341,8 @@ impl Table {
             } => self.delete_exchange_command(vhost, name, *if_unused, applied),
             Command::DeclareQueue(declare) => {
                 return self
-                    .declare_queue(id, declare, applied)
+                    .check_declared_bound(declare)
+                    .and_then(|()| self.declare_queue(id, declare, applied))
                     .unwrap_or_else(CommandOutcome::Refused);
             }
             Command::DeleteQueue {
@@ -352,7 +359,9 @@ impl Table {
             Command::Bind(binding) => self.bind(binding, applied),
             Command::Unbind(binding) => self.unbind(binding, applied),
             Command::SessionClosed { session } => self.session_closed(*session, applied),
-            Command::PutPolicy(policy) => self.put_policy(policy, applied),
+            Command::PutPolicy(policy) => self
+                .check_policy_bound(policy)
+                .and_then(|()| self.put_policy(policy, applied)),
             Command::DeletePolicy {
                 vhost,
                 operator,

@@ -7,12 +7,13 @@
 //!
 //! Cost: at most that number of records are visited.
 
+use crate::policy::pattern::{literal_prefix, with_prefix};
 use crate::record::kind;
 use crate::table::Table;
 use crate::table::bindings::{BindingList, ListHead};
 use crate::table::hash::NumberSet;
 use warren_model::author::AuthoredChange;
-use warren_model::command::ReplayStep;
+use warren_model::command::{Policy, ReplayStep};
 use warren_model::ring::RingCommand;
 use warren_model::{Command, Definition, QueueId};
 
@@ -82,10 +83,17 @@ impl Budget<'_> {
                     .map_or(Ok(()), |incoming| self.unbind_all(incoming))
             }
             Command::DeleteVhost { name } => self.delete_vhost(name),
-            Command::PutPolicy(policy) => self.visit_objects(&policy.vhost),
-            Command::DeletePolicy { vhost, .. } => self.visit_objects(vhost),
+            Command::PutPolicy(policy) => self.change_policy(policy),
+            Command::DeletePolicy {
+                vhost,
+                operator,
+                name,
+            } => {
+                let policy = table.policy(vhost, *operator, name);
+                policy.map_or(Ok(()), |policy| self.visit_candidates(policy))
+            }
             Command::Authored(authored) => match &authored.change {
-                AuthoredChange::Policy(policy) => self.visit_objects(&policy.vhost),
+                AuthoredChange::Policy(policy) => self.change_policy(policy),
                 AuthoredChange::Link(_) | AuthoredChange::Parameter(..) => Ok(()),
             },
             Command::Import { definitions } => self.change_definitions(definitions),
@@ -124,10 +132,28 @@ impl Budget<'_> {
         self.spend(definitions.len())?;
         for definition in definitions {
             if let Definition::Policy(policy) = definition {
-                self.visit_objects(&policy.vhost)?;
+                self.change_policy(policy)?;
             }
         }
         Ok(())
+    }
+
+    fn change_policy(&mut self, new: &Policy) -> Result<(), Exceeded> {
+        let old = self.table.policy(&new.vhost, new.operator, &new.name);
+        let mut both = old.into_iter().chain([new]);
+        both.try_for_each(|policy| self.visit_candidates(policy))
+    }
+
+    /// Counts the objects whose names a policy's pattern is tried on.
+    fn visit_candidates(&mut self, policy: &Policy) -> Result<(), Exceeded> {
+        let table = self.table;
+        let Some(vhost) = table.find_vhost(&policy.vhost) else {
+            return Ok(());
+        };
+        let (vhost, prefix) = (&table.vhosts[vhost], literal_prefix(&policy.pattern));
+        let mut names =
+            with_prefix(&vhost.queues, &prefix).chain(with_prefix(&vhost.exchanges, &prefix));
+        names.try_for_each(|_| self.spend(1))
     }
 
     fn delete_vhost(&mut self, name: &str) -> Result<(), Exceeded> {

@@ -545,12 +545,17 @@ impl Table {
         if level <= self.level() {
             return;
         }
-        applied.events.push(TableEvent::QueueSettingsChanged);
+        applied.events.push(TableEvent::LevelRaised);
+        let begins_shares =
+            self.level() < FeatureLevel::RESOURCE_SHARES && level >= FeatureLevel::RESOURCE_SHARES;
         let value = record::level_value(level);
         let before = self.level.replace(level).map(record::level_value);
         self.update_record(applied, record::level_key(), before, Some(value));
         self.add_all_system_exchanges(applied);
         self.recompile_policies();
+        if begins_shares {
+            self.record_exemptions(applied);
+        }
     }
 
     /// Deletes all non-durable queues, and the non-durable exchanges unless a member keeps them.

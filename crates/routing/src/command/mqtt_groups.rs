@@ -6,7 +6,7 @@
 //!
 //! Invariant: the counts follow from the stored bindings alone, and none is 0.
 
-use crate::command::apply::{ApplyOutput, TableEvent};
+use crate::command::apply::ApplyOutput;
 use crate::table::Table;
 use crate::table::view::QueueView;
 use std::collections::BTreeMap;
@@ -73,9 +73,8 @@ impl Table {
     pub(crate) fn report_sole_membership(&self, binding: u32, applied: &mut ApplyOutput) {
         if let Some(group) = self.group_of(binding)
             && self.group_members.counts.get(&group) == Some(&1)
-            && self.find_queue(group.0, group.1.as_bytes()).is_some()
         {
-            applied.events.push(TableEvent::QueueSettingsChanged);
+            self.report_changed_settings(self.find_queue(group.0, group.1.as_bytes()), applied);
         }
     }
 

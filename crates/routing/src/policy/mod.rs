@@ -13,9 +13,10 @@
 //! placement key likewise in [`Table::refresh_policy_caches`]. Keys that affect a queue's messages
 //! belong in [`Table::queue_settings`].
 //!
-//! Cost: while any policy of a virtual host sets a cached key, each policy change visits all its
-//! exchanges or queues. A declaration scans the virtual host's policies.
+//! Cost: a policy change visits the [affected] objects, which its old or new pattern matches. A
+//! declaration scans the virtual host's policies.
 
+pub(crate) mod affected;
 pub(crate) mod comparison;
 mod former_expiry;
 pub(crate) mod group_by;
@@ -31,13 +32,14 @@ mod session_queues;
 pub(crate) mod skipped;
 pub(crate) mod stream_arguments;
 
-use crate::command::apply::{ApplyOutput, TableEvent};
+use crate::command::apply::ApplyOutput;
 use crate::exchange::Exchange;
 use crate::policy::pattern::Pattern;
 use crate::record::{self, restore::reject_duplicate};
 use crate::replay_rules;
 use crate::table::{Table, set_group_size};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use warren_amqp091::{Table as FieldTable, TableBuilder, Value};
 use warren_model::command::{ApplyTo, Policy};
 use warren_model::{FeatureLevel, Refusal, author};
@@ -258,6 +260,17 @@ fn merge_definitions(policy: &[u8], operator: &[u8]) -> Vec<u8> {
     builder.into_bytes()
 }
 
+/// Returns the slots of all objects, or of those that match `only`.
+fn matching_slots(slots: &BTreeMap<Arc<str>, u32>, only: Option<&Pattern>) -> Vec<u32> {
+    let Some(pattern) = only else {
+        return slots.values().copied().collect();
+    };
+    let matching = pattern
+        .candidates(slots)
+        .filter(|(name, _)| pattern.is_match(name));
+    matching.map(|(_, slot)| slot).collect()
+}
+
 fn sets_key(policy: &Policy, key: &str) -> bool {
     let definition = FieldTable::parse(&policy.definition);
     definition.is_ok_and(|definition| definition.get(key).is_some())
@@ -359,15 +372,16 @@ impl Table {
         let key = record::policy_key(&policy.vhost, policy.operator, &policy.name);
         let value = record::policy_value(policy);
         let by_name = self.vhosts[vhost].policies.of_kind(policy.operator);
-        let before = by_name.insert(policy.name.clone(), compiled);
-        let before = before.map(|compiled| compiled.policy);
-        if before.as_ref() == Some(policy) {
+        let before = by_name.insert(policy.name.clone(), compiled.clone());
+        if before.as_ref().is_some_and(|old| old.policy == *policy) {
             return Ok(());
         }
-        let previous = before.as_ref().map(record::policy_value);
+        let previous = before.as_ref().map(|old| record::policy_value(&old.policy));
         self.update_record(applied, key, previous, Some(value));
-        applied.events.push(TableEvent::QueueSettingsChanged);
-        self.refresh_policy_caches(vhost, before.as_ref());
+        let removed = before.as_ref().map(|old| &old.policy);
+        for changed in before.iter().chain([&compiled]) {
+            self.follow_policy_change(vhost, changed, removed);
+        }
         Ok(())
     }
 
@@ -384,15 +398,30 @@ impl Table {
             let key = record::policy_key(vhost, operator, name);
             self.erase(applied, key, &record::policy_value(&compiled.policy));
             self.erase_author(&author::policy_key(vhost, name), applied);
-            applied.events.push(TableEvent::QueueSettingsChanged);
-            self.refresh_policy_caches(number, Some(&compiled.policy));
+            self.follow_policy_change(number, &compiled, Some(&compiled.policy));
         }
         Ok(())
     }
 
-    /// Recomputes the cached policy values of a virtual host. `removed` is the policy that was just
-    /// deleted or replaced.
-    fn refresh_policy_caches(&mut self, vhost: u32, removed: Option<&Policy>) {
+    /// Updates the objects that match `changed`, which has just been added or removed.
+    fn follow_policy_change(
+        &mut self,
+        vhost: u32,
+        changed: &CompiledPolicy,
+        removed: Option<&Policy>,
+    ) {
+        self.changed_patterns.add(&self.vhosts[vhost].name, changed);
+        self.refresh_policy_caches(vhost, Some(&changed.pattern), removed);
+    }
+
+    /// Recomputes the cached policy values of a virtual host's objects, or of those that match `only`.
+    /// `removed` is the policy that was just deleted or replaced.
+    fn refresh_policy_caches(
+        &mut self,
+        vhost: u32,
+        only: Option<&Pattern>,
+        removed: Option<&Policy>,
+    ) {
         let (entry, level) = (&self.vhosts[vhost], self.level());
         // Most policies set neither key. Skipping the scan keeps an import of many policies from
         // matching each against every exchange and queue.
@@ -404,14 +433,14 @@ impl Table {
                 .any(|p| sets_key(p, key))
         };
         if is_key_used(ALTERNATE) {
-            for slot in entry.exchanges.values() {
-                let exchange = &mut self.exchanges[*slot];
+            for slot in matching_slots(&entry.exchanges, only) {
+                let exchange = &mut self.exchanges[slot];
                 exchange.policy_alternate = entry.policies.alternate(&exchange.name);
             }
         }
         if is_key_used(GROUP_SIZE) || is_key_used(CLUSTER_SIZE) {
-            for slot in entry.queues.values() {
-                let queue = &mut self.queues[*slot];
+            for slot in matching_slots(&entry.queues, only) {
+                let queue = &mut self.queues[slot];
                 let group_size = entry
                     .policies
                     .group_size(&queue.name, &queue.arguments, level);
@@ -436,7 +465,7 @@ impl Table {
                     compiled.pattern = pattern;
                 }
             }
-            self.refresh_policy_caches(vhost, None);
+            self.refresh_policy_caches(vhost, None, None);
         }
     }
 
@@ -451,7 +480,7 @@ impl Table {
         // The queues of a hidden virtual host remain, and must have the same group sizes as after a restore.
         let sets_size =
             |policy: &&Policy| sets_key(policy, GROUP_SIZE) || sets_key(policy, CLUSTER_SIZE);
-        self.refresh_policy_caches(vhost, policies.all().find(sets_size));
+        self.refresh_policy_caches(vhost, None, policies.all().find(sets_size));
     }
 
     pub(crate) fn load_policy(&mut self, policy: Policy) -> Result<(), &'static str> {
@@ -493,7 +522,12 @@ impl Table {
 
     /// Looks up a policy or operator policy by name.
     pub fn policy(&self, vhost: &str, operator: bool, name: &str) -> Option<&Policy> {
-        self.policies(vhost, operator).find(|p| p.name == name)
+        let Policies {
+            user,
+            operator: of_operator,
+        } = &self.vhosts[self.find_vhost(vhost)?].policies;
+        let by_name = if operator { of_operator } else { user };
+        Some(&by_name.get(name)?.policy)
     }
 
     /// The policies in effect for an exchange. The default exchange has none.

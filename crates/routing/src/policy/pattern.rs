@@ -8,6 +8,9 @@
 
 use crate::policy::pcre::{expand_word_boundaries, translate_pcre};
 use crate::replay_rules;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
 use thiserror::Error;
 use warren_model::FeatureLevel;
 
@@ -19,7 +22,11 @@ const BACKTRACK_LIMIT: usize = 10_000;
 
 /// A compiled regular expression.
 #[derive(Clone, Debug)]
-pub struct Pattern(Engine);
+pub struct Pattern {
+    engine: Engine,
+    /// Every matching text starts with this.
+    prefix: Box<str>,
+}
 
 #[derive(Clone, Debug)]
 enum Engine {
@@ -71,11 +78,15 @@ impl Pattern {
         backtracking: &str,
         bytes_max: usize,
     ) -> Result<Self, PatternError> {
+        let prefix = literal_prefix(linear).into();
         let linear = regex::RegexBuilder::new(linear)
             .size_limit(bytes_max)
             .build();
         let error = match linear {
-            Ok(regex) => return Ok(Self(Engine::Linear(regex))),
+            Ok(regex) => {
+                let engine = Engine::Linear(regex);
+                return Ok(Self { engine, prefix });
+            }
             Err(error @ regex::Error::CompiledTooBig(_)) => {
                 return Err(PatternError(error.to_string()));
             }
@@ -91,23 +102,71 @@ impl Pattern {
             true => PatternError(second.to_string()),
             false => PatternError(error),
         })?;
-        Ok(Self(Engine::Backtracking(Box::new(regex))))
+        let engine = Engine::Backtracking(Box::new(regex));
+        Ok(Self { engine, prefix })
     }
 
     /// Returns whether the pattern needs the backtracking engine, for example for look-around or
     /// backreferences.
     #[must_use]
     pub fn needs_backtracking(&self) -> bool {
-        matches!(self.0, Engine::Backtracking(_))
+        matches!(self.engine, Engine::Backtracking(_))
     }
 
     /// Returns whether the pattern matches anywhere in `text`.
     #[must_use]
     pub fn is_match(&self, text: &str) -> bool {
-        match &self.0 {
-            Engine::Linear(regex) => regex.is_match(text),
-            Engine::Backtracking(regex) => regex.is_match(text).unwrap_or(false),
+        text.starts_with(&*self.prefix) && self.engine.is_match(text)
+    }
+
+    /// Returns the objects whose names may match, without visiting the others.
+    pub(crate) fn candidates<'a>(
+        &'a self,
+        slots: &'a BTreeMap<Arc<str>, u32>,
+    ) -> impl Iterator<Item = (&'a str, u32)> {
+        with_prefix(slots, &self.prefix)
+    }
+}
+
+impl Engine {
+    fn is_match(&self, text: &str) -> bool {
+        match self {
+            Self::Linear(regex) => regex.is_match(text),
+            Self::Backtracking(regex) => regex.is_match(text).unwrap_or(false),
         }
+    }
+}
+
+/// Returns the objects whose names start with `prefix`.
+pub(crate) fn with_prefix<'a>(
+    slots: &'a BTreeMap<Arc<str>, u32>,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a str, u32)> {
+    let later = slots.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    let later = later.map(|(name, slot)| (&**name, *slot));
+    later.take_while(move |(name, _)| name.starts_with(prefix))
+}
+
+/// Returns a text with which every match of `pattern` starts. It understands only the syntax that all
+/// dialects share, and ends at anything else.
+pub(crate) fn literal_prefix(pattern: &str) -> String {
+    let mut prefix = String::new();
+    let Some(mut rest) = pattern.strip_prefix('^').filter(|rest| !rest.contains('|')) else {
+        return prefix;
+    };
+    loop {
+        let (literal, len) = match rest.as_bytes() {
+            [b'\\', escaped @ (b'.' | b'-'), ..] => (escaped, 2),
+            [plain, ..] if plain.is_ascii_alphanumeric() || b"-_:/".contains(plain) => (plain, 1),
+            [] | [b'$' | b'.' | b'[', ..] => return prefix,
+            // A quantifier may follow, even after a comment, and make the last character optional.
+            [_, ..] => {
+                prefix.pop();
+                return prefix;
+            }
+        };
+        prefix.push(char::from(*literal));
+        rest = &rest[len..];
     }
 }
 
@@ -173,6 +232,38 @@ mod tests {
                 is_match(pattern, matching) && !is_match(pattern, other),
                 "{pattern}"
             );
+        }
+    }
+
+    #[test]
+    fn prefix_ends_before_anything_optional() {
+        for (pattern, prefix) in [
+            (r"^customer-12\.", "customer-12."),
+            (r"^a_b.*", "a_b"),
+            (r"^abc?", "ab"),
+            (r"^ab\.{0,1}", "ab"),
+            (r"^ab|c", ""),
+            (r"(?i)^ab", ""),
+            ("ab", ""),
+        ] {
+            assert_eq!(literal_prefix(pattern), prefix);
+        }
+    }
+
+    #[test]
+    fn prefix_excludes_no_match() {
+        let parts = [
+            "", "a", "b", r"\.", ".", "*", "?", "{0}", "|", "$", "[ab]", "(b)", "(?i)", "(?#c)",
+            "(?!a)", r"\Q\E", "(?x) ",
+        ];
+        let pairs = || parts.iter().flat_map(|a| parts.map(|b| format!("{a}{b}")));
+        for start in ["^", "^a", r"^a\."] {
+            for pattern in pairs().filter_map(|rest| Pattern::new(&format!("{start}{rest}")).ok()) {
+                for name in ["", "a", "b", "A", "aa", "ab", "a.", "a.a", "a.b", "ba", "."] {
+                    let expected = pattern.engine.is_match(name);
+                    assert_eq!(pattern.is_match(name), expected, "{pattern:?} {name}");
+                }
+            }
         }
     }
 

@@ -5,6 +5,7 @@
 //! It updates the digest and reports the change for storage.
 
 pub(crate) mod accounts;
+mod backed_up;
 pub(crate) mod binding_id;
 pub(crate) mod binding_scan;
 pub(crate) mod bindings;
@@ -59,6 +60,8 @@ pub struct Table {
     /// The cluster's feature level, or `None` if it has never been raised.
     pub(crate) level: Option<FeatureLevel>,
     pub(crate) digest: Digest,
+    /// The digest of the records that a backup depends on.
+    backup_digest: Digest,
     /// The cluster's id, set at bootstrap, and its shard count.
     pub(crate) cluster: Option<(u128, u16)>,
     pub(crate) members: Members,
@@ -71,6 +74,7 @@ pub struct Table {
     pub(crate) parameters: BTreeMap<ParameterKey, String>,
     pub(crate) links: Links,
     pub(crate) globals: BTreeMap<String, String>,
+    pub(crate) default_limits: crate::vhost::default_limits::CachedDefaultLimits,
     /// Includes the hidden virtual hosts.
     pub(crate) vhost_numbers: BTreeMap<Arc<str>, u32>,
     pub(crate) vhosts: Slab<Vhost, 1>,
@@ -101,7 +105,10 @@ pub struct Table {
     pub(crate) bindings: Bindings,
     pub(crate) declarers: declarers::Declarers,
     pub(crate) exposures: exposures::Exposures,
+    /// The bytes of streams and histories that do not count towards `max-bytes`.
+    pub(crate) exemptions: BTreeMap<QueueId, u64>,
     pub(crate) change_counts: change_counts::ChangeCounts,
+    pub(crate) changed_patterns: crate::policy::affected::ChangedPatterns,
     pub(crate) hidden: HiddenObjects,
 }
 
@@ -409,10 +416,10 @@ impl Table {
         value: Option<Vec<u8>>,
     ) {
         if let Some(previous) = &previous {
-            self.digest.remove(&key, previous);
+            self.update_digests(&key, previous, Digest::remove);
         }
         if let Some(value) = &value {
-            self.digest.add(&key, value);
+            self.update_digests(&key, value, Digest::add);
         }
         if previous.is_some() || value.is_some() {
             self.change_counts.count(&key);

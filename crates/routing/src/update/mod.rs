@@ -11,7 +11,7 @@ mod rules;
 
 use crate::arguments::{as_text, equivalent};
 use crate::command::aliases::{ALTERNATE, argument};
-use crate::command::apply::{ApplyOutput, TableEvent};
+use crate::command::apply::ApplyOutput;
 use crate::policy::queue_arguments::{TYPE, is_default_type};
 use crate::table::{Table, set_group_size};
 use crate::{record, text};
@@ -116,7 +116,7 @@ impl Table {
                 let policies = &self.vhosts[queue.vhost].policies;
                 let group_size = policies.group_size(&queue.name, &queue.arguments, level);
                 set_group_size(&mut self.group_sizes, queue, group_size);
-                applied.events.push(TableEvent::QueueSettingsChanged);
+                self.report_changed_settings([slot], applied);
             }
             Slot::Exchange(slot) => {
                 let exchange = &mut self.exchanges[slot];

@@ -3,7 +3,7 @@
 //! A queue's clients may still use the original, so its copy would look unused and expire with the
 //! messages that have been moved. A parameter with the queue's name therefore suspends `expires`.
 
-use crate::command::apply::{ApplyOutput, TableEvent};
+use crate::command::apply::ApplyOutput;
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::ParameterKey;
@@ -27,12 +27,11 @@ impl Table {
         parameter: &ParameterKey,
         applied: &mut ApplyOutput,
     ) {
-        // The event makes every node examine all of its queues.
         if parameter.component == MIGRATING_QUEUE
             && let Some(queue) = self.queue(&parameter.vhost, &parameter.name)
             && self.queue_settings(&queue).expires_ms.is_some()
         {
-            applied.events.push(TableEvent::QueueSettingsChanged);
+            self.report_changed_settings(self.find_queue_id(queue.id), applied);
         }
     }
 }

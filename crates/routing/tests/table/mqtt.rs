@@ -276,7 +276,7 @@ fn group_expires_once_no_session_is_a_member() {
     ] {
         assert!(!matches!(world.run(command), CommandOutcome::Refused(_)));
         assert_eq!(
-            world.events.contains(&TableEvent::QueueSettingsChanged),
+            crate::policies::reconfigured(&world).contains(&group.as_str()),
             is_reported
         );
         let restored = Table::restore(world.table.records(), world.table.index()).unwrap();

@@ -37,6 +37,74 @@ fn restored(world: &TableFixture) -> Table {
     Table::restore(world.table.records(), world.table.index()).unwrap()
 }
 
+/// Returns the queues whose settings the last entry has reported as changed.
+pub fn reconfigured(world: &TableFixture) -> Vec<&str> {
+    let mut names = Vec::new();
+    for event in &world.events {
+        if let TableEvent::QueueSettingsChanged { queues } = event {
+            let queues = queues
+                .iter()
+                .filter_map(|(id, _)| world.table.queue_by_id(*id));
+            names.extend(queues.map(|queue| queue.name));
+        }
+    }
+    names.sort_unstable();
+    names
+}
+
+#[test]
+fn policy_change_reports_only_the_queues_of_its_old_and_new_pattern() {
+    let mut w = TableFixture::new();
+    w.queues(&["a.1", "a.2", "ab", "b.1", "c"]);
+    w.run_ok(Command::PutVhost {
+        name: "other".into(),
+    });
+    let limit = |pattern| policy("p", pattern, 0, args([("max-length", OwnedValue::I32(1))]));
+    let elsewhere = Policy {
+        vhost: "other".into(),
+        ..limit("")
+    };
+    let for_exchanges = Policy {
+        apply_to: ApplyTo::Exchanges,
+        ..limit("")
+    };
+    for (command, expected) in [
+        (Command::PutPolicy(elsewhere), &[][..]),
+        (Command::PutPolicy(for_exchanges), &[]),
+        (Command::PutPolicy(limit(r"^a\.")), &["a.1", "a.2"]),
+        (Command::PutPolicy(limit(r"^a\.")), &[]),
+        (Command::PutPolicy(limit("1$")), &["a.1", "a.2", "b.1"]),
+        (delete("p", false), &["a.1", "b.1"]),
+    ] {
+        w.run_ok(command);
+        assert_eq!(reconfigured(&w), expected);
+    }
+}
+
+#[test]
+fn import_of_many_policies_reports_each_queue_once() {
+    let mut w = TableFixture::new();
+    w.queues(&["a", "b"]);
+    let definitions = (0..10).map(|n| policy(&format!("p{n}"), "a", 0, Vec::new()));
+    let definitions = definitions.map(warren_model::Definition::Policy).collect();
+    w.run(Command::Import { definitions });
+    assert_eq!(reconfigured(&w), ["a", "b"]);
+}
+
+#[test]
+fn policy_is_large_by_the_names_that_it_may_match() {
+    let mut w = TableFixture::new();
+    for number in 0..60 {
+        w.queue(&format!("q{number}"));
+    }
+    let put = |pattern| Command::PutPolicy(policy("p", pattern, 0, Vec::new()));
+    assert!(!w.table.is_large_entry(&[put("^q1")], 50));
+    assert!(w.table.is_large_entry(&[put("q1")], 50));
+    w.run_ok(put("q1"));
+    assert!(w.table.is_large_entry(&[put("^q1")], 50));
+    assert!(w.table.is_large_entry(&[delete("p", false)], 50));
+}
+
 #[test]
 fn policy_alternate_exchange_takes_effect_immediately() {
     let mut w = TableFixture::new();
@@ -504,7 +572,7 @@ fn lowest_limit_wins_and_source_is_reported() {
         operator: true,
         ..bound
     }));
-    assert_eq!(w.events, [TableEvent::QueueSettingsChanged]);
+    assert_eq!(reconfigured(&w), ["q"]);
     let merged = queue_settings(&w);
     assert_eq!(
         [merged.message_ttl_ms, merged.length_max, merged.expires_ms],
@@ -524,7 +592,7 @@ fn lowest_limit_wins_and_source_is_reported() {
         ]
     );
     w.run_ok(delete("p", false));
-    assert_eq!(w.events, [TableEvent::QueueSettingsChanged]);
+    assert_eq!(reconfigured(&w), ["q"]);
     assert_eq!(queue_settings(&w).length_max, Some(50));
 }
 
@@ -545,7 +613,7 @@ fn migrating_queue_does_not_expire() {
         (Command::DeleteParameter(parameter), Some(700)),
     ] {
         w.run_ok(command);
-        assert_eq!(w.events, [TableEvent::QueueSettingsChanged]);
+        assert_eq!(reconfigured(&w), ["q"]);
         assert_eq!(queue_settings(&w).expires_ms, expires_ms);
     }
 }

@@ -7,7 +7,7 @@ use warren_model::command::{DeclareQueue, Destination};
 use warren_model::update::ArgumentUpdate;
 use warren_model::{Command, Definition, FeatureLevel, Refusal, ShardId};
 use warren_routing::changes::LogLimits;
-use warren_routing::{CheckResult, Table, TableEvent};
+use warren_routing::{CheckResult, Table};
 
 /// Has the queue `q` and the exchange `x`.
 fn fixture() -> TableFixture {
@@ -53,7 +53,7 @@ fn previous_arguments_are_equivalent_until_the_next_update() {
     let mut world = fixture();
     for (max, accepted) in [(1, &[1][..]), (2, &[1, 2]), (3, &[2, 3])] {
         world.run_ok(update(&world.table, length(max)));
-        assert_eq!(world.events, [TableEvent::QueueSettingsChanged]);
+        assert_eq!(crate::policies::reconfigured(&world), ["q"]);
         world.assert_consistent();
         let restored = Table::restore(world.table.records(), world.table.index()).unwrap();
         assert_eq!(accepted_lengths(&restored), accepted);

@@ -87,6 +87,38 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: greedy_tenants,
     },
     Scenario {
+        name: "shared-memory",
+        description: "one tenant exhausts the memory of small nodes, and another must not notice",
+        reaches: &[Subject::Case(Case::BlockedHoarder)],
+        seconds: 12,
+        script: |options| {
+            options.nodes = 3;
+            options.draw_tenants(false);
+        },
+    },
+    Scenario {
+        name: "shared-disk",
+        description: "one tenant exhausts the memory and the disk of a small node, and another must not notice",
+        reaches: &[Subject::Case(Case::BlockedHoarder)],
+        // Enough for every feature.
+        seconds: 36,
+        script: |options| {
+            options.nodes = 1;
+            options.draw_tenants(true);
+        },
+    },
+    Scenario {
+        name: "publish-quota",
+        description: "publishers on five nodes saturate the rate of one virtual host",
+        reaches: &[Subject::Case(Case::SaturatedQuota)],
+        seconds: 32,
+        script: |options| {
+            (options.nodes, options.shards) = (5, 1);
+            options.workloads = vec![Workload::Quota];
+            options.habits.disconnect_probability = 0.0;
+        },
+    },
+    Scenario {
         name: "large-changes",
         description: "nodes crash, and take snapshots and backups, during large deletions and imports",
         reaches: &[

@@ -35,8 +35,9 @@ impl MetadataHooks for NodeCallbacks {
             .follow_bindings(created, tokio::time::Instant::now());
         let mut deleted: Vec<QueueId> = Vec::new();
         let mut lost: Vec<QueueId> = Vec::new();
-        let (mut members_changed, mut settings_changed) = (false, false);
+        let (mut members_changed, mut is_level_raised) = (false, false);
         let (mut created, mut led) = (0, BTreeMap::<u8, Vec<QueueId>>::new());
+        let mut reconfigured = BTreeMap::<u8, Vec<QueueId>>::new();
         let mut changed_users = BTreeSet::new();
         let (reviews, mut has_lost_declarers) = (&node.access.binding_reviews, false);
         for event in events {
@@ -103,7 +104,16 @@ impl MetadataHooks for NodeCallbacks {
                 TableEvent::ConsumerGroupChanged { active } => node
                     .messenger
                     .notify_local_session(*active, InboxMessage::ConsumerGroupChanged),
-                TableEvent::QueueSettingsChanged => settings_changed = true,
+                TableEvent::QueueSettingsChanged { queues } => {
+                    // A worker can lead a shard before this node has announced that.
+                    for &(id, place) in queues {
+                        if !matches!(place, QueueLocation::Node(home, _) if home != node.id()) {
+                            let worker = node.workers.index_at(id, place);
+                            reconfigured.entry(worker).or_default().push(id);
+                        }
+                    }
+                }
+                TableEvent::LevelRaised => is_level_raised = true,
                 TableEvent::UserChanged { name } => {
                     if changed_users.insert(name.as_str()) {
                         reviews.watch_user(&node.metadata().table().read(), name);
@@ -122,10 +132,15 @@ impl MetadataHooks for NodeCallbacks {
             let is_changed = |info: &ConnectionInfo| changed_users.contains(info.user.as_str());
             node.notify_sessions(is_changed, || InboxMessage::PermissionsChanged);
         }
-        for (worker, ids) in led {
-            let message = WorkerMessage::QueuesChanged(QueueChange::Created, ids.into());
-            // Workers live as long as the node.
-            let _ = node.workers.send(worker, message);
+        for (change, lists) in [
+            (QueueChange::Created, led),
+            (QueueChange::Reconfigured, reconfigured),
+        ] {
+            for (worker, ids) in lists {
+                let message = WorkerMessage::QueuesChanged(change, ids.into());
+                // Workers live as long as the node.
+                let _ = node.workers.send(worker, message);
+            }
         }
         if created + deleted.len() > 0 && node.cluster.metadata().leader() == Some(node.id()) {
             node.counters
@@ -142,7 +157,7 @@ impl MetadataHooks for NodeCallbacks {
             node.announce_removal(QueueChange::Lost, &lost);
             node.announce_removal(QueueChange::Deleted, &deleted);
         }
-        if settings_changed {
+        if is_level_raised {
             node.workers.broadcast(|| WorkerMessage::Reconcile);
         }
         if members_changed {
@@ -260,7 +275,8 @@ impl Node {
     /// Wakes the tasks that enforce the limits of virtual hosts and users.
     pub(in crate::node) fn follow_limits(&self) {
         self.access.usage.notify_changed();
-        self.admin.vhost_bytes.notify_limits_changed();
+        self.publish.quotas.notify_limits_changed();
+        self.alarms.recount.notify_one();
     }
 
     /// Returns whether anything is bound to the event exchange, and tells the sessions if that has

@@ -1,13 +1,14 @@
 //! Pages a leader's unreplicated queues. The queue worker decides when memory is short, and performs
-//! the [writes](write) and [reads](read). The leader selects the queues, and tracks the files.
+//! the [writes](write) and [reads](read). The leader selects the queues, and tracks the [files].
 //!
 //! Publishers can be faster than the disk. The worker then has the leader *hold* the outcomes of
-//! batches for long queues, which fills the windows of their publishers and slows no other client.
+//! batches for the longest queues, which fills the windows of their publishers and slows no other client.
 //!
 //! Invariants:
 //! - At most one write and one read are in flight.
 //! - A file is given up only while no read or write is in flight, because they may still use it.
 
+mod files;
 mod read;
 mod write;
 
@@ -18,19 +19,28 @@ use super::deletion::refusals::PendingOutcome;
 use super::{QueueLeader, StepContext};
 use crate::protocol::PublishItem;
 use crate::queue::{PageFile, Queue};
+use files::FileTable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 use warren_model::QueueId;
 
 /// The longest that an outcome is held. It is far below the publishers' deadlines.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(2);
-/// A queue may have this many files of garbage. One that is consumed in order stays below that.
+/// This many files of garbage cause no rewrite. A queue that is consumed in order stays below that.
 const GARBAGE_FILES: u64 = 2;
+/// A queue with less than this fraction of a long one is never paged. It would free about as much memory as
+/// its index takes.
+const SHORTEST_DIVISOR: u64 = 64;
+/// Short queues are paged only while they hold as much as this many long ones. A few busy queues thus
+/// never touch the disk, whatever else fills the memory.
+const SHORT_TOTAL_FACTOR: u64 = 4;
 
 /// The sizes by which a leader pages.
 #[derive(Clone, Copy, Debug)]
 pub struct PageSizes {
-    /// A queue with fewer bytes of records in memory is never paged.
+    /// A queue with this many bytes of records in memory is *long*. Shorter ones are paged only if there
+    /// are many.
     pub backlog_bytes_min: u64,
     /// A file ends with the record that reaches this size.
     pub file_bytes: u64,
@@ -43,11 +53,11 @@ pub(super) struct Paging {
     /// The queues that are long enough to be paged, with the binary logarithm of their resident bytes.
     magnitudes: BTreeMap<QueueId, u32>,
     by_magnitude: BTreeSet<(u32, QueueId)>,
-    /// The queues whose files are mostly garbage.
-    sparse: BTreeSet<QueueId>,
+    /// The sum of those queues' resident bytes, each rounded down to a power of two.
+    total_bytes: u64,
+    files: FileTable,
     last_file: u64,
     is_writing: bool,
-    unused: Vec<PageFile>,
     is_holding: bool,
     /// Each outcome with the time at which it must be sent.
     held: VecDeque<(Duration, PendingOutcome)>,
@@ -59,18 +69,31 @@ impl Paging {
     pub(super) fn track(&mut self, id: QueueId, queue: &mut Queue, now_ms: u64) {
         // Messages that wait only for a permit are as good as delivered, and must not expire during a read.
         let bytes = Some(queue.resident_bytes()).filter(|bytes| {
-            *bytes >= self.sizes.backlog_bytes_min && !queue.is_ttl_clock_stopped(now_ms)
+            *bytes >= self.sizes.backlog_bytes_min / SHORTEST_DIVISOR
+                && !queue.is_ttl_clock_stopped(now_ms)
         });
         self.set_magnitude(id, bytes.and_then(u64::checked_ilog2));
-        if !queue.is_paged() {
-            return;
+        for released in queue.take_released_pages() {
+            self.files.release(released);
         }
-        self.unused.extend(queue.take_unused_files());
-        if queue.has_sparse_files(GARBAGE_FILES * self.sizes.file_bytes) {
-            self.sparse.insert(id);
-        } else {
-            self.sparse.remove(&id);
-        }
+    }
+
+    /// Returns one of the longest queues, if it has about `bytes_min` in memory and is worth paging.
+    fn longest(&self, bytes_min: u64) -> Option<QueueId> {
+        let &(magnitude, id) = self.by_magnitude.last()?;
+        let is_worthwhile = magnitude >= self.long_magnitude()
+            || self.total_bytes >= SHORT_TOTAL_FACTOR * self.sizes.backlog_bytes_min;
+        (is_worthwhile && magnitude >= bytes_min.max(1).ilog2()).then_some(id)
+    }
+
+    fn long_magnitude(&self) -> u32 {
+        self.sizes.backlog_bytes_min.max(1).ilog2()
+    }
+
+    /// Returns whether a queue is long, or no other is longer.
+    fn is_among_longest(&self, id: QueueId) -> bool {
+        let both = self.magnitudes.get(&id).zip(self.by_magnitude.last());
+        both.is_some_and(|(own, (longest, _))| *own >= self.long_magnitude().min(*longest))
     }
 
     #[inline]
@@ -82,16 +105,21 @@ impl Paging {
         if before != magnitude {
             if let Some(before) = before {
                 self.by_magnitude.remove(&(before, id));
+                self.total_bytes -= 1 << before;
             }
-            self.by_magnitude.extend(magnitude.map(|now| (now, id)));
+            if let Some(now) = magnitude {
+                self.by_magnitude.insert((now, id));
+                self.total_bytes += 1 << now;
+            }
         }
     }
 
     /// Gives up the files of a queue that is dropped.
     pub(super) fn forget(&mut self, id: QueueId, queue: &Queue) {
         self.set_magnitude(id, None);
-        self.sparse.remove(&id);
-        self.unused.extend(queue.page_files());
+        for released in queue.remaining_pages() {
+            self.files.release(released);
+        }
     }
 
     /// Holds the outcome of a batch if its publisher must slow down, and otherwise returns it.
@@ -101,11 +129,7 @@ impl Paging {
         outcome: PendingOutcome,
         now: Duration,
     ) -> Option<PendingOutcome> {
-        if !self.is_holding
-            || !items
-                .iter()
-                .any(|item| self.magnitudes.contains_key(&item.queue))
-        {
+        if !self.is_holding || !items.iter().any(|item| self.is_among_longest(item.queue)) {
             return Some(outcome);
         }
         self.held.push_back((now + HOLD_TIME_MAX, outcome));
@@ -125,10 +149,10 @@ impl QueueLeader {
             sizes,
             magnitudes: BTreeMap::new(),
             by_magnitude: BTreeSet::new(),
-            sparse: BTreeSet::new(),
+            total_bytes: 0,
+            files: FileTable::default(),
             last_file: 0,
             is_writing: false,
-            unused: Vec::new(),
             is_holding: false,
             held: VecDeque::new(),
         };
@@ -138,7 +162,7 @@ impl QueueLeader {
         }
     }
 
-    /// Sets whether the publishers to long queues must wait for the disk. Returns whether outcomes need
+    /// Sets whether the publishers to the longest queues must wait for the disk. Returns whether outcomes need
     /// no longer wait, which the next [`Self::end_iteration`] sends.
     pub fn hold_publishers(&mut self, is_holding: bool) -> bool {
         self.paging.as_mut().is_some_and(|paging| {
@@ -163,10 +187,17 @@ impl QueueLeader {
     pub fn take_unused_page_files(&mut self) -> Vec<PageFile> {
         match &mut self.paging {
             Some(paging) if !paging.is_writing && !self.reads.is_in_flight() => {
-                std::mem::take(&mut paging.unused)
+                paging.files.take_unused()
             }
             Some(_) | None => Vec::new(),
         }
+    }
+
+    /// Returns the size of each virtual host's page files.
+    pub fn page_file_bytes(&self) -> impl Iterator<Item = (&Arc<str>, u64)> {
+        self.paging
+            .iter()
+            .flat_map(|paging| paging.files.vhost_bytes())
     }
 
     /// Runs `act` on a queue, which may be deleted, and resumes the queue's work.

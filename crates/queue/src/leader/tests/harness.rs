@@ -42,6 +42,8 @@ pub(super) const GETTER: u32 = 99;
 pub(super) struct TestEnv {
     pub(super) settings: QueueSettings,
     pub(super) auto_delete: bool,
+    /// How many of the ids after [`QUEUE`] are queues too.
+    pub(super) other_queues: u64,
     pub(super) log: Vec<Bytes>,
     pub(super) was_leader: bool,
     pub(super) silence_ms: u64,
@@ -109,7 +111,8 @@ impl RecentEntries for TestEnv {
 
 impl LeaderEnv for TestEnv {
     fn definition(&self, queue: QueueId) -> Option<QueueDefinition> {
-        (queue == QUEUE && !self.is_table_stale && !self.is_deleted).then(|| QueueDefinition {
+        let exists = (QUEUE.0..=QUEUE.0 + self.other_queues).contains(&queue.0);
+        (exists && !self.is_table_stale && !self.is_deleted).then(|| QueueDefinition {
             vhost: "/".into(),
             name: "q".into(),
             auto_delete: self.auto_delete,

@@ -2,26 +2,29 @@
 //!
 //! ```text
 //! file    block*
-//! block   value*, end*
-//! value   record, arrival time (8)
-//! end     (4) for each position, where its value ends in the block; a gap has an empty value
+//! block   record*, entry*
+//! entry   for each position: the record's offset in the file (4), its length (4), its arrival time (8)
 //! ```
+//!
+//! A block belongs to one queue. Its entries can refer to the records of earlier blocks, so a record that
+//! several queues share is stored once. The entry of a gap is zero.
 //!
 //! The functions that take a [`PageStorage`] run on a blocking thread.
 
-use crate::queue::WINDOW_OVERHEAD;
+use crate::queue::{RecordBuffer, WINDOW_OVERHEAD};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::ops::Range;
+use warren_model::QueueId;
 use warren_model::metadata::RecordMetadata;
 
 /// The most positions of a block.
 const SPAN_MAX: usize = 512;
 /// A block ends once it has this fraction of a file's size.
 const BLOCKS_PER_FILE: u64 = 16;
-/// Values that are at most this far apart are read together.
+/// Records that are at most this far apart are read together.
 const GAP_BYTES_MAX: u64 = 8 << 10;
-const END_BYTES: usize = size_of::<u32>();
-const TIME_BYTES: usize = size_of::<u64>();
+pub(in crate::queue) const ENTRY_BYTES: usize = size_of::<u128>();
 
 /// A page file of one queue worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,8 +58,7 @@ pub enum PageReadError {
 #[derive(Clone, Copy, Debug)]
 struct BlockLocation {
     file: u64,
-    offset: u64,
-    value_bytes: u32,
+    entries_offset: u32,
     first: u64,
     span: u16,
 }
@@ -68,6 +70,7 @@ pub(crate) struct PageBlock {
     live: [u64; SPAN_MAX / 64],
     live_count: u16,
     written_count: u16,
+    record_bytes: u32,
     body_bytes: u32,
     /// The arrival time of the first message.
     arrived_ms: u64,
@@ -84,6 +87,15 @@ enum Priorities {
 impl PageBlock {
     pub(super) fn file(&self) -> u64 {
         self.location.file
+    }
+
+    /// Returns the effect of dropping the block.
+    pub(super) fn as_released(&self) -> ReleasedPages {
+        ReleasedPages {
+            file: self.file(),
+            bytes: self.used_bytes(),
+            blocks: 1,
+        }
     }
 
     #[inline]
@@ -125,20 +137,21 @@ impl PageBlock {
         }
     }
 
-    /// Returns the bytes of all records that were written.
-    pub(super) fn written_bytes(&self) -> u64 {
-        u64::from(self.location.value_bytes) - u64::from(self.written_count) * TIME_BYTES as u64
-    }
-
     /// Returns the bytes of the live records, as if all had the average size.
     #[inline]
     pub(super) fn live_bytes(&self) -> u64 {
-        self.written_bytes() * u64::from(self.live_count) / u64::from(self.written_count)
+        u64::from(self.record_bytes) * u64::from(self.live_count) / u64::from(self.written_count)
+    }
+
+    /// Returns the bytes of the file that the live records use, with their entries.
+    #[inline]
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.live_bytes() + u64::from(self.live_count) * ENTRY_BYTES as u64
     }
 
     /// Returns the estimated memory of one record that is read.
     pub(super) fn read_cost(&self) -> u64 {
-        self.written_bytes() / u64::from(self.written_count) + WINDOW_OVERHEAD as u64
+        u64::from(self.record_bytes / u32::from(self.written_count)) + WINDOW_OVERHEAD as u64
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
@@ -189,100 +202,220 @@ impl PageBlock {
     }
 }
 
+/// A part of a file that a queue no longer uses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReleasedPages {
+    pub(crate) file: u64,
+    pub(crate) bytes: u64,
+    /// The number of blocks that have become empty.
+    pub(crate) blocks: usize,
+}
+
 /// A complete file and the summaries of its blocks.
 #[derive(Debug)]
 pub(crate) struct WrittenFile {
     pub(crate) file: PageFile,
+    /// The size without the entries of gaps, which a rewrite would not free.
+    pub(crate) used_bytes: u64,
+    pub(crate) parts: Vec<FilePart>,
+}
+
+/// The blocks of one queue in a file. There is at least one.
+#[derive(Debug)]
+pub(crate) struct FilePart {
+    pub(crate) queue: QueueId,
     pub(super) blocks: Vec<PageBlock>,
 }
 
-/// Assembles a file from records with ascending positions.
+impl FilePart {
+    pub(crate) fn positions(&self) -> Range<u64> {
+        self.blocks[0].positions().start..self.blocks[self.blocks.len() - 1].positions().end
+    }
+
+    /// Returns the effect of dropping the part.
+    pub(crate) fn as_released(&self) -> ReleasedPages {
+        ReleasedPages {
+            file: self.blocks[0].file(),
+            bytes: self.blocks.iter().map(PageBlock::used_bytes).sum(),
+            blocks: self.blocks.len(),
+        }
+    }
+}
+
+/// Where a record is, and when it arrived.
+#[derive(Clone, Copy, Default)]
+struct Entry {
+    offset: u32,
+    len: u32,
+    arrived_ms: u64,
+}
+
+impl Entry {
+    fn encode(self) -> [u8; ENTRY_BYTES] {
+        let location = u128::from(self.offset) | u128::from(self.len) << 32;
+        (location | u128::from(self.arrived_ms) << 64).to_le_bytes()
+    }
+
+    fn decode(bytes: [u8; ENTRY_BYTES]) -> Self {
+        let bits = u128::from_le_bytes(bytes);
+        Self {
+            offset: bits as u32,
+            len: (bits >> 32) as u32,
+            arrived_ms: (bits >> 64) as u64,
+        }
+    }
+
+    fn range(self) -> Range<u64> {
+        self.offset.into()..u64::from(self.offset) + u64::from(self.len)
+    }
+}
+
+/// Assembles a file from the records of one queue after another, each with ascending positions.
 pub(crate) struct FileBuilder {
     number: u64,
     block_bytes: u64,
     contents: Vec<u8>,
-    blocks: Vec<PageBlock>,
-    /// The end and the priority of each position of the last block, while it is open.
-    open: Vec<(u32, Option<u8>)>,
+    used_bytes: u64,
+    parts: Vec<FilePart>,
+    /// The entry and the priority of each position of the last block, while it is open.
+    open: Vec<(Entry, Option<u8>)>,
 }
 
 impl FileBuilder {
-    /// Starts a file for about `bytes` of records, where full files have `file_bytes`.
+    /// Starts a file of about `bytes`, where full files have `file_bytes`.
     pub(crate) fn new(number: u64, bytes: u64, file_bytes: u64) -> Self {
         Self {
             number,
             block_bytes: file_bytes / BLOCKS_PER_FILE,
             contents: Vec::with_capacity((bytes + bytes / 16) as usize),
-            blocks: Vec::new(),
+            used_bytes: 0,
+            parts: Vec::new(),
             open: Vec::new(),
         }
     }
 
-    pub(crate) fn push(&mut self, position: u64, record: &[u8], arrived_ms: u64) {
-        let metadata = RecordMetadata::of(record);
-        let has_room = |block: &PageBlock| {
-            position - block.location.first < SPAN_MAX as u64
-                && u64::from(block.location.value_bytes) < self.block_bytes
-        };
-        if !self.blocks.last().is_some_and(has_room) {
-            self.finish_block();
-            self.begin_block(position, metadata.priority, arrived_ms);
+    /// Adds the records of some queues. Those that share their memory share their place in the file.
+    pub(crate) fn push_all<'a>(
+        &mut self,
+        queues: impl ExactSizeIterator<Item = (QueueId, &'a RecordBuffer)>,
+    ) {
+        let (may_share, mut offsets) = (queues.len() > 1, BTreeMap::new());
+        for (queue, records) in queues {
+            for (position, record) in records.iter() {
+                let bytes = record.bytes();
+                self.open_block(queue, position, bytes, record.arrived_ms);
+                let offset = match may_share {
+                    true => *offsets
+                        .entry((bytes.as_ptr(), bytes.len()))
+                        .or_insert_with(|| self.store(bytes)),
+                    false => self.store(bytes),
+                };
+                self.add_entry(position, (offset, bytes), record.arrived_ms);
+            }
         }
-        let Some(block) = self.blocks.last_mut() else {
-            return;
-        };
-        let gap = self.open.last().copied().unwrap_or_default();
-        let n = (position - block.location.first) as usize;
-        self.open.resize(n, gap);
-        self.contents.extend_from_slice(record);
-        self.contents.extend_from_slice(&arrived_ms.to_le_bytes());
-        block.location.value_bytes += (record.len() + TIME_BYTES) as u32;
-        block.location.span = n as u16 + 1;
-        self.open
-            .push((block.location.value_bytes, metadata.priority));
-        let (word, bit) = block.bit_of(position);
-        block.live[word] |= bit;
-        block.live_count += 1;
-        block.written_count += 1;
-        block.body_bytes += metadata.body_bytes;
     }
 
-    fn begin_block(&mut self, first: u64, priority: Option<u8>, arrived_ms: u64) {
-        self.blocks.push(PageBlock {
+    pub(crate) fn push(&mut self, queue: QueueId, position: u64, record: &[u8], arrived_ms: u64) {
+        self.open_block(queue, position, record, arrived_ms);
+        let offset = self.store(record);
+        self.add_entry(position, (offset, record), arrived_ms);
+    }
+
+    fn store(&mut self, record: &[u8]) -> u32 {
+        self.used_bytes += record.len() as u64;
+        self.contents.extend_from_slice(record);
+        (self.contents.len() - record.len()) as u32
+    }
+
+    /// Begins a block, unless the last one has room for the record.
+    fn open_block(&mut self, queue: QueueId, position: u64, record: &[u8], arrived_ms: u64) {
+        let own = self.parts.last().filter(|part| part.queue == queue);
+        let has_room = |block: &PageBlock| {
+            position - block.location.first < SPAN_MAX as u64
+                && u64::from(block.record_bytes) < self.block_bytes
+        };
+        if own.is_some_and(|part| part.blocks.last().is_some_and(has_room)) {
+            return;
+        }
+        self.finish_block();
+        let block = PageBlock {
             location: BlockLocation {
                 file: self.number,
-                offset: self.contents.len() as u64,
-                value_bytes: 0,
-                first,
+                entries_offset: 0,
+                first: position,
                 span: 0,
             },
             live: Default::default(),
             live_count: 0,
             written_count: 0,
+            record_bytes: 0,
             body_bytes: 0,
             arrived_ms,
-            priorities: Priorities::Equal(priority),
-        });
+            priorities: Priorities::Equal(RecordMetadata::of(record).priority),
+        };
+        match self.parts.last_mut().filter(|part| part.queue == queue) {
+            Some(part) => part.blocks.push(block),
+            None => self.parts.push(FilePart {
+                queue,
+                blocks: vec![block],
+            }),
+        }
+    }
+
+    fn add_entry(&mut self, position: u64, (offset, record): (u32, &[u8]), arrived_ms: u64) {
+        let Some(block) = self
+            .parts
+            .last_mut()
+            .and_then(|part| part.blocks.last_mut())
+        else {
+            return;
+        };
+        let (metadata, len) = (RecordMetadata::of(record), record.len() as u32);
+        let n = (position - block.location.first) as usize;
+        self.open.resize(n, (Entry::default(), metadata.priority));
+        let entry = Entry {
+            offset,
+            len,
+            arrived_ms,
+        };
+        self.open.push((entry, metadata.priority));
+        self.used_bytes += ENTRY_BYTES as u64;
+        block.location.span = n as u16 + 1;
+        let (word, bit) = block.bit_of(position);
+        block.live[word] |= bit;
+        block.live_count += 1;
+        block.written_count += 1;
+        block.record_bytes += len;
+        block.body_bytes += metadata.body_bytes;
     }
 
     fn finish_block(&mut self) {
-        if let Some(block) = self.blocks.last_mut()
-            && self.open.windows(2).any(|pair| pair[0].1 != pair[1].1)
-        {
+        let Some(block) = self
+            .parts
+            .last_mut()
+            .and_then(|part| part.blocks.last_mut())
+        else {
+            return;
+        };
+        if self.open.windows(2).any(|pair| pair[0].1 != pair[1].1) {
             block.priorities = Priorities::Mixed(self.open.iter().map(|entry| entry.1).collect());
         }
-        let ends = self.open.drain(..).flat_map(|(end, _)| end.to_le_bytes());
-        self.contents.extend(ends);
+        block.location.entries_offset = self.contents.len() as u32;
+        let entries = self.open.drain(..).flat_map(|(entry, _)| entry.encode());
+        self.contents.extend(entries);
     }
 
     pub(crate) fn finish(mut self) -> (Bytes, WrittenFile) {
         self.finish_block();
-        let file = PageFile {
-            number: self.number,
-            bytes: self.contents.len() as u64,
+        let written = WrittenFile {
+            file: PageFile {
+                number: self.number,
+                bytes: self.contents.len() as u64,
+            },
+            used_bytes: self.used_bytes,
+            parts: self.parts,
         };
-        let blocks = self.blocks;
-        (self.contents.into(), WrittenFile { file, blocks })
+        (self.contents.into(), written)
     }
 }
 
@@ -297,10 +430,6 @@ pub(crate) struct BlockRead {
 pub(crate) type PagedRecord<'a> = Result<(&'a [u8], u64), PageReadError>;
 
 impl BlockRead {
-    pub(crate) fn file(&self) -> u64 {
-        self.location.file
-    }
-
     pub(super) fn push(&mut self, position: u64) {
         self.positions.push(position);
     }
@@ -313,62 +442,66 @@ impl BlockRead {
     ) {
         self.positions.sort_unstable();
         self.positions.dedup();
-        match self.locate_values(storage) {
-            Ok(values) => {
-                for near in
-                    values.chunk_by(|a, b| b.1.start.saturating_sub(a.1.end) <= GAP_BYTES_MAX)
-                {
-                    self.read_values(near, storage, each);
-                }
-            }
-            Err(error) => self.positions.iter().for_each(|at| each(*at, Err(error))),
+        let mut entries = match self.read_entries(storage) {
+            Ok(entries) => entries,
+            Err(error) => return self.positions.iter().for_each(|at| each(*at, Err(error))),
+        };
+        // The records that another queue has stored precede the block's own.
+        entries.sort_by_key(|(_, entry)| entry.offset);
+        let is_near = |a: Entry, b: Entry| b.range().start <= a.range().end + GAP_BYTES_MAX;
+        let mut records = Vec::with_capacity(entries.len());
+        for near in entries.chunk_by(|a, b| is_near(a.1, b.1)) {
+            self.read_records(near, storage, &mut records);
+        }
+        records.sort_by_key(|(position, ..)| *position);
+        for (position, arrived_ms, record) in &records {
+            let record = record.as_deref().map_err(|error| *error);
+            each(*position, record.map(|record| (record, *arrived_ms)));
         }
     }
 
-    /// Returns each position with the range of its value in the file.
-    fn locate_values(
+    fn read_entries(
         &self,
         storage: &mut impl PageStorage,
-    ) -> Result<Vec<(u64, Range<u64>)>, PageReadError> {
-        let BlockLocation { offset, first, .. } = self.location;
-        let start = offset + u64::from(self.location.value_bytes);
-        let len = u64::from(self.location.span) * END_BYTES as u64;
-        let table = storage.read(self.file(), start..start + len)?;
-        let (ends, _) = table.as_chunks::<END_BYTES>();
-        let end_of = |n: usize| Some(offset + u64::from(u32::from_le_bytes(*ends.get(n)?)));
-        let locate = |position: &u64| {
-            let n = (position - first) as usize;
-            let value = n.checked_sub(1).map_or(Some(offset), end_of)?..end_of(n)?;
-            Some((*position, value))
+    ) -> Result<Vec<(u64, Entry)>, PageReadError> {
+        let (Some(&first), Some(&last)) = (self.positions.first(), self.positions.last()) else {
+            return Ok(Vec::new());
         };
-        let values: Option<_> = self.positions.iter().map(locate).collect();
-        values.ok_or(PageReadError::Lost)
+        let offset_of = |position: u64| {
+            let skipped = (position - self.location.first) * ENTRY_BYTES as u64;
+            u64::from(self.location.entries_offset) + skipped
+        };
+        let table = storage.read(self.location.file, offset_of(first)..offset_of(last + 1))?;
+        let (encoded, _) = table.as_chunks::<ENTRY_BYTES>();
+        let decode = |at: &u64| Some((*at, Entry::decode(*encoded.get((at - first) as usize)?)));
+        let entries: Option<_> = self.positions.iter().map(decode).collect();
+        entries.ok_or(PageReadError::Lost)
     }
 
-    fn read_values(
+    /// Appends the position, the arrival time and the record of each entry to `records`.
+    fn read_records(
         &self,
-        values: &[(u64, Range<u64>)],
+        entries: &[(u64, Entry)],
         storage: &mut impl PageStorage,
-        each: &mut impl FnMut(u64, PagedRecord<'_>),
+        records: &mut Vec<(u64, u64, Result<Bytes, PageReadError>)>,
     ) {
-        let (Some((_, first)), Some((_, last))) = (values.first(), values.last()) else {
+        let (Some((_, first)), Some((_, last))) = (entries.first(), entries.last()) else {
             return;
         };
-        let read = storage.read(self.file(), first.start..last.end);
-        if read == Err(PageReadError::Lost) && values.len() > 1 {
+        let read = storage.read(self.location.file, first.range().start..last.range().end);
+        if read == Err(PageReadError::Lost) && entries.len() > 1 {
             // Damage must cost only the messages that it overlaps.
-            let (front, back) = values.split_at(values.len() / 2);
-            self.read_values(front, storage, each);
-            return self.read_values(back, storage, each);
+            let (front, back) = entries.split_at(entries.len() / 2);
+            self.read_records(front, storage, records);
+            return self.read_records(back, storage, records);
         }
-        for (position, range) in values {
-            let within = (range.start - first.start) as usize..(range.end - first.start) as usize;
+        records.extend(entries.iter().map(|(position, entry)| {
+            let start = (entry.offset - first.offset) as usize;
             let record = read.as_ref().map_err(|error| *error).and_then(|bytes| {
-                let value = bytes.get(within).and_then(<[u8]>::split_last_chunk);
-                let (record, time) = value.ok_or(PageReadError::Lost)?;
-                Ok((record, u64::from_le_bytes(*time)))
+                let record = bytes.get(start..start + entry.len as usize);
+                Ok(bytes.slice_ref(record.ok_or(PageReadError::Lost)?))
             });
-            each(*position, record);
-        }
+            (*position, entry.arrived_ms, record)
+        }));
     }
 }

@@ -3,32 +3,21 @@
 //! Cost: about 200 bytes for each block, and two more for each message of a block with several
 //! priorities. A lookup or a removal takes O(log blocks).
 
-use super::file::{BlockRead, PageBlock, PageFile, WrittenFile};
+use super::file::{BlockRead, PageBlock, ReleasedPages};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use warren_model::metadata::RecordMetadata;
 
-/// The blocks and files of one queue.
+/// The blocks of one queue.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct PageIndex {
     /// The blocks that have live records, by the position after their last one.
     blocks: BTreeMap<u64, PageBlock>,
-    files: BTreeMap<u64, FileUse>,
-    unused: Vec<PageFile>,
-    /// The sums of the files' fields.
+    /// The releases that the leader has yet to take.
+    released: Vec<ReleasedPages>,
+    /// The sums over the blocks.
     live_bytes: u64,
-    garbage_bytes: u64,
     memory_bytes: u64,
-}
-
-#[derive(Debug)]
-struct FileUse {
-    file: PageFile,
-    positions: Range<u64>,
-    blocks: usize,
-    live_bytes: u64,
-    /// The bytes that a rewrite would free, or `None` if the file cannot be rewritten.
-    garbage_bytes: Option<u64>,
 }
 
 impl PageIndex {
@@ -41,34 +30,24 @@ impl PageIndex {
         self.live_bytes
     }
 
-    pub(super) fn garbage_bytes(&self) -> u64 {
-        self.garbage_bytes
-    }
-
     /// Returns the memory of the index.
     pub(in crate::queue) fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
 
-    /// Adds a file whose positions the index does not cover.
-    pub(super) fn add(&mut self, WrittenFile { file, mut blocks }: WrittenFile) {
-        let written_bytes: u64 = blocks.iter().map(PageBlock::written_bytes).sum();
-        blocks.retain(|block| !block.is_empty());
-        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
-            return self.unused.push(file);
-        };
-        let live_bytes = blocks.iter().map(PageBlock::live_bytes).sum();
-        let usage = FileUse {
-            file,
-            positions: first.positions().start..last.positions().end,
-            blocks: blocks.len(),
-            live_bytes,
-            garbage_bytes: Some(written_bytes - live_bytes),
-        };
-        self.files.insert(file.number, usage);
-        self.live_bytes += live_bytes;
-        self.garbage_bytes += written_bytes - live_bytes;
-        for block in blocks {
+    /// Adds a block that was just written, of which only the positions that pass `is_live` are live. It
+    /// replaces their earlier copies.
+    pub(super) fn add(&mut self, mut block: PageBlock, mut is_live: impl FnMut(u64) -> bool) {
+        let written_bytes = block.used_bytes();
+        block.retain(|position| is_live(position) || self.contains(position));
+        self.remove(block.positions());
+        self.release(
+            block.file(),
+            written_bytes - block.used_bytes(),
+            block.is_empty(),
+        );
+        if !block.is_empty() {
+            self.live_bytes += block.live_bytes();
             self.memory_bytes += block.memory_bytes();
             self.blocks.insert(block.positions().end, block);
         }
@@ -81,50 +60,44 @@ impl PageIndex {
             && let Some((&end, block)) = self.blocks.range_mut(run.start + 1..).next()
             && block.positions().start < run.end
         {
-            let before = block.live_bytes();
+            let (live_bytes, used_bytes) = (block.live_bytes(), block.used_bytes());
             block.remove(&run);
-            let (number, freed) = (block.file(), before - block.live_bytes());
-            let is_empty = block.is_empty();
+            self.live_bytes -= live_bytes - block.live_bytes();
+            let (file, freed, is_empty) = (
+                block.file(),
+                used_bytes - block.used_bytes(),
+                block.is_empty(),
+            );
             if is_empty {
                 self.memory_bytes -= block.memory_bytes();
                 self.blocks.remove(&end);
             }
-            self.count_garbage(number, freed, is_empty);
+            self.release(file, freed, is_empty);
             run.start = end;
         }
     }
 
-    fn count_garbage(&mut self, number: u64, bytes: u64, ends_block: bool) {
-        let Some(usage) = self.files.get_mut(&number) else {
-            return;
-        };
-        self.live_bytes -= bytes;
-        usage.live_bytes -= bytes;
-        if let Some(garbage_bytes) = &mut usage.garbage_bytes {
-            *garbage_bytes += bytes;
-            self.garbage_bytes += bytes;
-        }
-        usage.blocks -= usize::from(ends_block);
-        if usage.blocks == 0 {
-            self.unused.push(usage.file);
-            self.ignore_garbage(number);
-            self.files.remove(&number);
+    #[inline]
+    fn release(&mut self, file: u64, bytes: u64, ends_block: bool) {
+        let blocks = usize::from(ends_block);
+        match self.released.last_mut().filter(|last| last.file == file) {
+            Some(last) => (last.bytes, last.blocks) = (last.bytes + bytes, last.blocks + blocks),
+            None => self.released.push(ReleasedPages {
+                file,
+                bytes,
+                blocks,
+            }),
         }
     }
 
-    pub(super) fn ignore_garbage(&mut self, number: u64) {
-        let usage = self.files.get_mut(&number);
-        let garbage_bytes = usage.and_then(|usage| usage.garbage_bytes.take());
-        self.garbage_bytes -= garbage_bytes.unwrap_or(0);
+    pub(super) fn take_released(&mut self) -> Vec<ReleasedPages> {
+        std::mem::take(&mut self.released)
     }
 
-    pub(super) fn take_unused(&mut self) -> Vec<PageFile> {
-        std::mem::take(&mut self.unused)
-    }
-
-    pub(super) fn files(&self) -> impl Iterator<Item = PageFile> {
-        let used = self.files.values().map(|usage| usage.file);
-        used.chain(self.unused.iter().copied())
+    /// Returns the releases that remain if the index is dropped.
+    pub(super) fn as_released(&self) -> impl Iterator<Item = ReleasedPages> {
+        let live = self.blocks.values().map(PageBlock::as_released);
+        self.released.iter().copied().chain(live)
     }
 
     #[inline]
@@ -177,16 +150,9 @@ impl PageIndex {
         (reads.into_values().collect(), bytes)
     }
 
-    /// Returns the reads for all live records of the file with the largest share of garbage, and their
-    /// estimated size.
-    pub(super) fn sparsest_file(&self) -> Option<(Vec<BlockRead>, u64)> {
-        let ranked = self.files.values().filter_map(|usage| {
-            let ratio = usage.garbage_bytes? * 1024 / usage.live_bytes.max(1);
-            Some((ratio, usage))
-        });
-        let (_, usage) = ranked.max_by_key(|(ratio, _)| *ratio)?;
-        let ends = usage.positions.start + 1..=usage.positions.end;
-        let reads = self.blocks.range(ends).map(|(_, block)| block.full_read());
-        Some((reads.collect(), usage.live_bytes))
+    /// Returns the reads for all live records of the blocks within `positions`.
+    pub(super) fn full_reads(&self, positions: &Range<u64>) -> Vec<BlockRead> {
+        let blocks = self.blocks.range(positions.start + 1..=positions.end);
+        blocks.map(|(_, block)| block.full_read()).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Moves the records of an unreplicated queue to page files, when its node is short of memory.
 //!
-//! A write takes the oldest *resident* records, which exist only in memory. They stay there until the
+//! A write takes the [oldest](super::records::oldest) *resident* records, which exist only in memory. They stay there until the
 //! file is complete. From then on the queue treats them as a replicated queue treats its backlog: it
 //! [reads them back](super::records::lookup) in windows, which are a cache, and takes estimates from an
 //! [index](index). Order, priorities and limits need no record, so paging does not affect them.
@@ -12,8 +12,8 @@ mod index;
 
 pub(super) use index::PageIndex;
 
-use super::{Queue, RecordBuffer};
-use file::{BlockRead, PageFile, WrittenFile};
+use super::Queue;
+use file::{BlockRead, FilePart, ReleasedPages};
 use std::ops::Range;
 use warren_model::metadata::RecordMetadata;
 
@@ -34,57 +34,39 @@ impl Queue {
         self.records.bytes_in_chunks()
     }
 
-    /// Returns the oldest resident records, until they reach `bytes_max`.
-    pub(crate) fn oldest_resident(&self, bytes_max: u64) -> RecordBuffer {
-        self.records.share_oldest(bytes_max)
-    }
-
-    /// Whether more than half of the queue's page files is garbage, beyond `tolerated_bytes`.
-    pub(crate) fn has_sparse_files(&self, tolerated_bytes: u64) -> bool {
+    /// Returns the reads for the live records of one file, in which the queue has `positions`.
+    pub(crate) fn full_page_reads(&self, positions: &Range<u64>) -> Vec<BlockRead> {
         let pages = self.pages.as_ref();
-        pages.is_some_and(|pages| pages.garbage_bytes() > pages.bytes() + tolerated_bytes)
-    }
-
-    /// Returns the live records of the page file with the most garbage, and their estimated size.
-    pub(crate) fn sparsest_file(&self) -> Option<(Vec<BlockRead>, u64)> {
-        self.pages.as_ref()?.sparsest_file()
-    }
-
-    /// Stops counting the garbage of a page file that cannot be rewritten.
-    pub(crate) fn keep_file(&mut self, number: u64) {
-        if let Some(pages) = &mut self.pages {
-            pages.ignore_garbage(number);
-        }
+        pages.map_or_else(Vec::new, |pages| pages.full_reads(positions))
     }
 
     /// Replaces the records in memory, or in an earlier file, by those of `written`. Messages that were
     /// removed during the write are garbage in it.
-    pub(crate) fn add_page_file(&mut self, mut written: WrittenFile) {
+    pub(crate) fn add_pages(&mut self, written: FilePart) {
         let pages = self.pages.get_or_insert_default();
-        for block in &mut written.blocks {
-            block.retain(|position| self.records.contains(position) || pages.contains(position));
-            self.records.release_run(block.positions());
-            pages.remove(block.positions());
+        for block in written.blocks {
+            let positions = block.positions();
+            pages.add(block, |position| self.records.contains(position));
+            self.records.release_run(positions);
         }
-        pages.add(written);
     }
 
-    /// Returns the page files that have become unused since the last call.
+    /// Returns the parts of page files that the queue has released since the last call.
     #[inline]
-    pub(crate) fn take_unused_files(&mut self) -> Vec<PageFile> {
+    pub(crate) fn take_released_pages(&mut self) -> Vec<ReleasedPages> {
         let Some(pages) = &mut self.pages else {
             return Vec::new();
         };
-        let unused = pages.take_unused();
+        let released = pages.take_released();
         if pages.is_empty() {
             (self.pages, self.reading) = (None, None);
         }
-        unused
+        released
     }
 
-    /// Returns all page files that the queue has not given up.
-    pub(crate) fn page_files(&self) -> impl Iterator<Item = PageFile> {
-        self.pages.iter().flat_map(|pages| pages.files())
+    /// Returns the parts of page files that dropping the queue releases.
+    pub(crate) fn remaining_pages(&self) -> impl Iterator<Item = ReleasedPages> {
+        self.pages.iter().flat_map(|pages| pages.as_released())
     }
 
     /// Returns the reads for the records that work is waiting for, those for the records that it will

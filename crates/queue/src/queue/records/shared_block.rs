@@ -1,7 +1,8 @@
 //! Counts a block once, however many queues of a leader keep records in it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use warren_model::QueueId;
 
 /// The total size of a leader's shared blocks. It is atomic only so that the leader is `Send`.
 #[derive(Debug, Default)]
@@ -18,6 +19,7 @@ impl SharedBlocks {
         Arc::new(SharedBlock {
             total: self.0.clone(),
             bytes: len as u64,
+            holders: OnceLock::new(),
         })
     }
 }
@@ -27,6 +29,26 @@ impl SharedBlocks {
 pub(crate) struct SharedBlock {
     total: Arc<AtomicU64>,
     bytes: u64,
+    holders: OnceLock<Box<[BlockHolder]>>,
+}
+
+/// A queue that has received records in a shared block. It may have released them since.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BlockHolder {
+    pub(crate) queue: QueueId,
+    /// The position of its first record in the block.
+    pub(crate) first: u64,
+}
+
+impl SharedBlock {
+    /// Records the queues that have received the block, which only paging needs.
+    pub(crate) fn set_holders(&self, holders: Vec<BlockHolder>) {
+        self.holders.get_or_init(|| holders.into());
+    }
+
+    pub(super) fn holders(&self) -> &[BlockHolder] {
+        self.holders.get().map_or(&[], |holders| holders)
+    }
 }
 
 impl Drop for SharedBlock {
