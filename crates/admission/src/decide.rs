@@ -1,6 +1,6 @@
 //! The rule for each kind of writer.
 
-use crate::{BlockedShards, ClusterResources, MemoryLevel};
+use crate::{BlockedShards, ClusterResources, MemoryLevel, Resource};
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, ShardId};
 
@@ -8,28 +8,59 @@ use warren_model::{NodeId, ShardId};
 /// space that is left when a disk becomes exhausted.
 const DISK_ALARM_WINDOW_BYTES: usize = 256 << 10;
 
-/// The origin of a write. A `vhost` is the one whose `max-bytes` applies, and is `None` if none does.
+/// The virtual host for which a write is made.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Account<'a> {
+    /// The write waits whenever this virtual host is blocked.
+    Vhost(&'a str),
+    /// Like `Vhost`, but the write may exceed `max-bytes`. A publish may also enter a disk's reserve.
+    BeyondLimit(&'a str),
+    /// The write waits only for the shortages that block all virtual hosts.
+    Nobody,
+}
+
+impl<'a> Account<'a> {
+    /// Returns the account of `vhost`, to which `max-bytes` applies if it `is_limited`.
+    pub fn new(vhost: &'a str, is_limited: bool) -> Self {
+        match is_limited {
+            true => Self::Vhost(vhost),
+            false => Self::BeyondLimit(vhost),
+        }
+    }
+
+    fn name(self) -> Option<&'a str> {
+        match self {
+            Self::Vhost(vhost) | Self::BeyondLimit(vhost) => Some(vhost),
+            Self::Nobody => None,
+        }
+    }
+}
+
+/// The origin of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Writer<'a> {
     /// A publish of a client or a link in any protocol, or a will. It `has_begun` if a part of it was received
     /// earlier. A link `drains` a node if each of its publishes takes a message out of that node's memory.
     Publish {
-        vhost: Option<&'a str>,
+        vhost: Account<'a>,
         has_begun: bool,
         drains: Option<NodeId>,
     },
     /// An import or a restore. It is a publish that must not [wait again](Self::Forward) once it has started.
-    Load { vhost: Option<&'a str> },
+    Load { vhost: Account<'a> },
     /// A dead letter, a moved message or an MQTT session's record, on its way to a shard. Consumers may need
     /// these to end an alarm, so they stop only at an exhausted disk.
     Forward { in_flight_bytes: usize },
     /// A dead letter for a queue in memory.
-    DeadLetter { is_from_memory: bool },
+    DeadLetter {
+        vhost: Account<'a>,
+        is_from_memory: bool,
+    },
     /// A replay of a history. A small one counts as taking neither disk space nor memory, so that the
     /// consumers that would end an alarm can still bind.
     Replay {
-        vhost: Option<&'a str>,
+        vhost: Account<'a>,
         takes_disk: bool,
         takes_memory: bool,
     },
@@ -44,9 +75,9 @@ pub enum Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// A new publish into a virtual host that is within its limit.
+    /// A new publish into a virtual host that is within its limit, and holds little.
     pub const ANY_PUBLISH: Self = Self::Publish {
-        vhost: None,
+        vhost: Account::Nobody,
         has_begun: false,
         drains: None,
     };
@@ -56,23 +87,36 @@ impl<'a> Writer<'a> {
     /// Returns a publish into `vhost` that has no exemption.
     pub fn publish(vhost: &'a str) -> Self {
         Self::Publish {
-            vhost: Some(vhost),
+            vhost: Account::Vhost(vhost),
             has_begun: false,
             drains: None,
         }
     }
 
-    fn vhost(self) -> Option<&'a str> {
+    fn account(self) -> Account<'a> {
         match self {
-            Self::Publish { vhost, .. } | Self::Load { vhost } | Self::Replay { vhost, .. } => {
-                vhost
+            Self::Publish { vhost, .. }
+            | Self::Load { vhost }
+            | Self::Replay { vhost, .. }
+            | Self::DeadLetter { vhost, .. } => vhost,
+            Self::Trace { vhost } => Account::Vhost(vhost),
+            Self::Forward { .. } | Self::StreamGrowth | Self::Backup | Self::Declare => {
+                Account::Nobody
             }
-            Self::Trace { vhost } => Some(vhost),
+        }
+    }
+
+    /// Returns whether a large holder's write stays out of the reserve of a disk.
+    fn leaves_disk_reserve(self) -> bool {
+        match self {
+            Self::Publish { vhost, .. } => matches!(vhost, Account::Vhost(_)),
+            Self::Load { .. } | Self::Trace { .. } => true,
+            Self::Replay { takes_disk, .. } => takes_disk,
             Self::Forward { .. }
             | Self::DeadLetter { .. }
             | Self::StreamGrowth
             | Self::Backup
-            | Self::Declare => None,
+            | Self::Declare => false,
         }
     }
 }
@@ -83,9 +127,9 @@ pub type Verdict = Result<(), Reason>;
 /// Why a write may not proceed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
-    /// Its virtual host has reached `max-bytes`.
-    Vhost,
-    /// A node has a memory alarm.
+    /// Its virtual host stores too much, although there is no alarm.
+    Vhost(Excess),
+    /// A node has a memory alarm, which applies to all virtual hosts or to its large holders.
     Memory,
     /// The only alarms are [buffer alarms](MemoryLevel::Buffers), which a publish that has begun passes.
     Buffers,
@@ -95,6 +139,15 @@ pub enum Reason {
     Shard(ShardId),
     /// The routing table may grow only by an allowance.
     Table(TableShortage),
+}
+
+/// In which respect a virtual host stores too much.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Excess {
+    /// It has reached `max-bytes`.
+    MaxBytes,
+    /// It holds a large share of disks that have only their reserve left.
+    DiskShare,
 }
 
 /// How badly the cluster lacks the disk space for its routing table.
@@ -113,7 +166,10 @@ impl Reason {
     /// Returns the text that a blocked client gets.
     pub fn text(self) -> &'static str {
         match self {
-            Self::Vhost => "the virtual host has reached its max-bytes limit",
+            Self::Vhost(Excess::MaxBytes) => "the virtual host has reached its max-bytes limit",
+            Self::Vhost(Excess::DiskShare) => {
+                "low on disk, of which the virtual host holds a large share"
+            }
             Self::Memory | Self::Buffers => "low on memory",
             Self::Disk | Self::Shard(_) | Self::Table(_) => "low on disk",
         }
@@ -130,29 +186,43 @@ impl ClusterResources {
     where
         L: IntoIterator<Item = QueueLocation>,
     {
-        let is_over_limit = writer
-            .vhost()
-            .is_some_and(|vhost| self.blocked_vhosts.contains(vhost));
-        unless(is_over_limit, Reason::Vhost)?;
-        let lacks_memory = self.blocking.memory != MemoryLevel::Free;
+        let account = writer.account();
+        let is_over_limit =
+            matches!(account, Account::Vhost(vhost) if self.blocked_vhosts.contains(vhost));
+        unless(is_over_limit, Reason::Vhost(Excess::MaxBytes))?;
+        let mut memory = self.blocking.memory_for_all;
+        for block in (account.name().into_iter()).flat_map(|vhost| self.share_blocks_of(vhost)) {
+            match block.resource {
+                Resource::Memory => memory = memory.max(self.nodes[&block.node].memory),
+                Resource::Disk => {
+                    unless(
+                        writer.leaves_disk_reserve(),
+                        Reason::Vhost(Excess::DiskShare),
+                    )?;
+                }
+            }
+        }
+        let lacks_memory = memory != MemoryLevel::Free;
         let lacks_disk = self.blocking.shards != BlockedShards::None;
         match writer {
             Writer::Publish {
                 has_begun, drains, ..
-            } => self.decide_publish(has_begun, drains, to),
+            } => self.decide_publish(memory, has_begun, drains, to),
             Writer::Load { .. } => {
                 let to = Vec::from_iter(to());
-                self.decide_publish(false, None, || to.iter().copied())?;
+                self.decide_publish(memory, false, None, || to.iter().copied())?;
                 self.decide_forward(0, to)
             }
             Writer::Forward { in_flight_bytes } => self.decide_forward(in_flight_bytes, to()),
             // Messages that may have caused this node's alarm must be able to reach a consumer.
             Writer::DeadLetter {
                 is_from_memory: true,
+                ..
             } if self.lacks_memory(self.me) => Ok(()),
-            Writer::DeadLetter { .. } => {
-                unless(self.count_without_memory(to()) > 0, Reason::Memory)
-            }
+            Writer::DeadLetter { .. } => unless(
+                lacks_memory && self.count_without_memory(to()) > 0,
+                Reason::Memory,
+            ),
             Writer::Replay {
                 takes_disk,
                 takes_memory,
@@ -174,6 +244,7 @@ impl ClusterResources {
 
     fn decide_publish<L>(
         &self,
+        memory: MemoryLevel,
         has_begun: bool,
         drains: Option<NodeId>,
         to: impl FnOnce() -> L,
@@ -181,7 +252,7 @@ impl ClusterResources {
     where
         L: IntoIterator<Item = QueueLocation>,
     {
-        let reason = match (self.blocking.memory, &self.blocking.shards) {
+        let reason = match (memory, &self.blocking.shards) {
             (MemoryLevel::Free, BlockedShards::None) => return Ok(()),
             (MemoryLevel::Free, BlockedShards::All) => return Err(Reason::Disk),
             (MemoryLevel::Free, BlockedShards::Some(blocked)) => {

@@ -7,9 +7,11 @@
 //! | module | job |
 //! |---|---|
 //! | `node` | one node's resources |
+//! | `shares` | the virtual hosts that hold a large share of a node's memory or disk |
 //! | `majorities` | the shards that a set of full disks blocks |
 //! | `cluster` | the resources of all nodes, and the effects that follow from them |
 //! | `decide` | the rule for each writer |
+//! | `rate` | the publish rates of a virtual host, for which a publish also waits |
 //!
 //! Cost: a change takes a few passes over the shards. A decision takes at most one over its destinations.
 
@@ -17,8 +19,12 @@ mod cluster;
 mod decide;
 mod majorities;
 mod node;
+mod rate;
+mod shares;
 
-pub use cluster::{Blocking, ClusterResources};
-pub use decide::{Reason, TableShortage, Verdict, Writer};
+pub use cluster::{Blocking, ClusterResources, Resource, ShareBlock};
+pub use decide::{Account, Excess, Reason, TableShortage, Verdict, Writer};
 pub use majorities::BlockedShards;
 pub use node::{DiskRoom, MemoryLevel, NodeResources};
+pub use rate::{Cost, PublishRate, REPORT_INTERVAL, RateQuota, UsageReport};
+pub use shares::{ConsumerMemory, DiskHeadroom, Holders, Holdings, MemoryShortage, Shares};

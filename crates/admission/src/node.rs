@@ -1,5 +1,6 @@
 //! The resources of one node.
 
+use crate::Holders;
 use warren_model::ShardId;
 
 /// The state of a node's memory alarm.
@@ -35,6 +36,12 @@ pub struct NodeResources {
     /// Whether the watermark leaves messages no memory at all, as when an operator stops all publishers.
     /// A node knows this only of itself.
     pub is_memory_forced: bool,
+    /// The virtual hosts to which the memory alarm applies. Without any, it applies to all.
+    pub memory_holders: Holders,
+    /// Whether the disk is within the reserve that its large holders leave to other virtual hosts.
+    pub is_within_reserve: bool,
+    /// Those holders.
+    pub disk_holders: Holders,
     /// Whether the disk is within the margin that streams leave to queues.
     pub is_short_for_streams: bool,
     /// Whether the disk alarm is raised.

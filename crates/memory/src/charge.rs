@@ -1,6 +1,6 @@
 //! [`Charge`], through which an owner of memory keeps it counted.
 
-use crate::{Ledger, Pool};
+use crate::{Ledger, Owner, Pool};
 use std::sync::Arc;
 
 /// One owner's part of a pool. Dropping it releases that part.
@@ -9,6 +9,7 @@ pub struct Charge {
     ledger: Arc<Ledger>,
     pool: Pool,
     bytes: u64,
+    owner: Option<Arc<Owner>>,
 }
 
 impl Ledger {
@@ -18,6 +19,7 @@ impl Ledger {
             ledger: self.clone(),
             pool,
             bytes: 0,
+            owner: None,
         }
     }
 }
@@ -33,11 +35,28 @@ impl Charge {
         &self.ledger
     }
 
+    /// Makes the charge count for a virtual host too.
+    pub fn assign(&mut self, owner: &Arc<Owner>) {
+        owner.record(self.pool, 0, self.bytes);
+        if let Some(former) = self.owner.replace(owner.clone()) {
+            former.record(self.pool, self.bytes, 0);
+        }
+    }
+
+    /// Returns the virtual host to which the charge was assigned.
+    pub fn owner(&self) -> Option<&Owner> {
+        self.owner.as_deref()
+    }
+
     /// Replaces the size, even beyond the pool's limit.
     #[inline]
     pub fn set(&mut self, bytes: u64) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before != bytes {
+            // The owner comes first, because an alarm that this change raises reads it.
+            if let Some(owner) = &self.owner {
+                owner.record(self.pool, before, bytes);
+            }
             self.ledger.record(self.pool, before, bytes);
         }
     }

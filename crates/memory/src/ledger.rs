@@ -3,9 +3,10 @@
 //! Cost: a change is two atomic additions and a few loads.
 
 use crate::pools::{Kind, POOLS, low_mark};
-use crate::{Amount, Pool};
+use crate::{Amount, Owner, Pool};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -28,6 +29,10 @@ pub struct Ledger {
     /// Keeps concurrent reservations from counting on the same room.
     pub(crate) admission: Mutex<()>,
     alarm: AtomicU8,
+    /// The value of [`Self::message_bytes`] at which the observer reviews the alarm again, or 0.
+    review_at: AtomicU64,
+    is_shared: AtomicBool,
+    pub(crate) owners: Mutex<BTreeMap<Arc<str>, Arc<Owner>>>,
     observer: OnceLock<Weak<dyn Observer>>,
 }
 
@@ -89,6 +94,16 @@ impl Ledger {
     /// Adapts all limits to the memory that the process may now use.
     pub fn set_available(&self, bytes: u64) {
         self.configure(|_| self.available.store(bytes, SeqCst));
+    }
+
+    /// Returns whether several virtual hosts share the node, so that some may continue during an alarm.
+    pub fn is_shared(&self) -> bool {
+        self.is_shared.load(SeqCst)
+    }
+
+    /// Sets [`Self::is_shared`].
+    pub fn set_shared(&self, is_shared: bool) {
+        self.is_shared.store(is_shared, SeqCst);
     }
 
     /// Returns the watermark by which the pools are sized.
@@ -164,7 +179,19 @@ impl Ledger {
     pub fn update_alarm(&self) -> MemoryAlarm {
         let due = self.due_alarm();
         self.alarm.store(due as u8, SeqCst);
+        self.review_at.store(0, SeqCst);
         due
+    }
+
+    /// Makes the alarm outdated once messages have grown by `bytes`, unless it is updated earlier.
+    pub fn review_alarm_after(&self, bytes: u64) {
+        (self.review_at).store(self.message_bytes() + bytes.max(1), SeqCst);
+    }
+
+    fn is_alarm_outdated(&self) -> bool {
+        let review_at = self.review_at.load(SeqCst);
+        self.due_alarm() as u8 != self.alarm.load(SeqCst)
+            || (review_at > 0 && self.message_bytes() >= review_at)
     }
 
     fn due_alarm(&self) -> MemoryAlarm {
@@ -194,7 +221,7 @@ impl Ledger {
         }
         // Other threads change the totals meanwhile, so check again after each update.
         while affects_alarm
-            && self.due_alarm() as u8 != self.alarm.load(SeqCst)
+            && self.is_alarm_outdated()
             && let Some(observer) = observer()
         {
             observer.alarm_is_outdated();

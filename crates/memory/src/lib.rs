@@ -4,6 +4,7 @@
 mod amount;
 mod charge;
 mod ledger;
+mod owner;
 pub mod pools;
 #[cfg(test)]
 mod tests;
@@ -11,4 +12,5 @@ mod tests;
 pub use amount::Amount;
 pub use charge::{Charge, round_down};
 pub use ledger::{Ledger, MemoryAlarm, Observer, PoolUsage};
+pub use owner::Owner;
 pub use pools::{Pool, low_mark};

@@ -7,6 +7,8 @@
 //! The memory above the ceiling is for the program's code, for short peaks, and for these exceptions,
 //! which prevent deadlocks:
 //! - A pool always gets its [minimum](Ledger::bounds), and may pass its limit by one message.
+//! - During an alarm, the virtual hosts that hold little get a [reserve](Ledger::reserve_min).
+//! - A queue's first consumer is always admitted.
 //! - Links may take [allowances](Ledger::link_allowance) for large messages, and up to 1 MiB each.
 //! - Each connection keeps its socket buffers and its smallest publish and delivery windows.
 //! - One disk read at a time proceeds without room in [`Pool::Caches`].
@@ -83,6 +85,8 @@ pools! {
     StreamFilters, "stream_filters", Limited;
     /// Deduplication and last-value keys.
     Keys, "keys", Limited;
+    /// The state of the clients' consumers, here and at their queues' leaders.
+    Consumers, "consumers", Limited;
     /// Blocked AMQP 1.0 publishes that were read in order to reach the frames behind them.
     BlockedPublishes, "blocked_publishes", Limited;
     /// Messages that wait for the in-memory queues of unreachable nodes.
@@ -116,6 +120,7 @@ impl Ledger {
         let encoded_message = (self.message_max / 2 * 3).clamp(4 * MIB, 128 * MIB);
         let exactly = |bytes: usize| (bytes as u64, bytes as u64);
         let (minimum, maximum) = match pool {
+            Pool::Queues if self.is_shared() => (0, ceiling + self.reserve_min()),
             Pool::Queues | Pool::Buffers => (0, watermark),
             // A message that was read must stay until its consumer is ready for it.
             Pool::Caches => (2 * self.message_max, watermark),
@@ -131,6 +136,7 @@ impl Ledger {
             }
             Pool::StreamReads => (16 * MIB, 16 * MIB),
             Pool::Keys => (4 * MIB, watermark / 2),
+            Pool::Consumers => (watermark / 8, watermark / 2),
             Pool::BlockedPublishes => (16 * MIB, watermark / 4),
             Pool::Links => (4 * MIB, (ceiling / 8).min(256 * MIB)),
             Pool::HttpBodies => (encoded_message, 128 * MIB),
@@ -154,6 +160,10 @@ impl Ledger {
             (Pool::Deliveries | Pool::Backups, _) => (low_mark(self.message_limit()), messages),
             // Only growth completes a publish, so it may pass the watermark.
             (Pool::Publishes, _) => (shared + self.message_max, messages + limited),
+            (Pool::Queues, _) if self.is_shared() => {
+                let least = self.message_limit() + self.reserve_min();
+                (least.max(shared.saturating_sub(limited)), messages)
+            }
             (_, Kind::Queued | Kind::Buffered) => (self.message_limit(), messages),
             (_, Kind::Cache) => (shared, self.variable_bytes()),
             // Requests are short, so they may borrow the memory that is promised below.
@@ -176,6 +186,17 @@ impl Ledger {
             .saturating_sub(self.total(Kind::Limited));
         let watermark = self.watermark();
         left.clamp(watermark / 4, watermark)
+    }
+
+    /// Returns the room that messages have left under the ceiling.
+    pub fn room_below_ceiling(&self) -> u64 {
+        (self.shared_bytes()).saturating_sub(self.total(Kind::Limited) + self.message_bytes())
+    }
+
+    /// Returns the growth that the virtual hosts which hold little get during an alarm, even beyond the
+    /// ceiling. The alarm of a small node is close to its ceiling, or at it.
+    pub fn reserve_min(&self) -> u64 {
+        self.available().saturating_sub(self.ceiling()) / 3
     }
 
     /// Returns the bytes that the links of administrators, or the limited links of one virtual host, may hold

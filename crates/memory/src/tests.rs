@@ -152,3 +152,21 @@ fn wide_windows_end_at_a_small_share_of_the_watermark() {
         assert!(!ledger.allows_wide_windows());
     }
 }
+
+#[test]
+fn owner_has_the_sum_of_its_charges_until_they_end() {
+    let ledger = container(512);
+    let owner = ledger.owner("shop");
+    let mut charges = [Pool::Publishes, Pool::Deliveries, Pool::Consumers].map(|pool| {
+        let mut charge = ledger.charge(pool);
+        charge.set(1);
+        charge.assign(&ledger.owner("shop"));
+        charge
+    });
+    charges[0].set(10);
+    assert_eq!((owner.message_bytes(), owner.consumer_bytes()), (11, 1));
+    (0..100).for_each(|number| drop(ledger.owner(&number.to_string())));
+    assert!(ledger.owners().len() <= 2, "unused owners are removed");
+    drop(charges);
+    assert_eq!((owner.message_bytes(), owner.consumer_bytes()), (0, 0));
+}

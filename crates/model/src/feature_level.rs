@@ -13,7 +13,8 @@
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
 
-use crate::command::Command;
+use crate::Definition;
+use crate::command::{Command, DEFAULT_VHOST_LIMITS};
 
 /// A version of the cluster-wide formats and protocols.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -29,8 +30,18 @@ impl FeatureLevel {
     /// Queues keep the messages that earlier levels dropped by default: the backlogs of offline MQTT
     /// sessions and of shovels, parked messages, and dead letters that a skipped policy routes.
     pub const SAFE_DEFAULTS: FeatureLevel = FeatureLevel(12);
+    /// Nodes keep the copies of a continuous backup, and send the changes since then.
+    pub const CONTINUOUS_BACKUP: FeatureLevel = FeatureLevel(12);
     /// The leader of a store of retained messages routes them, in the order of its log.
     pub const ORDERED_RETAINED: FeatureLevel = FeatureLevel(12);
+    /// A shortage blocks its large holders first, and `max-bytes` counts bounded streams and histories.
+    pub const RESOURCE_SHARES: FeatureLevel = FeatureLevel(12);
+    /// Virtual hosts can have publish rates, and new ones get default limits.
+    pub const QUOTAS: FeatureLevel = FeatureLevel(12);
+    /// A new queue without a locator prefers a shard that its client's node leads.
+    pub const CLIENT_SHARDS: FeatureLevel = FeatureLevel(12);
+    /// One get may ask a queue's leader for several messages.
+    pub const BATCHED_GETS: FeatureLevel = FeatureLevel(12);
 }
 
 impl Default for FeatureLevel {
@@ -50,6 +61,13 @@ impl Command {
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self {
+            Command::SetVhostLimit { limit, .. } if limit.is_rate() => FeatureLevel::QUOTAS,
+            Command::PutGlobalParameter { name, .. } if name == DEFAULT_VHOST_LIMITS => {
+                FeatureLevel::QUOTAS
+            }
+            Command::Import { definitions } if definitions.iter().any(is_quota) => {
+                FeatureLevel::QUOTAS
+            }
             Command::SetVhostLimit { .. }
             | Command::BootstrapCluster { .. }
             | Command::NodeUp(_)
@@ -99,4 +117,9 @@ impl Command {
             Command::Attributed(attributed) => attributed.level(),
         }
     }
+}
+
+fn is_quota(definition: &Definition) -> bool {
+    matches!(definition, Definition::VhostLimit { limit, .. } if limit.is_rate())
+        || matches!(definition, Definition::GlobalParameter { name, .. } if name == DEFAULT_VHOST_LIMITS)
 }

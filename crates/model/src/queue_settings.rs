@@ -57,6 +57,8 @@ pub struct QueueSettings {
     pub store: Option<crate::mqtt::StoreLimits>,
     /// Whether the queue is a restored copy, in which not even a message's own TTL applies.
     pub is_inert: bool,
+    /// The bytes that do not count towards the virtual host's `max-bytes`. The leader's node sets it.
+    pub exempt_bytes: u64,
 }
 
 /// The name and the value of the argument that marks a restored copy of a queue.

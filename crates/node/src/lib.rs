@@ -73,6 +73,7 @@ pub use recovery::stored_cluster::{
 };
 pub use recovery::stored_shard::StoredMessage;
 pub use recovery::supervisor::{RecoveryEvent, RecoveryHost};
+pub use warren_admission::{Resource, ShareBlock};
 pub use warren_amqp091_session::Limits;
 pub use warren_consensus::{
     ElectionLog, LeaseClock, LogPosition, RollbackStatus, ShardStatus, StoredGenerations, WrongName,
@@ -85,6 +86,7 @@ pub use warren_node_clients::registry::{
 pub use warren_node_clients::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use warren_node_clients::stream::StreamListener;
 pub use warren_node_core::alarms::Alarms;
+pub use warren_node_core::alarms::holders::VhostHoldings;
 pub use warren_node_core::alarms::status::{DiskAlarmScope, LowResources};
 pub use warren_node_core::alarms::vhosts::VhostUsage;
 pub use warren_node_core::auth::AccessControl;

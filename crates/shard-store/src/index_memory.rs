@@ -8,6 +8,8 @@
 //! quarter of the work of measuring.
 
 use crate::{ShardLogLimits, ShardReplica};
+use std::collections::BTreeMap;
+use warren_model::QueueId;
 use warren_queue::MemoryUse;
 use warren_queue::index::IndexUsage;
 
@@ -84,6 +86,32 @@ impl ShardReplica {
             self.bytes_since_checkpoint += limits.checkpoint_bytes / MOVES_PER_CHECKPOINT;
         }
         is_due
+    }
+
+    /// Calls `add` with each queue that has messages, the memory of its index, and its bytes. Returns
+    /// its work, in units of one idle queue.
+    pub fn measure_queues(&self, mut add: impl FnMut(QueueId, u64, u64)) -> u64 {
+        let (mut sections, mut steps) = (BTreeMap::<QueueId, u64>::new(), 0);
+        for summary in self.store.catalog.read().summaries() {
+            for section in &summary.sections {
+                *sections.entry(section.queue).or_default() += 1;
+            }
+            steps += summary.sections.len() as u64 / 4;
+        }
+        for (id, index) in self.state.queues() {
+            let usage = IndexUsage::of(index);
+            let sections = sections.get(&id).filter(|_| index.stream().is_none());
+            let catalog = sections.map_or(0, |count| count * SECTION_BYTES);
+            if index.bytes() > 0 {
+                add(
+                    id,
+                    usage.backlog_bytes + usage.log_bytes + catalog,
+                    index.bytes(),
+                );
+            }
+            steps += 1 + usage.steps / 32;
+        }
+        steps
     }
 
     fn measure_indexes(&mut self) {

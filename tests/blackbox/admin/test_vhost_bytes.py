@@ -110,13 +110,15 @@ def test_large_and_amqp_1_0_publishes_wait_too(cluster):
     await_state(cluster, is_blocked=True)
     with Client(cluster.amqp(2), vhost="team") as client, connect(cluster, 1) as publisher:
         sender = client.session().sender("/queues/q")
-        assert not sender.echo().incoming_window
+        # It needs several frames, so it looks like a message that began before the block.
+        sender.transfer(bytes(200 * KIB))
+        eventually(lambda: not sender.echo().incoming_window, TIMEOUT_S, "the sender is blocked")
         publisher.channel().publish("", "q", bytes(200 * KIB))
         publisher.wait(0, "connection.blocked")
         assert length(cluster, "q") == 10
         warrenctl(cluster.nodes[0], "limit", "clear", "max-bytes", "--vhost", "team", "--yes")
         publisher.wait(0, "connection.unblocked")
-        eventually(lambda: sender.echo().incoming_window and length(cluster, "q") == 11, TIMEOUT_S, "both may publish")
+        eventually(lambda: sender.echo().incoming_window and length(cluster, "q") == 12, TIMEOUT_S, "both may publish")
 
 
 def test_blocked_publisher_that_keeps_sending_gets_heartbeats(cluster):
@@ -153,10 +155,38 @@ def test_firehose_adds_nothing_to_a_blocked_virtual_host(cluster):
     assert length(cluster, "copies") == 0
 
 
-def test_only_streams_without_a_size_limit_count(cluster):
-    fill(cluster, 1, "bounded", 12, arguments={"x-queue-type": "stream", "x-max-length-bytes": 1 << 30})
+def test_streams_count_and_a_bound_beyond_the_limit_is_refused(cluster):
+    fill(cluster, 1, "bounded", 4, arguments={"x-queue-type": "stream", "x-max-length-bytes": LIMIT // 2})
     fill(cluster, 1, "unbounded", 3, arguments={"x-queue-type": "stream"})
-    await_state(cluster, is_blocked=False, messages=3)
+    await_state(cluster, is_blocked=False, messages=7)
+    with pytest.raises(ApiError, match="400.*would keep vhost 'team' blocked"):
+        cluster.api(1).put("queues", "team", "huge", body={"durable": True, "arguments": {"x-queue-type": "stream", "x-max-length-bytes": LIMIT}})
+
+
+@pytest.mark.parametrize("durable", [True, False])
+def test_dead_letters_of_a_deleted_queue_count(cluster, durable):
+    fill(cluster, 1, "full", 1, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    fill(cluster, 1, "run", 5, durable=durable, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "full"})
+    fill(cluster, 1, "marker", 1)
+    await_state(cluster, is_blocked=False, messages=7)
+    cluster.api(1).delete("queues", "team", "run")
+    cluster.api(1).delete("queues", "team", "marker")
+    await_state(cluster, is_blocked=False, messages=6)
+    cluster.api(1).delete("queues", "team", "full")
+    await_state(cluster, is_blocked=False, messages=0)
+
+
+def test_fanout_stops_close_to_the_limit(cluster):
+    with connect(cluster, 1) as connection:
+        channel = connection.channel()
+        for number in range(50):
+            channel.queue_declare(f"copy{number}")
+            channel.queue_bind(f"copy{number}", "amq.fanout")
+        for _ in range(200):
+            channel.publish("amq.fanout", "", bytes(4 * KIB))
+        await_state(cluster, is_blocked=True)
+        assert length(cluster, "copy0") * 50 * 4 * KIB < 4 * LIMIT
+        connection.drop()
 
 
 def test_shovel_within_the_virtual_host_continues_and_one_into_it_waits(cluster):
@@ -213,17 +243,17 @@ def test_block_outlasts_a_restart(tmp_path):
         assert "unblocking the publishers of a virtual host" not in cluster.nodes[leader % 3].log
 
 
-def test_only_histories_without_a_size_limit_count(cluster):
+def test_histories_count(cluster):
     with connect(cluster, 1) as connection:
         channel = connection.channel()
         channel.confirm_select()
-        for exchange, kind, messages in ("recent", "x-recent-history", 12), ("last", "x-lvc", 3):
+        for exchange, kind, messages in ("recent", "x-recent-history", 4), ("last", "x-lvc", 3):
             channel.exchange_declare(exchange, kind)
             for key in range(messages):
                 channel.publish_confirmed(exchange, str(key), BODY)
-        await_state(cluster, is_blocked=False, messages=3)
+        await_state(cluster, is_blocked=False, messages=7)
         channel.exchange_delete("last")
-        await_state(cluster, is_blocked=False, messages=0)
+        await_state(cluster, is_blocked=False, messages=4)
 
 
 @pytest.mark.parametrize("messages", [1, 20])
@@ -231,6 +261,7 @@ def test_replay_of_a_history_waits_for_the_limit(cluster, messages):
     def deferrals():
         return sum(node.log.count("bindings wait for room") for node in cluster.nodes)
 
+    cluster.api(1).put("vhost-limits", "team", "max-bytes", body={"value": LIMIT + messages * len(BODY)})
     before = deferrals()
     with connect(cluster, 1) as connection, connect(cluster, 1) as binder:
         channel = connection.channel()
@@ -362,10 +393,11 @@ def test_repeated_restore_still_skips_a_virtual_host_that_it_does_not_fit(cluste
     assert length(cluster, "saved") == 0
 
 
-def test_restored_stream_with_a_size_limit_does_not_count(cluster, tmp_path):
-    fill(cluster, 1, "bounded", 12, arguments={"x-queue-type": "stream", "x-max-length-bytes": 1 << 30})
+def test_restored_stream_with_a_size_limit_counts(cluster, tmp_path):
+    fill(cluster, 1, "bounded", 4, arguments={"x-queue-type": "stream", "x-max-length-bytes": LIMIT // 2})
     warrenctl(cluster.nodes[0], "backup", "create", tmp_path / "backup", "--vhost", "team")
     cluster.api(1).delete("queues", "team", "bounded")
     fill(cluster, 1, "live", 1)
     await_state(cluster, is_blocked=False, messages=1)
-    assert "restored 12 messages" in warrenctl(cluster.nodes[0], "backup", "restore", tmp_path / "backup", "--yes").stdout
+    assert "restored 4 messages" in warrenctl(cluster.nodes[0], "backup", "restore", tmp_path / "backup", "--yes").stdout
+    await_state(cluster, is_blocked=False, messages=5)

@@ -32,8 +32,16 @@ fn exhaust_disk(node: &mut NodeResources) {
     node.is_exhausted = true;
 }
 
+fn hold_memory(node: &mut NodeResources, level: MemoryLevel) {
+    (node.memory, node.memory_holders) = (level, [("team".into(), 1)].into());
+}
+
+fn hold_disk(node: &mut NodeResources) {
+    (node.is_within_reserve, node.disk_holders) = (true, [("team".into(), 1)].into());
+}
+
 /// The columns of the table below.
-fn shortages() -> [ClusterResources; 13] {
+fn shortages() -> [ClusterResources; 17] {
     let mut over_limit = cluster(&[], |_| ());
     over_limit.set_blocked_vhosts(["team".to_owned()].into());
     [
@@ -52,13 +60,18 @@ fn shortages() -> [ClusterResources; 13] {
         cluster(&[2, 3, 4], fill_disk),
         cluster(&[2], exhaust_disk),
         cluster(&[1, 2], exhaust_disk),
+        cluster(&[2], |node| hold_memory(node, MemoryLevel::Buffers)),
+        cluster(&[2], |node| hold_memory(node, MemoryLevel::Full)),
+        cluster(&[2], hold_disk),
+        cluster(&[1, 2], hold_disk),
     ]
 }
 
 fn letter(verdict: Verdict) -> char {
     match verdict {
         Ok(()) => '.',
-        Err(Reason::Vhost) => 'V',
+        Err(Reason::Vhost(Excess::MaxBytes)) => 'V',
+        Err(Reason::Vhost(Excess::DiskShare)) => 'H',
         Err(Reason::Memory) => 'M',
         Err(Reason::Buffers) => 'B',
         Err(Reason::Disk) => 'D',
@@ -71,7 +84,7 @@ fn letter(verdict: Verdict) -> char {
 
 #[test]
 fn each_writer_stops_for_its_own_reasons() {
-    let vhost = Some("team");
+    let (vhost, exempt) = (Account::Vhost("team"), Account::BeyondLimit("team"));
     let publish = |has_begun, drains| Writer::Publish {
         vhost,
         has_begun,
@@ -83,30 +96,40 @@ fn each_writer_stops_for_its_own_reasons() {
         takes_memory,
     };
     let forward = |in_flight_bytes| Writer::Forward { in_flight_bytes };
-    let dead_letter = |is_from_memory| Writer::DeadLetter { is_from_memory };
+    let dead_letter = |vhost, is_from_memory| Writer::DeadLetter {
+        vhost: Account::BeyondLimit(vhost),
+        is_from_memory,
+    };
+    let moved = Writer::Publish {
+        vhost: exempt,
+        has_begun: false,
+        drains: None,
+    };
     #[rustfmt::skip]
-    let table: [(Writer<'_>, &[QueueLocation], &str); 21] = [
-        (Writer::publish("team"),         IN_SHARD,       ".VBMMM...SD.S"),
-        (Writer::publish("team"),         IN_OTHER_SHARD, ".VBMMM....D.."),
-        (Writer::publish("other"),        &[ON_PEER],     "..BMMM....D.."),
-        (publish(true, None),             IN_SHARD,       ".V.MMM...SD.S"),
-        (publish(false, Some(NodeId(2))), &[ON_PEER],     ".V...M....D.."),
-        (publish(false, Some(NodeId(2))), &[ON_PEER; 2],  ".VBMMM....D.."),
-        (publish(false, Some(NodeId(3))), IN_SHARD,       ".VBMMM...SD.S"),
-        (Writer::Load { vhost },          IN_SHARD,       ".VBMMM...SD.S"),
-        (Writer::Load { vhost: None },    IN_OTHER_SHARD, "..BMMM....D.."),
-        (forward(0),                      IN_SHARD,       "............S"),
-        (forward(0),                      IN_OTHER_SHARD, "............."),
-        (forward(256 << 10),              IN_OTHER_SHARD, ".........SS.S"),
-        (dead_letter(false),              &[ON_PEER],     "..MMMM......."),
-        (dead_letter(true),               &[ON_PEER],     "..MM........."),
-        (replay(true, false),             &[],            ".V.......DD.D"),
-        (replay(false, true),             &[],            ".VMMMM......."),
-        (Writer::Trace { vhost: "team" }, &[],            ".VMMMM...DD.D"),
-        (Writer::StreamGrowth,            IN_SHARD,       "......S......"),
-        (Writer::StreamGrowth,            IN_OTHER_SHARD, "............."),
-        (Writer::Backup,                  &[],            ".........DD.D"),
-        (Writer::Declare,                 &[],            ".......aaaaec"),
+    let table: [(Writer<'_>, &[QueueLocation], &str); 23] = [
+        (Writer::publish("team"),         IN_SHARD,       ".VBMMM...SD.SBM.H"),
+        (Writer::publish("team"),         IN_OTHER_SHARD, ".VBMMM....D..BM.H"),
+        (Writer::publish("other"),        &[ON_PEER],     "..BMMM....D......"),
+        (moved,                           IN_SHARD,       "..BMMM...SD.SBM.."),
+        (publish(true, None),             IN_SHARD,       ".V.MMM...SD.S.M.H"),
+        (publish(false, Some(NodeId(2))), &[ON_PEER],     ".V...M....D.....H"),
+        (publish(false, Some(NodeId(2))), &[ON_PEER; 2],  ".VBMMM....D..BM.H"),
+        (publish(false, Some(NodeId(3))), IN_SHARD,       ".VBMMM...SD.SBM.H"),
+        (Writer::Load { vhost },          IN_SHARD,       ".VBMMM...SD.SBM.H"),
+        (Writer::Load { vhost: exempt },  IN_OTHER_SHARD, "..BMMM....D..BM.H"),
+        (forward(0),                      IN_SHARD,       "............S...."),
+        (forward(0),                      IN_OTHER_SHARD, "................."),
+        (forward(256 << 10),              IN_OTHER_SHARD, ".........SS.S...."),
+        (dead_letter("team", false),      &[ON_PEER],     "..MMMM.......MM.."),
+        (dead_letter("team", true),       &[ON_PEER],     "..MM.........MM.."),
+        (dead_letter("other", false),     &[ON_PEER],     "..MMMM..........."),
+        (replay(true, false),             &[],            ".V.......DD.D...H"),
+        (replay(false, true),             &[],            ".VMMMM.......MM.."),
+        (Writer::Trace { vhost: "team" }, &[],            ".VMMMM...DD.DMM.H"),
+        (Writer::StreamGrowth,            IN_SHARD,       "......S.........."),
+        (Writer::StreamGrowth,            IN_OTHER_SHARD, "................."),
+        (Writer::Backup,                  &[],            ".........DD.D...."),
+        (Writer::Declare,                 &[],            ".......aaaaec...."),
     ];
     for (writer, to, expected) in table {
         let verdicts = shortages().map(|cluster| {
@@ -129,7 +152,9 @@ fn load_stops_at_an_exhausted_replica_that_a_publish_passes() {
     let decide =
         |cluster: &ClusterResources, writer| cluster.decide(writer, || IN_SHARD.iter().copied());
     assert_eq!(decide(&cluster, Writer::publish("team")), Ok(()));
-    let load = Writer::Load { vhost: None };
+    let load = Writer::Load {
+        vhost: Account::Nobody,
+    };
     assert_eq!(decide(&cluster, load), Err(Reason::Shard(ShardId(0))));
     cluster.remove_peer(NodeId(3));
     assert_eq!(decide(&cluster, load), Ok(()));
@@ -142,7 +167,7 @@ fn full_disk_beside_a_buffer_alarm_stops_begun_publishes_and_links() {
         node.memory = MemoryLevel::Buffers;
     });
     let writer = Writer::Publish {
-        vhost: None,
+        vhost: Account::Nobody,
         has_begun: true,
         drains: Some(NodeId(2)),
     };

@@ -21,6 +21,7 @@ const POOL_CONTENTS = {
   stream_reads: "Large entries on their way to stream consumers",
   stream_filters: "Filter values of stream consumers",
   keys: "Deduplication and last-value keys",
+  consumers: "The state of consumers",
   blocked_publishes: "Blocked AMQP 1.0 publishes",
   silent_nodes: "Messages for in-memory queues on unreachable nodes",
   links: "Messages that shovels and federation links hold",

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use tokio::time::Instant;
-use warren_memory::{Charge, Pool, round_down};
+use warren_memory::{Charge, Owner, Pool, round_down};
 use warren_node_core::alarms::Alarms;
 use warren_node_core::reclaim::spare::{BYTES_TOLERATED, SpareReview, SpareUse};
 
@@ -25,6 +25,11 @@ impl ConnectionMemory {
             alarms,
             review: SpareReview::default(),
         }
+    }
+
+    /// Makes the incomplete publishes count for a virtual host.
+    pub(super) fn assign(&mut self, owner: &Arc<Owner>) {
+        self.unfinished.assign(owner);
     }
 
     /// Replaces the connection's memory use: its incomplete publishes, and the rest of its buffers.
@@ -54,8 +59,13 @@ impl ConnectionMemory {
     /// Returns the limit on unprocessed input, which is normally `input_max`. A blocked connection
     /// reads only to notice a disconnect, and nothing but the end of the block frees that input.
     pub(crate) fn input_max(&self, input_max: usize, is_blocked: bool) -> usize {
-        let may_finish =
-            || self.unfinished.bytes() > 0 && self.alarms.lets_begun_publishes_finish();
+        let may_finish = || {
+            let owner = self
+                .unfinished
+                .owner()
+                .filter(|_| self.unfinished.bytes() > 0);
+            owner.is_some_and(|owner| self.alarms.lets_begun_publishes_finish(owner.name()))
+        };
         if is_blocked && self.alarms.memory.is_scarce() && !may_finish() {
             input_max.min(BLOCKED_INPUT_BYTES_MAX)
         } else {

@@ -14,6 +14,7 @@
 //! - After a client's close, reading stops and the timers continue, so that its work completes even if
 //!   it does not wait for the response. A protocol may [treat a lost socket](Protocol::handle_socket_loss)
 //!   in the same way.
+//! - The publishes that were read when a connection ends no longer wait for their virtual host's rates.
 //! - A client that does not read holds [bounded memory](super::unread).
 //! - The connection ends when its credentials expire, or its user or virtual host is deleted.
 //! - A change of permissions applies to the running consumers before the next message in the inbox.
@@ -168,7 +169,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
                     self.socket.discard_output();
                     continue;
                 }
-                Err(error) => Some(LoopEnd::Io(error)),
+                Err(error) => {
+                    if self.protocol.throttle().waive() {
+                        self.continue_without_socket(&mut messages);
+                        // That input may have had the client's close.
+                        if self.lifecycle.is_ending() || self.has_released_input() {
+                            continue;
+                        }
+                    }
+                    Some(LoopEnd::Io(error))
+                }
             };
             if matches!(end, Some(LoopEnd::Eof | LoopEnd::Io(_)))
                 && loss.is_none()
@@ -267,6 +277,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         self.protocol.begin_iteration(now, is_reading);
         self.review_access();
         for message in messages.drain(..) {
+            // A closing session ignores its input.
+            if matches!(message, InboxMessage::Close(_)) && self.protocol.throttle().waive() {
+                self.protocol.process(&mut self.socket, wakeup);
+            }
             self.handle_message(message);
         }
         self.protocol.process(&mut self.socket, wakeup);
@@ -283,6 +297,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         self.release_idle_buffers(now);
         self.report_counters(now);
         self.track_stage();
+        if self.socket.is_at_eof() || self.lifecycle.is_ending() {
+            self.protocol.throttle().waive();
+        }
         if let Some(registration) = &mut self.lifecycle.registration {
             let channels = self.protocol.session().view().channels as u64;
             registration.report_iteration(channels, || self.protocol.gauges());
@@ -303,8 +320,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         if self.is_finished() {
             return Some(LoopEnd::Finished);
         }
-        (self.socket.is_at_eof() && !self.can_continue() && !self.lifecycle.is_ending())
-            .then_some(LoopEnd::Eof)
+        (self.socket.is_at_eof()
+            && !self.can_continue()
+            && !self.lifecycle.is_ending()
+            && !self.has_released_input())
+        .then_some(LoopEnd::Eof)
+    }
+
+    /// Returns whether publishes that a rate has held back are about to be processed.
+    fn has_released_input(&mut self) -> bool {
+        let awaits_window = self.protocol.awaits_window();
+        let throttle = self.protocol.throttle();
+        throttle.is_releasing() && (awaits_window || throttle.retry_at().is_some())
     }
 
     #[expect(
@@ -364,9 +391,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         let now = Instant::now();
         self.protocol.tick(now, self.socket.tick(now));
         let (mut status, period) = self.socket.status(self.protocol.session().out(), now);
+        let is_throttled = self.protocol.throttle().has_waited_recently();
         let state = match self.stage() {
             Stage::Ending | Stage::Closing | Stage::Closed => "closing",
             _ if self.protocol.is_blocked() => "blocked",
+            _ if is_throttled => "flow",
             Stage::Connected | Stage::Handshake | Stage::Login | Stage::Running => "running",
         };
         status.state = state.to_owned();
@@ -446,6 +475,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             };
             self.lifecycle
                 .open(&self.protocol.session().view(), negotiated);
+            let vhost = self.protocol.session().view().vhost;
+            let owner = self.handles.alarms.memory.owner(vhost);
+            self.lifecycle.memory.assign(&owner);
+            self.protocol.unread().assign(&owner);
             self.protocol.opened();
         }
     }
@@ -468,6 +501,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         deadlines
             .into_iter()
             .flatten()
+            .chain(self.protocol.throttle().retry_at())
             .fold(heartbeat, Instant::min)
     }
 
@@ -510,10 +544,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         let during_login = || self.lifecycle.is_login_slow().then_some(READ_MAX);
         let input_max = self.protocol.input_max().or_else(during_login);
         input_max.is_some_and(|input_max| {
-            let input_max = self
-                .lifecycle
-                .memory
-                .input_max(input_max, self.protocol.is_blocked());
+            let waits = self.protocol.is_blocked() || self.protocol.throttle().retry_at().is_some();
+            let input_max = self.lifecycle.memory.input_max(input_max, waits);
             self.socket
                 .has_room(self.protocol.session().out(), input_max)
         })

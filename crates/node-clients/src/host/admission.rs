@@ -1,38 +1,105 @@
 //! Asks for the verdict on a session's publishes, and records why they wait.
+//!
+//! An alarm blocks every session at once. A virtual host's own block applies to a session only once one of
+//! its publishes waits, because the others may be workers that need the
+//! [reserve](warren_node_core::publish::quotas::reserve).
 
 use super::SessionHost;
 use super::publish::{NO_LEASE, outgoing};
-use warren_admission::{Reason, Verdict, Writer};
+use warren_admission::{Account, Cost, Reason, Verdict, Writer};
 use warren_links::LocalRouting;
 use warren_model::command::QueueLocation;
+use warren_node_core::publish::quotas::reserve::MESSAGE_BYTES_MAX;
 use warren_routing::STREAM;
 use warren_session_host::{NoLease, Publish, PublishStatus};
 
+/// How the block of a virtual host concerns one of its sessions.
+#[derive(Default)]
+pub(super) struct VhostBlock {
+    /// Whether the session's last publish has waited, or has passed only because it had begun.
+    applies: bool,
+    /// Whether the session's incomplete publishes may have begun before the block. They may finish, because
+    /// they would otherwise take the memory of all tenants for as long as their own is blocked.
+    may_finish: bool,
+    /// Whether the last publish began during the block, because it may fit into the reserve.
+    has_candidate: bool,
+}
+
 impl SessionHost {
-    /// Returns the status of a publish that must wait for the lease or for resources.
+    /// Returns the status of a publish that must wait for the lease, for resources or for its rate.
     #[inline]
-    pub(super) fn check_admission(&mut self, publish: &Publish<'_>) -> Option<PublishStatus> {
+    pub(super) fn check_admission(
+        &mut self,
+        publish: &Publish<'_>,
+        may_use_reserve: bool,
+    ) -> Option<PublishStatus> {
         match self.lease.check() {
             Ok(true) => {}
             Ok(false) => return Some(PublishStatus::Busy),
             Err(NoLease) => return Some(PublishStatus::Unavailable(NO_LEASE.into())),
         }
-        if let Err(reason) =
-            self.decide_publish(publish.was_buffered, |host| host.destinations(publish))
-        {
-            self.wait.wait_for_resources(reason);
+        if self.handles.alarms.admits_all_messages() {
+            (self.vhost_block.applies, self.vhost_block.may_finish) = (false, true);
+        } else if !self.passes_shortage(publish, may_use_reserve) {
             return Some(PublishStatus::Busy);
         }
         self.wait.forget_blocked_shard();
-        if publish.was_buffered && !self.handles.alarms.admits_all_messages() {
-            self.handles.alarms.end_turn(self.id);
+        let cost = outgoing(publish).cost();
+        (!self.throttle.admit(self.identity.vhost(), cost)).then_some(PublishStatus::Busy)
+    }
+
+    /// Returns whether a publish may proceed while something is short. If not, it records the wait.
+    fn passes_shortage(&mut self, publish: &Publish<'_>, may_use_reserve: bool) -> bool {
+        let (message, has_begun) = (outgoing(publish), publish.was_buffered);
+        let is_candidate =
+            self.vhost_block.has_candidate && message.cost().bytes <= MESSAGE_BYTES_MAX;
+        let is_exempt = has_begun && self.vhost_block.may_finish && !is_candidate;
+        let has_other_wait = self.vhost_block.applies && self.wait.awaits_resources();
+        let verdict =
+            self.decide_and_record(is_exempt, has_begun, |host| host.destinations(publish));
+        let Err(reason) = verdict else {
+            // A client must not keep beginning publishes as others finish.
+            self.vhost_block.applies = is_exempt && self.is_vhost_blocked();
+            if has_begun {
+                self.handles.alarms.end_turn(self.id);
+            }
+            return true;
+        };
+        let vhost = self.identity.vhost();
+        let reserve_bytes = (may_use_reserve && self.link_routing.is_none())
+            .then(|| self.publisher.reserve_bytes(vhost, &message, reason));
+        let Some(Some(bytes)) = reserve_bytes else {
+            self.wait.wait_for_resources(reason);
+            return false;
+        };
+        self.vhost_block.applies = has_other_wait;
+        self.throttle.admit_to_reserve(vhost, bytes)
+    }
+
+    /// See [`warren_session_host::Publishing::can_begin_content`].
+    pub(super) fn admit_first_content(&mut self, bytes: u64) -> bool {
+        let applied = self.vhost_block.applies;
+        let verdict = self.decide_publish(false, Self::blocked_shard);
+        if let Err(reason) = verdict {
+            if !self.publisher.may_fit_reserve(reason, bytes) {
+                return false;
+            }
+            self.vhost_block.applies = applied;
         }
-        None
+        self.vhost_block.has_candidate = verdict.is_err();
+        // A large message waits for its rate in the client, where it takes none of the node's memory.
+        let cost = Cost::of_message(bytes);
+        bytes <= MESSAGE_BYTES_MAX || self.throttle.admit(self.identity.vhost(), cost)
     }
 
     /// See [`warren_session_host::Publishing::can_buffer_content`].
     pub(super) fn admit_content(&mut self, has_begun: bool) -> bool {
-        if self.decide_publish(has_begun, Self::blocked_shard).is_err() {
+        let is_candidate = has_begun && self.vhost_block.has_candidate;
+        let verdict = match is_candidate {
+            true => self.decide(Account::Nobody, true, Self::blocked_shard),
+            false => self.decide_publish(has_begun, Self::blocked_shard),
+        };
+        if verdict.is_err() {
             return false;
         }
         let alarms = &self.handles.alarms;
@@ -42,6 +109,14 @@ impl SessionHost {
             self.wait.wait_for_turn();
         }
         may_continue
+    }
+
+    /// Ends the exemption of begun publishes if a block finds none. A protocol needs this if its clients begin
+    /// publishes without asking.
+    pub(crate) fn review_exemption(&mut self, has_begun_publishes: impl FnOnce() -> bool) {
+        if self.vhost_block.may_finish && self.is_vhost_blocked() && !has_begun_publishes() {
+            self.vhost_block.may_finish = false;
+        }
     }
 
     /// Returns the verdict on a publish to the queues that `to` returns.
@@ -54,29 +129,59 @@ impl SessionHost {
     where
         L: IntoIterator<Item = QueueLocation>,
     {
-        // A publish that has begun may exceed the byte limit, because it would otherwise take the memory
-        // of all tenants for as long as its own is blocked.
-        let is_limited = !(has_begun && self.has_published_within_limit);
-        let verdict = self.decide(is_limited, has_begun, to);
-        self.has_published_within_limit |= verdict != Err(Reason::Vhost);
+        self.decide_and_record(has_begun && self.vhost_block.may_finish, has_begun, to)
+    }
+
+    #[inline]
+    fn decide_and_record<L>(
+        &mut self,
+        is_exempt: bool,
+        has_begun: bool,
+        to: impl FnOnce(&Self) -> L,
+    ) -> Verdict
+    where
+        L: IntoIterator<Item = QueueLocation>,
+    {
+        let verdict = self.decide(self.account(!is_exempt), has_begun, to);
+        if !is_exempt {
+            self.vhost_block.applies = matches!(verdict, Err(Reason::Vhost(_)));
+            self.vhost_block.may_finish |= !self.vhost_block.applies;
+        }
         verdict
     }
 
-    /// Returns whether this session may begin publishes. Full disks that block only some shards count once one
-    /// of its publishes waits for such a shard.
+    /// Returns whether this session may begin publishes. The block of its virtual host, and full disks that block
+    /// only some shards, count once one of its publishes waits for them.
     #[inline]
     pub(crate) fn verdict(&self) -> Verdict {
-        self.decide(true, false, Self::blocked_shard)
+        let account = self.account(self.vhost_block.applies);
+        self.decide(account, false, Self::blocked_shard)
     }
 
     /// Like [`Self::verdict`], but ignores the virtual host's byte limit.
     #[inline]
     pub(super) fn shortage(&self) -> Verdict {
-        self.decide(false, false, Self::blocked_shard)
+        self.decide(self.account(false), false, Self::blocked_shard)
     }
 
     #[inline]
-    fn decide<L>(&self, is_limited: bool, has_begun: bool, to: impl FnOnce(&Self) -> L) -> Verdict
+    fn is_vhost_blocked(&self) -> bool {
+        let verdict = self.decide(self.account(true), false, |_| None);
+        matches!(verdict, Err(Reason::Vhost(_)))
+    }
+
+    #[inline]
+    fn account(&self, is_limited: bool) -> Account<'_> {
+        Account::new(self.identity.vhost(), is_limited)
+    }
+
+    #[inline]
+    fn decide<L>(
+        &self,
+        account: Account<'_>,
+        has_begun: bool,
+        to: impl FnOnce(&Self) -> L,
+    ) -> Verdict
     where
         L: IntoIterator<Item = QueueLocation>,
     {
@@ -85,7 +190,10 @@ impl SessionHost {
             return Ok(());
         }
         let writer = Writer::Publish {
-            vhost: (is_limited && !self.moves_within_vhost()).then(|| self.identity.vhost()),
+            vhost: match account {
+                Account::Vhost(vhost) if self.moves_within_vhost() => Account::BeyondLimit(vhost),
+                Account::Vhost(_) | Account::BeyondLimit(_) | Account::Nobody => account,
+            },
             has_begun,
             drains: self.drained_node.get().copied(),
         };

@@ -1,10 +1,10 @@
 //! The state of a consumer's registration with its queue leader.
 
 use super::PendingQueueRequest;
+use super::consumer_memory::AdmittedConsumer;
 use super::credit::CreditWindow;
 use super::link_credit::LinkCredit;
 use super::written::WrittenPositions;
-use crate::registry::QueueUse;
 use std::collections::BTreeMap;
 use warren_model::command::QueueLocation;
 use warren_model::{ConsumerOptions, NodeId, QueueRef, ShardId, Subscription, mutant};
@@ -29,8 +29,8 @@ pub(super) fn may_be_lost_in_transit(queue: QueueRef, local: NodeId) -> bool {
 /// pseudo-consumer, called a getter.
 pub(super) struct Attachment {
     pub(super) queue: QueueRef,
-    /// Lets the admin API find the consumer. A getter has none.
-    pub(super) _queue_use: Option<QueueUse>,
+    /// A getter has none.
+    pub(super) _admitted: Option<AdmittedConsumer>,
     /// The worker that the consumer is attached to; `None` while the leader is lost.
     pub(super) address: Option<WorkerAddress>,
     pub(super) subscription: Subscription,
@@ -60,9 +60,8 @@ pub(super) struct Attachment {
     pub(super) is_disconnected: bool,
     /// Id of the latest reattach request. The leader may send more than one response to it.
     pub(super) reattach_request: u64,
-    /// For a getter, the id of the last request that returned a message, and that message's
-    /// position.
-    pub(super) last_get: (u64, u64),
+    /// For a getter, the id of the last request that returned messages, and their positions.
+    pub(super) last_get: (u64, Vec<u64>),
 }
 
 impl Attachment {
@@ -70,7 +69,7 @@ impl Attachment {
     pub(super) fn getter(queue: QueueRef, window: CreditWindow) -> Self {
         Self {
             queue,
-            _queue_use: None,
+            _admitted: None,
             address: None,
             subscription: Subscription {
                 no_ack: false,
@@ -91,7 +90,7 @@ impl Attachment {
             cancel_after_term: None,
             is_disconnected: false,
             reattach_request: 0,
-            last_get: (0, 0),
+            last_get: (0, Vec::new()),
         }
     }
 

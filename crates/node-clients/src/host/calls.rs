@@ -1,10 +1,10 @@
 //! A session's [`Host`]: starts each of the session's requests.
 
 use super::attachment::{Attachment, may_be_lost_in_transit};
+use super::consumer_memory::CONSUMER_BYTES;
 use super::{ResponseAction, SessionHost};
-use crate::registry::QueueUse;
 use warren_model::command::{Binding, QueueLocation};
-use warren_model::{QueueRef, Refusal, SessionId};
+use warren_model::{FeatureLevel, QueueRef, Refusal, SessionId};
 use warren_node_core::cluster::inbox::InboxMessage;
 use warren_node_core::cluster::wire::QueueRequestKind;
 use warren_node_core::events::ClientObject;
@@ -106,17 +106,20 @@ impl Host for SessionHost {
                 tag,
                 cancel_on_failover,
                 link_credit,
-                arguments: _,
+                arguments,
             } => {
+                let text_bytes = tag.len() + arguments.len();
+                let admitted = match self.admit_consumer(queue.id, CONSUMER_BYTES, text_bytes) {
+                    Ok(admitted) => admitted,
+                    Err(refusal) => {
+                        return self.reply_through_inbox(channel, id, HostReply::Refused(refusal));
+                    }
+                };
                 // A failover must not cancel the last consumer of an auto-delete queue, which would
                 // delete the queue.
                 let ends_with_leader = cancel_on_failover && !self.is_auto_delete(queue);
                 let attachment = Attachment {
-                    _queue_use: Some(QueueUse::new(
-                        &self.handles.registry,
-                        self.id.number,
-                        queue.id,
-                    )),
+                    _admitted: Some(admitted),
                     terms,
                     tag,
                     link: link_credit.then(Box::default),
@@ -130,7 +133,8 @@ impl Host for SessionHost {
                 consumer,
                 queue,
                 no_ack,
-            } => self.get(channel, id, consumer, queue, no_ack),
+                count,
+            } => self.get((channel, id), consumer, queue, no_ack, count),
             HostRequest::Count(queue) => self.start_request(
                 channel,
                 id,
@@ -196,7 +200,16 @@ impl SessionHost {
         self.start_request(channel, id, queue, kind, ResponseAction::Reply);
     }
 
-    fn get(&mut self, channel: u16, id: u64, consumer: u32, queue: QueueRef, no_ack: bool) {
+    fn get(
+        &mut self,
+        (channel, id): (u16, u64),
+        consumer: u32,
+        queue: QueueRef,
+        no_ack: bool,
+        count: u32,
+    ) {
+        let takes_many =
+            count > 1 && !no_ack && self.handles.cluster.level() >= FeatureLevel::BATCHED_GETS;
         let getter = Attachment::getter(queue, self.open_window());
         let settles_first = no_ack && may_be_lost_in_transit(queue, self.id.node);
         // An in-memory queue removes the message of a no-ack get at once. It gets an ordinary get,
@@ -211,7 +224,10 @@ impl SessionHost {
         } else {
             ResponseAction::Reply
         };
-        let kind = QueueRequestKind::Get { consumer, no_ack };
+        let kind = match takes_many {
+            true => QueueRequestKind::GetMany { consumer, count },
+            false => QueueRequestKind::Get { consumer, no_ack },
+        };
         self.start_request(channel, id, queue, kind, on_response);
     }
 

@@ -138,7 +138,7 @@ impl Consuming for SessionHost {
 
     fn open_reply_address(&mut self, consumer: u32) -> String {
         let recipient = Recipient {
-            vhost: self.identity.vhost().to_owned(),
+            owner: self.handles.alarms.memory.owner(self.identity.vhost()),
             consumer,
             inbox: self.inbox.clone(),
             waiting_bytes: self.unread.reply_bytes.clone(),

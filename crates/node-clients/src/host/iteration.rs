@@ -34,6 +34,8 @@ impl SessionHost {
     /// Starts the logs and events of a connection that has completed its handshake.
     pub(crate) fn opened(&mut self, session: &impl QueueSession) {
         self.start_logging(session);
+        let owner = self.handles.alarms.memory.owner(self.identity.vhost());
+        self.publisher.assign_memory(&owner);
         if let Some(entry) = self.handles.registry.get(self.id.number) {
             self.publisher.firehose.connection = entry.info.name.clone();
             self.publisher.client_name = entry.info.client_name();

@@ -13,6 +13,7 @@ mod admission;
 mod attachment;
 mod calls;
 mod client_id;
+mod consumer_memory;
 mod consumers;
 mod credit;
 mod direct_replies;
@@ -62,6 +63,7 @@ use warren_node_core::cluster::directory::assignment::WorkerAddress;
 use warren_node_core::cluster::inbox::InboxMessage;
 use warren_node_core::cluster::wire::QueueRequestKind;
 use warren_node_core::publish::Publisher;
+use warren_node_core::publish::quotas::Throttle;
 use warren_node_core::publish::replies::ReplyAddress;
 
 /// Delay between attempts to reach a queue leader that was lost or has moved.
@@ -81,6 +83,7 @@ struct PendingGet {
     position: u64,
     redelivered: bool,
     remaining: u64,
+    is_last: bool,
 }
 
 /// A request that awaits a response from a queue leader.
@@ -145,8 +148,8 @@ pub struct SessionHost {
     pub(super) link_routing: Option<warren_links::LocalRouting>,
     /// The source, if the client is a shovel from one queue to another in its virtual host.
     pub(super) moves_from: Option<String>,
-    /// Whether the client has begun any publish while its virtual host was below its byte limit.
-    has_published_within_limit: bool,
+    vhost_block: admission::VhostBlock,
+    pub(super) throttle: Throttle,
     transactions: Transactions,
     ordered: ordered::OrderedPublishes,
     /// Direct reply-to addresses, keyed by consumer.
@@ -189,6 +192,7 @@ impl SessionHost {
         let (handles, id) = (identity.handles.clone(), identity.id);
         Self {
             publisher: Publisher::new(handles.publish.clone(), id),
+            throttle: Throttle::new(handles.publish.quotas.clone()),
             lease: LeaseWatch::new(handles.cluster.clone()),
             events: ConnectionEvents::new(handles.clone(), id),
             listed: ListedObjects::new(&handles.registry, id.number),
@@ -203,7 +207,7 @@ impl SessionHost {
             drained_node: Arc::default(),
             link_routing: None,
             moves_from: None,
-            has_published_within_limit: false,
+            vhost_block: admission::VhostBlock::default(),
             transactions: Transactions::default(),
             ordered: Default::default(),
             reply_addresses: BTreeMap::new(),

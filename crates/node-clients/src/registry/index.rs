@@ -59,6 +59,12 @@ impl ConnectionIndex {
         }
     }
 
+    /// Returns how often a connection was added under a key.
+    pub(super) fn count(&self, key: &Key, number: u64) -> u32 {
+        let count = self.0.get(key).and_then(|numbers| numbers.get(&number));
+        count.copied().unwrap_or(0)
+    }
+
     pub(super) fn numbers(&self, key: &Key) -> impl Iterator<Item = u64> + use<'_> {
         self.0.get(key).into_iter().flat_map(Numbers::keys).copied()
     }

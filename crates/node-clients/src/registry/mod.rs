@@ -8,6 +8,7 @@
 //! Cost: a request wakes only the connections that its [`ConnectionFilter`] selects.
 
 mod index;
+mod leaks;
 mod objects;
 mod outline;
 mod registration;
@@ -15,6 +16,7 @@ mod registration;
 mod tests;
 mod totals;
 
+pub use leaks::ConsumerLeak;
 pub(crate) use objects::ListedObjects;
 pub use outline::{ConnectionOutline, ConsumerOutline};
 pub(crate) use registration::{QueueUse, Registration};
@@ -164,6 +166,7 @@ pub struct RegistryEntry {
 /// All open connections.
 #[derive(Default)]
 pub struct Registry {
+    suspects: leaks::Suspects,
     state: RwLock<RegistryState>,
     objects: RwLock<ObjectTable>,
     channels: AtomicU64,

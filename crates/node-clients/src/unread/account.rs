@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use warren_memory::{Charge, Pool, low_mark};
+use warren_memory::{Charge, Owner, Pool, low_mark};
 use warren_node_core::cluster::inbox::InboxMessage;
 use warren_session_host::BufferedTotal;
 
@@ -22,6 +22,9 @@ const LINK_BYTES: u64 = 1 << 20;
 const STREAM_PIECE_BYTES: usize = 16 << 10;
 /// Stream entries up to this size never need a reservation.
 const SMALL_ENTRY_BYTES: usize = 128 << 10;
+/// While memory is ample, a reader's reservation has at least this size, so that one round trip brings
+/// several large messages.
+const READER_RESERVATION_BYTES: u32 = 8 << 20;
 
 /// The purpose of a reservation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -116,6 +119,11 @@ impl UnreadAccount {
         }
     }
 
+    /// Makes the unread deliveries count for a virtual host.
+    pub(crate) fn assign(&mut self, owner: &Arc<Owner>) {
+        self.charge.assign(owner);
+    }
+
     /// Marks the connection as that of a link within this process.
     pub fn assign_to_link(&mut self) {
         // The next update charges these bytes to the share of links.
@@ -207,6 +215,16 @@ impl UnreadAccount {
             self.leave_line();
             return None;
         }
+        let is_generous = matches!(recipient, Recipient::Consumer(_))
+            && self.link_charge.is_none()
+            && usage.used + u64::from(READER_RESERVATION_BYTES) <= share / 2
+            && self
+                .progress
+                .check_reader(self.waiting_since.unwrap_or(now), now);
+        let bytes = match is_generous {
+            true => bytes.max(READER_RESERVATION_BYTES),
+            false => bytes,
+        };
         let is_prefetch = self.is_congested() && has_unsettled(recipient);
         // Stalled links must not delay the messages that another link holds at its own expense.
         let held = self.unread_bytes + self.reserved_bytes() + u64::from(bytes);

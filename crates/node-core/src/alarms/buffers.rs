@@ -7,7 +7,7 @@
 use super::Alarms;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_admission::{Reason, Writer};
+use warren_admission::{Account, Reason, Writer};
 use warren_memory::Pool;
 use warren_model::SessionId;
 
@@ -41,9 +41,14 @@ impl Turn {
 }
 
 impl Alarms {
-    /// Returns whether alarms block all publishes apart from those that have begun.
-    pub fn lets_begun_publishes_finish(&self) -> bool {
-        self.decide(Writer::ANY_PUBLISH, || []) == Err(Reason::Buffers)
+    /// Returns whether alarms block all publishes into `vhost` apart from those that have begun.
+    pub fn lets_begun_publishes_finish(&self, vhost: &str) -> bool {
+        let writer = Writer::Publish {
+            vhost: Account::BeyondLimit(vhost),
+            has_begun: false,
+            drains: None,
+        };
+        self.decide(writer, || []) == Err(Reason::Buffers)
     }
 
     /// Returns whether a session may buffer another frame of a publish during a buffer alarm.

@@ -8,7 +8,8 @@
 //! behind. It therefore *holds* its alarm for a while, and for as long as one of them has no room to
 //! catch up. The alarm would otherwise flap.
 //!
-//! There are two more thresholds. Streams stop growing within a margin above the watermark. Below it, a disk is
+//! There are three more thresholds. Streams stop growing within a margin above the watermark, and the disk's large
+//! [holders](super::holders) leave a reserve above that margin. Below the watermark, a disk is
 //! *exhausted* once only the minimum is left that the node needs to keep running. The messages that the broker
 //! itself publishes then stop too, because they can multiply data.
 
@@ -17,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_admission::{BlockedShards, DiskRoom};
+use warren_admission::{BlockedShards, DiskHeadroom, DiskRoom};
 use warren_model::ShardId;
 use warren_storage::{BudgetLimits, BudgetStatus};
 
@@ -157,7 +158,14 @@ pub fn check_disk(alarms: &Alarms) -> Option<u64> {
         ),
         (false, false, _) | (true, true, _) | (false, true, None) => {}
     }
+    let disk = DiskHeadroom {
+        bytes: headroom.unwrap_or(0),
+        stream_margin: alarms.stream_margin(),
+    };
+    let holders = alarms.select_disk_holders(disk, before.is_within_reserve);
     alarms.update_own(|own| {
+        own.is_within_reserve = holders.is_some();
+        own.disk_holders = holders.unwrap_or_default();
         own.is_short_for_streams = for_streams.is_none();
         own.has_disk_alarm = has_alarm;
         own.room = DiskRoom {
@@ -183,7 +191,11 @@ pub fn check_disk(alarms: &Alarms) -> Option<u64> {
     let until_exhausted = status
         .filter(|_| !is_exhausted)
         .map(|status| status.bytes_until_exhausted());
-    for_streams.or(headroom).or(until_exhausted)
+    let next = for_streams.or(headroom).or(until_exhausted);
+    next.map(|bytes| match alarms.memory.is_shared() {
+        true => bytes.min(disk.above_reserve()),
+        false => bytes,
+    })
 }
 
 fn log_stream_space(alarms: &Alarms, is_short: bool) {

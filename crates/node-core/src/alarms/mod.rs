@@ -4,7 +4,7 @@
 //!
 //! The [`Ledger`] decides the memory alarm. Before it is raised, the node [reclaims](crate::reclaim)
 //! memory. A virtual host can have a [byte limit](vhosts), which blocks only
-//! its own publishers.
+//! its own publishers. A shortage first blocks only its large [`holders`].
 //!
 //! Two kinds of writes keep state behind their verdict: partly received publishes [take turns](buffers),
 //! and [additions] to the routing table have allowances.
@@ -17,8 +17,10 @@ pub mod additions;
 mod allowances;
 pub(crate) mod buffers;
 pub mod disk;
+pub mod holders;
 mod reports;
 pub mod status;
+pub(crate) mod uncounted;
 pub mod vhosts;
 pub mod watermarks;
 
@@ -28,7 +30,7 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
 use crate::reclaim::evictable::IdleValues;
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -62,7 +64,13 @@ pub struct Alarms {
     broadcaster: StateBroadcaster<NodeResources>,
     is_withdrawn: AtomicBool,
     allowances: Mutex<allowances::Allowances>,
-    vhosts: RwLock<BTreeMap<String, vhosts::VhostUsage>>,
+    /// Locked before `resources`, if both are.
+    vhosts: RwLock<vhosts::CountedVhosts>,
+    /// Grows when a virtual host gains or loses its meter.
+    meters_version: AtomicU64,
+    /// Notified when the virtual hosts' bytes must be counted at once.
+    pub recount: Arc<Notify>,
+    tenants: holders::Tenants,
     pub idle_values: Arc<IdleValues>,
     turn: Mutex<Option<buffers::Turn>>,
     /// When a begun publish last finished during a buffer alarm.
@@ -97,6 +105,9 @@ impl Alarms {
             allowances: allowances::Allowances::new(cluster.settings().table_allowance_bytes)
                 .into(),
             vhosts: RwLock::default(),
+            meters_version: AtomicU64::new(0),
+            recount: Arc::default(),
+            tenants: holders::Tenants::default(),
             idle_values: IdleValues::new(
                 cluster.local.memory.clone(),
                 cluster.settings().evictable_bytes_max,
@@ -208,6 +219,7 @@ impl Alarms {
         let is_outdated = self.placements_version.lock().replace(version) != Some(version);
         let placements = is_outdated.then(|| {
             let table = shared.read();
+            self.count_tenants(&table);
             let shards = (0..table.shard_count()).map(ShardId);
             let placed = |shard| Some((shard, table.placement(shard)?.replicas.clone()));
             shards.filter_map(placed).collect()
@@ -240,6 +252,9 @@ impl Alarms {
             }
             if before.blocking() != after.blocking() {
                 status::log_blocking(after);
+            }
+            if status::log_share_blocks(before.share_blocks(), after.share_blocks()) {
+                self.recount.notify_one();
             }
             true
         });

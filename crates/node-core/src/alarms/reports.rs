@@ -7,7 +7,7 @@ use super::Alarms;
 use crate::cluster::wire::{self, NodeMessage};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use warren_admission::{DiskRoom, MemoryLevel, NodeResources};
+use warren_admission::{DiskRoom, Holders, MemoryLevel, NodeResources};
 use warren_model::NodeId;
 
 impl Alarms {
@@ -85,12 +85,31 @@ fn messages(before: &NodeResources, after: &NodeResources) -> impl Iterator<Item
             disk: after.has_disk_alarm,
         },
     };
+    let holders = || {
+        let list = |all: &Holders| {
+            all.iter()
+                .map(|(v, bytes)| (v.to_string(), *bytes))
+                .collect()
+        };
+        NodeMessage::Holders(Box::new(wire::Holders {
+            memory: list(&after.memory_holders),
+            is_within_reserve: after.is_within_reserve,
+            disk: list(&after.disk_holders),
+        }))
+    };
+    let have_holders_changed = before.memory_holders != after.memory_holders
+        || before.is_within_reserve != after.is_within_reserve
+        || before.disk_holders != after.disk_holders;
+    // A memory alarm without its holders would block all virtual hosts until the next message.
+    let has_alarm = after.memory != MemoryLevel::Free;
     let (is_short, is_exhausted) = (after.is_short_for_streams, after.is_exhausted);
     // The room precedes the alarm, whose effect depends on it.
     [
+        (have_holders_changed && has_alarm).then(holders),
         (before.room != after.room).then(room),
         (before.memory != after.memory || before.has_disk_alarm != after.has_disk_alarm)
             .then_some(alarms),
+        (have_holders_changed && !has_alarm).then(holders),
         (before.is_short_for_streams != is_short).then_some(NodeMessage::StreamSpace { is_short }),
         (before.is_exhausted != is_exhausted)
             .then_some(NodeMessage::DiskExhausted { is_exhausted }),
@@ -125,6 +144,14 @@ fn apply(message: NodeMessage, peer: &mut NodeResources) {
                 shards_without_room: room.shards_without_room,
             }
         }
+        NodeMessage::Holders(holders) => {
+            let collect = |all: Vec<(String, u64)>| {
+                Holders::from_iter(all.into_iter().map(|(vhost, bytes)| (vhost.into(), bytes)))
+            };
+            peer.memory_holders = collect(holders.memory);
+            peer.is_within_reserve = holders.is_within_reserve;
+            peer.disk_holders = collect(holders.disk);
+        }
         _ => debug_assert!(false, "the message is no report of resources"),
     }
 }
@@ -139,7 +166,6 @@ mod tests {
         let report = |bits: u8| NodeResources {
             memory: [MemoryLevel::Free, MemoryLevel::Full, MemoryLevel::Buffers]
                 [usize::from(bits >> 4)],
-            is_memory_forced: false,
             has_disk_alarm: bits & 1 != 0 && bits >> 4 < 2,
             is_short_for_streams: bits & 2 != 0,
             is_exhausted: bits & 4 != 0,
@@ -148,10 +174,17 @@ mod tests {
                 is_overridden: bits & 1 != 0,
                 shards_without_room: Vec::from_iter((bits & 2 != 0).then_some(ShardId(3))),
             },
+            is_memory_forced: false,
+            memory_holders: Holders::from_iter((bits >> 4 > 0).then(|| ("a".into(), 1))),
+            is_within_reserve: bits & 2 != 0,
+            disk_holders: Holders::from_iter((bits & 4 != 0).then(|| ("b".into(), 2))),
         };
         for (before, after) in (0..48).flat_map(|a| (0..48).map(move |b| (report(a), report(b)))) {
             let mut copy = before.clone();
-            messages(&before, &after).for_each(|message| apply(message, &mut copy));
+            for message in messages(&before, &after) {
+                apply(message, &mut copy);
+                assert!(copy.memory == MemoryLevel::Free || !copy.memory_holders.is_empty());
+            }
             assert_eq!(copy, after, "from {before:?}");
             assert_eq!(messages(&after, &after).count(), 0);
         }

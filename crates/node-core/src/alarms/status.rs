@@ -5,7 +5,7 @@ use super::Alarms;
 use crate::events::Event;
 use serde::{Deserialize, Serialize};
 use warren_admission::{
-    BlockedShards, Blocking, ClusterResources, MemoryLevel, NodeResources, Writer,
+    BlockedShards, Blocking, ClusterResources, MemoryLevel, NodeResources, ShareBlock, Writer,
 };
 use warren_model::NodeId;
 
@@ -48,6 +48,11 @@ impl Alarms {
     /// Returns the resources that this node is low on.
     pub fn low(&self) -> LowResources {
         LowResources::from(&self.own())
+    }
+
+    /// Returns whether this node has a memory alarm that blocks only its large holders.
+    pub fn spares_small_holders(&self) -> bool {
+        !self.own().memory_holders.is_empty()
     }
 
     /// Returns the linked peers that have an alarm.
@@ -98,11 +103,42 @@ pub(super) fn log_blocking(resources: &ClusterResources) {
                 "blocking the publishers to shards that lack a majority with disk space"
             );
         }
+        Ok(()) if resources.blocking().memory != MemoryLevel::Free => {
+            tracing::info!("virtual hosts that hold little memory continue to publish");
+        }
         Ok(()) if has_full_disk() => {
             tracing::info!("every shard has a majority with disk space; unblocking publishers");
         }
         Ok(()) => tracing::info!("all resource alarms cleared; unblocking publishers"),
     }
+}
+
+/// Logs the large holders whose blocks have begun or ended, and returns whether any has begun. Both lists
+/// are sorted.
+pub(super) fn log_share_blocks(before: &[ShareBlock], after: &[ShareBlock]) -> bool {
+    let mut has_begun = false;
+    for block in after
+        .iter()
+        .filter(|new| before.binary_search(new).is_err())
+    {
+        has_begun = true;
+        let (vhost, node, bytes) = (&*block.vhost, block.node, block.bytes);
+        let resource = block.resource.name();
+        tracing::warn!(
+            vhost,
+            %node,
+            bytes,
+            "blocking the publishers of a virtual host that holds a large share of a node's {resource}; `warrenctl doctor` names its largest queues"
+        );
+    }
+    for block in before
+        .iter()
+        .filter(|old| after.binary_search(old).is_err())
+    {
+        let (vhost, node, resource) = (&*block.vhost, block.node, block.resource.name());
+        tracing::info!(vhost, %node, resource, "a virtual host is no longer blocked as a large holder");
+    }
+    has_begun
 }
 
 fn log_peer_alarms(node: NodeId, before: LowResources, after: LowResources) {

@@ -1,10 +1,14 @@
 //! Blocks the publishers of a virtual host that has reached its `max-bytes`, and no others.
 //!
-//! Every node decides this by itself, from the counts that its `admin::vhost_bytes` collects.
+//! Every node decides this by itself, from the counts that its `admin::vhost_bytes` collects, and from
+//! the publishes that are still [uncounted](super::uncounted).
 
 use super::Alarms;
-use std::collections::BTreeMap;
+use super::uncounted::Meter;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use warren_model::FeatureLevel;
 
 /// The state of a virtual host that has a byte limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,31 +33,40 @@ impl VhostUsage {
     }
 }
 
-impl Alarms {
-    /// Returns the state of a virtual host, once its byte limit is in force.
-    pub fn vhost_usage(&self, vhost: &str) -> Option<VhostUsage> {
-        self.vhosts.read().get(vhost).copied()
+/// The result of a count for one virtual host.
+#[derive(Clone, Copy, Debug)]
+pub struct VhostCount {
+    /// The bytes that count towards its limit.
+    pub bytes: u64,
+    /// The part of those in in-memory queues.
+    pub in_memory_bytes: u64,
+    /// Its `max-bytes`. One without is counted only while it is blocked as a large holder.
+    pub limit: Option<u64>,
+}
+
+/// The state of the virtual hosts that were last counted.
+#[derive(Default)]
+pub(super) struct CountedVhosts {
+    usage: BTreeMap<String, VhostUsage>,
+    in_memory_bytes: BTreeMap<String, u64>,
+    meters: BTreeMap<String, Arc<Meter>>,
+}
+
+impl CountedVhosts {
+    fn is_blocked(&self, vhost: &str) -> bool {
+        self.usage.get(vhost).is_some_and(|usage| usage.is_blocked)
     }
 
-    /// Returns the state of every virtual host that has a byte limit.
-    pub fn all_vhost_usage(&self) -> BTreeMap<String, VhostUsage> {
-        self.vhosts.read().clone()
+    /// Returns the virtual hosts that have reached their limits, or may have done so since the count.
+    fn blocked(&self) -> BTreeSet<String> {
+        let is_exhausted = |vhost: &str| self.meters.get(vhost).is_some_and(|m| m.is_exhausted());
+        let blocked = |vhost: &&String| self.is_blocked(vhost) || is_exhausted(vhost);
+        self.usage.keys().filter(blocked).cloned().collect()
     }
 
-    /// Replaces the limited virtual hosts. Each is given with its bytes and its limit.
-    pub fn set_vhost_usage(&self, counted: impl Iterator<Item = (String, u64, u64)>) {
-        let before = self.all_vhost_usage();
-        let after = BTreeMap::from_iter(counted.map(|(vhost, bytes, limit)| {
-            let usage = VhostUsage::new(bytes, limit, before.get(&vhost));
-            (vhost, usage)
-        }));
-        let is_blocked = |all: &BTreeMap<String, VhostUsage>, vhost: &str| {
-            all.get(vhost).is_some_and(|usage| usage.is_blocked)
-        };
-        let mut has_changed = false;
-        for (vhost, usage) in &after {
-            if usage.is_blocked && !is_blocked(&before, vhost) {
-                has_changed = true;
+    fn log_changes(&self, before: &Self) {
+        for (vhost, usage) in &self.usage {
+            if usage.is_blocked && !before.is_blocked(vhost) {
                 tracing::warn!(
                     vhost,
                     bytes = usage.bytes,
@@ -62,22 +75,80 @@ impl Alarms {
                 );
             }
         }
-        for (vhost, usage) in &before {
-            if usage.is_blocked && !is_blocked(&after, vhost) {
-                has_changed = true;
+        for (vhost, usage) in &before.usage {
+            if usage.is_blocked && !self.is_blocked(vhost) {
                 tracing::info!(vhost, "unblocking the publishers of a virtual host");
             }
         }
-        let blocked = after
-            .keys()
-            .filter(|vhost| is_blocked(&after, vhost))
-            .cloned()
-            .collect();
-        // A block must be in force before the API shows it.
-        if has_changed {
-            self.update(|resources| Arc::make_mut(resources).set_blocked_vhosts(blocked));
+    }
+}
+
+impl Alarms {
+    /// Returns the state of a virtual host, once its byte limit is in force.
+    pub fn vhost_usage(&self, vhost: &str) -> Option<VhostUsage> {
+        self.vhosts.read().usage.get(vhost).copied()
+    }
+
+    /// Returns the state of every virtual host that has a byte limit.
+    pub fn all_vhost_usage(&self) -> BTreeMap<String, VhostUsage> {
+        self.vhosts.read().usage.clone()
+    }
+
+    /// Returns the bytes in all in-memory queues of a blocked virtual host, or 0 until they are counted.
+    pub fn in_memory_bytes(&self, vhost: &str) -> u64 {
+        let counted = self.vhosts.read();
+        counted.in_memory_bytes.get(vhost).copied().unwrap_or(0)
+    }
+
+    /// Records that a count begins.
+    pub fn begin_vhost_count(&self) {
+        (self.vhosts.read().meters.values()).for_each(|meter| meter.begin_count());
+    }
+
+    /// Replaces the counted virtual hosts. Unless the count `is_current`, peers have sent their last ones.
+    pub fn finish_vhost_count(&self, counts: &BTreeMap<String, VhostCount>, is_current: bool) {
+        // Older nodes cannot count on request.
+        let has_meters = self.cluster.level() >= FeatureLevel::RESOURCE_SHARES;
+        // One lock covers both, so that a block is in force before the API shows it.
+        let (mut before, mut after) = (self.vhosts.write(), CountedVhosts::default());
+        for (vhost, count) in counts {
+            (after.in_memory_bytes).insert(vhost.clone(), count.in_memory_bytes);
+            let Some(limit) = count.limit else {
+                continue;
+            };
+            let usage = VhostUsage::new(count.bytes, limit, before.usage.get(vhost));
+            after.usage.insert(vhost.clone(), usage);
+            if has_meters {
+                let new = || Meter::new(vhost, self.recount.clone()).into();
+                let meter = before.meters.get(vhost).cloned().unwrap_or_else(new);
+                meter.finish_count(count.bytes, limit, is_current);
+                after.meters.insert(vhost.clone(), meter);
+            }
         }
-        *self.vhosts.write() = after;
+        after.log_changes(&before);
+        if !after.meters.keys().eq(before.meters.keys()) {
+            self.meters_version.fetch_add(1, Ordering::Relaxed);
+        }
+        self.set_blocked_vhosts(after.blocked());
+        *before = after;
+    }
+
+    pub(super) fn meter(&self, vhost: &str) -> Option<Arc<Meter>> {
+        self.vhosts.read().meters.get(vhost).cloned()
+    }
+
+    /// Blocks the virtual hosts whose allowances have run out since the last count.
+    pub(super) fn update_blocked_vhosts(&self) {
+        let counted = self.vhosts.write();
+        self.set_blocked_vhosts(counted.blocked());
+    }
+
+    fn set_blocked_vhosts(&self, blocked: BTreeSet<String>) {
+        self.update(|resources| {
+            if *resources.blocked_vhosts() != blocked {
+                Arc::make_mut(resources).set_blocked_vhosts(blocked);
+            }
+        });
     }
 }
 

@@ -70,6 +70,7 @@ impl Observer for Alarms {
                 MemoryAlarm::Queues => MemoryLevel::Full,
             };
             own.is_memory_forced = self.memory.alarm_threshold() == 0;
+            own.memory_holders = self.select_memory_holders(own);
             if had_alarm != (own.memory != MemoryLevel::Free) {
                 log_memory_alarm(!had_alarm, &self.memory);
             }

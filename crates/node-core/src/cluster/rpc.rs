@@ -121,6 +121,8 @@ pub enum AdminRequest {
     HeldPublishes,
     /// The node's last count of the bytes in virtual hosts with a byte limit.
     VhostBytes,
+    /// Like `VhostBytes`, after a new count. Sent only from feature level 12.
+    CountVhostBytes,
     /// A request of the node's `admin::traffic`.
     Traffic {
         request: serde_json::Value,

@@ -75,6 +75,18 @@ pub enum NodeMessage {
     ReplyCounts(Vec<u32>),
     /// The slots of the replies that the sender dropped before its first link to the recipient.
     RepliesLost(Vec<u8>),
+    /// The sender's publishes in virtual hosts with a rate, from [`FeatureLevel::QUOTAS`].
+    PublishUsage(Vec<PublishUsage>),
+    /// The virtual hosts that wait for the sender's shortages. Sent only from feature level 12.
+    Holders(Box<Holders>),
+}
+
+/// The wire format of a virtual host's [`warren_admission::UsageReport`]. Each pair has messages and bytes.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct PublishUsage {
+    pub(crate) vhost: String,
+    pub(crate) used: [u64; 2],
+    pub(crate) debt: [u64; 2],
 }
 
 /// The wire format of [`warren_admission::DiskRoom`].
@@ -83,6 +95,14 @@ pub struct DiskRoom {
     pub(crate) is_full: bool,
     pub(crate) is_overridden: bool,
     pub(crate) shards_without_room: Vec<ShardId>,
+}
+
+/// The large holders of a node's memory and disk, each with its bytes.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub struct Holders {
+    pub(crate) memory: Vec<(String, u64)>,
+    pub(crate) is_within_reserve: bool,
+    pub(crate) disk: Vec<(String, u64)>,
 }
 
 /// A node's report to its peers, which lets them work around partial failures.
@@ -398,6 +418,11 @@ mod tests {
             NodeMessage::MembershipQuery { shard, last_log },
             NodeMessage::ReplicaRemoved { shard, last_log },
             NodeMessage::Usage(usage),
+            NodeMessage::Holders(Box::new(Holders {
+                memory: vec![("v".into(), 2)],
+                is_within_reserve: true,
+                disk: Vec::new(),
+            })),
         ];
         let hex = |message| -> String {
             let head = encode_to_node(&message).unwrap().head;
@@ -412,6 +437,7 @@ mod tests {
             "ff0406000109000000000000000000000000",
             "ff0506000109000000000000000000000000",
             "ff76ffffffffffffff020000000000000075ffffffffffffff0300000000000000040000000000000006d7ffffff01000000dfffffff01000000",
+            "ff76ffffffffffffff0200000000000000f0ffffff0100000001f7ffffff0000000013eeffffff000000000000000000000000",
         ];
         assert_eq!(messages.map(hex), expected);
     }

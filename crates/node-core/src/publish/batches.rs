@@ -424,6 +424,7 @@ impl Publisher {
     }
 
     pub(super) fn leave_window(&mut self, bytes: usize, items: usize) {
+        self.metered.settle(items, self.unfinished_items);
         self.in_flight_bytes -= bytes;
         self.unfinished_items -= items;
     }

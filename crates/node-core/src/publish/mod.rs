@@ -24,6 +24,7 @@ mod observation;
 mod obstacle;
 pub mod ordered;
 pub mod outcomes;
+pub mod quotas;
 pub mod replies;
 pub mod request;
 pub mod routing;
@@ -42,6 +43,7 @@ pub use staged::StagedMessage;
 pub use batches::deadlines::outcome_timeout;
 
 use crate::alarms::Alarms;
+use crate::alarms::uncounted::MeteredPublishes;
 use crate::auth::AccessControl;
 use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::WorkerAddress;
@@ -60,6 +62,7 @@ use routing::routes::{Hop, RouteCache};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_admission::Cost;
 use warren_amqp091::delivery_mode;
 use warren_memory::{Charge, Pool};
 use warren_model::command::QueueLocation;
@@ -84,6 +87,15 @@ pub struct OutgoingMessage<'a> {
     pub body: &'a [u8],
     /// The data that only the publisher's protocol reads.
     pub native: Native<'a>,
+}
+
+impl OutgoingMessage<'_> {
+    /// Returns what the message counts towards the publish rates.
+    #[inline]
+    pub fn cost(&self) -> Cost {
+        let bytes = self.properties.len() + self.body.len() + self.native.as_bytes().len();
+        Cost::of_message(bytes as u64)
+    }
 }
 
 impl<'a> From<OutgoingMessage<'a>> for Message<'a> {
@@ -138,6 +150,7 @@ pub struct PublishHandles {
     pub counters: Arc<Counters>,
     pub access: Arc<AccessControl>,
     pub alarms: Arc<Alarms>,
+    pub quotas: Arc<quotas::PublishQuotas>,
     pub recipients: Recipients,
     pub histories: history::Histories,
     pub wills: wills::ClientChanges,
@@ -170,6 +183,7 @@ pub struct Publisher {
     unfinished_items: usize,
     memory: Charge,
     excess: Charge,
+    metered: MeteredPublishes,
     /// Whether memory was scarce at the last flush.
     is_memory_scarce: bool,
     /// Whether a busy leader has held the last batch of publishes for long.
@@ -200,6 +214,7 @@ impl Publisher {
             route: handles.cluster.new_route(id.number),
             memory: handles.alarms.memory.charge(Pool::Buffers),
             excess: handles.alarms.memory.charge(Pool::Publishes),
+            metered: MeteredPublishes::default(),
             hits: SessionHits::new(handles.counters.routing.clone()),
             client_name: None,
             is_memory_scarce: false,

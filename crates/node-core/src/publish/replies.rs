@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_amqp091_session::REPLY_TO;
-use warren_memory::Pool;
+use warren_memory::{Owner, Pool};
 use warren_model::message::{Message, Native};
 use warren_model::{NodeId, mutant};
 use warren_queue::discard::DiscardReason;
@@ -71,7 +71,8 @@ impl ReplyHeader {
 
 /// The consumer that a reply address refers to.
 pub struct Recipient {
-    pub vhost: String,
+    /// The virtual host.
+    pub owner: Arc<Owner>,
     pub consumer: u32,
     pub inbox: mpsc::UnboundedSender<InboxMessage>,
     /// Total size of the replies waiting in `inbox`.
@@ -98,7 +99,9 @@ pub struct Recipients {
 impl Recipients {
     fn find(&self, vhost: &str, address: &str) -> Option<Arc<Recipient>> {
         let all = self.by_address.read();
-        all.get(address).filter(|r| r.vhost == vhost).cloned()
+        all.get(address)
+            .filter(|r| **r.owner.name() == *vhost)
+            .cloned()
     }
 }
 
@@ -327,6 +330,7 @@ fn deliver_locally(handles: &Arc<PublishHandles>, vhost: &str, reply: &Message<'
     }
     let bytes = reply.record_len() + REPLY_OVERHEAD;
     let mut charge = handles.alarms.memory.charge(Pool::Deliveries);
+    charge.assign(&recipient.owner);
     charge.set(bytes as u64);
     let reply = DirectReply {
         consumer: recipient.consumer,

@@ -158,6 +158,9 @@ impl Publisher {
         }: HeaderRouting<'_>,
         tag: Option<PublishTag>,
     ) -> u32 {
+        let size = message.routing_key.len() + message.properties.len() + message.body.len();
+        let bytes = || size as u64 * hops.len() as u64;
+        self.metered.add(&self.handles.alarms, vhost, bytes);
         let (histories, hops) = match hops.first() {
             Some(hop) if hop.is_history => {
                 let count = self.enqueue_history(message, flags, hops, tag);
@@ -255,7 +258,18 @@ impl Publisher {
 
     /// Returns the location of each queue that a publish would reach, without the route cache.
     pub fn destinations(&self, vhost: &str, publish: &OutgoingMessage<'_>) -> Vec<QueueLocation> {
-        // The publish itself reports errors.
+        let table = self.handles.cluster.metadata().table().read();
+        let route = self.route_uncached(&table, vhost, publish);
+        route.queues.iter().map(|queue| queue.place).collect()
+    }
+
+    /// Returns the route that a publish would take. The publish itself reports errors.
+    pub(super) fn route_uncached(
+        &self,
+        table: &Table,
+        vhost: &str,
+        publish: &OutgoingMessage<'_>,
+    ) -> warren_routing::Route {
         let headers = Properties::parse(publish.properties)
             .unwrap_or_default()
             .headers;
@@ -271,14 +285,8 @@ impl Publisher {
             properties: publish.properties,
         };
         let mut route = warren_routing::Route::default();
-        let _ = self
-            .handles
-            .cluster
-            .metadata()
-            .table()
-            .read()
-            .route(&query, &mut route);
-        route.queues.iter().map(|queue| queue.place).collect()
+        let _ = table.route(&query, &mut route);
+        route
     }
 
     /// Discards the cached routes, and with them the results of permission checks.

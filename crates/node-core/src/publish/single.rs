@@ -5,8 +5,9 @@
 
 use super::batches::deadlines::OutcomeUnknown;
 use super::obstacle::RoutingObstacle;
+use super::quotas::Throttle;
 use super::standalone::{SessionInterrupted, StandalonePublisher};
-use super::{OutgoingMessage, PublishTag, PublishingUser};
+use super::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use crate::audit::{self, Actor};
 use crate::auth::principal::Principal;
 use crate::publish::PublishHandles;
@@ -14,7 +15,7 @@ use crate::stats::protocol::ClientProtocol;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use warren_admission::{Reason, Writer};
 use warren_amqp091_session::{Limits, check_properties, check_size, with_reply_address};
 use warren_model::{QueueId, Refusal};
@@ -37,9 +38,14 @@ pub enum PublishError {
     /// A resource alarm is blocking publishers.
     #[error("publishers are blocked: a node is low on memory or disk")]
     Blocked,
-    /// The virtual host's byte limit is blocking its publishers.
-    #[error("publishers are blocked: the virtual host has reached its max-bytes limit")]
-    VhostBlocked,
+    /// The virtual host stores too much, for the given reason.
+    #[error("publishers are blocked: {}", .0.text())]
+    VhostBlocked(Reason),
+    /// The message would have to wait for its virtual host's rates for longer than the timeout.
+    #[error(
+        "the message was not published: the virtual host's publish rate would delay it for too long; try again later"
+    )]
+    Throttled,
     /// The node has no lease and cannot route.
     #[error("this node has lost contact with the majority of the cluster and cannot route")]
     NoLease,
@@ -59,15 +65,16 @@ pub enum PublishError {
 
 impl From<Reason> for PublishError {
     fn from(reason: Reason) -> Self {
-        match reason == Reason::Vhost {
-            true => Self::VhostBlocked,
+        match matches!(reason, Reason::Vhost(_)) {
+            true => Self::VhostBlocked(reason),
             false => Self::Blocked,
         }
     }
 }
 
 /// Publishes a message for an authenticated user and waits up to `timeout` for its queues to accept
-/// it, or as long as an AMQP publish if they are replicated. Returns false if the message was unroutable.
+/// it, or as long as an AMQP publish if they are replicated. It may first wait as long for its virtual
+/// host's rates. Returns false if the message was unroutable.
 ///
 /// # Errors
 /// See [`PublishError`].
@@ -79,17 +86,21 @@ pub async fn publish(
     message: &OutgoingMessage<'_>,
     timeout: Duration,
 ) -> Result<bool, PublishError> {
-    let until = Instant::now() + timeout;
-    if !handles.cluster.metadata().wait_routable(timeout).await {
-        return Err(PublishError::NoLease);
-    }
-    let checked = principal.decide(|| check(handles, principal, actor, vhost, message));
-    checked.await.map_err(PublishError::Refused)?;
-    let mut session = StandalonePublisher::open(handles);
-    let destinations = || session.publisher.destinations(vhost, message);
-    handles
-        .alarms
-        .decide(Writer::publish(vhost), destinations)?;
+    let mut throttle = Throttle::with_wait_max(handles.quotas.clone(), timeout);
+    let (mut session, until) = loop {
+        let until = Instant::now() + timeout;
+        if !handles.cluster.metadata().wait_routable(timeout).await {
+            return Err(PublishError::NoLease);
+        }
+        let checked = principal.decide(|| check(handles, principal, actor, vhost, message));
+        checked.await.map_err(PublishError::Refused)?;
+        let session = StandalonePublisher::open(handles);
+        if admit(&session.publisher, &mut throttle, vhost, message)? {
+            break (session, until);
+        }
+        drop(session);
+        sleep_until(throttle.take_retry().ok_or(PublishError::Throttled)?).await;
+    };
     let (outcomes, routed) = loop {
         let replay = RoutingObstacle::possible_replay(&handles.cluster);
         let started =
@@ -129,6 +140,23 @@ pub async fn publish(
             timeout.as_secs()
         ))),
     }
+}
+
+/// Returns whether the message may be published now, or the reason why it is blocked.
+fn admit(
+    publisher: &Publisher,
+    throttle: &mut Throttle,
+    vhost: &str,
+    message: &OutgoingMessage<'_>,
+) -> Result<bool, Reason> {
+    let (alarms, writer) = (&publisher.handles.alarms, Writer::publish(vhost));
+    if let Err(reason) = alarms.decide(writer, || publisher.destinations(vhost, message)) {
+        let bytes = publisher.reserve_bytes(vhost, message, reason);
+        if !throttle.admit_to_reserve(vhost, bytes.ok_or(reason)?) {
+            return throttle.retry_at().map(|_| false).ok_or(reason);
+        }
+    }
+    Ok(throttle.admit(vhost, message.cost()))
 }
 
 fn unknown_outcome(reason: &SessionInterrupted) -> PublishError {

@@ -12,8 +12,9 @@
 
 use super::Publisher;
 use super::batches::OutgoingBatch;
+use std::sync::Arc;
 use warren_memory::pools::{WIDE_WINDOW_BYTES, WIDE_WINDOW_ITEMS};
-use warren_memory::round_down;
+use warren_memory::{Owner, round_down};
 use warren_routing::RouteTarget;
 
 /// The maximum number of bytes without an outcome.
@@ -69,6 +70,11 @@ impl Publisher {
         self.report_memory();
     }
 
+    /// Makes the publishes beyond the window count for a virtual host.
+    pub fn assign_memory(&mut self, owner: &Arc<Owner>) {
+        self.excess.assign(owner);
+    }
+
     /// Updates the node's count, and adapts the window to the memory that the node has left.
     pub(super) fn report_memory(&mut self) {
         let bytes = self.in_flight_bytes + self.unfinished_items * ITEM_BYTES + self.spare_bytes();
@@ -76,6 +82,9 @@ impl Publisher {
         self.memory.set(round_down((bytes - excess) as u64));
         // The log entry is a second copy.
         self.excess.set(round_down(2 * excess as u64));
+        if self.unfinished_items == 0 {
+            self.metered.settle(0, 0);
+        }
         self.is_memory_scarce = self.handles.alarms.memory.is_scarce();
     }
 

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
-use warren_admission::Writer;
+use warren_admission::{Account, Writer};
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
@@ -211,18 +211,20 @@ fn exclude_queues(table: &Table, vhost: &str, names: &[Vec<u8>], route: &mut Rou
 }
 
 /// Returns the node of a queue at `target`, if its memory alarm limits the queue's dead letters.
-fn limiting_node(
-    handles: &WorkerHandles,
-    source: QueueGroup,
-    target: QueueLocation,
-) -> Option<NodeId> {
-    let QueueLocation::Node(node, _) = target else {
+fn limiting_node(handles: &WorkerHandles, source: QueueGroup, target: QueueRef) -> Option<NodeId> {
+    let QueueLocation::Node(node, _) = target.location else {
         return None;
     };
-    let is_from_memory = source == QueueGroup::Memory;
-    let verdict = handles
-        .alarms
-        .decide(Writer::DeadLetter { is_from_memory }, || [target]);
+    if handles.alarms.admits_all_messages() {
+        return None;
+    }
+    let table = handles.cluster.metadata().table().read();
+    let queue = table.queue_by_id(target.id);
+    let writer = Writer::DeadLetter {
+        vhost: queue.map_or(Account::Nobody, |queue| Account::BeyondLimit(queue.vhost)),
+        is_from_memory: source == QueueGroup::Memory,
+    };
+    let verdict = handles.alarms.decide(writer, || [target.location]);
     verdict.is_err().then_some(node)
 }
 
@@ -601,7 +603,7 @@ impl ForwarderTask {
             if backlog.sent == 0
                 && !backlog.unsent.is_empty()
                 && backlog.measure_at.is_none_or(|at| at <= now)
-                && let Some(node) = limiting_node(&self.handles, self.source, target.location)
+                && let Some(node) = limiting_node(&self.handles, self.source, *target)
             {
                 backlog.measure_at = Some(now + RETRY_DELAY);
                 due.entry(node).or_default().push(target.id);
@@ -626,7 +628,7 @@ impl ForwarderTask {
             if is_held && backlog.is_refusing() {
                 continue;
             }
-            let mut bytes_left = match limiting_node(&self.handles, self.source, target.location) {
+            let mut bytes_left = match limiting_node(&self.handles, self.source, *target) {
                 Some(_) => room.get(&target.id).copied().unwrap_or(0),
                 None => u64::MAX,
             };

@@ -5,6 +5,7 @@
 //! watermark, each worker lowers its [`CacheLimit`] and evicts. It raises the limit again gradually.
 //! Each queue can pass that limit by one message, so a worker also evicts as soon as the pool is full.
 
+use super::holdings::LastCount;
 use super::{Worker, WorkerHandles, WorkerMessage};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,7 @@ pub(super) struct WorkerMemory {
     adjusted_at: Duration,
     /// The size of the stream batches that this iteration has built.
     inline_read_bytes: usize,
+    pub(super) last_count: LastCount,
 }
 
 impl WorkerMemory {
@@ -55,6 +57,7 @@ impl WorkerMemory {
             cache_limit: CacheLimit::default(),
             adjusted_at: Duration::ZERO,
             inline_read_bytes: 0,
+            last_count: LastCount::default(),
         }
     }
 
@@ -89,6 +92,7 @@ pub async fn reclaim_when_scarce(handles: Arc<WorkerHandles>) {
             return;
         }
         handles.alarms.idle_values.evict();
+        handles.alarms.review_memory_holders();
         handles.workers.broadcast(|| WorkerMessage::ReclaimMemory);
         tokio::time::sleep(REQUEST_INTERVAL).await;
     }
@@ -150,8 +154,9 @@ impl Worker {
         }
     }
 
-    /// Applies the cache limit to the replicas, and reports their memory with that of the leaders.
-    pub(super) fn report_memory(&mut self, leaders: MemoryUse) {
+    /// Applies the cache limit to the replicas, and reports their memory with that of the leaders. Returns
+    /// the delay until the virtual hosts' parts of it must be counted.
+    pub(super) fn report_memory(&mut self, leaders: MemoryUse) -> Option<Duration> {
         let (mut now, recent_bytes_max) = (leaders, self.memory.cache_limit.bytes() / 2);
         for replica in self.replicas.values_mut() {
             replica.recent.shrink_to(recent_bytes_max as usize);
@@ -161,6 +166,8 @@ impl Worker {
         self.memory.inline_read_bytes = 0;
         self.memory.caches.set(now.reclaimable);
         self.memory.caches_low = self.memory.caches_low.min(now.reclaimable);
+        let count_delay = self.review_holdings(now.required);
         self.memory.queues.set(now.required);
+        count_delay
     }
 }

@@ -26,6 +26,7 @@ mod discards;
 mod dispatch;
 mod environment;
 mod handles;
+mod holdings;
 mod key_budget;
 mod memory;
 mod message;
@@ -532,7 +533,7 @@ impl Worker {
         self.send_events();
         let tick_delay = self.tick_replicas();
         self.review_indexes();
-        self.report_memory(memory);
+        let count_delay = self.report_memory(memory);
         self.report_keys();
         self.report_deleted_queues();
         let paging_delay = self.continue_paging();
@@ -540,6 +541,7 @@ impl Worker {
             tick_delay,
             self.tick_repairs(),
             scan_delay,
+            count_delay,
             paging_delay,
             next,
         ];

@@ -130,6 +130,10 @@ impl Worker {
             if scan.unvisited.len() > 0 {
                 pending.current = Some(scan);
             } else {
+                if pending.request.selection == QueueSelection::Active {
+                    let deleted = self.leaders[&scan.group].leader.deleted_queue_ids();
+                    self.add_limited_bytes(&mut scan, &deleted);
+                }
                 scan.report.has_quorum = scan.group.shard().is_none_or(|s| self.has_quorum(s));
                 pending.complete.push(scan.report);
             }

@@ -268,6 +268,10 @@ pub(crate) async fn execute_request(
         AdminRequest::VhostBytes => {
             serde_json::to_vec(&admin.vhost_bytes.recent().unwrap_or_default()).ok()
         }
+        AdminRequest::CountVhostBytes => {
+            admin.count_own_bytes(&admin.counted_vhosts()).await;
+            serde_json::to_vec(&admin.vhost_bytes.recent().unwrap_or_default()).ok()
+        }
         AdminRequest::ReplayRoom => {
             serde_json::to_vec(&super::replay::ReplayRoom::of_node(&admin.alarms)).ok()
         }

@@ -1,29 +1,35 @@
-//! Counts the bytes of the virtual hosts that have a `max-bytes` limit.
+//! Counts the bytes of the virtual hosts that have a `max-bytes` limit, or are blocked as large holders.
 //!
 //! Once a second, each node counts the queues that it leads, and fetches the last counts of its peers.
 //! A shard's count stands until a leader reports another, so a failover unblocks no publisher. The count
-//! of a node's in-memory queues stands for as long as the node may return with them.
+//! of a node's in-memory queues stands for as long as the node may return with them. A node whose
+//! publishers may have filled a virtual host since has all nodes count at once.
 //!
-//! Cost: nothing without such a limit. Otherwise a visit of the active queues and a request to each peer.
+//! Cost: nothing without such a virtual host. Otherwise a visit of the active queues and a request to each peer.
 
 use super::Admin;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use warren_model::command::VhostLimit;
-use warren_model::{NodeId, ShardId};
+use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_node_core::alarms::vhosts::VhostCount;
 use warren_node_core::cluster::rpc::AdminRequest;
 use warren_node_shards::worker::queue_reports::group_reports;
 use warren_queue::stats::QueueSelection;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The least time between two counts, and that for each active queue.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_PER_QUEUE: Duration = Duration::from_micros(20);
 /// An older count is not passed on, because its shards may have other leaders by now.
 const COUNT_AGE_MAX: Duration = Duration::from_secs(4);
 
 type BytesByVhost = BTreeMap<String, u64>;
+/// The virtual hosts to count, each with its limit if it has one.
+type Limits = BTreeMap<String, Option<u64>>;
 /// The counts of one node's shards, and under `None` those of its in-memory queues.
 type NodeCounts = Vec<(Option<u16>, BytesByVhost)>;
 
@@ -38,15 +44,9 @@ enum CountedGroup {
 #[derive(Default)]
 pub(crate) struct VhostBytes {
     last: Mutex<Option<(Instant, NodeCounts)>>,
-    limits_changed: Arc<Notify>,
 }
 
 impl VhostBytes {
-    /// Starts the next count at once.
-    pub(crate) fn notify_limits_changed(&self) {
-        self.limits_changed.notify_one();
-    }
-
     pub(super) fn recent(&self) -> Option<NodeCounts> {
         let last = self.last.lock();
         let (at, counts) = last.as_ref()?;
@@ -56,54 +56,78 @@ impl VhostBytes {
 
 /// Keeps the node's alarms up to date with the virtual hosts' bytes, until the node stops.
 pub(crate) async fn watch_vhost_bytes(admin: Weak<Admin>) {
-    let mut groups = BTreeMap::new();
+    let (mut groups, mut is_urgent) = (BTreeMap::new(), false);
     while let Some(admin) = admin.upgrade().filter(|a| !a.cluster.local.is_stopping()) {
-        let limits = admin.byte_limits();
+        let (limits, mut active_queues) = (admin.counted_vhosts(), 0);
+        let is_current = is_urgent && admin.cluster.level() >= FeatureLevel::RESOURCE_SHARES;
+        admin.alarms.begin_vhost_count();
         if limits.is_empty() {
             groups.clear();
         } else {
-            admin.collect_bytes(&limits, &mut groups).await;
+            active_queues = admin.count_own_bytes(&limits).await;
+            admin.collect_bytes(is_current, &mut groups).await;
         }
-        let usage = limits.iter().map(|(vhost, limit)| {
-            let bytes = groups.values().filter_map(|group| group.get(vhost)).sum();
-            (vhost.clone(), bytes, *limit)
-        });
-        admin.alarms.set_vhost_usage(usage);
-        let changed = admin.vhost_bytes.limits_changed.clone();
+        (admin.alarms).finish_vhost_count(&sum_groups(&limits, &groups), is_current);
+        let recount = admin.alarms.recount.clone();
         drop(admin);
-        if limits.is_empty() {
-            changed.notified().await;
+        is_urgent = if limits.is_empty() {
+            recount.notified().await;
+            true
         } else {
-            let _ = timeout(INTERVAL, changed.notified()).await;
-        }
+            let pause = (PAUSE_PER_QUEUE * active_queues).clamp(PAUSE_MIN, INTERVAL);
+            sleep(pause).await;
+            timeout(INTERVAL - pause, recount.notified()).await.is_ok()
+        };
     }
 }
 
-impl Admin {
-    fn byte_limits(&self) -> BytesByVhost {
-        let table = self.cluster.metadata().table().read();
-        let limit_of = |(vhost, _): (&str, _)| {
-            let limit = table.effective_vhost_limit(vhost, VhostLimit::MaxBytes)?;
-            Some((vhost.to_owned(), limit))
+fn sum_groups(
+    limits: &Limits,
+    groups: &BTreeMap<CountedGroup, BytesByVhost>,
+) -> BTreeMap<String, VhostCount> {
+    BTreeMap::from_iter(limits.iter().map(|(vhost, limit)| {
+        let sum = |selects: fn(&CountedGroup) -> bool| {
+            let selected = groups.iter().filter(|(group, _)| selects(group));
+            selected.filter_map(|(_, bytes)| bytes.get(vhost)).sum()
         };
-        table.all_vhost_limits().filter_map(limit_of).collect()
+        let count = VhostCount {
+            bytes: sum(|_| true),
+            in_memory_bytes: sum(|group| matches!(group, CountedGroup::Node(_))),
+            limit: *limit,
+        };
+        (vhost.clone(), count)
+    }))
+}
+
+impl Admin {
+    pub(super) fn counted_vhosts(&self) -> Limits {
+        let holders = self.alarms.share_blocks().into_iter();
+        let mut counted = Limits::from_iter(holders.map(|block| (block.vhost.to_string(), None)));
+        let table = self.cluster.metadata().table().read();
+        counted.extend(table.all_vhost_limits().filter_map(|(vhost, _)| {
+            let limit = table.effective_vhost_limit(vhost, VhostLimit::MaxBytes)?;
+            Some((vhost.to_owned(), Some(limit)))
+        }));
+        counted
     }
 
-    /// Replaces the counts in `groups` by those that the nodes report now.
+    /// Replaces the counts in `groups` by those that the nodes report now. If they must be `current`, the
+    /// peers count first.
     async fn collect_bytes(
         &self,
-        limits: &BytesByVhost,
+        current: bool,
         groups: &mut BTreeMap<CountedGroup, BytesByVhost>,
     ) {
-        if let Ok(own) = timeout(COUNT_AGE_MAX, self.count_local_bytes(limits)).await {
-            *self.vhost_bytes.last.lock() = Some((Instant::now(), own));
-        }
-        let (request, until) = (AdminRequest::VhostBytes, Instant::now() + INTERVAL);
+        let until = Instant::now() + INTERVAL;
+        let request = |node| match current && node != self.cluster.id() {
+            true => &AdminRequest::CountVhostBytes,
+            false => &AdminRequest::VhostBytes,
+        };
         let reports = self
             .cluster
             .request_all(|node| {
                 self.cluster
-                    .admin_request::<NodeCounts>(node, &request, until)
+                    .admin_request::<NodeCounts>(node, request(node), until)
             })
             .await;
         for (node, counts) in reports.responses {
@@ -119,13 +143,14 @@ impl Admin {
         });
     }
 
-    /// Counts the messages of this node's queues, and of its streams and histories without a size limit.
-    async fn count_local_bytes(&self, limits: &BytesByVhost) -> NodeCounts {
+    /// Counts the messages of the queues that this node leads. Returns the number of active ones.
+    pub(super) async fn count_own_bytes(&self, limits: &Limits) -> u32 {
+        let reports = group_reports(&self.workers, QueueSelection::Active, 0);
+        let Ok(reports) = timeout(COUNT_AGE_MAX, reports).await else {
+            return 0;
+        };
         let mut counts: BTreeMap<Option<u16>, BytesByVhost> = BTreeMap::new();
-        for group in group_reports(&self.workers, QueueSelection::Active, 0).await {
-            if !group.has_quorum {
-                continue;
-            }
+        for group in reports.iter().filter(|group| group.has_quorum) {
             let of_group = counts.entry(group.shard.map(|s| s.0)).or_default();
             let idle = group.idle.limited_bytes.iter();
             for (vhost, bytes) in idle.chain(&group.active_limited_bytes) {
@@ -134,6 +159,7 @@ impl Admin {
                 }
             }
         }
-        counts.into_iter().collect()
+        *self.vhost_bytes.last.lock() = Some((Instant::now(), counts.into_iter().collect()));
+        reports.iter().map(|group| group.rows.len() as u32).sum()
     }
 }

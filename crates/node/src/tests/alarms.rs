@@ -15,7 +15,7 @@ async fn alarm_is_of_buffers_only_while_it_has_no_other_cause() {
     let node = start().await;
     let alarms = &node.alarms;
     let set_watermark = |bytes| alarms.memory.set_watermark(Amount::Bytes(bytes));
-    let state = || (alarms.is_active(), alarms.lets_begun_publishes_finish());
+    let state = || (alarms.is_active(), alarms.lets_begun_publishes_finish("/"));
     set_watermark(100 * MIB);
     let mut charge = alarms.memory.charge(Pool::Publishes);
     charge.set(90 * MIB);

@@ -23,7 +23,7 @@ fn message<'a>(address: &'a str, body: &'a [u8]) -> Message<'a> {
 fn recipient() -> (Recipient, mpsc::UnboundedReceiver<InboxMessage>) {
     let (inbox, mail) = mpsc::unbounded_channel();
     let recipient = Recipient {
-        vhost: "/".into(),
+        owner: warren_memory::Ledger::default().owner("/"),
         consumer: 1,
         inbox,
         waiting_bytes: Arc::default(),

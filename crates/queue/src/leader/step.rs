@@ -107,14 +107,13 @@ pub struct QueueDefinition {
 }
 
 impl QueueDefinition {
-    /// Whether the queue's messages count towards the `max-bytes` of its virtual host. A stream or a
-    /// history with a size limit does not, because it stays full without growing. Nor do MQTT's
-    /// packet identifiers, which consumers need in order to drain the queues.
-    pub(super) fn counts_towards_vhost_limit(&self) -> bool {
-        let is_bounded_history = self.is_history && self.settings.bytes_max.is_some();
-        let has_packet_ids =
-            self.settings.store.is_some() && *self.name == *Store::PacketIds.name();
-        !is_bounded_history && !has_packet_ids && !self.settings.is_bounded_stream()
+    /// Returns the part of the queue's `bytes` that counts towards the `max-bytes` of its virtual host.
+    /// MQTT's packet identifiers do not, because consumers need them in order to drain the queues.
+    pub(super) fn limited_bytes(&self, bytes: u64) -> u64 {
+        match self.settings.store.is_some() && *self.name == *Store::PacketIds.name() {
+            true => 0,
+            false => bytes.saturating_sub(self.settings.exempt_bytes),
+        }
     }
 }
 

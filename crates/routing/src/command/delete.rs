@@ -199,6 +199,7 @@ impl Table {
         );
         self.erase_consumer_groups(id, applied);
         self.erase_exposures_of_queue(id, applied);
+        self.erase_exemption(id, applied);
         self.unindex_queue(slot);
         if !self.previous_arguments.is_empty() {
             self.set_previous_arguments(&record::queue_key(&vhost, &name), None, applied);

@@ -213,6 +213,7 @@ impl Table {
         };
         let (key, value) = self.history_record(&history);
         self.erase(applied, key, &value);
+        self.erase_exemption(history.id, applied);
         self.histories.remove(&history.id);
         self.unindex_unnamed_queue(history.slot);
         applied

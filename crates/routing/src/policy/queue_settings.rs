@@ -272,6 +272,7 @@ impl<'a> SettingInputs<'a> {
             keeps_last_values: false,
             store: None,
             is_inert: false,
+            exempt_bytes: 0,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
             group_by: self.text(GroupBy::POLICY_KEY).and_then(GroupBy::parse),
             stream: None,

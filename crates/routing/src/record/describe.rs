@@ -281,6 +281,13 @@ fn describe(record: Record<'_>) -> RecordDescription {
             };
             ("previous_arguments", vec![("vhost", vhost), object])
         }
+        Record::Exemption(queue, bytes) => (
+            "exemption",
+            vec![
+                ("queue_id", queue.0.to_string()),
+                ("bytes", bytes.to_string()),
+            ],
+        ),
         Record::VhostCreation(vhost, index) => (
             "vhost_creation",
             vec![("vhost", vhost), ("index", index.to_string())],

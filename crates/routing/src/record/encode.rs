@@ -8,7 +8,7 @@ use warren_model::command::{
     TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
 };
 use warren_model::exposure::Exposure;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{FeatureLevel, NodeId, QueueId, ShardId};
 
 use super::{BindingKey, QueueValue, VERSION, kind};
 use crate::command::members::{NodeRecord, PlacementRecord};
@@ -44,6 +44,10 @@ pub(crate) fn level_key() -> Vec<u8> {
 
 pub(crate) fn level_value(level: FeatureLevel) -> Vec<u8> {
     vec![VERSION, level.0]
+}
+
+pub(crate) fn exemption_key(queue: QueueId) -> Vec<u8> {
+    prefixed(kind::EXEMPTION, &queue.0.to_be_bytes())
 }
 
 pub(crate) fn node_key(node: NodeId) -> Vec<u8> {
@@ -302,6 +306,8 @@ pub(crate) fn vhost_limits_value(limits: &Limits<VhostLimit>) -> Vec<u8> {
         VhostLimit::MaxConnections => 1,
         VhostLimit::MaxQueues => 2,
         VhostLimit::MaxBytes => 3,
+        VhostLimit::MaxPublishRate => 4,
+        VhostLimit::MaxPublishByteRate => 5,
     })
 }
 

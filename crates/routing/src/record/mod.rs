@@ -76,6 +76,7 @@ pub(crate) mod kind {
     pub const MQTT_CLIENT: u8 = 49;
     pub const DECLARER: u8 = 50;
     pub const EXPOSURE: u8 = 51;
+    pub const EXEMPTION: u8 = 52;
 }
 
 /// An error in decoding or restoring records: they are corrupt, inconsistent, or from a newer
@@ -170,6 +171,8 @@ pub(crate) enum Record<'a> {
     /// A binding, and a user who has declared it.
     Declarer(BindingKey<'a>, Cow<'a, str>),
     Exposure(warren_model::exposure::Exposure),
+    /// A stream or a history, and its bytes that do not count towards `max-bytes`.
+    Exemption(QueueId, u64),
     ConsumerGroup(crate::ConsumerGroup),
     /// The mark of a deleted virtual host, or of a deleted queue or exchange in it.
     Hidden(String, Option<Destination>),

@@ -12,6 +12,7 @@ use crate::record::{self, BindingKey, Record, RoutingRecordError};
 use crate::sweep::EndKind;
 use crate::table::Table;
 use crate::table::bindings::{BindingList, DestinationSlot, ListHead};
+use crate::table::digest::Digest;
 use crate::table::queue::Queue;
 
 const NO_USER: &str = "its user is missing";
@@ -55,7 +56,7 @@ impl TableLoader {
             key: key.escape_ascii().to_string(),
             reason,
         })?;
-        self.table.digest.add(key, value);
+        self.table.update_digests(key, value, Digest::add);
         Ok(())
     }
 }
@@ -142,6 +143,7 @@ impl Table {
             .chain(self.mqtt_clients.records())
             .chain(self.declarer_records())
             .chain(self.exposure_records())
+            .chain(self.exemption_records())
     }
 
     fn topology_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
@@ -265,6 +267,7 @@ impl Table {
             }
             Record::Binding(binding) => self.load_binding(&binding, is_new_key),
             Record::Declarer(binding, user) => self.load_declarer(&binding, &user),
+            Record::Exemption(queue, bytes) => self.load_exemption(queue, bytes),
             Record::Exposure(exposure) => self.load_exposure(exposure),
             Record::History {
                 vhost,

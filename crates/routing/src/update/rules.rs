@@ -92,7 +92,8 @@ impl Table {
                     .map(|arguments| self.queue_declaration(slot, arguments));
                 self.check_queue_change(&before, &after)
                     .map_err(|why| why.refuse(update))?;
-                queue_arguments::check(&after, self.level())
+                queue_arguments::check(&after, self.level())?;
+                self.check_updated_bound(&after)
             }
             Slot::Exchange(slot) => {
                 check_exchange_change(update).map_err(|why| why.refuse(update))?;

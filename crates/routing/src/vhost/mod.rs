@@ -2,7 +2,9 @@
 
 mod access_digest;
 pub(crate) mod authors;
+mod byte_limit;
 pub(crate) mod creation;
+pub(crate) mod default_limits;
 pub(crate) mod details;
 pub(crate) mod limits;
 pub(crate) mod link_progress;

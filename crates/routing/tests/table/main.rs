@@ -4,8 +4,10 @@
 
 mod aliases;
 mod binding_scan;
+mod byte_limit;
 mod cascades;
 mod changes;
+mod client_shard;
 mod consistent_hash;
 mod consumer_groups;
 mod declarers;

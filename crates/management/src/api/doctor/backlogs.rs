@@ -1,10 +1,9 @@
-//! Reports the virtual hosts that their byte limit blocks, and names the largest queues behind such a
-//! block or a resource alarm.
+//! Names the largest queues behind a resource alarm or the block of a virtual host.
 //!
 //! Cost: the statistics of all queues, but only while publishers are blocked.
 
 use super::finding::{Check, Finding, Findings};
-use super::text::{quote, size};
+use super::text::size;
 use crate::api::cluster::availability::Availability;
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
 use std::cmp::Reverse;
@@ -23,24 +22,6 @@ pub(super) async fn check(
     vhosts: &BTreeSet<String>,
     findings: &mut Findings,
 ) {
-    for (vhost, usage) in node.alarms().all_vhost_usage() {
-        if usage.is_blocked && vhosts.contains(&vhost) {
-            let summary = format!(
-                "The publishers of vhost '{vhost}' are blocked: its messages take {}, and its \
-                 max-bytes is {}.",
-                size(usage.bytes),
-                size(usage.limit)
-            );
-            let remedy = format!(
-                "Consume or purge its largest queues until 90 % of the limit is used, or raise the \
-                 limit with `warrenctl limit set max-bytes BYTES --vhost {}`.",
-                quote(&vhost)
-            );
-            let mut finding = Finding::error(Check::VhostBlocked, summary, remedy);
-            finding.report.vhost = Some(vhost);
-            findings.add(finding.with_weight(usage.bytes));
-        }
-    }
     let checks = [Check::DiskAlarm, Check::MemoryAlarm, Check::VhostBlocked];
     let blocks = findings.of_checks_mut(&checks);
     if blocks.is_empty() {
@@ -99,7 +80,9 @@ async fn largest_behind(
 
 fn contributes(table: &Table, queue: &QueueView<'_>, finding: &Finding, is_paging: bool) -> bool {
     if let Some(vhost) = &finding.report.vhost {
-        return queue.vhost == vhost && !table.queue_settings(queue).is_bounded_stream();
+        let is_share = finding.report.node.is_some();
+        return queue.vhost == vhost
+            && (is_share || table.exempt_bytes(queue.id, &table.queue_settings(queue)) == 0);
     }
     let name_of = |id| table.node(id).map(|record| &record.name);
     let has_alarm = |id| name_of(id) == finding.report.node.as_ref();

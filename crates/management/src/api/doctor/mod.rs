@@ -15,6 +15,7 @@
 
 mod arguments;
 mod backlogs;
+mod backups;
 mod clocks;
 mod cluster;
 pub(crate) mod credentials;
@@ -34,6 +35,7 @@ mod restores;
 pub(super) mod routes;
 mod routing;
 mod shards;
+mod tenants;
 pub(super) mod text;
 
 use crate::api::cluster::availability::Availability;
@@ -51,7 +53,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::Semaphore;
 use warren_api_types::doctor::{Diagnosis, Severity, Verdict};
-use warren_node::{ConnectionDetail, ConnectionFilter, DiskAlarmScope, Node};
+use warren_node::{ConnectionDetail, ConnectionFilter, DiskAlarmScope, Node, NodeInfo};
 use warren_queue::stats::QueueSelection;
 
 /// Maximum number of requests that examine the cluster at the same time. Others wait.
@@ -112,8 +114,10 @@ pub(crate) async fn get(
     integrity::check(&cluster, &mut findings);
     repairs::check(&cluster, &mut findings);
     resources::check(&cluster, SystemTime::now(), &mut findings);
+    tenants::check(&node, &cluster, &vhosts, &mut findings);
     backlogs::check(&node, &cluster, &vhosts, &mut findings).await;
     clocks::check(&cluster, &mut findings);
+    backups::check(&cluster, node.now_ms(), &mut findings);
     links::check(&failed_links, &vhosts, &mut findings);
     if access.is_monitor() {
         deleted_queues::check(&cluster, &vhosts, &mut findings);
@@ -158,9 +162,15 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Verdict {
     integrity::check(cluster, &mut findings);
     repairs::check(cluster, &mut findings);
     resources::check(cluster, SystemTime::now(), &mut findings);
+    tenants::check_shares(node, |_| true, &mut findings);
     let mut errors = findings.into_sorted();
     errors.retain(|finding| finding.report.severity == Severity::Error);
-    let has = |check| errors.iter().any(|finding| finding.check == check);
+    let holders = errors
+        .iter()
+        .filter(|error| error.check == Check::VhostBlocked);
+    let holders = holders.filter_map(|error| Some(format!("'{}'", error.report.vhost.as_ref()?)));
+    let holders = Vec::from_iter(BTreeSet::from_iter(holders));
+    let blocks_all = |report: &NodeInfo| report.alarm && !report.spares_small_holders;
     let has_disk_alarm = |scope| {
         let mut reports = cluster.running();
         reports.any(|(_, report)| report.low_on_disk && report.disk_alarm_scope == scope)
@@ -190,12 +200,20 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Verdict {
              needs a replica that has no disk space to catch up."
         );
         ("unavailable", summary)
-    } else if has_disk_alarm(DiskAlarmScope::AllShards) || has(Check::MemoryAlarm) {
+    } else if has_disk_alarm(DiskAlarmScope::AllShards)
+        || cluster.running().any(|(_, report)| blocks_all(report))
+    {
         let summary = "Publishers are blocked on all nodes. Consumers keep running.";
         ("blocked", summary.to_owned())
     } else if has_disk_alarm(DiskAlarmScope::SomeShards) {
         let summary = "Publishers to some durable queues are blocked. Consumers keep running.";
         ("blocked", summary.to_owned())
+    } else if !holders.is_empty() {
+        let summary = format!(
+            "The publishers of vhost {} are blocked. Other virtual hosts and all consumers keep running.",
+            holders.join(", ")
+        );
+        ("blocked", summary)
     } else if !errors.is_empty() {
         let summary = "All durable queues are available, but the cluster needs attention.";
         ("degraded", summary.to_owned())

@@ -37,7 +37,11 @@ fn check_memory(name: &str, report: &NodeInfo, findings: &mut Findings) {
     }
     let (used, limit) = (size(report.queued_bytes), size(report.queued_bytes_limit));
     let usage = findings.for_monitor(format!(": messages use {used}, and the limit is {limit}"));
-    let summary = format!("{name} has a memory alarm{usage}. Publishers are blocked on all nodes.");
+    let effect = match report.spares_small_holders {
+        true => "The publishers of the virtual hosts that hold a large share are blocked.",
+        false => "Publishers are blocked on all nodes.",
+    };
+    let summary = format!("{name} has a memory alarm{usage}. {effect}");
     let remedy = format!(
         "Consume or purge the largest queues (`warrenctl queue list --sort=-memory`), or raise the \
          limit with `warrenctl -n {} set_vm_memory_high_watermark FRACTION`. Non-durable queues \

@@ -46,6 +46,8 @@ use warren_node::{Node, OutgoingMessage, PublishError};
 
 /// A request stops fetching messages once their bodies and decoded properties total this many bytes.
 pub(crate) const FETCH_BYTES_MAX: usize = 16 << 20;
+/// The most messages of one round trip to the queue's leader. They may exceed the memory limit.
+const GET_COUNT_MAX: u16 = 128;
 /// The part of the session timeout that is reserved for settling the fetched messages.
 const SETTLE_TIME_RESERVE: Duration = Duration::from_secs(2);
 
@@ -91,7 +93,8 @@ fn publish_error(error: PublishError) -> Error {
     match error {
         PublishError::Refused(refusal) => refusal.into(),
         PublishError::Blocked
-        | PublishError::VhostBlocked
+        | PublishError::VhostBlocked(_)
+        | PublishError::Throttled
         | PublishError::NoLease
         | PublishError::Nacked
         | PublishError::QueueFull(_)
@@ -283,26 +286,37 @@ async fn fetch(
     format: impl Fn(FetchedMessage) -> Value,
 ) -> Result<(Vec<Value>, Charge), Error> {
     let mut memory = node.alarms().memory.charge(Pool::HttpBodies);
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let (mut rows, mut bytes, mut has_memory) = (Vec::new(), 0, true);
+    let mut largest = None;
     while (rows.len() as u64) < count
+        && has_memory
         && bytes < FETCH_BYTES_MAX
         && client.time_remaining() > SETTLE_TIME_RESERVE
     {
-        let Some(fetched) = client.get(queue).await? else {
+        // The leader bounds the size of its records, but decoded headers can be a hundred times larger.
+        let fitting = largest.map_or(1, |size: usize| {
+            (FETCH_BYTES_MAX - bytes).div_ceil(size.max(1))
+        });
+        let wanted = (count - rows.len() as u64)
+            .min(fitting as u64)
+            .min(GET_COUNT_MAX.into());
+        let batch = client.get(queue, wanted as u16).await?;
+        if batch.is_empty() {
             break;
-        };
-        let (body_bytes, row) = (fetched.body.len() + fetched.native.len(), format(fetched));
-        let size = body_bytes + decoded_size(&row);
-        let reserved = reserve_message(&mut memory, size);
-        if let (Err(error), true) = (&reserved, rows.is_empty()) {
-            // Ending the session requeues the message.
-            return Err(error.clone());
         }
-        bytes += size;
-        rows.push(row);
-        if reserved.is_err() {
-            // The memory limit is reached, so respond with the messages fetched so far.
-            break;
+        // Every fetched message is settled with the others, so it must be in the response.
+        for fetched in batch {
+            let (body_bytes, row) = (fetched.body.len() + fetched.native.len(), format(fetched));
+            let size = body_bytes + decoded_size(&row);
+            match reserve_message(&mut memory, size) {
+                Ok(()) => {}
+                // Ending the session requeues the messages.
+                Err(error) if rows.is_empty() => return Err(error),
+                Err(_) => has_memory = false,
+            }
+            bytes += size;
+            largest = largest.max(Some(size));
+            rows.push(row);
         }
     }
     Ok((rows, memory))

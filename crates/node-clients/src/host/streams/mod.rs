@@ -12,7 +12,7 @@ mod link;
 mod task;
 
 use super::SessionHost;
-use crate::registry::QueueUse;
+use super::consumer_memory::{AdmittedConsumer, STREAM_CONSUMER_BYTES};
 use link::{BoundsTask, LinkCredit};
 use std::collections::{BTreeMap, BTreeSet};
 use task::{ConsumerTask, TaskCommand};
@@ -61,7 +61,7 @@ pub(super) struct StreamConsumers {
 
 struct StreamConsumer {
     stream: QueueId,
-    _queue_use: QueueUse,
+    _admitted: AdmittedConsumer,
     converter: Converter,
     condition: Option<Condition>,
     /// `None` if the consumer uses link credit.
@@ -162,6 +162,7 @@ impl SessionHost {
         (tag, arguments): (&[u8], &[u8]),
     ) -> Result<(), Refusal> {
         let (selection, converter) = self.stream_options(stream, subscription, arguments)?;
+        let admitted = self.admit_consumer(stream.id, STREAM_CONSUMER_BYTES, tag.len())?;
         // Send earlier publishes first, so that the start is resolved after them.
         self.flush();
         let session = self
@@ -185,7 +186,7 @@ impl SessionHost {
         let _ = sender.send(self.streams.fetch_command());
         let consumer = StreamConsumer {
             stream: stream.id,
-            _queue_use: QueueUse::new(&self.handles.registry, self.id.number, stream.id),
+            _admitted: admitted,
             converter,
             condition: selection.condition,
             prefetch: subscription.map(|subscription| Prefetch {

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_memory::PoolUsage;
+use warren_node_clients::registry::ConsumerLeak;
 use warren_node_core::alarms::status::DiskAlarmScope;
 use warren_node_core::cluster::clock::ClockStatus;
 use warren_node_core::config::ProcessFiles;
@@ -31,6 +32,8 @@ pub struct NodeInfo {
     pub uptime_ms: u64,
     /// How the node's wall clock compares with the cluster's time.
     pub clock: ClockStatus,
+    /// See [`Admin::backup_stored_ms`].
+    pub backup_stored_ms: Option<u64>,
     /// Operating system process id.
     pub os_pid: u32,
     /// Number of CPUs available to the process.
@@ -45,6 +48,8 @@ pub struct NodeInfo {
     pub sockets_max: Option<u64>,
     /// Whether the node's memory alarm is active.
     pub alarm: bool,
+    /// Whether that alarm blocks only the virtual hosts that hold a large share.
+    pub spares_small_holders: bool,
     /// Whether the node's disk alarm is active.
     pub low_on_disk: bool,
     /// The publishers that the cluster's disk alarms block, as far as the node knows.
@@ -96,6 +101,8 @@ pub struct NodeInfo {
     pub unroutable: Vec<UnroutableMessages>,
     /// Exchanges that did not exist when the node's clients recently published to them.
     pub missing_exchanges: Vec<UnroutableMessages>,
+    /// The queues to which the node's clients keep adding consumers.
+    pub consumer_leaks: Vec<ConsumerLeak>,
     /// The largest deleted queues whose dead letters make no progress.
     pub stuck_dead_letters: Vec<StuckDeadLetters>,
     /// The messages that the node's queue leaders have discarded, by the name of the reason.
@@ -269,6 +276,7 @@ impl Admin {
             uptime_ms: u64::try_from(self.cluster.local.started.elapsed().as_millis())
                 .unwrap_or(u64::MAX),
             clock: self.cluster.clock.status(),
+            backup_stored_ms: self.backup_stored_ms(),
             os_pid: usage.pid,
             processors: usage.processors,
             memory_used: usage.memory,
@@ -276,6 +284,7 @@ impl Admin {
             fd_total: usage.descriptors_max,
             sockets_max: self.registry.sockets.limit(),
             alarm: self.alarms.low().memory,
+            spares_small_holders: self.alarms.spares_small_holders(),
             low_on_disk: self.alarms.low().disk,
             disk_alarm_scope: self.alarms.disk_alarm_scope(),
             queued_bytes: self.alarms.memory.message_bytes(),
@@ -301,6 +310,7 @@ impl Admin {
             shards_led: self.cluster.leaders().led_by(self.cluster.id()).len() as u64,
             replica_moves: self.placement.replica_moves(),
             replica_lags: self.placement.replica_lags(),
+            consumer_leaks: self.registry.consumer_leaks(),
             stuck_dead_letters: self.counters.deleted_queues.stuck(),
             discarded: (self.counters.discarded().nonzero())
                 .map(|(reason, messages)| (reason.name().to_owned(), messages))

@@ -3,7 +3,7 @@
 use crate::admin::Admin;
 use crate::admin::browse::Displacement;
 use tokio::sync::mpsc;
-use warren_admission::Writer;
+use warren_admission::{Account, Writer};
 use warren_amqp091_session::check_properties;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata, forbid_displacement};
@@ -29,7 +29,7 @@ impl Admin {
             let table = self.cluster.metadata().table().read();
             table.queue_by_id(to.id).map(|queue| queue.vhost.to_owned())
         };
-        let vhost = vhost.as_deref();
+        let vhost = vhost.as_deref().map_or(Account::Nobody, Account::Vhost);
         self.alarms
             .decide(Writer::Load { vhost }, || [to.location])?;
         let records = messages

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_admission::Writer;
+use warren_admission::{Account, Writer};
 use warren_memory::pools::low_mark;
 use warren_model::command::QueueLocation;
 use warren_node_core::alarms::Alarms;
@@ -78,11 +78,11 @@ impl Amount {
         }
     }
 
-    /// Returns a replay with this cost, to which the limit of `vhost` applies.
-    pub(super) fn writer(self, vhost: Option<&str>) -> Writer<'_> {
+    /// Returns a replay with this cost, to which the limit of `vhost` applies if it `is_limited`.
+    pub(super) fn writer(self, vhost: &str, is_limited: bool) -> Writer<'_> {
         let is_large = !SMALL.covers(self);
         Writer::Replay {
-            vhost: vhost.filter(|_| self != Self::default()),
+            vhost: Account::new(vhost, is_limited && self != Self::default()),
             takes_disk: is_large && self.disk > 0,
             takes_memory: is_large && self.memory > 0,
         }
@@ -162,7 +162,7 @@ impl<'a> Admissions<'a> {
     ) -> bool {
         if handles
             .alarms
-            .decide(cost.writer(Some(vhost)), || [])
+            .decide(cost.writer(vhost, true), || [])
             .is_err()
         {
             return false;
@@ -239,11 +239,11 @@ mod tests {
         let admitted = [2, 1, 1, 1].map(|mib| round.admit_measured(disk(mib)));
         assert_eq!(admitted, [false, true, true, false]);
         let replay = |takes_disk| Writer::Replay {
-            vhost: Some("/"),
+            vhost: Account::Vhost("/"),
             takes_disk,
             takes_memory: false,
         };
-        assert_eq!(disk(2).writer(Some("/")), replay(true));
-        assert_eq!(disk(1).writer(Some("/")), replay(false));
+        assert_eq!(disk(2).writer("/", true), replay(true));
+        assert_eq!(disk(1).writer("/", true), replay(false));
     }
 }

@@ -156,7 +156,7 @@ impl<'a> ReplaySender<'a> {
     /// Waits while publishers have taken the room for which the replay was admitted.
     async fn wait_for_alarms(&self, cost: Amount) -> Option<()> {
         let alarms = &self.handles.alarms;
-        let decide = || alarms.decide(cost.writer(None), || []);
+        let decide = || alarms.decide(cost.writer(&self.round.vhost, false), || []);
         if decide().is_ok() {
             return Some(());
         }

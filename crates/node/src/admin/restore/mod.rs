@@ -30,7 +30,7 @@ use std::time::Duration;
 use targets::{Target, Targets, describe};
 use tokio::time::Instant;
 use upload::Upload;
-use warren_admission::Writer;
+use warren_admission::{Account, Writer};
 use warren_backup::{Frame, QueueInfo, QueueKind};
 use warren_memory::Pool;
 use warren_model::command::{QueueLocation, VhostLimit};
@@ -304,7 +304,7 @@ impl Restore {
         let (alarms, deadline) = (&self.handles.alarms, Instant::now() + WAIT_MAX);
         let decide = || {
             targets.found.values().try_for_each(|target| {
-                let vhost = is_limited.then_some(&*target.info.vhost);
+                let vhost = Account::new(&target.info.vhost, is_limited);
                 alarms.decide(Writer::Load { vhost }, || [target.queue().location])
             })
         };

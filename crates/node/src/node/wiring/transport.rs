@@ -318,6 +318,7 @@ impl Node {
             | NodeMessage::BufferAlarm
             | NodeMessage::StreamSpace { .. }
             | NodeMessage::DiskRoom(_)
+            | NodeMessage::Holders(_)
             | NodeMessage::DiskExhausted { .. }) => self.alarms.handle_report(from, report),
             NodeMessage::LeadershipRequest { shard } => {
                 self.placement.inbox.record_leadership_request(shard, from)
@@ -341,6 +342,7 @@ impl Node {
                 self.health.set_peer_condition(from, Some(*condition))
             }
             NodeMessage::LossyLinks(peers) => self.health.set_lossy_links(from, peers),
+            NodeMessage::PublishUsage(usage) => self.publish.quotas.apply_peer_usage(from, &usage),
             NodeMessage::Usage(usage) => self.access.usage.set_peer_usage(from, Some(usage)),
             NodeMessage::Presence(updates) => self.events().report(Report::FromPeer(from, updates)),
         }

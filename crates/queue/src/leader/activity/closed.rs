@@ -24,7 +24,7 @@ pub(in crate::leader) struct ClosedQueue {
     opened_ms: u64,
     wake_ms: Option<u64>,
     /// A closed queue has no reclaimable memory.
-    required_bytes: u64,
+    pub(in crate::leader) required_bytes: u64,
     record_bytes: u64,
     /// Since when the oldest message has waited, if there is one.
     oldest_ms: u64,
@@ -71,6 +71,7 @@ impl ServedQueue {
             key_bytes: _,
             // These apply only to an open queue.
             dead_letter_source: _,
+            last_publish_entry: _,
             is_dirty: _,
             review_at: _,
             is_under_review: _,

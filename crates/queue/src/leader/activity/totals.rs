@@ -49,11 +49,11 @@ impl IdleTotals {
         definition: &mut QueueDefinition,
         stats: &IdleStats,
     ) {
-        if definition.counts_towards_vhost_limit() && stats.sums.bytes > 0 {
+        if let limited @ 1.. = definition.limited_bytes(stats.sums.bytes) {
             *self
                 .limited_bytes
                 .entry(definition.vhost.clone())
-                .or_default() += stats.sums.bytes;
+                .or_default() += limited;
         }
         if definition.is_history {
             return;
@@ -70,10 +70,10 @@ impl IdleTotals {
         definition: &QueueDefinition,
         stats: &IdleStats,
     ) {
-        if definition.counts_towards_vhost_limit()
+        if let limited @ 1.. = definition.limited_bytes(stats.sums.bytes)
             && let Entry::Occupied(mut bytes) = self.limited_bytes.entry(definition.vhost.clone())
         {
-            *bytes.get_mut() -= stats.sums.bytes;
+            *bytes.get_mut() -= limited;
             if *bytes.get() == 0 {
                 bytes.remove();
             }
@@ -168,9 +168,11 @@ impl QueueLeader {
         }
     }
 
-    /// Returns a queue's virtual host, and its bytes if they count towards that virtual host's limit.
+    /// Returns a queue's virtual host, and its bytes that count towards that virtual host's limit. The
+    /// queue may be [deleted](Self::deleted_queue_ids).
     pub fn limited_bytes(&self, id: QueueId, step: &StepContext<'_>) -> Option<(&Arc<str>, u64)> {
-        let (definition, unlogged_bytes) = match self.queues.get(&id) {
+        let deleted = || Some(&self.deleted_queues.get(&id)?.served);
+        let (definition, unlogged_bytes) = match self.queues.get(&id).or_else(deleted) {
             Some(served) => (&served.definition, served.queue.counts().bytes),
             None => {
                 let closed = self.closed.get(&id)?;
@@ -181,9 +183,12 @@ impl QueueLeader {
             .state
             .queue(id)
             .map_or(unlogged_bytes, QueueIndex::bytes);
-        definition
-            .counts_towards_vhost_limit()
-            .then_some((&definition.vhost, bytes))
+        Some((&definition.vhost, definition.limited_bytes(bytes)))
+    }
+
+    /// Returns the deleted queues that still hold dead letters.
+    pub fn deleted_queue_ids(&self) -> Vec<QueueId> {
+        self.deleted_queues.keys().copied().collect()
     }
 
     /// Returns at least the selected queues, each once.

@@ -1,12 +1,16 @@
 //! Measures a queue's memory use, and releases memory when the node is short of it.
 
+use super::Chunk;
 use crate::queue::Queue;
 use std::ops::{Add, Sub};
+use std::sync::Arc;
 
 /// The approximate cost of an unacked message, in the queue and in its consumer's session.
 const UNACKED_BYTES: u64 = 96;
 /// The approximate cost of an entry in one of the queue's ordered sets, including node slack.
 pub(in crate::queue) const ENTRY_BYTES: u64 = 32;
+/// The number of chunks from which a queue's part of its shared blocks is estimated.
+const SAMPLED_CHUNKS: usize = 16;
 
 /// Memory in use, divided by whether the broker can release it without losing messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -113,6 +117,22 @@ impl Queue {
             + dead_letters.unwrap_or_default()
             + groups.unwrap_or_default()
             + self.record_memory()
+    }
+
+    /// Estimates the queue's part of the blocks that it shares with other queues, from a sample of them.
+    pub(crate) fn part_of_shared_blocks(&self) -> u64 {
+        let (chunks, shared) = (&self.records.chunks, self.records.allocated.shared);
+        if shared == 0 {
+            return 0;
+        }
+        let sharers = |chunk: &Chunk| Some(Arc::strong_count(chunk.shared.as_ref()?) as u64);
+        let sample = chunks.iter().step_by(chunks.len() / SAMPLED_CHUNKS + 1);
+        let (parts, count) = (sample.filter_map(sharers))
+            .fold((0_u64, 0), |(sum, count), sharers| {
+                (sum + shared / sharers, count + 1)
+            });
+        let of_first = || shared / chunks.iter().find_map(sharers).unwrap_or(1);
+        parts.checked_div(count).unwrap_or_else(of_first)
     }
 
     fn record_memory(&self) -> MemoryUse {

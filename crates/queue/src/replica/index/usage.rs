@@ -48,7 +48,7 @@ impl IndexUsage {
     }
 
     /// Measures one index, without its message keys.
-    pub(crate) fn of(index: &QueueIndex) -> Self {
+    pub fn of(index: &QueueIndex) -> Self {
         let (states, mut usage) = (index.states.count() as u64, Self::default());
         let mut backlog_bytes =
             states * STATE_BYTES + index.annotations.bytes() * ANNOTATION_COPIES;

@@ -1,0 +1,141 @@
+//! The bounds of streams and histories under a virtual host's `max-bytes`.
+//!
+//! A full stream frees nothing, so counting it could block its virtual host for good. Those that were bounded
+//! before [`FeatureLevel::RESOURCE_SHARES`] therefore keep an exemption, which the entry that raises the level
+//! records. A client cannot set a later bound that alone would reach the limit. An import can, because a
+//! restore must succeed.
+
+use crate::arguments::{as_text, parse};
+use crate::command::apply::ApplyOutput;
+use crate::policy::queue_arguments::{STREAM, TYPE};
+use crate::record::{self, restore::reject_duplicate};
+use crate::table::Table;
+use warren_model::command::{ApplyTo, DeclareQueue, Policy, VhostLimit};
+use warren_model::{FeatureLevel, QueueId, QueueSettings, Refusal};
+
+/// Returns the size limit in raw arguments or a policy's definition, unless an age limit frees the stream.
+fn lasting_bound(raw: &[u8], prefix: &str) -> Option<u64> {
+    let fields = parse(raw).ok()?;
+    let bound = fields.get(&format!("{prefix}max-length-bytes"))?;
+    let has_age_limit = fields.get(&format!("{prefix}max-age")).is_some();
+    u64::try_from(bound.as_integer()?)
+        .ok()
+        .filter(|_| !has_age_limit)
+}
+
+impl Table {
+    /// Returns how many bytes of a queue with these settings do not count towards `max-bytes`.
+    pub fn exempt_bytes(&self, id: QueueId, settings: &QueueSettings) -> u64 {
+        let is_bounded =
+            settings.is_bounded_stream() || (settings.bytes_max.is_some() && self.is_history(id));
+        match (is_bounded, self.level() >= FeatureLevel::RESOURCE_SHARES) {
+            (false, _) => 0,
+            (true, false) => u64::MAX,
+            (true, true) => self.exemptions.get(&id).copied().unwrap_or(0),
+        }
+    }
+
+    /// Returns the streams and histories that were bounded before the limit counted them.
+    pub fn exempt_queues(&self) -> impl Iterator<Item = QueueId> {
+        self.exemptions.keys().copied()
+    }
+
+    /// Refuses a new stream whose bound alone would keep its virtual host blocked.
+    pub(crate) fn check_declared_bound(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
+        if self.byte_limit(&declare.vhost).is_none()
+            || self.queue(&declare.vhost, &declare.name).is_some()
+        {
+            return Ok(());
+        }
+        let arguments = &self.with_default_type(declare).arguments;
+        let kind = parse(arguments).ok().and_then(|fields| fields.get(TYPE));
+        let is_stream = kind.as_ref().and_then(as_text) == Some(STREAM.as_bytes());
+        let bound = lasting_bound(arguments, "x-").filter(|_| is_stream);
+        self.check_bound(&declare.vhost, bound, 0)
+    }
+
+    /// Like [`Self::check_declared_bound`], for the new arguments of a queue.
+    pub(crate) fn check_updated_bound(&self, after: &DeclareQueue) -> Result<(), Refusal> {
+        let queue = self.queue(&after.vhost, &after.name);
+        let Some(stream) = queue.filter(|queue| queue.kind == STREAM) else {
+            return Ok(());
+        };
+        let exempt = self.exemptions.get(&stream.id).copied().unwrap_or(0);
+        let before = lasting_bound(stream.arguments, "x-").unwrap_or(0);
+        let bound = lasting_bound(&after.arguments, "x-");
+        self.check_bound(&after.vhost, bound, exempt.max(before))
+    }
+
+    /// Like [`Self::check_declared_bound`], for a policy that applies only to streams.
+    pub(crate) fn check_policy_bound(&self, policy: &Policy) -> Result<(), Refusal> {
+        if policy.operator || policy.apply_to != ApplyTo::Streams {
+            return Ok(());
+        }
+        let before = self.policy(&policy.vhost, false, &policy.name);
+        let before = before.and_then(|before| lasting_bound(&before.definition, ""));
+        let bound = lasting_bound(&policy.definition, "");
+        self.check_bound(&policy.vhost, bound, before.unwrap_or(0))
+    }
+
+    /// A bound of up to `allowed` bytes is not new.
+    fn check_bound(&self, vhost: &str, bound: Option<u64>, allowed: u64) -> Result<(), Refusal> {
+        match bound.zip(self.byte_limit(vhost)) {
+            Some((bound, limit)) if bound > allowed.max(limit - limit / 10) => {
+                Err(Refusal::precondition_failed(format!(
+                    "a full stream with a max-length-bytes of {bound} would keep vhost '{vhost}' blocked at its max-bytes of {limit}; choose less than 90 % of that, or set a max-age"
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Returns a virtual host's `max-bytes`, if it counts bounded streams.
+    fn byte_limit(&self, vhost: &str) -> Option<u64> {
+        self.effective_vhost_limit(vhost, VhostLimit::MaxBytes)
+            .filter(|_| self.level() >= FeatureLevel::RESOURCE_SHARES)
+    }
+
+    /// Exempts the bounded streams and histories, with the most that each can hold now.
+    pub(crate) fn record_exemptions(&mut self, applied: &mut ApplyOutput) {
+        let queues = self.vhosts().flat_map(|vhost| self.queues(vhost));
+        let streams = queues.filter(|queue| queue.kind == STREAM);
+        let bounded = streams.chain(self.history_queues()).filter_map(|queue| {
+            let settings = self.queue_settings(&queue);
+            let bytes = match settings.stream {
+                // A stream keeps its open segment too.
+                Some(stream) => stream.bytes_max?.saturating_add(stream.segment_bytes),
+                // The bound of a history cannot change.
+                None => settings.bytes_max.and(Some(u64::MAX))?,
+            };
+            Some((queue.id, bytes))
+        });
+        for (id, bytes) in Vec::from_iter(bounded) {
+            self.exemptions.insert(id, bytes);
+            self.put(
+                applied,
+                record::exemption_key(id),
+                record::number_value(bytes),
+            );
+        }
+    }
+
+    /// Erases the exemption of a queue that is being deleted, if it has one.
+    pub(crate) fn erase_exemption(&mut self, id: QueueId, applied: &mut ApplyOutput) {
+        if let Some(bytes) = self.exemptions.remove(&id) {
+            self.erase(
+                applied,
+                record::exemption_key(id),
+                &record::number_value(bytes),
+            );
+        }
+    }
+
+    pub(crate) fn load_exemption(&mut self, id: QueueId, bytes: u64) -> Result<(), &'static str> {
+        reject_duplicate(self.exemptions.insert(id, bytes).is_some())
+    }
+
+    pub(crate) fn exemption_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
+        let all = self.exemptions.iter();
+        all.map(|(id, bytes)| (record::exemption_key(*id), record::number_value(*bytes)))
+    }
+}
