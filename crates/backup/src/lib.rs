@@ -9,17 +9,26 @@
 
 mod definitions;
 mod directory;
+mod follow;
 mod frame;
+pub mod repository;
 
 pub use definitions::{List, Row, Scope};
 pub use directory::{
     ARCHIVE_MAGIC, ArchiveWriter, Backup, BackupWriter, DirectoryClaim, Manifest, ReadError,
     StoredQueue, WriteError,
 };
+pub use follow::{
+    Extraction, Fold, FoldError, FollowError, FollowRequest, Follower, Increment, InstantHeader,
+    InstantSummary, Received, Witness,
+};
 pub use frame::*;
 
-/// The newest version of the format. Version 2 adds [`QueueInfo::ttls`].
-pub const FORMAT_VERSION: u32 = 2;
+/// The newest version of the format. Only a backup with [`Manifest::missing_queues`] has it, so that no
+/// earlier release takes it for a complete one.
+pub const FORMAT_VERSION: u32 = 3;
+/// The version that adds [`QueueInfo::ttls`].
+const TTLS_VERSION: u32 = 2;
 /// The version of a backup without any later addition, which all releases can read.
 const BASE_VERSION: u32 = 1;
 

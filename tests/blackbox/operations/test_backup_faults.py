@@ -1,5 +1,6 @@
 """`warrenctl backup` on three nodes, while clients run, leaders move and nodes are killed."""
 
+import json
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +10,7 @@ import pytest
 from backups import await_exit, await_line, confirming, create, intercepted, restore, started
 from launcher import TIMEOUT_S, Cluster, Node
 from programs import warrenctl
-from replicated import bodies, fill
+from replicated import bodies, declare_by_name, fill
 from small_disks import MIB, consume_exactly, publish_confirmed
 from targets import eventually
 
@@ -24,9 +25,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 def cluster(tmp_path):
     with Cluster(tmp_path / "cluster", 3, {"limits.snapshot_bytes_per_second": 24 * MIB}, shards=3) as cluster:
         cluster.settle()
-        with confirming(cluster.nodes[0]) as channel:
-            for queue in QUEUES:
-                channel.queue_declare(queue)
+        for queue in QUEUES:
+            declare_by_name(cluster.api(1), queue)
         yield cluster
 
 
@@ -126,16 +126,22 @@ def test_messages_that_move_between_queues_are_never_missing(tmp_path, cluster):
 
 
 @pytest.mark.suite("scenarios")
-def test_shard_without_a_quorum_names_its_queues(tmp_path):
+def test_backup_without_a_shard_saves_the_rest_and_names_its_queues(tmp_path):
     with Cluster(tmp_path / "cluster", 3, {"cluster.replicas": 1}, shards=3) as cluster:
         cluster.settle(1)
         with confirming(cluster.nodes[0]) as channel:
             for queue in QUEUES:
                 channel.queue_declare(queue)
+                fill(channel, queue, 1, 3)
         leaders = {queue: cluster.number_of(cluster.api(1).get("queues", "/", queue)["leader"]) for queue in QUEUES}
         cluster.kill(leaders["q0"])
         survivor, backup = cluster.nodes[leaders["q0"] % 3], tmp_path / "backup"
-        error = warrenctl(survivor, "backup", "create", backup, status=69).stderr.split("no backup was created")[1]
-        lost = {queue for queue in QUEUES if leaders[queue] == leaders["q0"]}
-        assert {queue for queue in QUEUES if queue in error} == lost
-        assert create(survivor, backup, "--vhost", "/", "--queue", min(set(QUEUES) - lost))["queues"] == 1
+        created = warrenctl(survivor, "backup", "create", backup, "-o", "json", status=69)
+        lost, manifest = {queue for queue in QUEUES if leaders[queue] == leaders["q0"]}, json.loads(created.stdout)
+        assert (manifest["format"], {queue["name"] for queue in manifest["missing_queues"]}) == (3, lost)
+        assert create(survivor, tmp_path / "one", "--vhost", "/", "--queue", min(set(QUEUES) - lost))["format"] < 3
+    with Node(tmp_path / "elsewhere") as target, confirming(target) as channel:
+        for result in (created, warrenctl(None, "backup", "verify", backup), restore(target, backup)):
+            assert {queue for queue in QUEUES if f"'{queue}'" in result.stderr} == lost
+        for queue in QUEUES:
+            assert channel.bodies(queue) == ([] if queue in lost else bodies(1, 3))

@@ -63,7 +63,7 @@ def test_damaged_file_is_named(tmp_path, stopped_node, damage):
 @pytest.mark.parametrize(
     ("old", "new", "text"),
     [
-        ('"format": 1', '"format": 3', "use a newer release"),
+        ('"format": 1', '"format": 4', "use a newer release"),
         ('"state.frames"', '"../state.frames"', "is not the name of a backup's file"),
         ('"messages": 27', '"messages": 26', "checksum"),
         ("\n", "\r\n", "line endings"),

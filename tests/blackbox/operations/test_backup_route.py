@@ -11,11 +11,12 @@ import pytest
 
 from chunks import leader
 from launcher import Cluster, Node, logged
+from replicated import declare_by_name
 from targets import HOST, ApiError, eventually
 
 pytestmark = pytest.mark.timeout(240)
 
-BEGIN, DEFINITIONS, QUEUE, MESSAGE, KEYS, END, FAILED = 1, 2, 3, 5, 6, 9, 10
+BEGIN, DEFINITIONS, QUEUE, MESSAGE, KEYS, END, FAILED, MISSING = 1, 2, 3, 5, 6, 9, 10, 11
 #: More than the sockets and the node buffer, so that a backup lasts until its client reads it.
 BACKLOG = [b"%06d" % number * 40_000 for number in range(80)]
 
@@ -73,6 +74,22 @@ def fill(node, queue, bodies, vhost="/", arguments=None):
 def assert_backlog(found):
     assert count(found) == len(BACKLOG)
     assert sorted(frame[-len(BACKLOG[0]) :] for frame in found[MESSAGE]) == BACKLOG
+
+
+@pytest.mark.parametrize(
+    ("query", "body", "status", "text"),
+    [
+        ("follow=true&vhost=%2F", {}, 400, "excludes vhost"),
+        ("follow=true", {"witnesses": [[1, 2]]}, 400, "invalid follower's request"),
+        ("follow=true", {"witnesses": [[1, 2, 3]] * 400_001}, 400, "at most 400000 witnesses"),
+        ("follow=true", {"cluster_id": "other"}, 412, "another cluster"),
+    ],
+    ids=["scope", "malformed", "too many witnesses", "other cluster"],
+)
+def test_invalid_request_of_a_follower_is_refused(tmp_path, query, body, status, text):
+    with Node(tmp_path) as node, pytest.raises(ApiError) as refused:
+        node.api().request("POST", "backup", query=query, body=body)
+    assert refused.value.status == status and text in json.loads(refused.value.body)["reason"]
 
 
 def test_scope_selects_the_queues_and_is_audited(tmp_path):
@@ -179,14 +196,18 @@ def test_backup_survives_elections_and_deletions_but_not_its_source(tmp_path):
 
 
 @pytest.mark.suite("scenarios")
-def test_only_the_queues_without_a_quorum_are_refused(tmp_path):
+def test_only_the_queues_without_a_quorum_are_missing(tmp_path):
     with Cluster(tmp_path, 3, {"cluster.replicas": 1}, shards=3) as cluster:
         cluster.settle(1)
         node, queues = cluster.nodes[0], [f"q{number}" for number in range(20)]
         for queue in queues:
+            declare_by_name(node.api(), queue)
             fill(node, queue, [b"m"])
         lost = [queue for queue in queues if leader(cluster, queue) == 3]
         cluster.kill(3)
-        reason = eventually(lambda: "shard has no quorum" in (reason := refusal(node)[1]) and reason, 60)
-        assert [queue for queue in queues if f"'{queue}'" in reason] == lost
+        status, reason = eventually(lambda: "shard has no quorum" in (found := refusal(node, f"vhost=%2F&queue={lost[0]}"))[1] and found, 60)
+        assert status == 503 and f"'{lost[0]}'" in reason
+        found = read(node)
+        assert sorted(frame[17:-2].decode() for frame in found[MISSING]) == sorted(lost)
+        assert count(found) == len(queues) - len(lost)
         assert count(read(node, f"vhost=%2F&queue={min(set(queues) - set(lost))}")) == 1

@@ -19,6 +19,20 @@ pub struct FollowRequest {
     pub has_all_witnesses: bool,
 }
 
+impl FollowRequest {
+    /// Parses a request's body, or says what is wrong with it.
+    pub fn parse(body: &[u8]) -> Result<Self, String> {
+        let request: Self = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+        match request.witnesses.len() <= Witness::COUNT_MAX {
+            true => Ok(request),
+            false => Err(format!(
+                "it may have at most {} witnesses",
+                Witness::COUNT_MAX
+            )),
+        }
+    }
+}
+
 /// A message that the follower has: its queue's number, its position, and its [hash](Self::hash).
 ///
 /// If a source has the same message there, it has had the same messages at all earlier positions.
@@ -28,6 +42,12 @@ pub struct Witness(pub u64, pub u64, pub u64);
 impl Witness {
     /// The most witnesses in one request. Their text stays below 32 MiB.
     pub const COUNT_MAX: usize = 400_000;
+
+    /// Returns the witnesses of one queue, given all of them in order.
+    pub fn of_queue(sorted: &[Self], queue: u64) -> &[Self] {
+        let rest = &sorted[sorted.partition_point(|witness| witness.0 < queue)..];
+        &rest[..rest.partition_point(|witness| witness.0 == queue)]
+    }
 
     /// Hashes a message as its frame has it.
     pub fn hash(arrived_ms: u64, record: &[u8]) -> u64 {

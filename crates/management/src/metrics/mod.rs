@@ -8,6 +8,7 @@
 //! A scrape of `/metrics` makes one pass over this node's active queues and its connections, and
 //! reads the size of each file in the data directory. Idle queues cost nothing.
 
+mod backups;
 mod certificates;
 mod clients;
 mod clock;
@@ -61,6 +62,7 @@ pub(crate) async fn aggregated(State(node): NodeState, request: Request) -> Resp
     links::write(&mut out, &node);
     certificates::write(&mut out, &node);
     clock::write(&mut out, &node);
+    backups::write(&mut out, &node);
     telemetry::write(&mut out, &node);
     shovels::write(&mut out, &node, may_see_names);
     out.into_response()

@@ -5,9 +5,11 @@ use super::index::QueueIndex;
 use super::shard::ShardState;
 use crate::format::entry::{EntryOp, EntryReader, MalformedEntry};
 use crate::stream::StreamChange;
-use crate::types::delivery_state::DeliveryPhase;
+use crate::types::annotations::Annotations;
+use crate::types::delivery_state::{DeliveryPhase, DeliveryState};
 use crate::types::keys::{ExportedKey, WITH_MESSAGE};
 use crate::types::load::{LoadChange, LoadProgress};
+use std::ops::Range;
 use warren_model::QueueId;
 
 impl ShardState {
@@ -71,6 +73,28 @@ impl QueueIndex {
         for position in Vec::from_iter(copies.map(|(position, _)| position)) {
             self.remove(position, 1);
         }
+    }
+
+    /// Returns the ranges of positions whose messages have been removed, in order.
+    pub fn exported_removals(&self) -> impl Iterator<Item = Range<u64>> {
+        self.removed_ranges()
+    }
+
+    /// Returns the delivery states, in the order of their positions.
+    pub fn exported_states(&self) -> impl Iterator<Item = (u64, DeliveryState)> {
+        self.states().iter()
+    }
+
+    /// Returns the annotations, in the order of their positions.
+    pub fn exported_annotations(&self) -> impl Iterator<Item = (u64, &Annotations)> {
+        self.annotations().range(0..u64::MAX)
+    }
+
+    /// Returns all keys, in the order of their expiry times and positions.
+    pub fn exported_keys(&self) -> impl Iterator<Item = ExportedKey> {
+        self.keys()
+            .into_iter()
+            .flat_map(|keys| keys.export_after(None))
     }
 
     /// Returns the key of the message at `position`, if it has one.

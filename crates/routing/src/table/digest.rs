@@ -10,9 +10,14 @@
 pub(crate) struct Digest([u64; 4]);
 
 impl Digest {
-    pub fn add(&mut self, key: &[u8], value: &[u8]) {
+    /// Returns the digest of one record.
+    pub fn of(key: &[u8], value: &[u8]) -> Self {
+        Self(hash_record(key, value))
+    }
+
+    pub fn add(&mut self, other: Self) {
         let mut carry = false;
-        for (sum, word) in self.0.iter_mut().zip(hash_record(key, value)) {
+        for (sum, word) in self.0.iter_mut().zip(other.0) {
             let (first, over) = sum.overflowing_add(word);
             let (second, again) = first.overflowing_add(u64::from(carry));
             *sum = second;
@@ -20,9 +25,9 @@ impl Digest {
         }
     }
 
-    pub fn remove(&mut self, key: &[u8], value: &[u8]) {
+    pub fn remove(&mut self, other: Self) {
         let mut borrow = false;
-        for (sum, word) in self.0.iter_mut().zip(hash_record(key, value)) {
+        for (sum, word) in self.0.iter_mut().zip(other.0) {
             let (first, under) = sum.overflowing_sub(word);
             let (second, again) = first.overflowing_sub(u64::from(borrow));
             *sum = second;
@@ -60,19 +65,19 @@ mod tests {
     fn digest_ignores_order_and_remove_undoes_add() {
         let (mut a, mut b) = (Digest::default(), Digest::default());
         for i in 0..100u8 {
-            a.add(&[i], b"x");
-            b.add(&[99 - i], b"x");
+            a.add(Digest::of(&[i], b"x"));
+            b.add(Digest::of(&[99 - i], b"x"));
         }
         assert_eq!(a, b);
-        b.remove(&[1], b"x");
+        b.remove(Digest::of(&[1], b"x"));
         assert_ne!(a, b);
-        b.add(&[1, b'x'], b"");
+        b.add(Digest::of(&[1, b'x'], b""));
         assert_ne!(
             a, b,
             "the boundary between key and value affects the digest"
         );
         for i in 0..100u8 {
-            a.remove(&[i], b"x");
+            a.remove(Digest::of(&[i], b"x"));
         }
         assert_eq!(a, Digest::default());
     }

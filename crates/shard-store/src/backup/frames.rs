@@ -1,11 +1,13 @@
 //! Converts the contents of a queue index to the types of the backup format.
 
 use super::{SelectedKind, SelectedQueue};
+use bytes::Bytes;
 use warren_backup::{
     DetachedKey, Frame, Key, MessageState, Phase, Placement, PublisherSequence, QueueInfo,
     QueueKind, QueueNumber, Reason, StreamNames, StreamOffsets,
 };
 use warren_model::QueueId;
+use warren_model::metadata::OrderStamp;
 use warren_queue::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use warren_queue::index::QueueIndex;
 use warren_queue::stream::StreamIndex;
@@ -70,6 +72,12 @@ pub(super) fn keys_frame(queue: QueueId, keys: &[ExportedKey]) -> Frame {
     Frame::Keys(QueueNumber(queue.0), detached.collect())
 }
 
+/// Returns a record as a backup has it. With its stamp, a subscriber would take a restored message for a
+/// repeat of one that it has had.
+pub(super) fn exported_record(record: Bytes) -> Bytes {
+    OrderStamp::remove(&record).map_or(record, Into::into)
+}
+
 pub(super) fn placement(queue: QueueId, index: &QueueIndex, position: u64) -> Placement {
     Placement {
         state: index.states().get(position).map(state),
@@ -86,7 +94,7 @@ fn key(
     Key { hash, expires_ms }
 }
 
-fn state(state: DeliveryState) -> MessageState {
+pub(super) fn state(state: DeliveryState) -> MessageState {
     MessageState {
         phase: match state.phase {
             DeliveryPhase::Ready => Phase::Ready,

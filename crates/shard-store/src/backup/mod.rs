@@ -4,15 +4,20 @@
 //! with the backup's instant, it becomes a [`BackupReader`], which yields frames. Only
 //! [`ShardCopy::new`] does not block on the disk.
 //!
+//! For a continuous backup, the reader yields only the `changes` since a [`KeptCopy`].
+//!
 //! Cost: a copy of the queue indexes, and one chunk or log entry at a time.
 
+mod changes;
 mod frames;
 mod lookup;
 mod reader;
 mod shared_records;
 
+pub use changes::{Baseline, KeptCopy};
 pub use frames::queue_frame;
 pub use reader::{BackupReader, Pass};
+pub use warren_backup::SelectedKind;
 
 use crate::chunk::ChunkSummary;
 use crate::reclaim::jobs::read_entry;
@@ -20,7 +25,7 @@ use crate::snapshot::pins::{PinnedData, SnapshotPin};
 use crate::{Generation, LogReader, ShardReplica, corrupt_messages};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use warren_model::{QueueId, mutant};
 use warren_queue::index::QueueIndex;
 use warren_queue::shard::ShardState;
@@ -39,18 +44,14 @@ pub struct SelectedQueue {
     pub kind: SelectedKind,
 }
 
-/// The kind of object whose messages a [`SelectedQueue`] holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SelectedKind {
-    /// A durable queue.
-    Queue,
-    /// A stream.
-    Stream,
-    /// The history of an exchange.
-    History,
-    /// The retained MQTT messages of a virtual host.
-    Retained,
+/// Identifies a replica within this process. It changes when a snapshot or a repair replaces the state.
+#[derive(Clone, Debug)]
+pub struct ReplicaIdentity(Weak<()>);
+
+impl PartialEq for ReplicaIdentity {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
 }
 
 /// The state of a replica at one moment, and access to its messages.
@@ -63,6 +64,7 @@ pub struct ShardCopy {
     /// The queues that have keyed messages, each with the position at which its chunks begin.
     keyed: Vec<(QueueId, u64)>,
     pin: SnapshotPin,
+    replica: ReplicaIdentity,
 }
 
 impl ShardCopy {
@@ -94,12 +96,18 @@ impl ShardCopy {
             chunks: catalog.summaries().cloned().collect(),
             keyed: keyed.collect(),
             pin: Arc::new(pinned.into()),
+            replica: ReplicaIdentity(Arc::downgrade(&replica.pins.identity)),
         }
     }
 
     /// Returns the index of the last entry that the copy reflects.
     pub fn applied(&self) -> u64 {
         self.state.applied()
+    }
+
+    /// Returns the replica that was copied.
+    pub fn replica(&self) -> ReplicaIdentity {
+        self.replica.clone()
     }
 
     /// Whether the replica still exists. Its successor may use the same names for other data, so
@@ -115,9 +123,7 @@ impl ShardCopy {
 
     /// Estimates the memory of the copied indexes and keys.
     pub fn memory_bytes(&self) -> u64 {
-        let usage = self.state.index_usage();
-        let indexes = self.state.queues().count() * size_of::<QueueIndex>();
-        usage.log_bytes + usage.backlog_bytes + self.state.key_bytes() + indexes as u64
+        memory_bytes(&self.state)
     }
 
     /// Adds what has arrived up to the committed entry `through`.
@@ -165,4 +171,10 @@ impl ShardCopy {
         pin.has_keyed_messages = !self.keyed.is_empty();
         pin.oldest_entry = self.state.oldest_entry();
     }
+}
+
+fn memory_bytes(state: &ShardState) -> u64 {
+    let usage = state.index_usage();
+    let indexes = state.queues().count() * size_of::<QueueIndex>();
+    usage.log_bytes + usage.backlog_bytes + state.key_bytes() + indexes as u64
 }

@@ -1,9 +1,10 @@
 //! [`BackupReader`], which turns a [`ShardCopy`] into frames and releases its pin piece by piece.
 //!
-//! Invariant: after the last pass, every message of the copy has been returned or counted as
+//! Invariant: after the last pass, every message to send has been returned or counted as
 //! unreadable. Otherwise that pass fails.
 
-use super::frames::{keys_frame, placement, queue_frame, tracking_frame};
+use super::changes::{Baseline, Changes, GapOffsets, KeptCopy, edits_frame};
+use super::frames::{exported_record, keys_frame, placement, queue_frame, tracking_frame};
 use super::lookup::Lookup;
 use super::shared_records::{SharedRecords, TimedRecord};
 use super::{SelectedQueue, ShardCopy};
@@ -16,21 +17,18 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
-use warren_backup::{Frame, MessageFrame, Placement};
-use warren_model::metadata::OrderStamp;
+use warren_backup::{Amendment, Edit, Frame, KEYS_PER_FRAME, MessageFrame, Placement, QueueNumber};
 use warren_model::stream::StreamPayload;
 use warren_model::{QueueId, ShardId};
 use warren_queue::index::{Extent, ExtentLocation};
 use warren_queue::{Annotations, ExportedKey};
 use warren_storage::StorageError;
 
-const KEYS_PER_FRAME: usize = 16_384;
-
 /// A part of a shard's frames. `Queues` comes first, and the others in any order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Pass {
-    /// The descriptions of the queues.
+    /// The descriptions of the queues, or all changes of their state.
     Queues,
     /// The messages in the log, which are the newest.
     Log,
@@ -48,15 +46,27 @@ pub struct BackupReader {
     /// Messages of the last record that need frames of their own, because they have annotations.
     annotated: Vec<(TimedRecord, MessageKey, Annotations)>,
     lookup: Lookup,
-    /// The offsets of the stream entries that follow a gap.
-    offsets: BTreeMap<MessageKey, u64>,
+    offsets: GapOffsets,
+    /// Set if the reader returns changes.
+    increment: Option<Increment>,
     returned: u64,
     /// The number of skipped messages, or `None` if an unreadable message is an error.
     unreadable: Option<u64>,
 }
 
+/// The part of a copy that a follower lacks.
+struct Increment {
+    queues: Vec<SelectedQueue>,
+    /// Only these queues have messages to send, from these positions on.
+    cuts: BTreeMap<QueueId, u64>,
+    messages: u64,
+    memory_bytes: u64,
+}
+
 enum Step {
     Queue(SelectedQueue),
+    Change(Box<Frame>),
+    Amendment(MessageKey),
     Entry(u64, Vec<(QueueId, Extent)>),
     /// The keyed messages at these positions.
     Keyed(QueueId, Range<u64>),
@@ -82,6 +92,56 @@ impl BackupReader {
     /// Creates a reader for the messages of `queues`.
     pub fn new(copy: ShardCopy, queues: Vec<SelectedQueue>) -> Result<Self, StorageError> {
         Self::open(copy, queues, None)
+    }
+
+    /// Creates a reader for what a follower lacks of `queues`. Its message frames have no state.
+    pub fn of_changes(
+        copy: ShardCopy,
+        queues: Vec<SelectedQueue>,
+        baseline: &Baseline<'_>,
+    ) -> Result<Self, StorageError> {
+        let mut reader = Self::new(copy, queues.clone())?;
+        let changes = Changes::between(baseline, &reader.copy, &reader.offsets, &queues)?;
+        let [state, log, stored] = &mut reader.steps;
+        let frames = changes.frames.into_iter().map(Box::new).map(Step::Change);
+        let amendments = changes.annotated.into_iter().map(Step::Amendment);
+        *state = frames.chain(amendments).collect();
+        for steps in [log, stored] {
+            steps.retain_mut(|step| step.narrow_to(&changes.cuts));
+        }
+        reader.increment = Some(Increment {
+            queues,
+            cuts: changes.cuts,
+            messages: changes.messages,
+            memory_bytes: changes.memory_bytes,
+        });
+        Ok(reader)
+    }
+
+    /// Reads an ordinary backup of `queues` into memory without releasing any data, and returns the
+    /// copy. Tests compare a follower's instants with the result.
+    pub fn read_whole(
+        mut copy: ShardCopy,
+        queues: Vec<SelectedQueue>,
+    ) -> Result<(Vec<Frame>, ShardCopy), StorageError> {
+        let pin = std::mem::take(&mut copy.pin);
+        let (mut reader, mut frames) = (Self::new(copy, queues)?, Vec::new());
+        for pass in [Pass::Queues, Pass::Stored, Pass::Log] {
+            while let Some(frame) = reader.next(pass)? {
+                frames.push(frame);
+            }
+        }
+        reader.copy.pin = pin;
+        Ok((frames, reader.copy))
+    }
+
+    /// Releases all data. If the reader returns changes, its indexes remain for the next comparison.
+    pub fn into_kept(self) -> Option<KeptCopy> {
+        Some(KeptCopy {
+            state: self.copy.state,
+            queues: self.increment?.queues,
+            offsets: self.offsets,
+        })
     }
 
     /// Returns a reader that skips unreadable messages. [`Pass::Stored`] must precede [`Pass::Log`],
@@ -110,6 +170,7 @@ impl BackupReader {
             annotated: Vec::new(),
             lookup: Lookup::default(),
             offsets: BTreeMap::new(),
+            increment: None,
             returned: 0,
             unreadable,
         };
@@ -120,6 +181,18 @@ impl BackupReader {
     /// Returns the copy that is being read.
     pub fn copy(&self) -> &ShardCopy {
         &self.copy
+    }
+
+    /// Returns the number of messages in all passes.
+    pub fn messages(&self) -> u64 {
+        let increment = self.increment.as_ref();
+        increment.map_or_else(|| self.copy.messages(), |increment| increment.messages)
+    }
+
+    /// Estimates the memory of the copy and of its changes.
+    pub fn memory_bytes(&self) -> u64 {
+        let changes = self.increment.as_ref();
+        self.copy.memory_bytes() + changes.map_or(0, |increment| increment.memory_bytes)
     }
 
     /// Returns the number of messages that could not be read.
@@ -145,6 +218,12 @@ impl BackupReader {
 
     /// Returns the next record that has been read, with the messages that share it.
     fn next_record(&mut self) -> Option<(TimedRecord, Vec<MessageKey>)> {
+        if let Some(Increment { cuts, .. }) = &self.increment {
+            return self.records.find_map(|(timed, mut keys)| {
+                keys.retain(|(queue, position)| cuts.get(queue).is_some_and(|cut| cut <= position));
+                (!keys.is_empty()).then_some((timed, keys))
+            });
+        }
         if self.annotated.is_empty() {
             let (timed, mut keys) = self.records.next()?;
             keys.retain(|&key| {
@@ -171,6 +250,8 @@ impl BackupReader {
                 let index = state.queue(QueueId(queue.id));
                 return Ok(Some(queue_frame(queue, index)));
             }
+            Step::Change(frame) => return Ok(Some(*frame)),
+            Step::Amendment(key) => return self.read_amendment(key),
             Step::Tracking(id) => {
                 return Ok(state
                     .stream(id)
@@ -182,6 +263,14 @@ impl BackupReader {
             Step::Chunk(summary) => self.read_chunk(summary)?,
         }
         Ok(None)
+    }
+
+    fn read_amendment(&mut self, key: MessageKey) -> Result<Option<Frame>, StorageError> {
+        let record = self.lookup.read(&self.copy, key)?.record;
+        let index = self.copy.state.queue(key.0);
+        let annotated = index.and_then(|index| index.annotations_of(key.1)?.apply_to(&record));
+        let amendment = Amendment::of(&exported_record(annotated.unwrap_or(record)));
+        Ok(amendment.map(|found| edits_frame(key.0, vec![Edit::Amended(key.1, Box::new(found))])))
     }
 
     fn next_keys(&mut self, queue: QueueId, after: Option<ExportedKey>) -> Option<Frame> {
@@ -307,6 +396,9 @@ impl BackupReader {
 
     fn message_frame(&mut self, timed: TimedRecord, keys: &[MessageKey]) -> Frame {
         let placements = Vec::from_iter(keys.iter().filter_map(|&(queue, position)| {
+            if self.increment.is_some() {
+                return Some(Placement::new(QueueNumber(queue.0), position));
+            }
             Some(Placement {
                 offset: self.offsets.get(&(queue, position)).copied(),
                 ..placement(queue, self.copy.state.queue(queue)?, position)
@@ -316,13 +408,12 @@ impl BackupReader {
         Frame::Message(MessageFrame {
             arrived_ms: timed.arrived_ms,
             placements,
-            // A subscriber would take a restored message for a repeat of one that it has had.
-            record: OrderStamp::remove(&timed.record).map_or(timed.record, Into::into),
+            record: exported_record(timed.record),
         })
     }
 
     fn check_count(&mut self) -> Result<(), StorageError> {
-        let (returned, live) = (self.returned, self.copy.messages());
+        let (returned, live) = (self.returned, self.messages());
         if returned == live || self.steps.iter().any(|steps| !steps.is_empty()) {
             return Ok(());
         }
@@ -334,6 +425,32 @@ impl BackupReader {
         *unreadable += live.saturating_sub(returned);
         self.returned = live;
         Ok(())
+    }
+}
+
+impl Step {
+    /// Restricts a step to the messages from the cuts on. Returns whether it has any.
+    fn narrow_to(&mut self, cuts: &BTreeMap<QueueId, u64>) -> bool {
+        let passes_cut = |queue: &QueueId, end: u64| cuts.get(queue).is_some_and(|cut| *cut < end);
+        match self {
+            Self::Entry(_, extents) => {
+                extents.retain(|(queue, extent)| passes_cut(queue, extent.end()));
+                !extents.is_empty()
+            }
+            Self::Keyed(queue, positions) => {
+                positions.start = cuts.get(queue).copied().unwrap_or(u64::MAX);
+                !positions.is_empty()
+            }
+            Self::Chunk(summary) => {
+                let mut sections = summary.sections.iter();
+                sections.any(|section| passes_cut(&section.queue, section.positions.end))
+            }
+            Self::Queue(_)
+            | Self::Change(_)
+            | Self::Amendment(_)
+            | Self::Keys(..)
+            | Self::Tracking(_) => false,
+        }
     }
 }
 

@@ -41,6 +41,8 @@ pub struct SnapshotPins {
     pins: Vec<SnapshotPin>,
     /// The pins of backups, which have no receiver that needs the later log.
     backups: Vec<SnapshotPin>,
+    /// Tells this replica from its successors.
+    pub(crate) identity: Arc<()>,
     /// The chunks that have left the catalog while they were pinned.
     deferred_chunks: Vec<u64>,
     /// The applied index of the last snapshot that was read completely, while it is recent.

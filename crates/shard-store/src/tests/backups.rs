@@ -1,8 +1,12 @@
 //! The backup reader, in the model test's harness.
 
 use super::*;
-use crate::backup::{BackupReader, Pass, SelectedKind, SelectedQueue, ShardCopy};
-use warren_backup::{Frame, MessageFrame, Phase, QueueKind, Reason, StreamOffsets};
+use crate::backup::{
+    BackupReader, Baseline, KeptCopy, Pass, SelectedKind, SelectedQueue, ShardCopy,
+};
+use warren_backup::{
+    Change, Fold, Frame, MessageFrame, Phase, QueueKind, Reason, StreamOffsets, Witness,
+};
 use warren_queue::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use warren_queue::stream::StreamChange;
 
@@ -296,4 +300,108 @@ fn restored_stream_with_several_gaps_keeps_its_offsets() {
     let copy = harness.copy();
     let frames = read_frames(&mut harness.seal(copy, select(&[FIRST], SelectedKind::Stream)));
     assert_eq!(offsets_after_gaps(&frames), [(3, 20), (5, 30)]);
+}
+
+impl Harness {
+    /// Returns the changes since a baseline, and the copy to keep.
+    fn changes(
+        &mut self,
+        kept: Option<&KeptCopy>,
+        witnesses: &[Witness],
+    ) -> (Vec<Frame>, KeptCopy) {
+        let shift = &|time_ms| time_ms;
+        let (baseline, queues) = (
+            Baseline {
+                kept,
+                witnesses,
+                shift,
+            },
+            select(&self.queues, SelectedKind::Queue),
+        );
+        let mut reader = BackupReader::of_changes(self.copy(), queues, &baseline).unwrap();
+        (read_frames(&mut reader), reader.into_kept().unwrap())
+    }
+}
+
+#[test]
+fn folded_increments_hold_the_live_messages_and_send_each_once() {
+    for seed in 0..6 {
+        let mut harness = Harness::for_backups(seed, 4, 0);
+        let (mut fold, mut instants, mut kept) = (Fold::default(), Vec::new(), None);
+        let mut sent = BTreeMap::new();
+        for format in [Format::Keys, Format::Chunks, Format::Chunks, Format::Chunks] {
+            harness.format = format;
+            (0..100).for_each(|_| harness.random_step());
+            harness.settle();
+            let (changes, copy) = harness.changes(kept.as_ref(), &[]);
+            kept = Some(copy);
+            for (key, value) in messages(&changes) {
+                assert_eq!(sent.insert(key, value), None, "seed {seed}");
+            }
+            let state = changes
+                .iter()
+                .take_while(|frame| !matches!(frame, Frame::Message(_)))
+                .count();
+            let (begin, end) = (
+                [Frame::Begin(Default::default())],
+                [Frame::Change(Change::StateEnd)],
+            );
+            let mut bytes = Vec::new();
+            for frame in [&begin, &changes[..state], &end, &changes[state..]].concat() {
+                frame.encode(&mut bytes);
+            }
+            assert_eq!(fold.push(&bytes), Ok(true));
+            instants.push(bytes);
+
+            let (mut extraction, mut frames) = (
+                fold.clone().select(&Default::default()).unwrap(),
+                Vec::new(),
+            );
+            for instant in extraction.instants() {
+                extraction.begin(instant);
+                frames.extend(extraction.push(&instants[instant]).unwrap());
+            }
+            let mut found = messages(&frames);
+            // The harness does not select a queue that it has deleted, and only a follower drops it.
+            found.retain(|(queue, _), _| harness.queues.contains(queue));
+            assert!(found == harness.expected, "seed {seed}");
+        }
+        assert_eq!(harness.changes(kept.as_ref(), &[]).0, []);
+    }
+}
+
+#[test]
+fn queue_is_cut_above_its_highest_live_and_equal_witness() {
+    let mut harness = Harness::for_backups(1, 1, 0);
+    harness.fill_for_backup();
+    let (all, _) = harness.changes(None, &[]);
+    let witness = |position: u64| {
+        let message = records(&all).nth(position as usize - 1).unwrap();
+        Witness(
+            FIRST.0,
+            position,
+            Witness::hash(message.arrived_ms, &message.record),
+        )
+    };
+    harness.remove_where(|_, position| position == 190);
+    let witnesses = [
+        witness(20),
+        witness(150),
+        Witness(FIRST.0, 180, 0),
+        witness(190),
+    ];
+    let (rest, _) = harness.changes(None, &witnesses);
+    assert!(messages(&rest) == harness.expected.split_off(&(FIRST, 151)));
+}
+
+#[test]
+fn kept_copy_pins_no_data_and_knows_its_replica() {
+    let mut harness = Harness::for_backups(1, 1, 0);
+    harness.fill_for_backup();
+    let (replica, _kept) = (harness.copy().replica(), harness.changes(None, &[]));
+    harness.churn();
+    harness.check_store_is_empty();
+    assert_eq!(harness.copy().replica(), replica);
+    harness.crash();
+    assert_ne!(harness.copy().replica(), replica);
 }

@@ -72,13 +72,15 @@ fn cell_with_units(name: &str, value: &Value) -> String {
     match (name, value.as_u64()) {
         ("uptime", Some(ms)) => format_duration(ms),
         ("memory_ceiling" | "used_bytes" | "limit_bytes", Some(bytes)) => format_size(bytes),
+        ("value.max-bytes" | "usage.bytes", Some(bytes)) => format_size(bytes),
+        ("value.max-publish-byte-rate", Some(bytes)) => format!("{}/s", format_size(bytes)),
         (_, Some(bytes)) if SIZE_FIELDS.contains(&name) => format_size(bytes),
         _ => cell(value),
     }
 }
 
 /// Formats milliseconds using the two most significant units.
-fn format_duration(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     let seconds = ms / 1000;
     let units = [
         (seconds / 86_400, "d"),

@@ -5,23 +5,27 @@ use crate::invariants::Backups;
 use crate::message::MessageId;
 use crate::workloads::WorkloadContext;
 use crate::workloads::stream::running_node;
+use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use warren_backup::{Frame, MessageFrame, Placement, QueueInfo, QueueKind, QueueNumber};
+use warren_backup::{
+    Frame, MessageFrame, MissingQueue, Placement, QueueInfo, QueueKind, QueueNumber,
+};
 use warren_model::message::Message;
 use warren_node::Node;
 use warren_node::audit::Actor;
 use warren_node::backup::{Backup, BackupError, BackupScope, encode_frame};
 use warren_routing::Table;
 
-const TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub(super) enum Failure {
     Refused,
     Aborted,
+    Incomplete,
 }
 
 #[derive(Default)]
@@ -32,10 +36,30 @@ pub(super) struct SavedBackup {
     sections: BTreeMap<u32, Vec<MessageFrame>>,
     /// The keys without messages, and the streams' offsets and sequences.
     states: BTreeMap<QueueNumber, Vec<Frame>>,
+    pub(super) missing: BTreeMap<QueueNumber, MissingQueue>,
+}
+
+/// Everything that a backup has of one queue.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct SavedQueue {
+    pub(super) info: QueueInfo,
+    /// Each message, with its arrival time and record.
+    pub(super) messages: Vec<(Placement, u64, Bytes)>,
+    pub(super) states: Vec<Frame>,
 }
 
 /// Returns `None` if the node stops or takes too long.
 pub(super) async fn run(ctx: &mut WorkloadContext) -> Option<Result<SavedBackup, Failure>> {
+    let is_complete = |backup: SavedBackup| match backup.missing.is_empty() {
+        true => Ok(backup),
+        false => Err(Failure::Incomplete),
+    };
+    Some(run_despite_missing_queues(ctx).await?.and_then(is_complete))
+}
+
+pub(super) async fn run_despite_missing_queues(
+    ctx: &mut WorkloadContext,
+) -> Option<Result<SavedBackup, Failure>> {
     // A slow client lets the shards reclaim their logs and chunks meanwhile.
     let (node, pause) = (
         running_node(ctx),
@@ -61,6 +85,11 @@ pub(super) async fn run(ctx: &mut WorkloadContext) -> Option<Result<SavedBackup,
 
 async fn receive(node: Arc<Node>, pause: Duration) -> Result<Vec<u8>, BackupError> {
     let backup = Backup::begin(node.admin(), &BackupScope::Cluster, &Actor::default()).await?;
+    Ok(download(backup, pause).await)
+}
+
+/// Returns the whole response, and pauses after each part.
+pub(super) async fn download(backup: Backup, pause: Duration) -> Vec<u8> {
     let ((client, mut parts), mut bytes) = (mpsc::channel(1), Vec::new());
     let send = async move { backup.send(export, &client).await };
     let read = async {
@@ -71,7 +100,7 @@ async fn receive(node: Arc<Node>, pause: Duration) -> Result<Vec<u8>, BackupErro
     };
     let (last, ()) = futures::future::join(send, read).await;
     bytes.extend_from_slice(&encode_frame(&last));
-    Ok(bytes)
+    bytes
 }
 
 fn export(table: &Table) -> Vec<u8> {
@@ -83,7 +112,7 @@ fn export(table: &Table) -> Vec<u8> {
 
 impl SavedBackup {
     /// Returns `None` for an aborted backup, and an error for a malformed one.
-    fn new(frames: Vec<Frame>) -> Result<Option<Self>, String> {
+    pub(super) fn new(frames: Vec<Frame>) -> Result<Option<Self>, String> {
         let (mut backup, mut section) = (Self::default(), 0);
         for frame in frames {
             match frame {
@@ -98,7 +127,7 @@ impl SavedBackup {
                 Frame::Keys(queue, _) | Frame::Tracking(queue, _) => {
                     backup.states.entry(queue).or_default().push(frame)
                 }
-                Frame::Missing(..) => break,
+                Frame::Missing(number, queue) => _ = backup.missing.insert(number, queue),
                 Frame::Begin(_) | Frame::Change(_) | Frame::Heartbeat => {}
             }
         }
@@ -126,6 +155,29 @@ impl SavedBackup {
     /// Returns the messages in the order of a restore.
     pub(super) fn messages(&self) -> impl Iterator<Item = &MessageFrame> {
         self.sections.values().flatten()
+    }
+
+    pub(super) fn contents(&self) -> BTreeMap<QueueNumber, SavedQueue> {
+        let saved = |info: &QueueInfo| SavedQueue {
+            info: info.clone(),
+            messages: Vec::new(),
+            states: self.states(info.number).to_vec(),
+        };
+        let mut queues =
+            BTreeMap::from_iter(self.queues.iter().map(|info| (info.number, saved(info))));
+        for message in self.messages() {
+            for placement in &message.placements {
+                let entry = (*placement, message.arrived_ms, message.record.clone());
+                queues
+                    .entry(placement.queue)
+                    .and_modify(|queue| queue.messages.push(entry));
+            }
+        }
+        queues
+    }
+
+    pub(super) fn is_missing(&self, name: &str) -> bool {
+        self.missing.values().any(|queue| queue.name == name)
     }
 
     pub(super) fn queue(&self, name: &str) -> Option<&QueueInfo> {

@@ -1,11 +1,13 @@
 //! The backup workload: backs up the cluster while messages circulate in a ring of private queues, and
 //! restores those queues under other names. Each round then does the same with a stream, a grouped queue
-//! or retained messages.
+//! or retained messages. Half of the ring's backups are instants of one continuous backup.
 //!
 //! After each new message is confirmed, the ring's first queue gets another binding. A backup's
 //! definitions therefore show which confirms preceded its instant.
 
+mod chain;
 mod create;
+pub(super) mod follow;
 mod grouped_queue;
 mod inert_copy;
 mod restore;
@@ -16,6 +18,7 @@ use super::WorkloadContext;
 use crate::client::{Client, ClientError};
 use crate::invariants::Backups;
 use crate::message::MessageId;
+use chain::Chain;
 use create::SavedBackup;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -36,6 +39,7 @@ struct Ring {
 }
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
+    let mut chain = Chain::default();
     for round in 0.. {
         if ctx.oracle.is_stopping() {
             break;
@@ -45,7 +49,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             model: RefCell::default(),
             is_over: Cell::new(false),
         };
-        if let Some(backup) = circulate_and_back_up(ctx, &ring).await {
+        if let Some(backup) = circulate_and_back_up(ctx, &ring, &mut chain).await {
             restore_ring(ctx, &ring, &backup).await;
         }
         delete(ctx, &ring.queues).await;
@@ -59,6 +63,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         ctx.think().await;
     }
     check_final_backup(ctx).await;
+    follow::check_final_instant(ctx, &mut chain).await;
 }
 
 /// Restores the ring as inert copies or into declared queues, checks them, and deletes them.
@@ -119,7 +124,11 @@ async fn delete(ctx: &mut WorkloadContext, queues: &[String]) -> Option<()> {
 }
 
 /// Checks several backups, and returns the last that succeeded.
-async fn circulate_and_back_up(ctx: &mut WorkloadContext, ring: &Ring) -> Option<SavedBackup> {
+async fn circulate_and_back_up(
+    ctx: &mut WorkloadContext,
+    ring: &Ring,
+    chain: &mut Chain,
+) -> Option<SavedBackup> {
     let (publisher, mover) = (
         declare(ctx, &ring.queues, &OwnedTable::new()).await?,
         ctx.connect().await?,
@@ -130,7 +139,15 @@ async fn circulate_and_back_up(ctx: &mut WorkloadContext, ring: &Ring) -> Option
         for _ in 0..BACKUPS_PER_ROUND {
             ctx.think().await;
             let earlier = ring.model.borrow().confirmed.len();
-            if let Some(Ok(backup)) = create::run(ctx).await {
+            let backup = match ctx.chance(0.5) {
+                true => chain.advance(ctx).await.ok(),
+                false => create::run_despite_missing_queues(ctx)
+                    .await
+                    .and_then(Result::ok),
+            };
+            let has_ring =
+                |backup: &SavedBackup| !ring.queues.iter().any(|queue| backup.is_missing(queue));
+            if let Some(backup) = backup.filter(has_ring) {
                 let confirms = earlier.max(backup.bindings_of(&ring.queues[0]));
                 let messages = ring
                     .queues

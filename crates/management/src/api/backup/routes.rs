@@ -6,7 +6,11 @@ use crate::route::ResponseKind::Frames;
 use crate::route::query::Query;
 use crate::route::{Budget, Route, post};
 
-const OPTIONS: [Query; 3] = [
+const OPTIONS: [Query; 4] = [
+    Query::flag(
+        "follow",
+        "Send the next instant of a continuous backup, which the JSON body describes",
+    ),
     Query::flag("ttls", "Has no effect: a backup always includes the TTLs"),
     Query::text(
         "vhost",

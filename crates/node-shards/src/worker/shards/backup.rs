@@ -3,14 +3,16 @@
 use super::persistence::{generation_of, log_reader};
 use crate::worker::{QueueGroup, ShardMessage, Worker, WorkerInboxes};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use warren_model::{QueueId, ShardId};
 use warren_shard_store::backup::ShardCopy;
 
 /// The sender is dropped unless this node leads the shard and holds its lease.
 pub enum BackupQuery {
-    /// The term, and a pinned copy of the state.
-    Copy(oneshot::Sender<(u64, ShardCopy)>),
+    /// The term, a pinned copy of the state, and the time that the copying took.
+    Copy(oneshot::Sender<(u64, ShardCopy, Duration)>),
     /// The term and the applied index, which covers every confirmed message.
     Position(oneshot::Sender<(u64, u64)>),
     /// The queues that may have pending dead letters, with their virtual hosts.
@@ -50,7 +52,9 @@ impl Worker {
             BackupQuery::Copy(reply) => {
                 let generation = generation_of(handles, shard, replica);
                 let log = log_reader(handles, shard, replica);
-                drop(reply.send((term, ShardCopy::new(replica, generation, log))));
+                let started = Instant::now();
+                let copy = ShardCopy::new(replica, generation, log);
+                drop(reply.send((term, copy, started.elapsed())));
                 self.schedule_tick(shard);
             }
             BackupQuery::Position(reply) => {

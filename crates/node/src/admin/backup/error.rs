@@ -25,9 +25,20 @@ pub enum BackupError {
     /// The routing table could not be copied.
     #[error("failed to read the definitions: {0}")]
     Definitions(String),
-    /// The shards of the listed queues have no leader that this node reaches.
-    #[error("cannot back up queues whose shard has no quorum: {0}; start the nodes that are down")]
+    /// The shard of the only selected queue has no leader that this node reaches.
+    #[error("cannot back up {0}, whose shard has no quorum; start the nodes that are down")]
     NoQuorum(String),
+    /// The follower must repeat its request with witnesses.
+    #[error("a node has no copy of the previous instant; repeat the request with witnesses")]
+    NeedsWitnesses,
+    /// The follower's chains belong to another cluster than the one with this id.
+    #[error(
+        "the destination holds the backups of another cluster than this one, whose id is {0}; use a new destination"
+    )]
+    OtherCluster(String),
+    /// Some nodes may not support increments.
+    #[error("a continuous backup needs feature level 12; upgrade all nodes")]
+    LevelTooLow,
     /// A backup keeps removed messages on disk, so it must not run during a disk alarm.
     #[error(
         "a node is low on disk space, which a backup would keep from being reclaimed; retry when the disk alarm has cleared"

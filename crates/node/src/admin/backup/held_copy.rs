@@ -1,10 +1,14 @@
 //! The life of one shard's copy on a source: pinned, then read, until it fails or is released. The
 //! methods block on the disk.
 
-use super::protocol::SourceError;
+use super::protocol::{Comparison, Response, SourceError};
 use bytes::Bytes;
+use warren_backup::Frame;
 use warren_node_core::cluster::clock::backups::shift_times;
-use warren_shard_store::backup::{BackupReader, Pass, SelectedQueue, ShardCopy};
+use warren_node_core::cluster::clock::steps::shifted;
+use warren_shard_store::backup::{
+    BackupReader, Baseline, KeptCopy, Pass, SelectedQueue, ShardCopy,
+};
 use warren_storage::StorageError;
 
 /// A part ends with the frame that takes it to this size.
@@ -14,7 +18,7 @@ pub(super) enum HeldCopy {
     Pinned(Box<ShardCopy>),
     Sealed {
         reader: Box<BackupReader>,
-        /// The last part and its number, in case the response is lost.
+        /// The last part and its number, in case the response is lost. Part 0 is that of the seal.
         last: (u64, Bytes),
     },
     /// The pin has been released.
@@ -38,18 +42,81 @@ impl HeldCopy {
         through: u64,
         queues: Vec<SelectedQueue>,
     ) -> Result<(), StorageError> {
+        self.seal_with(|mut copy| {
+            copy.catch_up(through, &queues)?;
+            Ok((BackupReader::new(copy, queues)?, Vec::new()))
+        })
+    }
+
+    /// Like [`Self::seal`], for the changes that a follower lacks.
+    pub(super) fn compare(
+        &mut self,
+        through: u64,
+        comparison: Comparison,
+        kept: Option<&KeptCopy>,
+        stepped_ms: i64,
+    ) -> Result<(), StorageError> {
+        self.seal_with(|mut copy| {
+            let kept_queues = || Some(kept?.queues().to_vec());
+            let queues = comparison.queues.or_else(kept_queues).unwrap_or_default();
+            copy.catch_up(through, &queues)?;
+            let mut whole = Vec::new();
+            if comparison.is_checked {
+                let frames;
+                (frames, copy) = BackupReader::read_whole(copy, queues.clone())?;
+                for frame in frames {
+                    encode(frame, stepped_ms, &mut whole);
+                }
+            }
+            let baseline = Baseline {
+                kept,
+                witnesses: &comparison.witnesses,
+                shift: &|time_ms| shifted(time_ms, stepped_ms),
+            };
+            Ok((BackupReader::of_changes(copy, queues, &baseline)?, whole))
+        })
+    }
+
+    fn seal_with(
+        &mut self,
+        open: impl FnOnce(ShardCopy) -> Result<(BackupReader, Vec<u8>), StorageError>,
+    ) -> Result<(), StorageError> {
         *self = match std::mem::replace(self, Self::Failed(SourceError::Lost)) {
-            Self::Pinned(mut copy) => {
-                copy.catch_up(through, &queues)?;
-                let reader = Box::new(BackupReader::new(*copy, queues)?);
+            Self::Pinned(copy) => {
+                let (reader, frames) = open(*copy)?;
                 Self::Sealed {
-                    reader,
-                    last: Default::default(),
+                    reader: Box::new(reader),
+                    last: (0, frames.into()),
                 }
             }
             unchanged @ (Self::Sealed { .. } | Self::Failed(_)) => unchanged,
         };
         Ok(())
+    }
+
+    /// Returns the response to a seal and the copy's memory, unless reading has begun.
+    pub(super) fn sealed(&self) -> Option<(Response, u64)> {
+        let Self::Sealed {
+            reader,
+            last: (0, frames),
+        } = self
+        else {
+            return None;
+        };
+        let response = Response {
+            count: reader.messages(),
+            frames: frames.clone(),
+            ..Response::default()
+        };
+        Some((response, reader.memory_bytes()))
+    }
+
+    /// Releases the pin, and returns the indexes of a compared copy.
+    pub(super) fn take_kept(&mut self) -> Option<KeptCopy> {
+        match std::mem::replace(self, Self::Failed(SourceError::Lost)) {
+            Self::Sealed { reader, .. } => reader.into_kept(),
+            Self::Pinned(_) | Self::Failed(_) => None,
+        }
     }
 
     /// Returns the frames of a part, or `None` if it is neither the next nor the last one.
@@ -66,13 +133,17 @@ impl HeldCopy {
         if part == last.0 + 1 {
             let mut frames = Vec::new();
             while frames.len() < bytes.clamp(1, PART_BYTES_MAX)
-                && let Some(mut frame) = reader.next(pass)?
+                && let Some(frame) = reader.next(pass)?
             {
-                shift_times(&mut frame, stepped_ms);
-                frame.encode(&mut frames);
+                encode(frame, stepped_ms, &mut frames);
             }
             *last = (part, frames.into());
         }
         Ok((part == last.0).then(|| last.1.clone()))
     }
+}
+
+fn encode(mut frame: Frame, stepped_ms: i64, out: &mut Vec<u8>) {
+    shift_times(&mut frame, stepped_ms);
+    frame.encode(out);
 }

@@ -3,12 +3,16 @@
 //! The node that a client contacts is the *coordinator*. It establishes the backup's `instant`, and then
 //! relays frames from the *sources*: the nodes that led the shards when the backup began.
 //!
+//! A continuous backup takes the same steps for each of its instants. The sources then send only what its
+//! *follower* lacks.
+//!
 //! Invariants:
 //! - A backup that ends with [`Frame::End`] holds every confirmed message that was unacknowledged at its
-//!   instant.
+//!   instant, except in the queues that a [`Frame::Missing`] names.
 //! - A backup stores nothing, so no failure leaves anything to clean up.
 
 mod error;
+mod following;
 mod held_copy;
 mod instant;
 mod plan;
@@ -29,41 +33,64 @@ pub use transfer::encode_frame;
 use crate::admin::Admin;
 use crate::admin::restore::Pacer;
 use bytes::Bytes;
+use following::{Following, StoredTime, shard_ids};
+use instant::{Contents, Steps};
 use sources::Sources;
 use std::sync::Arc;
+use std::time::Duration;
 use table_copy::TableCopy;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 use transfer::Transfer;
 use warren_admission::Writer;
-use warren_backup::{BackupHeader, Frame, Scope};
+use warren_backup::{FollowRequest, Frame, Scope};
 use warren_node_core::audit::{self, Actor};
 use warren_routing::Table;
 
-/// The most backups that a node coordinates at a time. Each has a copy of the routing table.
+/// The most backups that a node coordinates at a time, and the most increments. Each may have a copy of
+/// the routing table.
 const COORDINATED_MAX: usize = 2;
+/// How long an increment may run during a disk alarm. It pins little, and the site is at risk meanwhile.
+const DISK_ALARM_GRACE: Duration = Duration::from_secs(10);
 
 /// A node's running backups.
 pub(crate) struct Backups {
     permits: Arc<Semaphore>,
+    /// Separate, because a full backup may take hours.
+    increment_permits: Arc<Semaphore>,
     copies: source::Copies,
+    stored: StoredTime,
     pub(super) restore_pacer: Pacer,
 }
 
 /// A backup whose contents are fixed. Dropping it releases them.
 pub struct Backup {
     sources: Sources,
-    header: BackupHeader,
-    definitions: TableCopy,
+    contents: Contents,
+    mode: Mode,
     scope: BackupScope,
     actor: Actor,
     _permit: OwnedSemaphorePermit,
+}
+
+enum Mode {
+    Ordinary,
+    /// The full backup with which a follower's chain begins.
+    FirstInstant,
+    /// The changes since the backup with the id `since`.
+    Increment {
+        since: String,
+        started: Instant,
+    },
 }
 
 impl Default for Backups {
     fn default() -> Self {
         Self {
             permits: Arc::new(Semaphore::new(COORDINATED_MAX)),
+            increment_permits: Arc::new(Semaphore::new(COORDINATED_MAX)),
             copies: source::Copies::default(),
+            stored: StoredTime::default(),
             restore_pacer: Pacer::default(),
         }
     }
@@ -80,9 +107,40 @@ impl Backup {
         scope: &BackupScope,
         actor: &Actor,
     ) -> Result<Self, BackupError> {
-        let begun = Self::establish(admin, scope, actor).await;
+        let begun = Self::establish(admin, scope, None, actor).await;
+        Self::audit_start(begun, scope, actor)
+    }
+
+    /// Like [`Self::begin`], for the next instant of a continuous backup of the whole cluster. Only tests
+    /// set `is_checked`, for [`Self::whole_read`].
+    ///
+    /// # Errors
+    /// See [`BackupError`].
+    pub async fn follow(
+        admin: &Arc<Admin>,
+        request: FollowRequest,
+        is_checked: bool,
+        actor: &Actor,
+    ) -> Result<Self, BackupError> {
+        let scope = &BackupScope::Cluster;
+        let begun = async {
+            let mut following = Following::accept(admin, request)?;
+            following.is_checked = is_checked;
+            Self::establish(admin, scope, Some(&following), actor).await
+        };
+        Self::audit_start(begun.await, scope, actor)
+    }
+
+    /// Increments would flood the audit log, so only their failures are recorded.
+    fn audit_start(
+        begun: Result<Self, BackupError>,
+        scope: &BackupScope,
+        actor: &Actor,
+    ) -> Result<Self, BackupError> {
         match &begun {
+            Ok(backup) if backup.mode.is_increment() => {}
             Ok(_) => audit::backup(actor, scope.names(), "", ("started", "")),
+            Err(BackupError::NeedsWitnesses) => {}
             Err(error) => audit::backup(actor, scope.names(), "", ("refused", &error.to_string())),
         }
         begun
@@ -91,21 +149,44 @@ impl Backup {
     async fn establish(
         admin: &Arc<Admin>,
         scope: &BackupScope,
+        following: Option<&Following>,
         actor: &Actor,
     ) -> Result<Self, BackupError> {
-        check_disks(admin)?;
-        let permit = admin.backups.permits.clone().try_acquire_owned();
+        let (backups, since) = (&admin.backups, following.and_then(Following::since));
+        let (mode, permits) = match since {
+            Some(since) => {
+                let (since, started) = (since.backup.clone(), Instant::now());
+                (
+                    Mode::Increment { since, started },
+                    &backups.increment_permits,
+                )
+            }
+            None if following.is_some() => (Mode::FirstInstant, &backups.permits),
+            None => (Mode::Ordinary, &backups.permits),
+        };
+        mode.check_disks(admin)?;
+        let permit = permits.clone().try_acquire_owned();
         let _permit = permit.map_err(|_| BackupError::Busy(COORDINATED_MAX))?;
-        let sources = Sources::new(admin);
-        let (header, definitions) = instant::establish(&sources, scope).await?;
+        let silent = since.map(|since| shard_ids(&since.silent_shards));
+        let sources = Sources::new(admin, silent.unwrap_or_default());
+        let steps = Steps {
+            sources: &sources,
+            scope,
+            following,
+        };
         Ok(Self {
+            contents: steps.run().await?,
             sources,
-            header,
-            definitions,
+            mode,
             scope: scope.clone(),
             actor: actor.clone(),
             _permit,
         })
+    }
+
+    /// Returns the frames that an ordinary backup of a checked instant would have read from the sources.
+    pub fn whole_read(&self) -> Bytes {
+        self.contents.whole.concat().into()
     }
 
     /// Sends the backup to `client` in parts that consist of whole frames. `export` renders the
@@ -113,43 +194,57 @@ impl Backup {
     ///
     /// Returns the last frame instead of sending it, because a stalled client has no room for it.
     pub async fn send(self, export: fn(&Table) -> Vec<u8>, client: &mpsc::Sender<Bytes>) -> Frame {
-        let TableCopy { table, charge } = self.definitions;
-        let messages = self.header.expected_messages;
-        let (vhost, queue) = self.scope.names();
-        let [vhost, queue] = [vhost, queue].map(|name| name.map(str::to_owned));
+        let (contents, names) = (self.contents, self.scope.names());
+        let [vhost, queue] = [names.0, names.1].map(|name| name.map(str::to_owned));
+        let copy = contents.definitions;
         let definitions = run_blocking(self.sources.admin(), move || {
+            let Some(TableCopy { table, charge }) = copy else {
+                return Ok(None);
+            };
             let text = Scope { vhost, queue }.narrow(export(&table));
-            Ok((
-                text.map_err(|error| BackupError::Definitions(error.to_string()))?,
-                charge,
-            ))
+            let text = text.map_err(|error| BackupError::Definitions(error.to_string()))?;
+            Ok(Some((text, charge)))
         });
+        let is_missing = |frame: &&Frame| matches!(frame, Frame::Missing(..));
+        let missing = contents.opening.iter().filter(is_missing).count() as u64;
+        let transfer = Transfer::new(&self.sources, client, &self.mode, &contents.messages);
         let sent = tokio::select! {
             biased;
             () = client.closed() => Err(BackupError::Disconnected),
-            sent = Transfer::new(&self.sources, client).run(self.header, definitions) => sent,
+            sent = transfer.run(contents.opening, definitions) => sent,
         };
-        let (actor, names) = (&self.actor, self.scope.names());
-        match sent {
-            Ok(()) => {
-                audit::backup(actor, names, &audit::count(messages, "message"), ("ok", ""));
-                Frame::End { messages }
-            }
-            Err(error) => {
-                let (is_retryable, reason) = (error.is_retryable(), error.to_string());
-                audit::backup(actor, names, "", ("failed", &reason));
-                Frame::Failed {
-                    is_retryable,
-                    reason,
-                }
-            }
+        if let Err(error) = sent {
+            let (is_retryable, reason) = (error.is_retryable(), error.to_string());
+            audit::backup(&self.actor, names, "", ("failed", &reason));
+            return Frame::Failed {
+                is_retryable,
+                reason,
+            };
         }
+        let messages = contents.messages.into_values().fold(0, u64::saturating_add);
+        if !self.mode.is_increment() {
+            let mut detail = audit::count(messages, "message");
+            if missing > 0 {
+                detail += &format!(", without {}", audit::count(missing, "queue"));
+            }
+            audit::backup(&self.actor, names, &detail, ("ok", ""));
+        }
+        Frame::End { messages }
     }
 }
 
-fn check_disks(admin: &Admin) -> Result<(), BackupError> {
-    let verdict = admin.alarms.decide(Writer::Backup, || []);
-    verdict.map_err(|_| BackupError::DiskAlarm)
+impl Mode {
+    fn is_increment(&self) -> bool {
+        matches!(self, Self::Increment { .. })
+    }
+
+    fn check_disks(&self, admin: &Admin) -> Result<(), BackupError> {
+        if matches!(self, Self::Increment { started, .. } if started.elapsed() < DISK_ALARM_GRACE) {
+            return Ok(());
+        }
+        let verdict = admin.alarms.decide(Writer::Backup, || []);
+        verdict.map_err(|_| BackupError::DiskAlarm)
+    }
 }
 
 async fn run_blocking<T: Send + 'static>(

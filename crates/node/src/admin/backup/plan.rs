@@ -2,14 +2,13 @@
 
 use super::BackupError;
 use std::collections::{BTreeMap, BTreeSet};
+use warren_backup::{MissingQueue, QueueNumber};
 use warren_model::ShardId;
 use warren_model::command::QueueLocation;
 use warren_model::mqtt::Store;
 use warren_routing::{QueueView, STREAM, Table};
 use warren_shard_store::backup::{SelectedKind, SelectedQueue};
 
-/// The most queues that an error names.
-const NAMED_QUEUES_MAX: usize = 20;
 /// The most queues of a virtual host that are visited under the routing table's lock.
 const SAMPLED_QUEUES_MAX: usize = 2048;
 
@@ -35,6 +34,10 @@ pub(crate) struct BackupPlan {
     pub(crate) shards: BTreeMap<ShardId, Vec<SelectedQueue>>,
     pub(crate) non_durable_queues: u64,
     pub(crate) exclusive_queues: u64,
+    /// The queues whose shard has no leader.
+    pub(super) missing: Vec<(QueueNumber, MissingQueue)>,
+    /// Whether the queues are those of a follower's previous instant. Only the sources list them then.
+    pub(super) is_reused: bool,
 }
 
 impl BackupScope {
@@ -126,35 +129,38 @@ impl BackupPlan {
         }
     }
 
-    /// Fails with the names of the queues whose shard's leader has not responded, if there are any.
-    pub(super) fn require_all<T>(
-        &self,
+    /// Gives up the queues of the shards whose leader has not responded.
+    pub(super) fn omit_silent<T>(
+        &mut self,
         responses: &BTreeMap<ShardId, T>,
     ) -> Result<(), BackupError> {
-        let silent = self
-            .shards
-            .iter()
-            .filter(|(shard, _)| !responses.contains_key(shard));
-        let mut queues = silent.flat_map(|(_, queues)| queues);
-        let mut names = Vec::from_iter(queues.by_ref().take(NAMED_QUEUES_MAX).map(describe));
-        if let others @ 1.. = queues.count() {
-            names.push(format!("and {others} more"));
+        let is_silent = |shard: &ShardId, _: &mut _| !responses.contains_key(shard);
+        for (_, queues) in self.shards.extract_if(.., is_silent) {
+            if self.is_reused {
+                return Err(BackupError::NeedsWitnesses);
+            }
+            self.missing.extend(queues.into_iter().map(|queue| {
+                let missing = MissingQueue {
+                    vhost: queue.vhost,
+                    name: queue.name,
+                    kind: queue.kind,
+                    as_of_ms: None,
+                };
+                (QueueNumber(queue.id), missing)
+            }));
         }
-        match names.is_empty() {
-            true => Ok(()),
-            false => Err(BackupError::NoQuorum(names.join(", "))),
-        }
+        Ok(())
     }
-}
 
-fn describe(
-    SelectedQueue {
-        vhost, name, kind, ..
-    }: &SelectedQueue,
-) -> String {
-    match kind {
-        SelectedKind::Queue | SelectedKind::Stream => format!("'{name}' in vhost '{vhost}'"),
-        SelectedKind::Retained => format!("the retained messages of vhost '{vhost}'"),
-        SelectedKind::History => format!("the history of exchange '{name}' in vhost '{vhost}'"),
+    /// Returns the numbers of all queues, including the missing ones.
+    pub(super) fn numbers(&self) -> Vec<QueueNumber> {
+        let present = self
+            .shards
+            .values()
+            .flatten()
+            .map(|queue| QueueNumber(queue.id));
+        present
+            .chain(self.missing.iter().map(|(number, _)| *number))
+            .collect()
     }
 }

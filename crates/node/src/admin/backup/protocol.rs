@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use warren_backup::Witness;
 use warren_shard_store::backup::{Pass, SelectedQueue};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -13,15 +14,17 @@ pub(super) enum Request {
     Shard(u16, ShardRequest),
     /// Keeps the copies of these shards from expiring.
     Renew(Vec<u16>),
-    /// Drops all copies of the backup.
+    /// Drops all copies of the backup, except those that are kept.
     Release,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ShardRequest {
-    /// Makes the leader copy its state. Returns the copy's `position`.
+    /// Makes the leader copy its state. Returns the copy's `position`, and `copy_us`.
     Pin,
+    /// Like `Pin`, for an increment, whose copy outlasts a disk alarm briefly. Needs level 12.
+    PinBriefly,
     /// Returns the leader's `position`.
     Position,
     /// Returns the `count` of deleted queues that have pending dead letters, as of a routing table with
@@ -36,8 +39,31 @@ pub(super) enum ShardRequest {
         through: u64,
         queues: Vec<SelectedQueue>,
     },
+    /// Like `Seal`, for a follower. The `count` is that of the messages which it lacks. Needs level 12.
+    Compare {
+        pinned: Position,
+        through: u64,
+        comparison: Comparison,
+    },
+    /// Releases the data of a compared copy, and keeps its indexes instead of those of the backup
+    /// `replaces`. Needs level 12.
+    Keep { replaces: Option<String> },
     /// Returns about `bytes` of `frames`, or none at the end of the pass. Parts are numbered from 1.
     Read { pass: Pass, part: u64, bytes: usize },
+}
+
+/// What a follower wants and has of a shard.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Comparison {
+    /// `None` selects the queues of the kept copy.
+    pub(super) queues: Option<Vec<SelectedQueue>>,
+    /// The backup whose kept copy the follower has.
+    pub(super) since: Option<String>,
+    pub(super) witnesses: Vec<Witness>,
+    /// Whether the request fails if the source lacks that copy.
+    pub(super) needs_kept_copy: bool,
+    /// Whether the response also has the `frames` of an ordinary backup.
+    pub(super) is_checked: bool,
 }
 
 /// A leader's term and applied index.
@@ -52,6 +78,8 @@ pub(super) struct Position {
 pub(super) struct Response {
     pub(super) position: Position,
     pub(super) count: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) copy_us: Option<u64>,
     #[serde(skip)]
     pub(super) frames: Bytes,
 }
@@ -64,6 +92,8 @@ pub(super) enum SourceError {
     Unavailable,
     #[error("the node has restarted, or its replica was moved or replaced")]
     Lost,
+    #[error("the node has no copy of the previous instant")]
+    NotKept,
     #[error("too many backups are reading the shard")]
     Busy,
     #[error("a disk alarm is active")]
@@ -102,6 +132,9 @@ mod tests {
             r#"{"shard":[3,{"deleted_queues":{"table_index":7,"vhost":"/"}}]}"#,
             r#"{"shard":[3,{"seal":{"pinned":{"term":1,"index":2},"through":5,"queues":[{"id":9,"vhost":"/","name":"q","kind":"stream"}]}}]}"#,
             r#"{"shard":[3,{"read":{"pass":"log","part":1,"bytes":100}}]}"#,
+            r#"{"shard":[3,"pin_briefly"]}"#,
+            r#"{"shard":[3,{"compare":{"pinned":{"term":1,"index":2},"through":5,"comparison":{"queues":null,"since":"b","witnesses":[[9,4,7]],"needs_kept_copy":true,"is_checked":false}}}]}"#,
+            r#"{"shard":[3,{"keep":{"replaces":"b"}}]}"#,
             r#"{"renew":[3,4]}"#,
             r#""release""#,
         ] {
@@ -114,6 +147,8 @@ mod tests {
     fn responses_keep_their_wire_format() {
         for golden in [
             "{\"Ok\":{\"position\":{\"term\":1,\"index\":2},\"count\":3}}\nfra\nmes",
+            "{\"Ok\":{\"position\":{\"term\":1,\"index\":2},\"count\":0,\"copy_us\":4}}\n",
+            "{\"Err\":\"not_kept\"}\n",
             "{\"Err\":\"lost\"}\n",
             "{\"Err\":{\"unreadable\":\"two\\nlines\"}}\n",
         ] {

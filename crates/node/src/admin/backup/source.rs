@@ -1,10 +1,13 @@
 //! A node's part as a source: it holds copies of shards, and serves the coordinators' requests.
 //!
+//! After an instant of a continuous backup, a copy is *kept*: it pins no data, and the next instant is
+//! compared with it.
+//!
 //! Invariant: each copy has a task that releases it during an alarm, or when its coordinator is silent.
 
 use super::held_copy::HeldCopy;
 use super::protocol::{self, Outcome, Position, Request, Response, ShardRequest, SourceError};
-use super::run_blocking;
+use super::{DISK_ALARM_GRACE, run_blocking};
 use crate::admin::Admin;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -12,15 +15,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_memory::{Charge, Pool, round_down};
+use warren_model::ring::RecoveryEpoch;
 use warren_model::{QueueId, ShardId};
 use warren_node_core::tasks::SpawnBoxed as _;
 use warren_node_shards::worker::BackupQuery;
+use warren_shard_store::backup::{KeptCopy, ReplicaIdentity};
 use warren_storage::StorageError;
 
 /// How long a copy outlasts its last renewal.
 pub(super) const COPY_LEASE: Duration = Duration::from_secs(20);
+/// How long a kept copy waits for the next instant.
+pub(super) const KEPT_LEASE: Duration = Duration::from_secs(60);
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The limit for the copies that are being read, and that for the kept ones.
 const COPIES_PER_SHARD_MAX: usize = 4;
 
 /// A shard and the id of a backup.
@@ -32,10 +40,37 @@ pub(super) struct Copies(Mutex<BTreeMap<CopyKey, Slot>>);
 
 struct Slot {
     pinned: Position,
+    lineage: Lineage,
     renewed: Instant,
+    /// A disk alarm releases the copy only from this time on.
+    spared_until: Instant,
     charge: Charge,
     /// Locked while a blocking thread works on it.
     held: Arc<tokio::sync::Mutex<HeldCopy>>,
+    /// Succeeds `held`.
+    kept: Option<Arc<KeptCopy>>,
+}
+
+/// Two copies with the same lineage have the same frame for each message that both hold.
+#[derive(Clone, PartialEq)]
+struct Lineage {
+    replica: ReplicaIdentity,
+    epoch: RecoveryEpoch,
+    stepped_ms: i64,
+}
+
+impl Copies {
+    fn with_slot<T>(
+        &self,
+        key: &CopyKey,
+        visit: impl FnOnce(&mut Slot) -> T,
+    ) -> Result<T, SourceError> {
+        self.0
+            .lock()
+            .get_mut(key)
+            .map(visit)
+            .ok_or(SourceError::Lost)
+    }
 }
 
 /// Returns the encoded response to a peer's request, or `None` if the request is unknown.
@@ -62,7 +97,9 @@ pub(super) async fn serve(admin: &Arc<Admin>, backup: String, request: Request) 
             }
         }
         Request::Release => {
-            let released = Vec::from_iter(copies.lock().extract_if(.., |key, _| key.1 == backup));
+            let is_released =
+                |key: &CopyKey, slot: &mut Slot| key.1 == backup && slot.kept.is_none();
+            let released = Vec::from_iter(copies.lock().extract_if(.., is_released));
             admin.cluster.local.spawn_blocking(|| drop(released));
         }
     }
@@ -72,7 +109,8 @@ pub(super) async fn serve(admin: &Arc<Admin>, backup: String, request: Request) 
 async fn serve_shard(admin: &Arc<Admin>, key: CopyKey, request: ShardRequest) -> Outcome {
     let (shard, mut response) = (key.0, Response::default());
     match request {
-        ShardRequest::Pin => response.position = pin(admin, key).await?,
+        ShardRequest::Pin => return pin(admin, key, Duration::ZERO).await,
+        ShardRequest::PinBriefly => return pin(admin, key, DISK_ALARM_GRACE).await,
         ShardRequest::Position => {
             let position = admin.workers.query_for_backup(shard, BackupQuery::Position);
             let (term, index) = position.await.ok_or(SourceError::Unavailable)?;
@@ -88,21 +126,28 @@ async fn serve_shard(admin: &Arc<Admin>, key: CopyKey, request: ShardRequest) ->
             queues,
         } => {
             check_sealable(admin, &key, pinned, through)?;
-            let seal = move |held: &mut HeldCopy| {
-                held.seal(through, queues)?;
-                Ok(held
-                    .valid()
-                    .ok()
-                    .map(|copy| (copy.messages(), copy.memory_bytes())))
-            };
-            let (messages, memory_bytes) = with_copy(admin, &key, seal).await?;
-            if let Some(slot) = admin.backups.copies.0.lock().get_mut(&key) {
-                slot.charge.set(round_down(memory_bytes));
-            }
-            response.count = messages;
+            return seal(admin, &key, move |held| held.seal(through, queues)).await;
         }
+        ShardRequest::Compare {
+            pinned,
+            through,
+            comparison,
+        } => {
+            let lineage = check_sealable(admin, &key, pinned, through)?;
+            let since = comparison.since.clone();
+            let kept = since.and_then(|since| kept_copy(admin, &(shard, since), &lineage));
+            if kept.is_none() && comparison.needs_kept_copy {
+                return Err(SourceError::NotKept);
+            }
+            let compare = move |held: &mut HeldCopy| {
+                held.compare(through, comparison, kept.as_deref(), lineage.stepped_ms)
+            };
+            return seal(admin, &key, compare).await;
+        }
+        ShardRequest::Keep { replaces } => keep(admin, &key, replaces).await?,
         ShardRequest::Read { pass, part, bytes } => {
-            let stepped_ms = admin.cluster.clock.stepped_ms();
+            let copies = &admin.backups.copies;
+            let stepped_ms = copies.with_slot(&key, |slot| slot.lineage.stepped_ms)?;
             response.frames = with_copy(admin, &key, move |held| {
                 held.read(pass, part, bytes, stepped_ms)
             })
@@ -112,9 +157,14 @@ async fn serve_shard(admin: &Arc<Admin>, key: CopyKey, request: ShardRequest) ->
     Ok(response)
 }
 
-async fn pin(admin: &Arc<Admin>, key: CopyKey) -> Result<Position, SourceError> {
+async fn pin(admin: &Arc<Admin>, key: CopyKey, grace: Duration) -> Outcome {
     let copied = admin.workers.query_for_backup(key.0, BackupQuery::Copy);
-    let (term, copy) = copied.await.ok_or(SourceError::Unavailable)?;
+    let (term, copy, duration) = copied.await.ok_or(SourceError::Unavailable)?;
+    let response = |position| Response {
+        position,
+        copy_us: Some(duration.as_micros() as u64),
+        ..Response::default()
+    };
     let (pinned, memory_bytes) = (
         Position {
             term,
@@ -124,16 +174,24 @@ async fn pin(admin: &Arc<Admin>, key: CopyKey) -> Result<Position, SourceError> 
     );
     let mut copies = admin.backups.copies.0.lock();
     if let Some(slot) = copies.get(&key) {
-        return Ok(slot.pinned);
+        return Ok(response(slot.pinned));
     }
-    if copies.keys().filter(|(shard, _)| *shard == key.0).count() >= COPIES_PER_SHARD_MAX {
+    let being_read = slots_of(&copies, key.0).filter(|(_, slot)| slot.kept.is_none());
+    if being_read.count() >= COPIES_PER_SHARD_MAX {
         return Err(SourceError::Busy);
     }
     let slot = copies.entry(key.clone()).or_insert(Slot {
         pinned,
+        lineage: Lineage {
+            replica: copy.replica(),
+            epoch: RecoveryEpoch::of_term(term),
+            stepped_ms: admin.cluster.clock.stepped_ms(),
+        },
         renewed: Instant::now(),
+        spared_until: Instant::now() + grace,
         charge: admin.alarms.memory.charge(Pool::Backups),
         held: Arc::new(HeldCopy::Pinned(Box::new(copy)).into()),
+        kept: None,
     });
     slot.charge.set(round_down(memory_bytes));
     let watched = Arc::downgrade(admin);
@@ -142,26 +200,87 @@ async fn pin(admin: &Arc<Admin>, key: CopyKey) -> Result<Position, SourceError> 
             tokio::time::sleep(WATCH_INTERVAL).await;
         }
     });
-    Ok(pinned)
+    Ok(response(pinned))
+}
+
+fn slots_of(
+    copies: &BTreeMap<CopyKey, Slot>,
+    shard: ShardId,
+) -> impl Iterator<Item = (&CopyKey, &Slot)> {
+    let later = copies.range((shard, String::new())..);
+    later.take_while(move |(key, _)| key.0 == shard)
+}
+
+async fn seal(
+    admin: &Admin,
+    key: &CopyKey,
+    work: impl FnOnce(&mut HeldCopy) -> Result<(), StorageError> + Send + 'static,
+) -> Outcome {
+    let sealed = with_copy(admin, key, |held| work(held).map(|()| held.sealed()));
+    let (response, memory_bytes) = sealed.await?;
+    let charge = |slot: &mut Slot| slot.charge.set(round_down(memory_bytes));
+    admin.backups.copies.with_slot(key, charge)?;
+    Ok(response)
+}
+
+fn kept_copy(admin: &Admin, key: &CopyKey, lineage: &Lineage) -> Option<Arc<KeptCopy>> {
+    let usable = |slot: &mut Slot| slot.kept.clone().filter(|_| slot.lineage == *lineage);
+    admin.backups.copies.with_slot(key, usable).ok()?
+}
+
+async fn keep(admin: &Admin, key: &CopyKey, replaces: Option<String>) -> Result<(), SourceError> {
+    let copies = &admin.backups.copies;
+    let mut held = copies
+        .with_slot(key, |slot| slot.held.clone())?
+        .lock_owned()
+        .await;
+    let take = move || held.take_kept().map(|kept| (kept.memory_bytes(), kept));
+    let (memory_bytes, kept) = run_blocking(admin, take).await.ok_or(SourceError::Lost)?;
+    copies.with_slot(key, |slot| {
+        (slot.kept, slot.renewed) = (Some(Arc::new(kept)), Instant::now());
+        slot.charge.set(round_down(memory_bytes));
+    })?;
+    let mut copies = copies.0.lock();
+    let replaced = replaces.and_then(|backup| copies.remove(&(key.0, backup)));
+    // A follower that fails to store its instants leaves their copies behind.
+    let all = slots_of(&copies, key.0).filter(|(_, slot)| slot.kept.is_some());
+    let mut by_age = Vec::from_iter(all.map(|(key, slot)| (slot.renewed, key.clone())));
+    by_age.sort();
+    let excess = by_age.iter().rev().skip(COPIES_PER_SHARD_MAX);
+    let released = Vec::from_iter(
+        excess
+            .filter_map(|(_, key)| copies.remove(key))
+            .chain(replaced),
+    );
+    drop(copies);
+    admin.cluster.local.spawn_blocking(|| drop(released));
+    Ok(())
 }
 
 /// Releases a copy that has expired or that an alarm forbids. Returns whether its slot remains.
 pub(super) fn review(admin: &Admin, key: &CopyKey) -> bool {
     let (alarms, mut copies) = (&admin.alarms, admin.backups.copies.0.lock());
-    let alarm = if alarms.low().disk {
-        Some(SourceError::DiskAlarm)
-    } else {
-        let bytes: u64 = copies.values().map(|slot| slot.charge.bytes()).sum();
-        let is_excessive = bytes > *alarms.memory.bounds(Pool::Backups).start();
-        (alarms.low().memory && is_excessive).then_some(SourceError::MemoryAlarm)
-    };
+    let low = alarms.low();
+    let being_read = copies.values().filter(|slot| slot.kept.is_none());
+    let lacks_memory = low.memory
+        && being_read.map(|slot| slot.charge.bytes()).sum::<u64>()
+            > *alarms.memory.bounds(Pool::Backups).start();
     let Some(slot) = copies.get_mut(key) else {
         return false;
     };
-    if slot.renewed.elapsed() > COPY_LEASE || admin.cluster.local.is_stopping() {
+    let is_over = match slot.kept {
+        Some(_) => slot.renewed.elapsed() > KEPT_LEASE || low.memory,
+        None => slot.renewed.elapsed() > COPY_LEASE,
+    };
+    if is_over || admin.cluster.local.is_stopping() {
         copies.remove(key);
         return false;
     }
+    let alarm = match slot.kept {
+        Some(_) => None,
+        None if low.disk && Instant::now() >= slot.spared_until => Some(SourceError::DiskAlarm),
+        None => lacks_memory.then_some(SourceError::MemoryAlarm),
+    };
     if let Some(alarm) = alarm {
         slot.held = Arc::new(HeldCopy::Failed(alarm).into());
         slot.charge.set(0);
@@ -196,23 +315,18 @@ fn check_sealable(
     key: &CopyKey,
     pinned: Position,
     through: u64,
-) -> Result<(), SourceError> {
+) -> Result<Lineage, SourceError> {
     // A delayed request may have replaced an expired copy by one from after the backup's instant.
-    if admin
+    let same = |slot: &mut Slot| (slot.pinned == pinned).then(|| slot.lineage.clone());
+    let lineage = admin
         .backups
         .copies
-        .0
-        .lock()
-        .get(key)
-        .map(|slot| slot.pinned)
-        != Some(pinned)
-    {
-        return Err(SourceError::Lost);
-    }
+        .with_slot(key, same)?
+        .ok_or(SourceError::Lost)?;
     // After an election, this replica learns of the entries from the new leader.
     let status = admin.shards.status(key.0).ok_or(SourceError::Lost)?;
     (status.applied >= Some(through))
-        .then_some(())
+        .then_some(lineage)
         .ok_or(SourceError::Unavailable)
 }
 
@@ -225,11 +339,8 @@ async fn with_copy<T: Send + 'static>(
     let held = admin
         .backups
         .copies
-        .0
-        .lock()
-        .get(key)
-        .map(|slot| slot.held.clone());
-    let mut held = held.ok_or(SourceError::Lost)?.lock_owned().await;
+        .with_slot(key, |slot| slot.held.clone())?;
+    let mut held = held.lock_owned().await;
     let (workers, shard) = (admin.workers.clone(), key.0);
     let checked = move || {
         held.valid()?;

@@ -7,7 +7,8 @@ use super::source::{self, COPY_LEASE};
 use crate::admin::Admin;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use std::collections::BTreeMap;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -33,6 +34,10 @@ pub(super) type Pins = BTreeMap<ShardId, (NodeId, Position)>;
 pub(super) struct Sources {
     caller: Caller,
     pins: watch::Sender<Pins>,
+    /// The shards whose leader has been awaited in vain. They get only single attempts.
+    silent: Mutex<BTreeSet<ShardId>>,
+    /// The time that each node has spent on copying.
+    copy_times: Mutex<BTreeMap<NodeId, Duration>>,
 }
 
 /// Sends the requests of one backup.
@@ -43,7 +48,7 @@ struct Caller {
 }
 
 impl Sources {
-    pub(super) fn new(admin: &Arc<Admin>) -> Self {
+    pub(super) fn new(admin: &Arc<Admin>, silent: BTreeSet<ShardId>) -> Self {
         let local = &admin.cluster.local;
         let caller = Caller {
             admin: admin.clone(),
@@ -53,7 +58,34 @@ impl Sources {
         local
             .runtime
             .spawn_boxed(caller.clone().maintain_copies(watched));
-        Self { caller, pins }
+        Self {
+            caller,
+            pins,
+            silent: silent.into(),
+            copy_times: Mutex::default(),
+        }
+    }
+
+    /// Returns the backup's id.
+    pub(super) fn backup(&self) -> &str {
+        &self.caller.backup
+    }
+
+    pub(super) fn silent(&self) -> BTreeSet<ShardId> {
+        self.silent.lock().clone()
+    }
+
+    pub(super) fn add_copy_time(&self, node: NodeId, duration: Duration) {
+        *self.copy_times.lock().entry(node).or_default() += duration;
+    }
+
+    pub(super) fn longest_copy_time(&self) -> Duration {
+        self.copy_times
+            .lock()
+            .values()
+            .copied()
+            .max()
+            .unwrap_or_default()
     }
 
     pub(super) fn admin(&self) -> &Admin {
@@ -85,10 +117,15 @@ impl Sources {
             .buffer_unordered(CONCURRENT_SHARDS);
         while let Some((shard, result)) = results.next().await {
             let Some((node, outcome)) = result else {
+                self.silent
+                    .lock()
+                    .extend((!patience.is_zero()).then_some(shard));
                 continue;
             };
+            self.silent.lock().remove(&shard);
             let response = outcome.map_err(|error| self.failure(shard, node, &error))?;
-            if *request == ShardRequest::Pin {
+            if matches!(request, ShardRequest::Pin | ShardRequest::PinBriefly) {
+                self.add_copy_time(node, Duration::from_micros(response.copy_us.unwrap_or(0)));
                 self.pins
                     .send_modify(|pins| pins.extend([(shard, (node, response.position))]));
             }
@@ -111,7 +148,7 @@ impl Sources {
                     outcome => return Some((leader.node, outcome)),
                 }
             }
-            if Instant::now() >= until {
+            if Instant::now() >= until || self.silent.lock().contains(&shard) {
                 return None;
             }
             sleep(RETRY_DELAY).await;
@@ -137,12 +174,25 @@ impl Sources {
         }
     }
 
+    /// Asks the sources to keep their copies. The next instant notices if one has failed to.
+    pub(super) async fn keep_copies(&self, replaces: Option<String>) {
+        let request = &ShardRequest::Keep { replaces };
+        let keep = |(shard, (node, _)): (ShardId, (NodeId, Position))| async move {
+            let request = Request::Shard(shard.0, request.clone());
+            let _ = self.caller.call(node, request, LEADER_TIMEOUT).await;
+        };
+        stream::iter(self.pins())
+            .for_each_concurrent(CONCURRENT_SHARDS, keep)
+            .await;
+    }
+
     pub(super) fn failure(&self, shard: ShardId, node: NodeId, error: &SourceError) -> BackupError {
         let table = self.admin().cluster.metadata().table().read();
         let node = table
             .node(node)
             .map_or_else(|| node.to_string(), |node| node.name.clone());
         match error {
+            SourceError::NotKept => BackupError::NeedsWitnesses,
             SourceError::DiskAlarm => BackupError::DiskAlarm,
             SourceError::MemoryAlarm => BackupError::MemoryAlarm(node),
             SourceError::Unavailable

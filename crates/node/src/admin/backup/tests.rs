@@ -5,6 +5,7 @@ use super::*;
 use crate::Node;
 use crate::testing::{self, TestClient};
 use std::time::Duration;
+use warren_backup::Follower;
 use warren_shard_store::backup::Pass;
 
 async fn node_with_messages() -> Arc<Node> {
@@ -155,4 +156,45 @@ async fn backup_shares_the_rate_limit_of_snapshots() {
     let last = backup.send(|_| Vec::new(), &client).await;
     assert_eq!(last, Frame::End { messages: 3 });
     assert!(started.elapsed() >= Duration::from_secs(5));
+}
+
+/// Takes an instant, and returns the number of messages that were sent.
+async fn follow(node: &Node, follower: &mut Follower) -> Result<u64, BackupError> {
+    let request = serde_json::from_slice(&follower.request(7)).unwrap();
+    let backup = Backup::follow(node.admin(), request, false, &Actor::default()).await?;
+    let ((client, mut parts), mut increment) = (mpsc::channel(100), follower.receive());
+    let last = backup.send(|_| Vec::new(), &client).await;
+    client.send(encode_frame(&last)).await.unwrap();
+    while let Ok(part) = parts.try_recv() {
+        increment.push(&part, &mut Vec::new()).unwrap();
+    }
+    let (messages, received) = (increment.messages(), increment.finish().unwrap());
+    follower.commit(received);
+    Ok(messages)
+}
+
+#[tokio::test]
+async fn witnesses_replace_a_kept_copy_that_has_expired() {
+    let (node, mut follower) = (node_with_messages().await, Follower::new(None));
+    assert_eq!(node.admin().backup_stored_ms(), None);
+    assert_eq!(follow(&node, &mut follower).await, Ok(3));
+    assert_eq!(follow(&node, &mut follower).await, Ok(0));
+    assert_eq!(node.admin().backup_stored_ms(), Some(7));
+    tokio::time::pause();
+    tokio::time::sleep(source::KEPT_LEASE + Duration::from_secs(2)).await;
+    tokio::time::resume();
+    assert_eq!(
+        follow(&node, &mut follower).await,
+        Err(BackupError::NeedsWitnesses)
+    );
+    follower.on_conflict();
+    assert_eq!(follow(&node, &mut follower).await, Ok(0));
+}
+
+#[tokio::test]
+async fn follower_of_another_cluster_is_refused_and_not_reported() {
+    let node = node_with_messages().await;
+    let refused = follow(&node, &mut Follower::new(Some("other".into()))).await;
+    assert!(matches!(refused, Err(BackupError::OtherCluster(_))));
+    assert_eq!(node.admin().backup_stored_ms(), None);
 }

@@ -3,12 +3,12 @@
 use super::held_copy::PART_BYTES_MAX;
 use super::protocol::ShardRequest;
 use super::sources::Sources;
-use super::{BackupError, check_disks};
+use super::{BackupError, Mode};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use warren_backup::{BackupHeader, Frame};
+use warren_backup::{Change, Frame};
 use warren_memory::Charge;
 use warren_model::{NodeId, ShardId};
 use warren_shard_store::backup::Pass;
@@ -19,43 +19,80 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Transfer<'a> {
     sources: &'a Sources,
     client: &'a mpsc::Sender<Bytes>,
+    mode: &'a Mode,
+    /// The number of messages to read from each shard.
+    messages: &'a BTreeMap<ShardId, u64>,
     /// The number of each shard's last part.
     parts: BTreeMap<ShardId, u64>,
     part_bytes: usize,
 }
 
 impl<'a> Transfer<'a> {
-    pub(super) fn new(sources: &'a Sources, client: &'a mpsc::Sender<Bytes>) -> Self {
+    pub(super) fn new(
+        sources: &'a Sources,
+        client: &'a mpsc::Sender<Bytes>,
+        mode: &'a Mode,
+        messages: &'a BTreeMap<ShardId, u64>,
+    ) -> Self {
         let part_bytes = PART_BYTES_MAX.min(sources.admin().shards.snapshot_burst_bytes());
         Self {
             sources,
             client,
+            mode,
+            messages,
             parts: BTreeMap::new(),
             part_bytes,
         }
     }
 
+    /// `definitions` yields their text, unless the follower has them.
     pub(super) async fn run(
         mut self,
-        header: BackupHeader,
-        definitions: impl Future<Output = Result<(Vec<u8>, Charge), BackupError>>,
+        opening: Vec<Frame>,
+        definitions: impl Future<Output = Result<Option<(Vec<u8>, Charge)>, BackupError>>,
     ) -> Result<(), BackupError> {
-        self.send_frame(&Frame::Begin(header)).await?;
+        for frame in opening {
+            self.send_frame(&frame).await?;
+        }
         self.send_pass(Pass::Queues).await?;
-        // A pinned log keeps everything that is published, so the logs go first.
-        self.send_pass(Pass::Log).await?;
-        let (text, charge) = definitions.await?;
+        // A pinned log keeps everything that is published, so the logs go first. An increment has no
+        // sections, so its messages must be in order instead.
+        let (passes, replaces) = match self.mode {
+            Mode::Ordinary => {
+                self.send_pass(Pass::Log).await?;
+                self.send_definitions(definitions.await?).await?;
+                return self.send_pass(Pass::Stored).await;
+            }
+            Mode::FirstInstant => ([Pass::Log, Pass::Stored], None),
+            Mode::Increment { since, .. } => ([Pass::Stored, Pass::Log], Some(since.clone())),
+        };
+        self.send_definitions(definitions.await?).await?;
+        self.send_frame(&Frame::Change(Change::StateEnd)).await?;
+        for pass in passes {
+            self.send_pass(pass).await?;
+        }
+        self.sources.keep_copies(replaces).await;
+        Ok(())
+    }
+
+    async fn send_definitions(&self, text: Option<(Vec<u8>, Charge)>) -> Result<(), BackupError> {
+        let Some((text, _charge)) = text else {
+            return Ok(());
+        };
         for piece in text.chunks(self.part_bytes) {
             self.send_frame(&Frame::Definitions(Bytes::copy_from_slice(piece)))
                 .await?;
         }
-        drop((text, charge));
-        self.send_pass(Pass::Stored).await
+        Ok(())
     }
 
     async fn send_pass(&mut self, pass: Pass) -> Result<(), BackupError> {
+        let is_increment = self.mode.is_increment();
         for (shard, (node, _)) in self.sources.pins() {
-            let mut section = pass.section(shard);
+            if is_increment && pass != Pass::Queues && self.messages.get(&shard) == Some(&0) {
+                continue;
+            }
+            let mut section = pass.section(shard).filter(|_| !is_increment);
             while let Some(frames) = self.next_part(shard, node, pass).await? {
                 if let Some(section) = section.take() {
                     self.send_frame(&section).await?;
@@ -89,7 +126,7 @@ impl<'a> Transfer<'a> {
 
     async fn send(&self, frames: Bytes) -> Result<(), BackupError> {
         let admin = self.sources.admin();
-        check_disks(admin)?;
+        self.mode.check_disks(admin)?;
         admin.shards.throttle_snapshot(frames.len()).await;
         let sent = tokio::time::timeout(STALL_MAX, self.client.send(frames)).await;
         let sent = sent.map_err(|_| BackupError::Stalled(STALL_MAX))?;

@@ -17,6 +17,7 @@ use super::{STANDARD_STREAM, Selection, TIMEOUT, verify};
 use crate::client::{Method, Request};
 use crate::commands::Context;
 use crate::failure::Failure;
+use crate::output::count;
 
 const RESTARTS_MAX: u32 = 2;
 /// Lets the cluster replace the leaders on a failed node.
@@ -45,14 +46,26 @@ pub(super) fn run(context: &Context, selection: &Selection) -> Result<(), Failur
     if selection.dir.as_os_str() == STANDARD_STREAM {
         let manifest = create(context, selection, Some(&mut standard_output()?))?;
         context.print_status(verify::summary("created an archive", &manifest).trim_end());
-        return Ok(());
+        return require_complete(&manifest);
     }
     let claim = DirectoryClaim::acquire(&selection.dir)?;
     let created = create(context, selection, None);
     let released = claim.release();
     let manifest = created?;
     released?;
-    verify::describe("created", &selection.dir, &manifest, context.format)
+    verify::describe("created", &selection.dir, &manifest, context.format)?;
+    require_complete(&manifest)
+}
+
+/// An incomplete backup is kept, but a scheduled job must notice it.
+fn require_complete(manifest: &Manifest) -> Result<(), Failure> {
+    match manifest.missing_queues.len() {
+        0 => Ok(()),
+        queues => Err(Failure::Unavailable(format!(
+            "the backup was saved without the messages of {}; start the nodes that are down, and create another",
+            count(queues, "queue")
+        ))),
+    }
 }
 
 fn standard_output() -> Result<ArchiveWriter, Failure> {

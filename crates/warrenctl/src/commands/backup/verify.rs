@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::json;
-use warren_backup::{Backup, Manifest, StoredQueue};
+use warren_backup::{Backup, Manifest, StoredQueue, describe_missing};
 
 use super::input;
 use super::progress::Progress;
@@ -31,6 +31,7 @@ pub(super) fn open_verified(
 
 /// Reports the confirmed messages that a backup is known to lack.
 pub(super) fn warn_of_losses(manifest: &Manifest, queues: &[StoredQueue]) {
+    warn_of_missing_queues(manifest);
     if manifest.restoring_queues > 0 {
         let example = queues
             .iter()
@@ -54,6 +55,26 @@ pub(super) fn warn_of_losses(manifest: &Manifest, queues: &[StoredQueue]) {
             "warning: the backup is an incomplete export: it lacks {}, and the messages of {} in lost shards",
             count(manifest.unreadable_messages as usize, "damaged message"),
             count(manifest.lost_queues as usize, "queue")
+        ));
+    }
+}
+
+fn warn_of_missing_queues(manifest: &Manifest) {
+    let missing = manifest.missing_queues.iter().cloned();
+    let (stale, absent): (Vec<_>, Vec<_>) = missing.partition(|queue| queue.as_of_ms.is_some());
+    if !absent.is_empty() {
+        output::write_status(&format!(
+            "warning: the backup is incomplete: it lacks the messages of {} whose shard had no quorum: {}",
+            count(absent.len(), "queue"),
+            describe_missing(&absent)
+        ));
+    }
+    if let Some(oldest_ms) = stale.iter().filter_map(|queue| queue.as_of_ms).min() {
+        output::write_status(&format!(
+            "warning: the backup is incomplete: it has stale contents, up to {} older than the rest, for {} whose shard had no quorum: {}",
+            output::format_duration(manifest.created_ms.saturating_sub(oldest_ms)),
+            count(stale.len(), "queue"),
+            describe_missing(&stale)
         ));
     }
 }
