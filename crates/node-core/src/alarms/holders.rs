@@ -79,6 +79,13 @@ impl Alarms {
         let mut active = table.vhosts().filter(|name| table.queue_count_of(name) > 0);
         let shares_disk = has_level && active.nth(1).is_some();
         self.tenants.shares_disk.store(shares_disk, Relaxed);
+        self.follow_vhosts(table);
+    }
+
+    /// Records whether several virtual hosts share the memory. Call it after each entry, because a new one
+    /// can fill the memory before the next periodic count.
+    pub fn follow_vhosts(&self, table: &Table) {
+        let has_level = table.level() >= FeatureLevel::RESOURCE_SHARES;
         (self.memory).set_shared(has_level && table.vhosts().nth(1).is_some());
     }
 

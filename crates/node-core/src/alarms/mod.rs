@@ -79,6 +79,8 @@ pub struct Alarms {
     pub memory: Arc<Ledger>,
     /// Notified for each change while memory is scarce.
     pub scarce: Notify,
+    /// Likewise, for the cache of shared bodies.
+    pub(crate) scarce_for_bodies: Notify,
     disk_free_limit: AtomicU64,
     /// Locked during a check of the disk, so that an older result cannot replace a newer one.
     shortages: Mutex<disk::RecentShortages>,
@@ -94,6 +96,7 @@ impl Alarms {
         let alarms = Arc::new(Self {
             memory: cluster.local.memory.clone(),
             scarce: Notify::new(),
+            scarce_for_bodies: Notify::new(),
             disk_free_limit: cluster.settings().disk_free_limit_bytes.into(),
             shortages: Mutex::default(),
             resources: watch::Sender::new(ClusterResources::new(cluster.id()).into()),

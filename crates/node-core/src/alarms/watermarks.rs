@@ -59,6 +59,7 @@ pub fn set(alarms: &Alarms, new: WatermarkUpdate) {
 impl Observer for Alarms {
     fn memory_is_scarce(&self) {
         self.scarce.notify_one();
+        self.scarce_for_bodies.notify_one();
     }
 
     fn alarm_is_outdated(&self) {

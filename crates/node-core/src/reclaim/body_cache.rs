@@ -1,23 +1,36 @@
 //! Counts the node's [`BodyCache`] in its pool, sizes it and lets it expire.
 
+use crate::alarms::Alarms;
 use std::sync::Arc;
+use tokio::time::{Instant, sleep_until};
 use warren_consensus::BodyCache;
 use warren_memory::{Ledger, Pool};
 
 /// Runs until the node stops. It does not wake while the cache is empty.
-pub async fn maintain_body_cache(memory: Arc<Ledger>, cache: Arc<BodyCache>) {
-    let mut charge = memory.charge(Pool::SharedBodies);
+pub async fn maintain_body_cache(alarms: Arc<Alarms>, cache: Arc<BodyCache>) {
+    let memory = &alarms.memory;
+    let (mut charge, mut ages_at) = (memory.charge(Pool::SharedBodies), None);
     loop {
-        cache.set_limit(size_limit(&memory));
+        let was_scarce = memory.is_scarce();
+        cache.set_limit(size_limit(memory));
         let bytes = cache.bytes();
         charge.set(bytes as u64);
         if bytes == 0 {
             // The watermark may change meanwhile, and a limit that admits no body would never be raised.
             cache.set_limit(BodyCache::LIMIT_MAX);
             cache.wait_until_used().await;
-        } else {
-            tokio::time::sleep(BodyCache::AGE_INTERVAL).await;
-            cache.age();
+            ages_at = None;
+            continue;
+        }
+        let due = *ages_at.get_or_insert_with(|| Instant::now() + BodyCache::AGE_INTERVAL);
+        tokio::select! {
+            biased;
+            () = sleep_until(due) => {
+                cache.age();
+                ages_at = None;
+            }
+            // The limit falls as soon as memory is scarce.
+            () = alarms.scarce_for_bodies.notified(), if !was_scarce => {}
         }
     }
 }

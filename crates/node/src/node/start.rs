@@ -46,6 +46,7 @@ use warren_node_core::proposals::Proposer;
 use warren_node_core::publish::PublishHandles;
 use warren_node_core::publish::batches::unreachable_peers::watch_unreachable_peers;
 use warren_node_core::publish::events::publish_events;
+use warren_node_core::publish::quotas::{PublishQuotas, share_usage};
 use warren_node_core::publish::replies::Recipients;
 use warren_node_core::reclaim::body_cache::maintain_body_cache;
 use warren_node_core::stats::Counters;
@@ -114,8 +115,11 @@ impl Node {
             Some(user) => first_user_commands(user, &config.first_vhost, hashing, &mut random),
             None => Vec::new(),
         };
-        let vhost_commands =
-            first_vhost_commands(&config.first_vhost, config.event_vhost.as_deref());
+        let vhost_commands = first_vhost_commands(
+            &config.first_vhost,
+            config.event_vhost.as_deref(),
+            config.default_vhost_limits.as_deref(),
+        );
         let first_commands = [vhost_commands, user_commands].concat();
         // Not taken from the node's seeded generator; no observable behaviour depends on this key.
         let login_key = random_bytes(&mut rand::make_rng::<StdRng>());
@@ -262,10 +266,11 @@ impl Node {
         runtime.spawn_boxed(watch_unreachable_peers(node.publish.clone()));
         runtime.spawn_boxed(watch_disk(node.alarms.clone()));
         let bodies = node.cluster.bodies.clone();
-        runtime.spawn_boxed(maintain_body_cache(node.alarms.memory.clone(), bodies));
+        runtime.spawn_boxed(maintain_body_cache(node.alarms.clone(), bodies));
         runtime.spawn_boxed(crate::admin::replay::run(node.publish.clone()));
         runtime.spawn_boxed(warren_node_core::publish::wills::run(node.publish.clone()));
         runtime.spawn_boxed(broadcast_usage(node.access.clone()));
+        runtime.spawn_boxed(share_usage(node.publish.quotas.clone()));
         runtime.spawn_boxed(follow_forbidden_routes(
             Arc::downgrade(&node),
             node.access.clone(),
@@ -333,6 +338,7 @@ impl Node {
             access: access.clone(),
             alarms: alarms.clone(),
             recipients: Recipients::default(),
+            quotas: PublishQuotas::new(cluster.clone(), messenger.clone()),
             histories: Default::default(),
             wills: Default::default(),
             store_creations: Default::default(),

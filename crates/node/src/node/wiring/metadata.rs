@@ -27,6 +27,7 @@ impl MetadataHooks for NodeCallbacks {
         }
         node.follow_event_bindings();
         node.report_losses(events);
+        node.alarms.follow_vhosts(&node.metadata().table().read());
         let created = node.metadata().table().read().bindings_created();
         node.counters
             .routing
