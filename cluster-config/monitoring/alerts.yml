@@ -253,6 +253,21 @@ groups:
             {{ .Labels.kind }} {{ .Labels.name }} in {{ .Labels.vhost }}, {{ .Labels.end }}: {{ .Labels.reason }}.
             {{ end }}Messages wait upstream. Run `warrenctl check links` for the causes.
 
+      # Only the node that the follower asks has the metric, and it forgets it at a restart. The rule
+      # fires when the instant is two minutes old; the wait also covers a new follower's first report.
+      - alert: WarrenBackupStale
+        expr: |
+          time() - max by (rabbitmq_cluster, rabbitmq_cluster_permanent_id) (
+            last_over_time(rabbitmq_identity_info{rabbitmq_cluster_permanent_id!=""}[7d])
+            * on (job, instance) group_left () max by (job, instance) (max_over_time(warren_backup_stored_timestamp_seconds[7d]))
+          ) > 60
+          and on (rabbitmq_cluster, rabbitmq_cluster_permanent_id) rabbitmq_identity_info
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The continuous backup of cluster {{ $labels.rabbitmq_cluster }} has no recent complete instant"
+          description: "Check that the follower runs, and see its log. If queues are unavailable, `warrenctl doctor` names them. If you have retired the backup, silence this alert for a week."
+
       - alert: WarrenUnroutable
         expr: rate(rabbitmq_channel_messages_unroutable_dropped_total[5m]) > 0 and on (job, instance) warren_links
         for: 10m

@@ -16,6 +16,7 @@ from amqp import Connection
 from launcher import TIMEOUT_S, Cluster
 from load import Consumer, Producer, accounts, drained
 from procedures import CURRENT, Package, consume_backlogs, restart_under_traffic, shell_blocks, three_machines, traffic
+from programs import warrenctl
 from release import FOLDER, NEWEST, RELEASES, is_balanced, nodes_of
 from stops import check_start
 from stored import fill, look, lost, properties_without_counts
@@ -89,6 +90,8 @@ def test_nodes_are_upgraded_one_after_the_other(tmp_path: Path) -> None:
                 restart(cluster, number, cluster.binary)
             if number < cluster.size:
                 assert cluster.view(number)["level"] == before, "the feature level rose before the last upgrade"
+                for node in cluster.nodes[0], cluster.nodes[-1]:
+                    assert "feature level 12" in warrenctl(node, "backup", "follow", tmp_path / "followed", status=65).stderr
         # Leaders move once the last node is upgraded.
         eventually(lambda: is_balanced(cluster), 60, "all nodes lead equal shares")
         drained(producers, consumers)

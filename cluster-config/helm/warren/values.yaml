@@ -86,6 +86,24 @@ service:
   type: ClusterIP
   annotations: {}
 
+# A continuous backup to S3-compatible storage outside the site.
+backup:
+  enabled: false
+  # s3://BUCKET/PREFIX. Each new or restored cluster needs a new one.
+  destination: ""
+  interval: 5s
+  keep: 24h
+  # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.
+  s3Secret: ""
+  # A Secret with backup.key, from `openssl rand -base64 32`. Keep a copy outside the site.
+  keySecret: ""
+  # A Secret with ca.crt, if the storage has a private CA.
+  caSecret: ""
+  # A Secret with an administrator's `username` and `password`. Default: the one of `auth`.
+  loginSecret: ""
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
 # Both need the Prometheus Operator. Set the labels that your Prometheus selects.
 serviceMonitor:
   enabled: false

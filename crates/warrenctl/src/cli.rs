@@ -374,6 +374,7 @@ mod tests {
             include_str!("../../docs/operate/nodes.md"),
             include_str!("../../docs/operate/production.md"),
             include_str!("../../docs/operate/security.md"),
+            include_str!("../../docs/operate/site-loss.md"),
             include_str!("../../docs/operate/troubleshooting.md"),
             include_str!("../../docs/operate/upgrade.md"),
             include_str!("../../docs/reference/configuration.md"),

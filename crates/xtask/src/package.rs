@@ -97,6 +97,10 @@ fn stage_files(repository: &Repository, binaries: &Path, tree: &Path) -> Result<
             "systemd/warren.service",
             "usr/lib/systemd/system/warren.service",
         ),
+        (
+            "systemd/warren-backup.service",
+            "usr/lib/systemd/system/warren-backup.service",
+        ),
         ("../LICENSE", "usr/share/doc/warren/copyright"),
     ] {
         copy(&sources.join(from), &tree.join(to))?;

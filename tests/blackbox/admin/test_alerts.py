@@ -151,6 +151,27 @@ def test_failed_links_alert_unless_they_recover_promptly(tmp_path: Path) -> None
     check(tmp_path, series, {("WarrenShovelFailed", "a"), ("WarrenFederationLinkFailed", "b")})
 
 
+@pytest.mark.parametrize(
+    ("reports", "is_stale"),
+    [
+        pytest.param({"a": "0+60x11"}, False, id="current"),
+        pytest.param({"a": "0 60 stale", "b": "_ _ 120+60x9"}, False, id="moved to another node"),
+        pytest.param({"a": "0+60x8 0 600"}, False, id="follower restarted"),
+        pytest.param({"a": "_x10 0"}, False, id="first report"),
+        pytest.param({}, False, id="never followed"),
+        pytest.param({"a": "0+60x6 360x4"}, True, id="follower stopped"),
+        pytest.param({"a": "0 60 stale"}, True, id="follower stopped and node restarted"),
+        pytest.param({"a": "0x11"}, True, id="nothing stored"),
+    ],
+)
+def test_stale_backup_alerts(tmp_path: Path, reports: dict[str, str], is_stale: bool) -> None:
+    series = member("a", "followed", "1x11") | member("b", "followed", "1x11")
+    # Another cluster's backup must not hide the problem.
+    for instance, values in (reports | {"healthy": "0+60x11"}).items():
+        series[f'warren_backup_stored_timestamp_seconds{{job="mq", instance="{instance}"}}'] = values
+    check(tmp_path, series, {("WarrenBackupStale", "")} if is_stale else set())
+
+
 def test_per_object_job_raises_no_second_alert(tmp_path: Path) -> None:
     series = {'warren_links{job="mq", instance="a"}': "2x11"}
     of_queues = {"oldest_message_age_seconds": 4000, "messages_parked": 1, "messages_dead_lettering": 1}

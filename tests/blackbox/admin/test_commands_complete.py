@@ -130,7 +130,8 @@ CASES = {
     "migrate start": Case("--from=", CONFIG, CONFIG), "migrate status": Case("--from=", CONFIG, CONFIG), "migrate drain": Case("--from=", CONFIG, CONFIG),
     "migrate finish": Case("--from=", CONFIG, CONFIG), "migrate unlink": Case("--yes"),
     "backup create": Case(f"{{folder}}/{{unique}} {IN}"), "backup verify": Case("{backup}", **ALONE), "backup restore": Case("{backup} --dry-run"),
-    "backup abort": Case(f"q --yes {IN}", **NONE),
+    "backup abort": Case(f"q --yes {IN}", **NONE), "backup follow": Case("{folder}/foreign", **NONE),
+    "backup status": Case("{folder}", code=DATA, nobody=DATA), "backup extract": Case("{folder} {folder}/{unique}", code=DATA, nobody=DATA),
     "message import": Case("{folder}/messages.jsonl"),
     "message publish": Case(f"--key q --payload x {IN}"), "message get": Case(f"q {IN}"), "message purge": Case(f"q --yes {IN}"),
     "definitions plan": Case("{folder}/topology.yaml --vhost complete"), "definitions apply": Case("{folder}/topology.yaml --vhost complete --yes"),
@@ -184,6 +185,10 @@ def told(admin_cluster, tmp_path_factory):
     folder = tmp_path_factory.mktemp("complete")
     (folder / "tested.yaml").write_text("routing_tests: [{exchange: amq.topic, queues: []}]")
     (folder / "messages.jsonl").write_text('{"vhost": "complete", "queue": "q", "exchange": "", "routing_key": "q", "properties": {}, "payload": "x", "payload_encoding": "string"}')
+    # Another cluster's chain, at which a follower stops.
+    chain = folder / "foreign/other-0000000000001-0000000000000001"
+    chain.mkdir(parents=True)
+    (chain / "00000000-0000000000001-0-0.instant").touch()
     (folder / "topology.yaml").write_text("exchanges: [{name: applied, type: topic}]")
     (folder / "new.json").write_text('{"vhosts": [{"name": "complete"}]}')
     for command in ("vhost declare complete", f"queue declare q --type quorum {IN}", f"queue declare s --type stream {IN}",

@@ -88,16 +88,17 @@ def unit() -> dict[str, list[str]]:
     return settings
 
 
-def test_systemd_unit_is_sound(tmp_path):
+@pytest.mark.parametrize(("name", "command"), [("warren.service", "warren --config /etc/warren/warren.toml"), ("warren-backup.service", "warrenctl backup follow ${DESTINATION} $OPTIONS")])
+def test_systemd_unit_is_sound(tmp_path, name, command):
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd-analyze is not there")
-    text = (CONFIGURATION / "systemd/warren.service").read_text()
-    assert "ExecStart=/usr/bin/warren --config /etc/warren/warren.toml\n" in text
-    (tmp_path / "warren.service").write_text(text.replace("ExecStart=/usr/bin/warren", f"ExecStart={WARREN}"))
-    verified = subprocess.run(["systemd-analyze", "verify", str(tmp_path / "warren.service")], capture_output=True, text=True, timeout=30)
+    text = (CONFIGURATION / "systemd" / name).read_text()
+    assert f"ExecStart=/usr/bin/{command}\n" in text
+    (tmp_path / name).write_text(text.replace("ExecStart=/usr/bin", f"ExecStart={WARREN.parent}"))
+    verified = subprocess.run(["systemd-analyze", "verify", str(tmp_path / name)], capture_output=True, text=True, timeout=30)
     assert (verified.returncode, verified.stderr) == (0, ""), verified.stderr
     # Tenths, 0 is locked up and 100 is wide open.
-    hardened = subprocess.run(["systemd-analyze", "security", "--offline=yes", "--threshold=20", str(tmp_path / "warren.service")], capture_output=True, text=True, timeout=30)
+    hardened = subprocess.run(["systemd-analyze", "security", "--offline=yes", "--threshold=20", str(tmp_path / name)], capture_output=True, text=True, timeout=30)
     assert hardened.returncode == 0, hardened.stdout[-500:]
 
 

@@ -147,6 +147,7 @@ def test_both_packages_hold_the_same(dist):
         assert held == files(other)
     for name in ("man/man1/warren.1.gz", "man/man1/warrenctl.1.gz", "bash-completion/completions/warrenctl", "doc/warren/copyright"):
         assert f"./usr/share/{name}" in held
+    assert [name for name in held if "warren-backup.service" in name] == ["./usr/lib/systemd/system/warren-backup.service"]
     assert "libstdc++6" in subprocess.check_output(["dpkg-deb", "--field", deb, "Depends"], text=True)
 
 
@@ -156,9 +157,11 @@ def test_data_and_configuration_outlive_upgrade_and_removal(machine):
     machine.run("warrenctl cluster await-ready")
     machine.publish()
     assert machine.apt("install /run/dist/warren_2_*.deb") == ["try-restart"]
+    assert "try-restart warren-backup.service" in machine.run("cat /run/asked")
     machine.stop()
     assert machine.run("find /var/lib/warren -printf '%u\\n' | sort -u") == "warren"
     assert machine.apt("remove warren") == ["stop"]
+    assert "stop warren-backup.service" in machine.run("cat /run/asked")
     machine.run("test ! -e /usr/bin/warren")
     machine.apt("install /run/dist/warren_2_*.deb")
     assert machine.run("tail -1 /etc/warren/warren.toml") == "# mine"

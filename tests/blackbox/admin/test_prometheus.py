@@ -131,6 +131,8 @@ def test_dashboards_and_alerts(cluster, prometheus, eventually):
     assert len(rules) >= 10 and all(rule["health"] == "ok" for rule in eventually(lambda: [r for g in prometheus.get("rules")["groups"] for r in g["rules"]], "rules"))
     # What they compare exists: an expression on a metric that is not there would never fire.
     names = {*prometheus.get("label/__name__/values"), *prometheus.get("labels")}
+    # Only a followed cluster has this one. test_follow.py compares it with the rule.
+    names.add("warren_backup_stored_timestamp_seconds")
     for rule in rules:
         used = set(re.findall(r"\b(?:warren|rabbitmq)_[a-z_]+\b", rule["query"]))
         assert used <= names, (rule["name"], used - names)

@@ -212,6 +212,31 @@ def test_packaged_chart_monitors_only_its_own_release(plane: ControlPlane, tmp_p
     assert [(ports[endpoint["port"]], endpoint["path"]) for endpoint in monitor["endpoints"]] == [(15672, "/metrics"), (15692, "/metrics/detailed")]
 
 
+def test_backup_follower_is_deployed_outside_the_services(plane: ControlPlane) -> None:
+    backup = {"enabled": True, "destination": "s3://acme/warren", "keep": "2h", "s3Secret": "s3", "keySecret": "key", "caSecret": "ca"}
+    plane.helm("install", {"backup": backup, "serviceMonitor": {"enabled": True}})
+    deployment = plane.get("apps", "deployments/warren-backup")["spec"]
+    pod, labels = deployment["template"]["spec"], deployment["template"]["metadata"]["labels"]
+    (container,) = pod["containers"]
+    assert (deployment["replicas"], container["command"]) == (1, "warrenctl backup follow s3://acme/warren --interval=5s --keep=2h".split())
+    for service in plane.request("GET", "services")["items"]:
+        assert not service["spec"]["selector"].items() <= labels.items()
+    # The namespace admits only restricted pods.
+    plane.request("POST", "pods?dryRun=All", {"metadata": {"name": "follower"}, "spec": pod})
+
+    variables = {variable["name"]: variable.get("value") or variable["valueFrom"]["secretKeyRef"] for variable in container["env"]}
+    assert variables["WARREN_URL"] == "http://warren:15672" and container["envFrom"] == [{"secretRef": {"name": "s3"}}]
+    assert plane.secret(variables["WARREN_USER"]["name"])[variables["WARREN_USER"]["key"]] == "admin"
+    secrets = {volume["name"]: volume["secret"]["secretName"] for volume in pod["volumes"]}
+    mounted = {mount["mountPath"]: secrets[mount["name"]] for mount in container["volumeMounts"]}
+    assert [mounted[os.path.dirname(variables[name])] for name in ("WARREN_BACKUP_KEY_FILE", "AWS_CA_BUNDLE")] == ["key", "ca"]
+    (rule,) = plane.get("monitoring.coreos.com", "prometheusrules/warren-backup")["spec"]["groups"][0]["rules"]
+    assert rule["expr"] == f'absent(warren_backup_stored_timestamp_seconds{{namespace="{plane.namespace}", pod=~"warren-[0-9]+"}})'
+
+    plane.helm("upgrade", {"replicas": 0}, "--reuse-values")
+    assert plane.get("apps", "deployments/warren-backup")["spec"]["replicas"] == 0
+
+
 def sync(plane: ControlPlane, values: Object, folder: Path) -> list[dict[str, str]]:
     """Renders and applies the chart as Argo CD does, and runs the Job with its service account. Returns the Secrets."""
     text = plane.helm("template", values)
@@ -272,6 +297,8 @@ def test_stopped_cluster_cannot_return_with_fewer_nodes(plane: ControlPlane) -> 
         ({"replicas": -1}, "/replicas"),
         ({"firstThreadPort": 7671}, "/firstThreadPort"),
         ({"config": {"amqp": {"listen": "127.0.0.1:1"}}}, "manages config.amqp.listen"),
+        ({"backup": {"enabled": True, "destination": "/backups"}}, "/backup/destination"),
+        ({"backup": {"enabled": True, "destination": "s3://acme/warren", "s3Secret": "s3"}}, "set backup.keySecret"),
         ({"definitions": {"content": "[]"}}, "JSON object"),
         ({"tls": {"existingSecret": "mine", "certManager": {"enabled": True}}}, "only one of"),
     ],

@@ -66,6 +66,7 @@ class Machine:
         self.site, self.root, self.host = site, root, f"127.0.0.{number}"
         self.amqp = (self.host, site.ports["5672"])
         self.process: subprocess.Popen[bytes] | None = None
+        self.follower: subprocess.Popen[bytes] | None = None
         for directory in "bin", "etc/warren", "var/lib/warren", "backups":
             (root / directory).mkdir(parents=True)
         self._unpack(site.package)
@@ -111,6 +112,12 @@ class Machine:
                     case ["systemctl", "restart", "warren"]:
                         self._stop()
                         self._start()
+                    case ["systemctl", "enable", "--now", "warren-backup"]:
+                        self._start_follower()
+                    case ["systemctl", "disable", "--now", "warren-backup"]:
+                        assert self.follower
+                        self.follower.terminate()
+                        assert self.follower.wait(TIMEOUT_S) == 0
                     case ["apt-get", "install", *_, file]:
                         self._unpack(self.site.packages[file.split("_")[1]])
                         if self.process:
@@ -142,6 +149,15 @@ class Machine:
         threading.Thread(target=_read_notifications, args=(manager, self.process, started), daemon=True).start()
         assert started.wait(TIMEOUT_S), f"{self.root.name} did not start:\n{Path(log.name).read_text()[-4000:]}"
 
+    def _start_follower(self) -> None:
+        """Runs the unit's command with its environment file. A shell expands the variables as systemd would."""
+        unit = dict(re.findall(r"(?m)^(\w+)=(.*)$", (REPOSITORY / "cluster-config/systemd/warren-backup.service").read_text()))
+        settings = self.site.localize(Path(f"{self.root}{unit['EnvironmentFile']}").read_text()).replace("=/", f"={self.root}/")
+        environment = isolated(dict(line.split("=", 1) for line in settings.splitlines()))
+        with (self.root / "follower.log").open("ab") as log:
+            command = ["sh", "-c", f"exec {self.root}{unit['ExecStart'].removeprefix('/usr')} --deadline 30"]
+            self.follower = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
     def _stop(self) -> None:
         assert self.process and self.process.poll() is None, f"{self.root.name} is not running"
         self.process.terminate()
@@ -149,10 +165,10 @@ class Machine:
         self.process = None
 
     def power_off(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait()
-            self.process = None
+        for process in filter(None, (self.process, self.follower)):
+            process.kill()
+            process.wait()
+        self.process = self.follower = None
 
 
 def _read_notifications(manager: socket.socket, node: subprocess.Popen[bytes], started: threading.Event) -> None:

@@ -29,6 +29,7 @@ use crate::profile::ApiTarget;
 use addresses::Addresses;
 pub use remedies::shell_quote;
 use remedies::{error_reason, grant_command, missing_vhost, permission_set_command};
+pub use tls::public_tls_config;
 use tls::{scheme_mismatch, tls_config};
 pub use typed::Typed;
 pub use url::{exchange_segment, segment};

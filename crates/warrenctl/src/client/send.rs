@@ -39,12 +39,23 @@ impl Client {
 
     /// Sends a request without a body, and returns the body of a successful response as a stream.
     pub fn download(&self, request: &Request<'_>) -> Result<Box<dyn Read>, Failure> {
-        let response = self.start(request, None)?;
+        self.stream(request, None)?.or_else(|response| {
+            self.parse_response(response)?;
+            Ok(Box::new(std::io::empty()))
+        })
+    }
+
+    /// Like [`Client::send_bytes`], but returns the body of a response with status 200 as a stream.
+    pub fn stream(
+        &self,
+        request: &Request<'_>,
+        body: Option<(&str, &[u8])>,
+    ) -> Result<Result<Box<dyn Read>, ApiResponse>, Failure> {
+        let response = self.start(request, body)?;
         if response.status() == 200 {
-            return Ok(Box::new(response.into_body().into_reader()));
+            return Ok(Ok(Box::new(response.into_body().into_reader())));
         }
-        self.parse_response(self.read_response(request, response)?)?;
-        Ok(Box::new(std::io::empty()))
+        self.read_response(request, response).map(Err)
     }
 
     fn start(

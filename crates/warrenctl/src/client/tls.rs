@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 
-use ureq::tls::{PemItem, RootCerts, TlsConfig};
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig};
 
 use super::MIN_TIMEOUT;
 use crate::failure::Failure;
@@ -15,17 +15,38 @@ const TLS_ALERT: u8 = 21;
 
 /// Builds a TLS configuration that trusts only the CA in `ca`. An `https` URL requires one.
 pub(super) fn tls_config(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Failure> {
+    match ca {
+        Some(path) => read_roots(path).map(trusting),
+        None if url.starts_with("https:") => Err(Failure::Config(format!(
+            "{url} requires a CA; set --ca or WARREN_CA to the file with the CA that signed the nodes' certificates"
+        ))),
+        None => Ok(trusting(Vec::new())),
+    }
+}
+
+/// Builds a TLS configuration that trusts the CAs in `ca`, or else those of the system.
+pub fn public_tls_config(ca: Option<&Path>) -> Result<TlsConfig, Failure> {
+    let system_roots = || {
+        let found = rustls_native_certs::load_native_certs().certs;
+        Ok(Vec::from_iter(
+            found
+                .iter()
+                .map(|der| Certificate::from_der(der).to_owned()),
+        ))
+    };
+    ca.map_or_else(system_roots, read_roots).map(trusting)
+}
+
+fn trusting(roots: Vec<Certificate<'static>>) -> TlsConfig {
     #[expect(deprecated, reason = "Warren uses ring; see the design decisions")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
-    let Some(path) = ca else {
-        if url.starts_with("https:") {
-            return Err(Failure::Config(format!(
-                "{url} requires a CA; set --ca or WARREN_CA to the file with the CA that signed the nodes' certificates"
-            )));
-        }
-        return Ok(builder.build());
-    };
+    TlsConfig::builder()
+        .unversioned_rustls_crypto_provider(provider)
+        .root_certs(RootCerts::Specific(Arc::new(roots)))
+        .build()
+}
+
+fn read_roots(path: &Path) -> Result<Vec<Certificate<'static>>, Failure> {
     let unusable = |problem: String| {
         Failure::Config(format!(
             "failed to load the CA from {}: {problem}",
@@ -46,9 +67,7 @@ pub(super) fn tls_config(url: &str, ca: Option<&Path>) -> Result<TlsConfig, Fail
     if roots.is_empty() {
         return Err(unusable("the file contains no PEM certificate".into()));
     }
-    Ok(builder
-        .root_certs(RootCerts::Specific(Arc::new(roots)))
-        .build())
+    Ok(roots)
 }
 
 /// Returns an error message if `error` shows that the URL uses `http` for a TLS port, or `https`

@@ -1,6 +1,7 @@
 //! The `Context` that all commands share: the API client, and printing according to the global
 //! options. Results go to standard output; status messages and prompts go to standard error.
 
+use std::borrow::Cow;
 use std::io::{BufRead as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -47,6 +48,52 @@ impl Context {
         self.print_narrowed_list(&self.client.get(path, &[])?, path, columns, wide_only)
     }
 
+    /// Fetches a list of large rows with only the fields that are printed, and those in `needed`.
+    /// `columns` is the default that `--columns` overrides.
+    pub fn fetch_printed_fields(
+        &self,
+        path: &str,
+        columns: &[&str],
+        needed: &[&str],
+    ) -> Result<Value, Failure> {
+        if self.format != Format::Json || !self.columns.is_empty() {
+            let mut fields = needed.to_vec();
+            if self.columns.is_empty() {
+                fields.extend(columns);
+            }
+            // A key may contain dots, so a nested column needs its whole field.
+            let whole = |column| str::split(column, '.').next();
+            fields.extend(self.named_columns().filter_map(whole));
+            let response = self.client.get(path, &[("columns", &fields.join(","))])?;
+            // The error for an unknown column lists the fields of a whole row.
+            if self
+                .validate_columns(listing::rows(&response, path)?, path, columns)
+                .is_ok()
+            {
+                return Ok(response);
+            }
+        }
+        self.client.get(path, &[])
+    }
+
+    /// Returns the columns in `--columns` and `--sort`.
+    fn named_columns(&self) -> impl Iterator<Item = &str> {
+        let sort = self.sort.iter().map(|by| output::sort_column(by));
+        self.columns.iter().map(String::as_str).chain(sort)
+    }
+
+    fn validate_columns(
+        &self,
+        rows: &[Value],
+        path: &str,
+        columns: &[&str],
+    ) -> Result<(), Failure> {
+        let mut static_columns = rabbitmqctl::api_fields(path);
+        static_columns.extend(columns);
+        self.named_columns()
+            .try_for_each(|column| listing::validate_column(column, rows, &static_columns))
+    }
+
     /// Prints a list response, applying `--sort`. `columns` is the default that `--columns`
     /// overrides.
     pub fn print_list(
@@ -66,15 +113,10 @@ impl Context {
         columns: &[&str],
         wide_only: &[&str],
     ) -> Result<(), Failure> {
-        let mut rows = listing::rows(response, path)?.to_vec();
-        let mut static_columns = rabbitmqctl::api_fields(path);
-        static_columns.extend(columns);
-        let sort = self.sort.iter().map(|by| output::sort_column(by));
-        for column in self.columns.iter().map(String::as_str).chain(sort) {
-            listing::validate_column(column, &rows, &static_columns)?;
-        }
+        let mut rows = Cow::Borrowed(listing::rows(response, path)?);
+        self.validate_columns(&rows, path, columns)?;
         if let Some(sort) = &self.sort {
-            output::sort(&mut rows, sort);
+            output::sort(rows.to_mut(), sort);
         }
         if self.format == Format::Table && self.columns.is_empty() {
             // Show the column that explains the order of the rows.
@@ -190,23 +232,7 @@ impl Context {
 
     /// Runs `work` and periodically prints the elapsed time until it finishes.
     pub fn with_progress<T>(&self, label: &str, work: impl FnOnce() -> T) -> T {
-        if self.quiet {
-            return work();
-        }
-        let (working, ended) = mpsc::channel::<()>();
-        std::thread::scope(|scope| {
-            scope.spawn(move || {
-                let started = Instant::now();
-                while ended.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
-                {
-                    let seconds = started.elapsed().as_secs();
-                    output::write_status(&format!("{label}: {seconds} s elapsed"));
-                }
-            });
-            let result = work();
-            drop(working);
-            result
-        })
+        with_progress(label, self.quiet, work)
     }
 
     /// Prompts for confirmation of a destructive action unless `--yes` is set.
@@ -243,6 +269,26 @@ impl Context {
         };
         self.confirm(&format!("{prompt} ({messages})"))
     }
+}
+
+/// Like [`Context::with_progress`], for a command that needs no cluster.
+pub(super) fn with_progress<T>(label: &str, quiet: bool, work: impl FnOnce() -> T) -> T {
+    if quiet {
+        return work();
+    }
+    let (working, ended) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let started = Instant::now();
+            while ended.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let seconds = started.elapsed().as_secs();
+                output::write_status(&format!("{label}: {seconds} s elapsed"));
+            }
+        });
+        let result = work();
+        drop(working);
+        result
+    })
 }
 
 /// Returns the table without the columns in `wide_only`.

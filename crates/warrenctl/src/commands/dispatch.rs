@@ -93,6 +93,12 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Backup(backup::Verb::Verify { dir }) => {
             backup::verify::run(dir, arguments.output, arguments.quiet)
         }
+        Noun::Backup(backup::Verb::Status(options)) => {
+            backup::continuous::status::run(options, arguments.output, arguments.quiet)
+        }
+        Noun::Backup(backup::Verb::Extract(options)) => {
+            backup::continuous::extract::run(options, arguments.output, arguments.quiet)
+        }
         Noun::Backup(verb) => backup::run(&context()?, verb),
         Noun::Migrate(verb) => migrate::run(&context()?, verb),
         Noun::Check(options) => check::run(&context()?, options),

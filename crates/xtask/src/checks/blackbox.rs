@@ -31,6 +31,10 @@ const KUBERNETES: [(&str, &str); 4] = [
     ("etcd", "3.4.16"),
 ];
 
+/// The conda-forge package of the backup tests' S3 server, which Debian's rclone lacks.
+/// `s3_server.py` names the same version.
+const RCLONE: (&str, &str) = ("rclone", "1.73.3");
+
 /// A group of black-box tests. Only `Standard` belongs to the standard tier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Suite {
@@ -114,11 +118,10 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
     let directory = repository.target().join("packages");
     let mut variables = vec![("WARREN_PACKAGES", directory.clone())];
     match suite {
-        Suite::Standard(_)
-        | Suite::Scenarios
-        | Suite::Frameworks
-        | Suite::Browser
-        | Suite::Soak => {}
+        Suite::Standard(_) | Suite::Frameworks | Suite::Browser | Suite::Soak => {}
+        Suite::Scenarios => {
+            system_packages::install_from_conda_forge(RCLONE.0, RCLONE.1, &directory)?;
+        }
         // Only the packaged build has the speed that these tests assert.
         Suite::Timed => {
             let built = repository.build_shipped()?;

@@ -3,6 +3,7 @@
 //! `warren-backup` implements the format. These commands move its frames between a directory or an
 //! archive and a node, a few megabytes at a time.
 
+pub(super) mod continuous;
 mod create;
 mod input;
 mod progress;
@@ -17,6 +18,7 @@ use warren_backup::{ReadError, Scope, WriteError};
 
 use super::Context;
 use crate::failure::Failure;
+use continuous::{extract, follow, status};
 
 /// The response timeout. A node may wait for an election, or for a large import.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -46,6 +48,20 @@ pub enum Verb {
     /// End an abandoned restore of a queue, and keep the messages that it has loaded.
     #[command(after_help = "Example: warrenctl backup abort orders --vhost shop")]
     Abort(restore::abort::Options),
+    /// Store an instant of the cluster every few seconds, in a directory or in S3, until stopped.
+    ///
+    /// S3 is configured by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, AWS_REGION,
+    /// AWS_ENDPOINT_URL and AWS_CA_BUNDLE.
+    #[command(
+        after_help = "Example: warrenctl backup follow s3://acme/warren --key-file backup.key"
+    )]
+    Follow(follow::Options),
+    /// Show which instants `follow` has stored, and the gaps. Needs no cluster.
+    #[command(after_help = "Example: warrenctl backup status /mnt/offsite/warren --max-age 1m")]
+    Status(status::Options),
+    /// Write an instant that `follow` has stored as a backup to restore. Needs no cluster.
+    #[command(after_help = "Example: warrenctl backup extract /mnt/offsite/warren before --at 10m")]
+    Extract(extract::Options),
 }
 
 /// A backup's directory, and the part of the cluster to copy.
@@ -77,6 +93,9 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Verify { dir } => verify::run(dir, context.format, context.quiet),
         Verb::Restore(options) => restore::run(context, options),
         Verb::Abort(options) => restore::abort::run(context, options),
+        Verb::Follow(options) => follow::run(context, options),
+        Verb::Status(options) => status::run(options, context.format, context.quiet),
+        Verb::Extract(options) => extract::run(options, context.format, context.quiet),
     }
 }
 

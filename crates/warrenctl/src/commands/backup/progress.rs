@@ -8,6 +8,7 @@ use crate::output;
 pub(super) struct Progress {
     action: &'static str,
     total: u64,
+    unit: &'static str,
     /// The time of the next report, or `None` with `--quiet`.
     due: Option<Instant>,
 }
@@ -16,19 +17,33 @@ impl Progress {
     /// `total` may be an estimate. The first update is reported immediately.
     pub(super) fn new(action: &'static str, total: u64, quiet: bool) -> Self {
         let due = (!quiet).then(Instant::now);
-        Self { action, total, due }
+        Self {
+            action,
+            total,
+            unit: "messages",
+            due,
+        }
     }
 
-    pub(super) fn update(&mut self, messages: u64) {
+    /// Counts something other than messages.
+    pub(super) fn of(self, unit: &'static str) -> Self {
+        Self { unit, ..self }
+    }
+
+    /// Reports nothing about a short pass.
+    pub(super) fn if_slow(self) -> Self {
+        let due = self.due.map(|now| now + PROGRESS_INTERVAL);
+        Self { due, ..self }
+    }
+
+    pub(super) fn update(&mut self, done: u64) {
         if self.due.is_some_and(|due| due <= Instant::now()) {
             self.due = Some(Instant::now() + PROGRESS_INTERVAL);
-            let (action, total) = (self.action, self.total.max(messages));
-            let percent = messages
-                .saturating_mul(100)
-                .checked_div(total)
-                .unwrap_or(100);
+            let (action, total) = (self.action, self.total.max(done));
+            let percent = done.saturating_mul(100).checked_div(total).unwrap_or(100);
             output::write_status(&format!(
-                "{action}: {messages} of {total} messages ({percent}%)"
+                "{action}: {done} of {total} {} ({percent}%)",
+                self.unit
             ));
         }
     }

@@ -1,0 +1,233 @@
+//! `warrenctl backup extract`: writes one instant of a repository as an ordinary backup.
+//!
+//! The first pass folds the state of the chain's instants, and the second copies the live messages.
+//! A failure removes the output. The command never falls back to an older instant by itself.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use warren_backup::repository::{Catalog, ChainReader, InstantRef, RepositoryError, Store};
+use warren_backup::{
+    BackupWriter, DirectoryClaim, Extraction, Fold, FoldError, Manifest, Scope, WriteError,
+};
+
+use super::destination::Destination;
+use super::time;
+use crate::cli::Format;
+use crate::commands::backup::progress::Progress;
+use crate::commands::backup::{STANDARD_STREAM, verify};
+use crate::commands::context::with_progress;
+use crate::failure::Failure;
+use crate::output::{self, count};
+
+/// Clocks may differ by this much without a warning.
+const CLOCK_SKEW_MS_MAX: u64 = 60_000;
+
+/// Options of `warrenctl backup extract`.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    destination: Destination,
+    /// A new or empty directory for the backup.
+    dir: PathBuf,
+    /// Take the newest instant not after this RFC 3339 time, or age such as 10m [default: the newest].
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// Only this virtual host, without users and global parameters.
+    #[arg(long)]
+    vhost: Option<String>,
+    /// Only this queue or stream, with its bindings and their exchanges.
+    #[arg(long, requires = "vhost")]
+    queue: Option<String>,
+}
+
+/// Why an extraction has failed.
+enum ExtractError {
+    /// The chain cannot be read from some instant on.
+    Unusable(String),
+    Other(Failure),
+}
+
+/// Extracts and verifies a backup, and describes it.
+pub fn run(options: &Options, format: Format, quiet: bool) -> Result<(), Failure> {
+    if options.dir.as_os_str() == STANDARD_STREAM {
+        return Err(Failure::Usage("`extract` needs a directory".to_owned()));
+    }
+    let parse = |text| time::parse_past(text, time::now_ms());
+    let at_ms = options.at.as_deref().map(parse).transpose()?;
+    let store = options.destination.open()?;
+    let list = || options.destination.catalog(&store);
+    let catalog = with_progress("listing the destination", quiet, list)?;
+    let instant = select(&catalog, at_ms, &options.destination)?;
+
+    let claim = DirectoryClaim::acquire(&options.dir)?;
+    let mut reader = ChainReader::new(&store, instant);
+    let extracted = extract(&mut reader, instant, options, quiet);
+    let released = claim.release();
+    let manifest = extracted.map_err(|error| match error {
+        ExtractError::Unusable(cause) => {
+            let remedy = alternative(&store, instant, reader.position());
+            Failure::Data(format!("{cause}; {remedy}"))
+        }
+        ExtractError::Other(failure) => failure,
+    })?;
+    released?;
+    warn_of_choice(&catalog, instant, &manifest);
+    describe(instant, &options.dir, &manifest, format)
+}
+
+fn select<'a>(
+    catalog: &'a Catalog,
+    at_ms: Option<u64>,
+    destination: &Destination,
+) -> Result<InstantRef<'a>, Failure> {
+    let selected = catalog.newest(|at| at_ms.is_none_or(|limit| at.name.time_ms <= limit));
+    selected.ok_or_else(|| {
+        let oldest_ms = catalog.instants().map(|at| at.name.time_ms).min();
+        Failure::Data(match at_ms.zip(oldest_ms) {
+            Some((at_ms, oldest_ms)) => format!(
+                "{destination} has no instant at or before {}; the oldest is {}",
+                time::format(at_ms),
+                time::format(oldest_ms)
+            ),
+            None => format!("{destination} has no instant"),
+        })
+    })
+}
+
+fn extract(
+    reader: &mut ChainReader<'_>,
+    instant: InstantRef<'_>,
+    options: &Options,
+    quiet: bool,
+) -> Result<Manifest, ExtractError> {
+    let (mut fold, instants) = (Fold::default(), instant.name.sequence as u64 + 1);
+    let mut progress = Progress::new("reading", instants, quiet).of("instants");
+    progress.update(0);
+    reader.read_starts::<ExtractError>(|sequence, bytes| {
+        progress.update(sequence as u64);
+        Ok(fold.push(bytes)?)
+    })?;
+    let scope = Scope {
+        vhost: options.vhost.clone(),
+        queue: options.queue.clone(),
+    };
+    let extraction = fold.select(&scope)?;
+    let header = extraction.header();
+    let progress = Progress::new("copying", header.expected_messages, quiet);
+    let mut writer = BackupWriter::new(&options.dir, header, scope);
+    let verified = copy(reader, extraction, &mut writer, progress).and_then(|()| {
+        verify::open_verified(&options.dir, quiet).map_err(ExtractError::Other)?;
+        Ok(writer.manifest().clone())
+    });
+    if verified.is_err() {
+        writer.discard()?;
+    }
+    verified
+}
+
+fn copy(
+    reader: &mut ChainReader<'_>,
+    mut extraction: Extraction,
+    writer: &mut BackupWriter<'_>,
+    mut progress: Progress,
+) -> Result<(), ExtractError> {
+    for frame in extraction.state_frames() {
+        writer.write(&frame)?;
+    }
+    let mut current = None;
+    reader.read_whole::<ExtractError>(&extraction.instants(), |sequence, bytes| {
+        if current.replace(sequence) != Some(sequence) {
+            extraction.begin(sequence);
+        }
+        progress.update(writer.manifest().messages);
+        let frames = extraction.push(bytes)?;
+        Ok(frames.iter().try_for_each(|frame| writer.write(frame))?)
+    })?;
+    extraction.finish()?;
+    Ok(writer.finish()?)
+}
+
+/// Names the best instant that remains if `wanted`'s chain is unusable from the sequence number
+/// `failed` on. It lists the repository again, because the chain may have expired meanwhile.
+fn alternative(store: &dyn Store, wanted: InstantRef<'_>, failed: usize) -> String {
+    let catalog = match store.list() {
+        Ok(listing) => Catalog::new(listing),
+        Err(error) => return error.to_string(),
+    };
+    let is_usable = |at: &InstantRef<'_>| {
+        at.is_usable() && (at.chain.id() != wanted.chain.id() || at.name.sequence < failed)
+    };
+    let earlier = catalog.newest(|at| is_usable(at) && at.name.time_ms <= wanted.name.time_ms);
+    match earlier.or_else(|| catalog.newest(is_usable)) {
+        Some(at) => format!(
+            "for the newest usable instant, use --at {}",
+            time::format(at.name.time_ms)
+        ),
+        None => "no other instant is usable".to_owned(),
+    }
+}
+
+/// Points to a better instant, if there may be one.
+fn warn_of_choice(catalog: &Catalog, chosen: InstantRef<'_>, manifest: &Manifest) {
+    let time_ms = chosen.name.time_ms;
+    if !manifest.missing_queues.is_empty()
+        && let Some(complete) = catalog.newest(|at| at.is_restorable() && at.name.time_ms < time_ms)
+    {
+        output::write_status(&format!(
+            "for the last complete instant, use --at {}",
+            time::format(complete.name.time_ms)
+        ));
+    }
+    if time_ms > time::now_ms() + CLOCK_SKEW_MS_MAX {
+        output::write_status(
+            "warning: the instant is in the future; if the cluster's clock was wrong, --at 0s may select a later one",
+        );
+    }
+}
+
+fn describe(
+    instant: InstantRef<'_>,
+    directory: &Path,
+    manifest: &Manifest,
+    format: Format,
+) -> Result<(), Failure> {
+    output::print(format, &json!(manifest), || {
+        format!(
+            "extracted {} to {}: {} in {}, {}\n",
+            time::format(instant.name.time_ms),
+            directory.display(),
+            count(manifest.messages as usize, "message"),
+            count(manifest.queues as usize, "queue"),
+            output::format_size(manifest.bytes())
+        )
+    })
+}
+
+impl From<RepositoryError> for ExtractError {
+    fn from(error: RepositoryError) -> Self {
+        match error {
+            RepositoryError::Missing(_)
+            | RepositoryError::Damaged(..)
+            | RepositoryError::Incompatible(..) => Self::Unusable(error.to_string()),
+            RepositoryError::Unavailable(_)
+            | RepositoryError::Refused(_)
+            | RepositoryError::Misconfigured(_) => Self::Other(error.into()),
+        }
+    }
+}
+
+impl From<FoldError> for ExtractError {
+    fn from(error: FoldError) -> Self {
+        match error {
+            FoldError::NoMatch(_) => Self::Other(Failure::Data(error.to_string())),
+            FoldError::Damaged(_) => Self::Unusable(error.to_string()),
+        }
+    }
+}
+
+impl From<WriteError> for ExtractError {
+    fn from(error: WriteError) -> Self {
+        Self::Other(error.into())
+    }
+}

@@ -1,0 +1,106 @@
+//! The follower's slow work, which runs on a second thread so that it delays no instant: checking
+//! the current chain, deleting expired ones, and beginning the next.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use warren_backup::repository::{Catalog, ChainId, Store as _};
+
+use super::chain::{LiveChain, Settings};
+use super::time;
+use crate::failure::Failure;
+use crate::output;
+
+const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
+/// A successor takes over after this many increments, even if they are still slow.
+const CATCH_UP_ROUNDS_MAX: u32 = 10;
+
+/// One round of maintenance, with the state of the current chain at its start.
+pub(super) struct Maintenance {
+    settings: Arc<Settings>,
+    chain: ChainId,
+    instants: usize,
+    /// Everything from this time on must stay restorable.
+    cutoff_ms: u64,
+    needs_successor: bool,
+}
+
+impl Maintenance {
+    /// Returns the pause between two rounds.
+    pub(super) fn interval(settings: &Settings) -> Duration {
+        INTERVAL_MAX.min(settings.keep / 10)
+    }
+
+    /// Prepares a round. `current` must have just stored an instant.
+    pub(super) fn new(settings: &Arc<Settings>, current: &LiveChain) -> Option<Self> {
+        let (writer, last) = current.last()?;
+        Some(Self {
+            settings: settings.clone(),
+            chain: writer.id().clone(),
+            instants: writer.instants(),
+            // One clock that runs ahead must not expire anything.
+            cutoff_ms: time::before(last.time_ms.min(time::now_ms()), settings.keep),
+            needs_successor: current.needs_successor(),
+        })
+    }
+
+    /// Returns the chain that replaces the current one, if any.
+    pub(super) fn run(self) -> Option<LiveChain> {
+        match self.settings.store.list().map(Catalog::new) {
+            Ok(catalog) if !self.is_intact(&catalog) => {
+                output::write_status(&format!(
+                    "warning: the chain {} has lost a file; starting a new chain",
+                    self.chain
+                ));
+                return Some(LiveChain::new(&self.settings, Some(self.chain.cluster())));
+            }
+            Ok(catalog) => self.expire(&catalog),
+            Err(error) => output::write_status(&format!("warning: {error}")),
+        }
+        let successor = self.needs_successor.then(|| self.begin_successor())?;
+        let warn = |failure: &Failure| {
+            output::write_status(&format!(
+                "warning: failed to start a new chain, so the current one continues: {failure}"
+            ));
+        };
+        successor.inspect_err(warn).ok()
+    }
+
+    fn is_intact(&self, catalog: &Catalog) -> bool {
+        let mut chains = catalog.chains().iter();
+        chains.any(|chain| *chain.id() == self.chain && chain.usable() >= self.instants)
+    }
+
+    fn expire(&self, catalog: &Catalog) {
+        let expired = catalog.expired(&self.chain, self.cutoff_ms);
+        for files in expired.chunk_by(|a, b| a.chain == b.chain) {
+            // Stopping at the first failure leaves a valid prefix of the chain.
+            let store = &self.settings.store;
+            if let Err(error) = files.iter().try_for_each(|path| store.delete(path)) {
+                output::write_status(&format!("warning: an expired chain remains: {error}"));
+            }
+        }
+    }
+
+    /// Stores a full backup, and then the changes that have accumulated meanwhile.
+    fn begin_successor(&self) -> Result<LiveChain, Failure> {
+        let mut successor = LiveChain::successor(&self.settings, &self.chain);
+        let mut began = Instant::now();
+        successor.advance()?;
+        let mut has_caught_up = began.elapsed() <= self.settings.interval;
+        for _ in 0..CATCH_UP_ROUNDS_MAX {
+            if has_caught_up {
+                break;
+            }
+            std::thread::sleep(successor.pause_min());
+            began = Instant::now();
+            // The current chain meets the same failures, and reports them.
+            let is_stored = successor.advance().is_ok();
+            has_caught_up = is_stored && began.elapsed() <= self.settings.interval;
+            if !is_stored {
+                std::thread::sleep(self.settings.interval);
+            }
+        }
+        Ok(successor)
+    }
+}

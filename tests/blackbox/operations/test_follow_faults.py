@@ -1,0 +1,199 @@
+"""A follower while nodes, shards, data directories and its own files fail."""
+
+import shutil
+import signal
+import time
+
+import pytest
+
+from backups import confirming, intercepted, restore
+from followers import Repository, time_ms
+from launcher import TIMEOUT_S, Cluster, Node
+from programs import warrenctl
+from replicated import bodies, fill
+from small_disks import MIB, publish_confirmed, small_disk
+from targets import eventually
+
+DATA, UNAVAILABLE = 65, 69
+QUEUES = [f"q{number}" for number in range(6)]
+
+pytestmark = [pytest.mark.suite("scenarios"), pytest.mark.timeout(600)]
+
+
+@pytest.fixture
+def repository(tmp_path):
+    return Repository(tmp_path / "repository")
+
+
+def publish(node, first, last, queues=QUEUES):
+    with confirming(node) as channel:
+        for queue in queues:
+            channel.queue_declare(queue)
+            fill(channel, queue, first, last)
+
+
+def restored(repository, folder, queues=QUEUES):
+    """Restores the newest instant into a new node, and returns the bodies of each queue."""
+    repository.extract(folder / "backup")
+    with Node(folder / "restored") as node, confirming(node) as channel:
+        restore(node, folder / "backup")
+        return [channel.bodies(queue) for queue in queues]
+
+
+def test_chain_continues_through_the_loss_of_each_node(tmp_path, repository):
+    with Cluster(tmp_path / "cluster", 3, shards=3) as cluster:
+        cluster.settle()
+        with repository.followed(cluster.nodes):
+            for number in cluster.all():
+                publish(cluster.nodes[number - 1], number, number)
+                cluster.kill(number)
+                repository.await_instant()
+                cluster.start(number)
+                cluster.settle()
+            publish(cluster.nodes[0], 4, 4)
+            repository.await_instant()
+    assert len(repository.chains()) == 1
+    assert restored(repository, tmp_path) == [bodies(1, 4)] * len(QUEUES)
+
+
+def test_lost_and_truncated_responses_are_asked_for_again(tmp_path, repository):
+    responses = []
+
+    def edit(frames):
+        responses.append(frames)
+        return [frames, frames[:-1], b""][(len(responses) - 1) % 3]
+
+    with Node(tmp_path / "node") as node, intercepted(node, lambda _: None, edit=edit) as proxy, repository.followed([proxy]) as follower:
+        for number in 1, 2:
+            publish(node, number, number)
+            repository.await_instant()
+        follower.await_output("the transfer from the node failed")
+    assert restored(repository, tmp_path) == [bodies(1, 2)] * len(QUEUES)
+
+
+def test_rolled_back_data_reuses_positions(tmp_path, repository):
+    with Node(tmp_path / "node", {"node.data_dir": tmp_path / "data"}) as node:
+        publish(node, 1, 2)
+        with confirming(node) as channel:
+            channel.queue_declare("revived")
+            fill(channel, "revived", 1, 2)
+        node.stop()
+        shutil.copytree(tmp_path / "data", tmp_path / "copy")
+        node.start()
+        node.wait_ready()
+        with repository.followed([node]) as follower:
+            publish(node, 3, 5)
+            with confirming(node) as channel:
+                assert channel.get("revived").body == b"1"
+                fill(channel, "revived", 3, 3)
+            repository.await_instant()
+            # The follower sees the new messages only once they have taken the old positions.
+            follower.process.send_signal(signal.SIGSTOP)
+            node.stop()
+            shutil.rmtree(tmp_path / "data")
+            (tmp_path / "copy").rename(tmp_path / "data")
+            node.start()
+            node.wait_ready()
+            publish(node, 13, 16)
+            follower.process.send_signal(signal.SIGCONT)
+            repository.await_instant()
+    assert restored(repository, tmp_path, [*QUEUES, "revived"]) == [bodies(1, 2) + bodies(13, 16)] * len(QUEUES) + [bodies(1, 2)]
+
+
+def test_recovered_shard_is_followed(tmp_path, repository):
+    with Cluster(tmp_path / "cluster", 3, shards=1) as cluster:
+        cluster.settle()
+        cluster.api(1).post("cluster", "drain", "node3")
+        cluster.settle(replicas=2)
+        publish(cluster.nodes[0], 1, 2)
+        with repository.followed(cluster.nodes[2:]):
+            cluster.kill(2)
+            shutil.rmtree(cluster.nodes[1].folder / "data")
+            cluster.start(2)
+            warrenctl(cluster.nodes[2], "ring", "recover", "0", "--yes", "--timeout", "45")
+            publish(cluster.nodes[0], 3, 4)
+            repository.await_instant()
+    assert restored(repository, tmp_path) == [bodies(1, 4)] * len(QUEUES)
+
+
+def test_shard_without_a_quorum_keeps_its_queues_as_they_were(tmp_path, repository):
+    with Cluster(tmp_path / "cluster", 3, {"cluster.replicas": 1}, shards=3) as cluster:
+        cluster.settle(1)
+        publish(cluster.nodes[0], 1, 2)
+        leaders = {queue: cluster.number_of(cluster.api(1).get("queues", "/", queue)["leader"]) for queue in QUEUES}
+        dead, survivor = leaders["q0"], cluster.nodes[leaders["q0"] % 3]
+        available = [queue for queue in QUEUES if leaders[queue] != dead]
+        with repository.followed([survivor]) as follower:
+            cluster.kill(dead)
+            follower.await_output("the instants are incomplete")
+            publish(survivor, 3, 3, available)
+            repository.await_instant("incomplete")
+            status = repository.status()
+            assert status["incomplete"] > status["newest"]
+            repository.run("status", "--max-age", "1s", status=UNAVAILABLE)
+            notes = repository.run("extract", tmp_path / "named").stderr
+            assert {queue for queue in QUEUES if f"'{queue}'" in notes} == set(QUEUES) - set(available) and f"--at {status['newest']}" in notes
+            assert restored(repository, tmp_path) == [bodies(1, 2 + (queue in available)) for queue in QUEUES]
+            cluster.start(dead)
+            follower.await_output("storing complete instants again")
+            repository.await_instant()
+            assert repository.status()["incomplete"] is None
+
+
+@pytest.mark.parametrize("replacement", ["empty", "forced"])
+def test_other_cluster_at_the_address_changes_nothing(tmp_path, repository, replacement):
+    with Cluster(tmp_path / "cluster", 1, shards=1) as cluster:
+        (node,) = cluster.nodes
+        publish(node, 1, 2)
+        with repository.followed([node], "--keep", "1m") as follower:
+            node.stop()
+            follower.await_output("no instant was stored")
+            for hours in 2, 1:
+                repository.copy_with_age(repository.chains()[-1], hours * 3600)
+            files = repository.files()
+            shutil.rmtree(node.folder / "data") if replacement == "empty" else node.run("force-new-cluster", "--yes")
+            cluster.start(1)
+            follower.await_output("another cluster")
+            assert "another cluster" in repository.run("follow", "--keep", "1m", node=node, status=DATA).stderr
+        assert repository.files() == files
+    assert restored(repository, tmp_path) == [bodies(1, 2)] * len(QUEUES)
+
+
+def test_full_destination_is_retried(tmp_path):
+    with small_disk(tmp_path / "disk", 8 * MIB) as disk, Node(tmp_path / "node") as node, confirming(node) as channel:
+        repository = Repository(disk / "repository")
+        (disk / "filler").write_bytes(bytes(6 * MIB))
+        channel.queue_declare("q")
+        with repository.followed([node]) as follower:
+            publish_confirmed(channel, "", "q", range(4), MIB)
+            follower.await_output("No space left")
+            (disk / "filler").unlink()
+            repository.await_instant()
+        assert (repository.extract(tmp_path / "backup")["messages"], len(repository.chains())) == (4, 1)
+
+
+def test_chain_that_loses_a_file_is_replaced(tmp_path, repository):
+    with Node(tmp_path / "node") as node:
+        publish(node, 1, 2)
+        with repository.followed([node], "--keep", "1m") as follower:
+            repository.await_instant()
+            repository.instants()[0].unlink()
+            follower.await_output("has lost a file")
+            follower.await_output("started a chain", times=2)
+    assert restored(repository, tmp_path) == [bodies(1, 2)] * len(QUEUES)
+
+
+def test_old_chain_is_replaced_without_a_gap_and_expires(tmp_path, repository):
+    with Node(tmp_path / "node") as node:
+        publish(node, 1, 2)
+        with repository.followed([node], "--keep", "1m") as follower:
+            (first,) = repository.chains()
+            follower.await_output("started a chain", times=2, timeout=60 + TIMEOUT_S)
+            publish(node, 3, 3)
+            repository.await_instant()
+            old, new = ([time_ms(file) for file in repository.instants() if file.parent == chain] for chain in repository.chains())
+            assert new[0] - old[-1] < 10_000
+            eventually(lambda: not first.exists(), 60 + TIMEOUT_S, "the first chain expires")
+            assert time.time() * 1000 - old[-1] > 60_000
+            assert repository.extract(tmp_path / "oldest", "--at", "1m")["messages"] >= 2 * len(QUEUES)
+    assert restored(repository, tmp_path) == [bodies(1, 3)] * len(QUEUES)
