@@ -33,6 +33,8 @@ pub(super) enum DeferredAction {
     Respond(SessionId, u64, QueueResponse),
     /// Reports a flush as complete.
     CompleteFlush,
+    /// Resumes deliveries after the failed handover with this number.
+    EndHandover(u64),
     /// Deletes a closed queue if the request's conditions hold.
     Delete(QueueRequest),
     /// Proposes a deletion, now that every later leader finds its queue sealed.

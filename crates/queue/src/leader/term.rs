@@ -42,6 +42,8 @@ pub(super) struct ShardTerm {
     pub(super) auto_delete_candidates: BTreeSet<QueueId>,
     has_lease: bool,
     is_handing_over: bool,
+    /// The number of handovers that this term has begun.
+    handovers: u64,
     /// How long the leader has been unable to deliver, up to `observed_ms`. Only differences count.
     suspended_ms: u64,
     observed_ms: u64,
@@ -96,6 +98,7 @@ impl QueueLeader {
             auto_delete_candidates: candidates.into_iter().collect(),
             has_lease: false,
             is_handing_over: false,
+            handovers: 0,
             suspended_ms: 0,
             observed_ms: 0,
         };
@@ -165,7 +168,10 @@ impl QueueLeader {
     /// Prepares a leadership handover. Logs how far each queue has delivered, so that the next
     /// leader flags only those messages as redelivered. This ends with a [flush](Self::flush).
     pub fn hand_over(&mut self, step: &mut StepContext<'_>) {
-        self.update_term(step, |term| term.is_handing_over = true);
+        self.update_term(step, |term| {
+            term.is_handing_over = true;
+            term.handovers += 1;
+        });
         self.log_delivered_to(step, |delivered_to, _| delivered_to);
         self.flush(step);
     }
@@ -175,7 +181,8 @@ impl QueueLeader {
         self.defer_until_applied(DeferredAction::CompleteFlush, step);
     }
 
-    /// Resumes service after a failed handover, and logs that the queues are in use again.
+    /// Logs that the queues are in use again after a failed handover, and resumes service once that is
+    /// applied. If only the handover's entry survived, the next leader would not flag later deliveries.
     pub fn resume(&mut self, step: &mut StepContext<'_>) {
         self.log_delivered_to(step, |_, has_consumers| {
             if has_consumers {
@@ -184,7 +191,16 @@ impl QueueLeader {
                 USED_BY_GETS
             }
         });
-        self.update_term(step, |term| term.is_handing_over = false);
+        if let Some(term) = self.term.as_ref().filter(|term| term.is_handing_over) {
+            self.defer_until_applied(DeferredAction::EndHandover(term.handovers), step);
+        }
+    }
+
+    /// Ends the failed handover with this number, unless another has begun since.
+    pub(super) fn end_handover(&mut self, number: u64, step: &mut StepContext<'_>) {
+        self.update_term(step, |term| {
+            term.is_handing_over &= term.handovers != number
+        });
     }
 
     /// Logs a position for each queue that was consumed from. `choose` gets how far the queue has

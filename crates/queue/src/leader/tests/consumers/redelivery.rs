@@ -140,3 +140,38 @@ fn second_delivery_is_always_flagged() {
         }
     }
 }
+
+#[test]
+fn delivery_after_a_failed_handover_is_flagged_whichever_entries_survive() {
+    for handovers in 1..=2 {
+        for committed in 0..=2 * handovers {
+            let mut rig = Rig::replicated(QueueSettings::default());
+            rig.publish([1, 2].map(plain));
+            rig.consume(1, 1, 0);
+            let first = rig.received.remove(0);
+            rig.is_stalled = true;
+            rig.act(QueueLeader::hand_over);
+            rig.settle(&first, Settlement::Accept);
+            rig.act(QueueLeader::resume);
+            if handovers == 2 {
+                rig.act(QueueLeader::hand_over);
+                rig.act(QueueLeader::resume);
+            }
+            for _ in 0..committed {
+                rig.commit();
+                rig.act(|_, _| ());
+            }
+            let was_delivered = rig.delivered() == [(1, 2)];
+            assert!(was_delivered || committed < 2 * handovers);
+            rig.elect();
+            rig.finish_recovery();
+            rig.consume(2, 0, 0);
+            let second = rig.received.last().unwrap();
+            assert_eq!(second.number, 2);
+            assert!(
+                second.redelivered || !was_delivered,
+                "{committed} entries of {handovers} handovers"
+            );
+        }
+    }
+}
