@@ -43,6 +43,8 @@ pub(in crate::leader) struct ServedQueue {
     pub(in crate::leader) reattaches: BTreeMap<ConsumerId, u64>,
     /// The id of each getter's last served request.
     pub(in crate::leader) last_gets: BTreeMap<ConsumerId, u64>,
+    /// The number of the term's entry with the queue's last publish.
+    pub(in crate::leader) last_publish_entry: u64,
     /// Whether a consumer or getter has requested messages from this leader.
     pub(in crate::leader) was_consumed_from: bool,
     pub(in crate::leader) idle: IdleTimer,
@@ -128,6 +130,7 @@ impl ServedQueue {
             link_grants: BTreeMap::new(),
             reattaches: BTreeMap::new(),
             last_gets: BTreeMap::new(),
+            last_publish_entry: 0,
             was_consumed_from: false,
             idle,
             had_consumers: false,

@@ -123,7 +123,10 @@ impl QueueLeader {
         }
         let waiting = intake.waiting.last_number(session);
         let mut last = waiting
-            .or(intake.accepted.get(&session).map(|(last, _)| *last))
+            .or(intake
+                .accepted
+                .get(&session)
+                .map(|batches| batches.last_number))
             .unwrap_or(0)
             .max(applied);
         if mutant!(GapAccepted) {

@@ -4,7 +4,14 @@
 //! amount that the shard has recently committed within [`COMMIT_TIME_TARGET`]. Further batches wait
 //! for their [turns](super::waiting), except that small ones share an allowance beside the window.
 //!
-//! Invariant: a batch of any size is admitted while the window is not full, so none waits forever.
+//! Such a batch still waits in the log behind the whole window. The window is therefore capped for a while
+//! after a *quiet* batch: a small one that finds the window in use, but only by other sessions and queues.
+//! A busy queue keeps its speed while it is alone in its shard.
+//!
+//! Invariants:
+//! - A batch of any size is admitted while the window is not full, so none waits forever.
+//! - Under the cap, at most [`CAPPED_BYTES`], one turn and the allowance precede a quiet batch, apart
+//!   from older or hurried batches.
 
 use crate::protocol::ShardBatch;
 use std::collections::VecDeque;
@@ -22,6 +29,10 @@ const BYTES_MAX: u64 = 32 << 20;
 const SMALL_BATCH_BYTES_MAX: u64 = 16 << 10;
 /// The uncommitted bytes of all such batches.
 const ALLOWANCE_BYTES: u64 = 64 << 10;
+/// The largest window beside a quiet queue.
+const CAPPED_BYTES: u64 = 1 << 20;
+/// How long the cap lasts after a quiet batch.
+const CAP_DURATION: Duration = Duration::from_secs(5);
 /// The cost of an item, apart from its record.
 const ITEM_BYTES: usize = 8;
 
@@ -31,6 +42,7 @@ pub(super) struct CommitWindow {
     limit: u64,
     used: u64,
     allowance_used: u64,
+    capped_until: Option<Duration>,
     /// Oldest first.
     admitted: VecDeque<AdmittedBatch>,
 }
@@ -62,6 +74,7 @@ impl Default for CommitWindow {
             limit: BYTES_MIN,
             used: 0,
             allowance_used: 0,
+            capped_until: None,
             admitted: VecDeque::new(),
         }
     }
@@ -69,7 +82,17 @@ impl Default for CommitWindow {
 
 impl CommitWindow {
     pub(super) fn has_room(&self) -> bool {
-        self.used < self.limit
+        self.used < self.limit && (self.capped_until.is_none() || self.used < CAPPED_BYTES)
+    }
+
+    /// Whether a batch is quiet, provided that its session and queues have nothing in the window.
+    pub(super) fn may_be_quiet(&self, batch: &ShardBatch) -> bool {
+        self.used > 0 && (1..=SMALL_BATCH_BYTES_MAX).contains(&cost(batch))
+    }
+
+    /// Starts or prolongs the cap, because of a quiet batch.
+    pub(super) fn cap(&mut self, now: Duration) {
+        self.capped_until = Some(now + CAP_DURATION);
     }
 
     /// Whether a batch of this cost may pass the sessions that wait for their turns.
@@ -100,6 +123,7 @@ impl CommitWindow {
 
     /// Releases the batches up to the entry with this number, and adapts the window to their speed.
     pub(super) fn release_through(&mut self, entry: u64, now: Duration) {
+        self.capped_until.take_if(|until| *until <= now);
         let mut sample = None;
         while let Some(batch) = self.admitted.pop_front_if(|batch| batch.entry <= entry) {
             match batch.window_used {

@@ -4,9 +4,10 @@ use crate::leader::tests::harness::{QUEUE, Rig, SESSION};
 use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse, ShardBatch, ToSession};
 use crate::testing::plain;
 use bytes::Bytes;
-use warren_model::{QueueSettings, SessionId, Settlement, ShardId};
+use warren_model::{QueueId, QueueSettings, SessionId, Settlement, ShardId};
 
 const LARGE: usize = 300 << 10;
+const NEIGHBOUR: QueueId = QueueId(QUEUE.0 + 1);
 
 /// Returns a batch with one message of this number, padded to `bytes`.
 fn batch(session: u64, number: u64, message: u64, bytes: usize) -> ShardBatch {
@@ -157,4 +158,87 @@ fn deletion_sees_the_waiting_publish_of_its_session() {
         rig.responses[..],
         [QueueResponse::MessageCount(_)]
     ));
+}
+
+/// A shard whose window has grown beyond the cap, and which session 1 keeps full.
+struct HotShard {
+    rig: Rig,
+    /// The number of session 1's last batch.
+    sent: u64,
+}
+
+impl HotShard {
+    fn new() -> Self {
+        let mut rig = Rig::replicated(QueueSettings::default());
+        (rig.env.other_queues, rig.is_stalled) = (1, true);
+        let mut shard = Self { rig, sent: 0 };
+        assert!(shard.run(12) > 4 << 20);
+        shard
+    }
+
+    fn committed(&self) -> u64 {
+        self.rig.state.last_batch(batch(1, 0, 0, 0).session)
+    }
+
+    /// Commits some entries, and returns the uncommitted bytes after them.
+    fn run(&mut self, entries: usize) -> u64 {
+        self.refill();
+        for _ in 0..entries {
+            self.rig.advance(10);
+            self.rig.commit();
+            self.refill();
+        }
+        self.rig.leader.unapplied_bytes()
+    }
+
+    fn refill(&mut self) {
+        while self.sent < self.committed() + 40 {
+            self.sent += 1;
+            send(&mut self.rig, batch(1, self.sent, self.sent, LARGE));
+        }
+    }
+
+    fn publish(&mut self, (session, number): (u64, u64), queue: QueueId, bytes: usize) {
+        let mut batch = batch(session, number, 0, bytes);
+        batch.items[0].queue = queue;
+        send(&mut self.rig, batch);
+    }
+}
+
+#[test]
+fn quiet_queue_waits_behind_a_capped_window_and_starves_nobody() {
+    let mut shard = HotShard::new();
+    shard.publish((2, 1), NEIGHBOUR, 100);
+    shard.run(10);
+    for number in 2..12 {
+        let before = shard.committed();
+        assert!(shard.run(1) <= (1 << 20) + (256 << 10) + LARGE as u64);
+        shard.publish((2, number), NEIGHBOUR, 100);
+        shard.run(5);
+        let quiet = batch(2, 0, 0, 0).session;
+        assert_eq!(shard.rig.state.last_batch(quiet), number);
+        assert!(shard.committed() > before);
+    }
+    // The cap ends 5 s after the last quiet batch.
+    assert!(shard.run(490) < 2 << 20);
+    assert!(shard.run(10) > 4 << 20);
+}
+
+#[test]
+fn only_a_small_batch_of_another_session_and_queue_caps_the_window() {
+    for (session, queue, bytes) in [(2, QUEUE, 100), (1, NEIGHBOUR, 100), (2, NEIGHBOUR, LARGE)] {
+        let mut shard = HotShard::new();
+        shard.sent += u64::from(session == 1);
+        let number = if session == 1 { shard.sent } else { 1 };
+        shard.publish((session, number), queue, bytes);
+        assert!(shard.run(20) > 4 << 20, "{session} {queue:?} {bytes}");
+    }
+}
+
+#[test]
+fn small_batch_in_an_empty_window_caps_nothing() {
+    let mut shard = HotShard::new();
+    shard.rig.commit_all();
+    shard.publish((2, 1), QUEUE, 100);
+    assert!(shard.run(10) > 4 << 20);
 }
