@@ -324,10 +324,7 @@ impl ChunkSender {
     /// Sends the buffered output, after yielding to other tasks and backing off if the node is
     /// busy.
     pub(crate) async fn send(&self, text: &mut JsonWriter) -> Result<(), ClientDisconnected> {
-        let yielded_at = Instant::now();
-        tokio::task::yield_now().await;
-        let waited = yielded_at.elapsed();
-        if waited > IDLE_YIELD_MAX {
+        if let Some(waited) = wait_for_other_tasks().await {
             let pause = (waited * BACKOFF_FACTOR).clamp(BACKOFF_MIN, BACKOFF_MAX);
             tokio::time::sleep(pause).await;
         }
@@ -355,6 +352,24 @@ impl ChunkSender {
             self.send(text).await?;
         }
     }
+}
+
+/// Yields to the thread's other tasks. Returns how long one turn of theirs takes, if they keep it busy.
+async fn wait_for_other_tasks() -> Option<Duration> {
+    // The first wait includes the response's own connection, which writes the previous chunk.
+    time_other_tasks().await?;
+    time_other_tasks().await
+}
+
+/// Yields twice, because tokio reverses the order of the yielding tasks in each round.
+async fn time_other_tasks() -> Option<Duration> {
+    let mut longest = Duration::ZERO;
+    for _ in 0..2 {
+        let yielded_at = Instant::now();
+        tokio::task::yield_now().await;
+        longest = longest.max(yielded_at.elapsed());
+    }
+    (longest > IDLE_YIELD_MAX).then_some(longest)
 }
 
 /// Builds a streamed JSON response. It needs no memory for the whole body, and does not keep a
@@ -458,6 +473,31 @@ mod tests {
             let response = render_listing(&listing, items.clone()).await.unwrap();
             assert_eq!(response, json!(names));
         }
+    }
+
+    /// Returns the simulated time for a list of ten chunks, each of which takes 1 ms to write.
+    async fn time_list() -> Duration {
+        let start = Instant::now();
+        let response = streamed_response(|chunks| async move {
+            let (items, mut text) = (items(10 * CHUNK_SIZE), JsonWriter::default());
+            chunks.send_rows(&Values, items, &mut text).await
+        });
+        let mut chunks = response.into_body().into_data_stream();
+        while futures::StreamExt::next(&mut chunks).await.is_some() {
+            tokio::time::advance(Duration::from_millis(1)).await;
+        }
+        start.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn list_pauses_for_other_tasks_but_not_for_its_own_connection() {
+        assert_eq!(time_list().await, Duration::from_millis(10));
+        tokio::spawn(async {
+            loop {
+                tokio::time::advance(2 * IDLE_YIELD_MAX).await;
+            }
+        });
+        assert!(time_list().await > 8 * BACKOFF_MIN);
     }
 
     #[test]

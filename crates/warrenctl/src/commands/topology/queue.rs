@@ -313,17 +313,17 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 
 fn list(context: &Context, options: &List) -> Result<(), Failure> {
     let path = options.scope.path("queues");
-    let mut response = context.client.get(&path, &[])?;
+    let mut columns = COLUMNS.to_vec();
+    if matches!(context.format, Format::Table | Format::Wide) && !context.quiet {
+        columns.extend(TABLE_COLUMNS);
+    }
+    let mut response = context.fetch_printed_fields(&path, &columns, &["name", PARKED])?;
     if let (Some(pattern), Some(rows)) = (&options.pattern, response.as_array_mut()) {
         rows.retain(|row| {
             row["name"]
                 .as_str()
                 .is_some_and(|name| pattern.is_match(name))
         });
-    }
-    let mut columns = COLUMNS.to_vec();
-    if matches!(context.format, Format::Table | Format::Wide) && !context.quiet {
-        columns.extend(TABLE_COLUMNS);
     }
     // Whole names matter more than the type.
     let mut wide_only = WIDE_ONLY.to_vec();
