@@ -157,7 +157,7 @@ groups:
         expr: rabbitmq_alarms_memory_used_watermark > 0 and on (job, instance) warren_links
         labels: {severity: critical}
         annotations:
-          summary: "Memory alarm on {{ $labels.instance }}: publishers are blocked on all nodes"
+          summary: "Memory alarm on {{ $labels.instance }}: the virtual hosts that hold most of it are blocked on all nodes"
           description: "Messages use too much memory because consumers are slow or missing. Run `warrenctl queue list --sort=-messages` to find the longest queues."
 
       - alert: WarrenDiskAlarm
@@ -253,14 +253,14 @@ groups:
             {{ .Labels.kind }} {{ .Labels.name }} in {{ .Labels.vhost }}, {{ .Labels.end }}: {{ .Labels.reason }}.
             {{ end }}Messages wait upstream. Run `warrenctl check links` for the causes.
 
-      # Only the node that the follower asks has the metric, and it forgets it at a restart. The rule
-      # fires when the instant is two minutes old; the wait also covers a new follower's first report.
+      # Only the node that the follower asks has the metric, and it forgets it at a restart. The wait
+      # covers a new follower's first report, which is zero.
       - alert: WarrenBackupStale
         expr: |
           time() - max by (rabbitmq_cluster, rabbitmq_cluster_permanent_id) (
             last_over_time(rabbitmq_identity_info{rabbitmq_cluster_permanent_id!=""}[7d])
             * on (job, instance) group_left () max by (job, instance) (max_over_time(warren_backup_stored_timestamp_seconds[7d]))
-          ) > 60
+          ) > 120
           and on (rabbitmq_cluster, rabbitmq_cluster_permanent_id) rabbitmq_identity_info
         for: 1m
         labels: {severity: critical}

@@ -32,7 +32,10 @@ pub struct MemoryShortage {
     pub threshold: u64,
     /// The room that is left under the node's ceiling.
     pub below_ceiling: u64,
-    /// The growth that the small holders get even if the large ones have passed the ceiling.
+    /// The bytes by which the pools exceed that ceiling.
+    pub above_ceiling: u64,
+    /// The growth that the small holders get even if the large ones have passed the ceiling, until the pools
+    /// exceed it by twice as much.
     pub reserve_min: u64,
 }
 
@@ -53,9 +56,9 @@ impl DiskHeadroom {
         self.bytes < RESERVE_MARGINS * self.stream_margin + hysteresis
     }
 
-    /// Returns the bytes that publishers may add before the reserve.
-    pub fn above_reserve(self) -> u64 {
-        (self.bytes).saturating_sub(RESERVE_MARGINS * self.stream_margin)
+    /// Returns the bytes that publishers may add before the reserve, unless it has begun.
+    pub fn above_reserve(self) -> Option<u64> {
+        (self.bytes).checked_sub(RESERVE_MARGINS * self.stream_margin)
     }
 
     /// Returns whether the reserve is so close that the holdings must be current.
@@ -90,7 +93,9 @@ impl Shares {
         self.update_lows(held);
         let later = held.keys().filter(|vhost| !self.causes.contains(*vhost));
         let grown: u64 = later.map(|vhost| self.growth(held, vhost)).sum();
-        let room = (memory.below_ceiling).max(memory.reserve_min.saturating_sub(grown));
+        let until_stop = (2 * memory.reserve_min).saturating_sub(memory.above_ceiling);
+        let reserve = memory.reserve_min.saturating_sub(grown).min(until_stop);
+        let room = memory.below_ceiling.max(reserve);
         self.select(held, room, memory.threshold / MEMORY_SHARE_DIVISOR);
         self.is_exhausted = room <= memory.reserve_min / 8 * u64::from(self.is_exhausted);
         (!self.is_exhausted && !self.large.is_empty()).then(|| (self.large.clone(), room))

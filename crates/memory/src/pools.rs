@@ -193,6 +193,11 @@ impl Ledger {
         (self.shared_bytes()).saturating_sub(self.total(Kind::Limited) + self.message_bytes())
     }
 
+    /// Returns the bytes by which messages exceed the ceiling.
+    pub fn excess_over_ceiling(&self) -> u64 {
+        (self.total(Kind::Limited) + self.message_bytes()).saturating_sub(self.shared_bytes())
+    }
+
     /// Returns the growth that the virtual hosts which hold little get during an alarm, even beyond the
     /// ceiling. The alarm of a small node is close to its ceiling, or at it.
     pub fn reserve_min(&self) -> u64 {

@@ -324,6 +324,7 @@ impl Settings {
         settings.default_prefetch =
             Some(self.quorum_default_prefetch).filter(|prefetch| settings.quorum && *prefetch > 0);
         settings.exempt_bytes = table.exempt_bytes(queue.id, &settings);
+        table.fit_segments(queue.vhost, &mut settings);
         if settings.stream.is_none() {
             settings.consumer_timeout_ms =
                 settings.consumer_timeout_ms.or(self.consumer_timeout_ms);

@@ -86,7 +86,7 @@ pub use warren_node_clients::registry::{
 pub use warren_node_clients::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use warren_node_clients::stream::StreamListener;
 pub use warren_node_core::alarms::Alarms;
-pub use warren_node_core::alarms::holders::VhostHoldings;
+pub use warren_node_core::alarms::holders::{ALIVENESS_QUEUE, VhostHoldings};
 pub use warren_node_core::alarms::status::{DiskAlarmScope, LowResources};
 pub use warren_node_core::alarms::vhosts::VhostUsage;
 pub use warren_node_core::auth::AccessControl;

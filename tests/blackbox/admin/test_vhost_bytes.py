@@ -159,8 +159,13 @@ def test_streams_count_and_a_bound_beyond_the_limit_is_refused(cluster):
     fill(cluster, 1, "bounded", 4, arguments={"x-queue-type": "stream", "x-max-length-bytes": LIMIT // 2})
     fill(cluster, 1, "unbounded", 3, arguments={"x-queue-type": "stream"})
     await_state(cluster, is_blocked=False, messages=7)
-    with pytest.raises(ApiError, match="400.*would keep vhost 'team' blocked"):
+    with pytest.raises(ApiError, match="400.*would keep vhost .* blocked"):
         cluster.api(1).put("queues", "team", "huge", body={"durable": True, "arguments": {"x-queue-type": "stream", "x-max-length-bytes": LIMIT}})
+
+
+def test_full_stream_with_default_segments_stays_under_the_limit(cluster):
+    fill(cluster, 1, "log", 15, arguments={"x-queue-type": "stream", "x-max-length-bytes": 3 * len(BODY)})
+    eventually(lambda: 2 <= usage(cluster, 1)["bytes"] // len(BODY) <= 6, TIMEOUT_S, "the stream has dropped its oldest segments")
 
 
 @pytest.mark.parametrize("durable", [True, False])

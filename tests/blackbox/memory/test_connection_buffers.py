@@ -35,7 +35,7 @@ def test_client_that_claims_to_be_a_link_is_blocked(tmp_path):
         site.fill("q", [bytes(1 << 20)] * 15)
         site.channel.connection.send_raw(site.channel.publish_bytes("amq.fanout", "", bytes(2 << 20))[:-1])
         eventually(lambda: has_alarm(site), TIMEOUT_S)
-        connection = Connection((HOST, node.amqp), properties={"product": "Warren", "capabilities": {"connection.blocked": True}})
+        connection = Connection((HOST, node.amqp), vhost=site.vhost, properties={"product": "Warren", "capabilities": {"connection.blocked": True}})
         connection.channel().publish("amq.fanout", "")
         connection.wait(0, "connection.blocked")
         connection.drop()

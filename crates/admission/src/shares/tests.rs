@@ -21,6 +21,7 @@ fn review(shares: &mut Shares, mebibytes: &[(&str, u64)]) -> String {
         used,
         threshold: 300 * MIB,
         below_ceiling: (320 * MIB).saturating_sub(used),
+        above_ceiling: used.saturating_sub(320 * MIB),
         reserve_min: 32 * MIB,
     };
     let selected = shares.review_memory(&held, memory);
@@ -59,9 +60,11 @@ fn each_further_greedy_tenant_gets_half_of_the_room() {
 fn overshoot_of_the_cause_leaves_the_reserve_and_that_of_others_ends_it() {
     let mut shares = Shares::default();
     assert_eq!(review(&mut shares, &[("a", 300)]), "a");
-    assert_eq!(review(&mut shares, &[("a", 380)]), "a");
+    for (cause, blocked) in [(383, "a"), (384, "all"), (340, "a")] {
+        assert_eq!(review(&mut shares, &[("a", cause)]), blocked, "{cause} MiB");
+    }
     for (late, blocked) in [(32, "all"), (29, "all"), (27, "a b")] {
-        let verdict = review(&mut shares, &[("a", 380), ("b", late)]);
+        let verdict = review(&mut shares, &[("a", 340), ("b", late)]);
         assert_eq!(verdict, blocked, "{late} MiB");
     }
 }

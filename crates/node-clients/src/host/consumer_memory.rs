@@ -7,7 +7,7 @@ use warren_memory::{Charge, Pool};
 use warren_model::{QueueId, Refusal};
 
 /// The approximate memory of a consumer in its session and at its queue's leader, without its tag.
-pub(super) const CONSUMER_BYTES: usize = 1280;
+pub(super) const CONSUMER_BYTES: usize = 1024;
 /// The same for a stream's consumer, which has two tasks.
 pub(super) const STREAM_CONSUMER_BYTES: usize = 8 << 10;
 /// How many copies of a consumer's tag and arguments are kept.

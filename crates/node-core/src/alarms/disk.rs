@@ -192,10 +192,8 @@ pub fn check_disk(alarms: &Alarms) -> Option<u64> {
         .filter(|_| !is_exhausted)
         .map(|status| status.bytes_until_exhausted());
     let next = for_streams.or(headroom).or(until_exhausted);
-    next.map(|bytes| match alarms.memory.is_shared() {
-        true => bytes.min(disk.above_reserve()),
-        false => bytes,
-    })
+    let reserve = disk.above_reserve().filter(|_| alarms.memory.is_shared());
+    reserve.into_iter().chain(next).min()
 }
 
 fn log_stream_space(alarms: &Alarms, is_short: bool) {

@@ -18,10 +18,13 @@ use warren_memory::Observer as _;
 use warren_model::FeatureLevel;
 use warren_routing::Table;
 
+/// The queue that RabbitMQ's health check leaves behind. It makes no virtual host active.
+pub const ALIVENESS_QUEUE: &str = "aliveness-test";
+
 /// The bytes that each virtual host holds on a node, or in one of its queue workers.
 #[derive(Clone, Debug, Default)]
 pub struct VhostHoldings {
-    /// The memory that counts towards the alarm.
+    /// The memory that counts towards the alarm, and that of consumers and keys, which lowers its threshold.
     pub memory: Holdings,
     /// The messages in replicas, once for each queue, and the page files.
     pub disk: Holdings,
@@ -76,7 +79,9 @@ impl Alarms {
     /// Records whether the cluster has several tenants.
     pub(super) fn count_tenants(&self, table: &Table) {
         let has_level = table.level() >= FeatureLevel::RESOURCE_SHARES;
-        let mut active = table.vhosts().filter(|name| table.queue_count_of(name) > 0);
+        let mut active = table.vhosts().filter(|name| {
+            table.queue_count_of(name) > usize::from(table.queue(name, ALIVENESS_QUEUE).is_some())
+        });
         let shares_disk = has_level && active.nth(1).is_some();
         self.tenants.shares_disk.store(shares_disk, Relaxed);
         self.follow_vhosts(table);
@@ -100,6 +105,7 @@ impl Alarms {
             used: memory.message_bytes(),
             threshold: memory.alarm_threshold(),
             below_ceiling: memory.room_below_ceiling(),
+            above_ceiling: memory.excess_over_ceiling(),
             reserve_min: memory.reserve_min(),
         };
         let held = self.memory_holdings();
@@ -130,7 +136,7 @@ impl Alarms {
     fn memory_holdings(&self) -> Holdings {
         let mut held = self.sum_of_workers(|held| &held.memory);
         for owner in self.memory.owners() {
-            if let bytes @ 1.. = owner.message_bytes() {
+            if let bytes @ 1.. = owner.message_bytes() + owner.consumer_bytes() {
                 *held.entry(owner.name().clone()).or_default() += bytes;
             }
         }

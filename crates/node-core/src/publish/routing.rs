@@ -158,8 +158,8 @@ impl Publisher {
         }: HeaderRouting<'_>,
         tag: Option<PublishTag>,
     ) -> u32 {
-        let size = message.routing_key.len() + message.properties.len() + message.body.len();
-        let bytes = || size as u64 * hops.len() as u64;
+        let size = || warren_model::message::Message::from(*message).record_len() as u64;
+        let bytes = || size() * hops.len() as u64;
         self.metered.add(&self.handles.alarms, vhost, bytes);
         let (histories, hops) = match hops.first() {
             Some(hop) if hop.is_history => {
@@ -259,7 +259,7 @@ impl Publisher {
     /// Returns the location of each queue that a publish would reach, without the route cache.
     pub fn destinations(&self, vhost: &str, publish: &OutgoingMessage<'_>) -> Vec<QueueLocation> {
         let table = self.handles.cluster.metadata().table().read();
-        let route = self.route_uncached(&table, vhost, publish);
+        let route = self.route_uncached(&table, vhost, publish, Default::default());
         route.queues.iter().map(|queue| queue.place).collect()
     }
 
@@ -269,6 +269,7 @@ impl Publisher {
         table: &Table,
         vhost: &str,
         publish: &OutgoingMessage<'_>,
+        mut route: warren_routing::Route,
     ) -> warren_routing::Route {
         let headers = Properties::parse(publish.properties)
             .unwrap_or_default()
@@ -284,7 +285,6 @@ impl Publisher {
             mqtt_topic: routed_topic(publish.native, publish.routing_key),
             properties: publish.properties,
         };
-        let mut route = warren_routing::Route::default();
         let _ = table.route(&query, &mut route);
         route
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use warren_model::command::VhostLimit;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_node_core::alarms::vhosts::VhostCount;
@@ -44,6 +44,8 @@ enum CountedGroup {
 #[derive(Default)]
 pub(crate) struct VhostBytes {
     last: Mutex<Option<(Instant, NodeCounts)>>,
+    /// When the workers may be asked again. Locked during a count, so that those for peers take turns.
+    next_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl VhostBytes {
@@ -58,13 +60,13 @@ impl VhostBytes {
 pub(crate) async fn watch_vhost_bytes(admin: Weak<Admin>) {
     let (mut groups, mut is_urgent) = (BTreeMap::new(), false);
     while let Some(admin) = admin.upgrade().filter(|a| !a.cluster.local.is_stopping()) {
-        let (limits, mut active_queues) = (admin.counted_vhosts(), 0);
+        let limits = admin.counted_vhosts();
         let is_current = is_urgent && admin.cluster.level() >= FeatureLevel::RESOURCE_SHARES;
         admin.alarms.begin_vhost_count();
         if limits.is_empty() {
             groups.clear();
         } else {
-            active_queues = admin.count_own_bytes(&limits).await;
+            admin.count_own_bytes(&limits).await;
             admin.collect_bytes(is_current, &mut groups).await;
         }
         (admin.alarms).finish_vhost_count(&sum_groups(&limits, &groups), is_current);
@@ -74,9 +76,10 @@ pub(crate) async fn watch_vhost_bytes(admin: Weak<Admin>) {
             recount.notified().await;
             true
         } else {
-            let pause = (PAUSE_PER_QUEUE * active_queues).clamp(PAUSE_MIN, INTERVAL);
-            sleep(pause).await;
-            timeout(INTERVAL - pause, recount.notified()).await.is_ok()
+            sleep(PAUSE_MIN).await;
+            timeout(INTERVAL - PAUSE_MIN, recount.notified())
+                .await
+                .is_ok()
         };
     }
 }
@@ -143,11 +146,15 @@ impl Admin {
         });
     }
 
-    /// Counts the messages of the queues that this node leads. Returns the number of active ones.
-    pub(super) async fn count_own_bytes(&self, limits: &Limits) -> u32 {
+    /// Counts the messages of the queues that this node leads.
+    pub(super) async fn count_own_bytes(&self, limits: &Limits) {
+        let mut next_at = self.vhost_bytes.next_at.lock().await;
+        if let Some(at) = next_at.filter(|at| *at > Instant::now()) {
+            sleep_until(at).await;
+        }
         let reports = group_reports(&self.workers, QueueSelection::Active, 0);
         let Ok(reports) = timeout(COUNT_AGE_MAX, reports).await else {
-            return 0;
+            return;
         };
         let mut counts: BTreeMap<Option<u16>, BytesByVhost> = BTreeMap::new();
         for group in reports.iter().filter(|group| group.has_quorum) {
@@ -160,6 +167,7 @@ impl Admin {
             }
         }
         *self.vhost_bytes.last.lock() = Some((Instant::now(), counts.into_iter().collect()));
-        reports.iter().map(|group| group.rows.len() as u32).sum()
+        let active_queues: u32 = reports.iter().map(|group| group.rows.len() as u32).sum();
+        *next_at = Some(Instant::now() + (PAUSE_PER_QUEUE * active_queues).min(INTERVAL / 4));
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl QueueLeader {
-    /// Adds each virtual host's part of the [required memory](Self::memory) to `held`.
+    /// Adds each virtual host's part of the [required memory](Self::memory) and of the keys to `held`.
     pub fn add_memory_holdings(&self, held: &mut BTreeMap<Arc<str>, u64>) {
         let mut add = |vhost: &Arc<str>, bytes: u64| {
             if bytes > 0 {
@@ -21,6 +21,9 @@ impl QueueLeader {
         let deleted = self.deleted_queues.values().map(|deleted| &deleted.served);
         for served in deleted.clone() {
             add(&served.definition.vhost, DELETED_QUEUE_BYTES);
+        }
+        for served in self.queues.values() {
+            add(&served.definition.vhost, served.key_bytes);
         }
         for served in self.queues.values().chain(deleted) {
             // The records of a replicated queue are a cache.

@@ -596,6 +596,18 @@ impl Queue {
         excess
     }
 
+    /// Returns the record bytes of a deleted queue's dead letters whose only copies are in flight.
+    pub(crate) fn final_window_bytes(&self) -> u64 {
+        let dead = self
+            .dead_letters
+            .as_ref()
+            .filter(|dead| dead.is_final_window);
+        dead.map_or(0, |dead| {
+            let overhead = dead.in_flight.len() as u64 * u64::from(DEAD_LETTER_OVERHEAD);
+            dead.in_flight_bytes.saturating_sub(overhead)
+        })
+    }
+
     /// Sends a deleted queue's next dead letters. This takes the place of its tick.
     pub(crate) fn flush_dead_letters(&mut self, context: &mut impl QueueEnv) -> SendStop {
         let stop = self.send_dead_letters(context);

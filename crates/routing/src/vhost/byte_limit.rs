@@ -2,16 +2,19 @@
 //!
 //! A full stream frees nothing, so counting it could block its virtual host for good. Those that were bounded
 //! before [`FeatureLevel::RESOURCE_SHARES`] therefore keep an exemption, which the entry that raises the level
-//! records. A client cannot set a later bound that alone would reach the limit. An import can, because a
+//! records. A client cannot give a stream a later bound that alone would reach the limit. An import can, because a
 //! restore must succeed.
 
 use crate::arguments::{as_text, parse};
-use crate::command::apply::ApplyOutput;
+use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::policy::queue_arguments::{STREAM, TYPE};
 use crate::record::{self, restore::reject_duplicate};
 use crate::table::Table;
 use warren_model::command::{ApplyTo, DeclareQueue, Policy, VhostLimit};
 use warren_model::{FeatureLevel, QueueId, QueueSettings, Refusal};
+
+/// A limit shrinks no segment below this size.
+const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 
 /// Returns the size limit in raw arguments or a policy's definition, unless an age limit frees the stream.
 fn lasting_bound(raw: &[u8], prefix: &str) -> Option<u64> {
@@ -32,6 +35,31 @@ impl Table {
             (false, _) => 0,
             (true, false) => u64::MAX,
             (true, true) => self.exemptions.get(&id).copied().unwrap_or(0),
+        }
+    }
+
+    /// Shrinks the segments of a bounded stream, so that it fits under `max-bytes` with its open one.
+    pub fn fit_segments(&self, vhost: &str, settings: &mut QueueSettings) {
+        if let Some(stream) = settings
+            .stream
+            .as_mut()
+            .filter(|_| settings.exempt_bytes == 0)
+            && let Some((bound, limit)) = stream.bytes_max.zip(self.byte_limit(vhost))
+        {
+            let room = (limit - limit / 10).saturating_sub(bound);
+            let fitting = (room / 2).max(limit / 100).max(SEGMENT_BYTES_MIN);
+            stream.segment_bytes = stream.segment_bytes.min(fitting);
+        }
+    }
+
+    /// Reports that the segments of a virtual host's streams may have another size.
+    pub(super) fn refit_segments(&self, vhost: &str, applied: &mut ApplyOutput) {
+        let streams = self.queues(vhost).filter(|queue| queue.kind == STREAM);
+        let queues = Vec::from_iter(streams.map(|queue| (queue.id, queue.place)));
+        if !queues.is_empty() {
+            applied
+                .events
+                .push(TableEvent::QueueSettingsChanged { queues });
         }
     }
 

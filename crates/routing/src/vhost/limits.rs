@@ -1,4 +1,4 @@
-//! Limits on the connections, queues, bytes and channels of virtual hosts and users.
+//! Limits on the connections, queues, bytes, publish rates and channels of virtual hosts and users.
 //!
 //! The queue limit is enforced when a declaration is applied, so all nodes reach the same result.
 //! The other limits are only stored here; the nodes that serve the clients enforce
@@ -52,6 +52,9 @@ impl Table {
             .map(|limits| (!limits.is_empty()).then(|| record::vhost_limits_value(limits)));
         self.update_record(applied, record::vhost_limits_key(vhost), before, after);
         applied.events.push(TableEvent::LimitsChanged);
+        if limit == VhostLimit::MaxBytes {
+            self.refit_segments(vhost, applied);
+        }
         Ok(())
     }
 

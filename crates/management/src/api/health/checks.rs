@@ -23,12 +23,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 use warren_api_types::doctor::{Alarm, Alarms, CheckResult};
 use warren_model::message::Native;
-use warren_node::{Node, NodeInfo, SocketKind};
+use warren_node::{ALIVENESS_QUEUE, Node, NodeInfo, SocketKind};
 use warren_routing::NodeRecord;
 
 const DAY: u64 = 24 * 60 * 60;
-/// The queue that the aliveness test declares, as in RabbitMQ.
-const ALIVENESS_QUEUE: &str = "aliveness-test";
 
 pub(crate) fn ok() -> Response {
     passed(())
@@ -381,8 +379,8 @@ pub(crate) async fn aliveness(
         native: Native::NONE,
     };
     let routed = crate::api::messages::publish_as(&node, &login, &vhost, &message).await?;
-    let got = client.get(ALIVENESS_QUEUE).await?;
-    if !routed || got.is_none() {
+    let got = client.get(ALIVENESS_QUEUE, 1).await?;
+    if !routed || got.is_empty() {
         return Err(Error::unavailable(format!(
             "failed to get the test message back from queue '{ALIVENESS_QUEUE}' in vhost '{vhost}'"
         )));

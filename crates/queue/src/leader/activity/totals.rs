@@ -3,6 +3,7 @@
 //!
 //! Cost: O(log queues) to add or remove a queue.
 
+use super::served::ServedQueue;
 use crate::leader::{QueueDefinition, QueueLeader, StepContext};
 use crate::replica::index::QueueIndex;
 use crate::stats::{IdleSummary, MessageCounts, QueueMaxima, QueueSelection, QueueSums};
@@ -172,13 +173,19 @@ impl QueueLeader {
     /// queue may be [deleted](Self::deleted_queue_ids).
     pub fn limited_bytes(&self, id: QueueId, step: &StepContext<'_>) -> Option<(&Arc<str>, u64)> {
         let deleted = || Some(&self.deleted_queues.get(&id)?.served);
-        let (definition, unlogged_bytes) = match self.queues.get(&id).or_else(deleted) {
-            Some(served) => (&served.definition, served.queue.counts().bytes),
-            None => {
-                let closed = self.closed.get(&id)?;
-                (&closed.definition, closed.stats().sums.bytes)
-            }
-        };
+        let (definition, unlogged_bytes) =
+            match self.queues.get(&id).or_else(deleted).map(Box::as_ref) {
+                Some(ServedQueue {
+                    queue, definition, ..
+                }) => (
+                    definition,
+                    queue.counts().bytes + queue.final_window_bytes(),
+                ),
+                None => {
+                    let closed = self.closed.get(&id)?;
+                    (&closed.definition, closed.stats().sums.bytes)
+                }
+            };
         let bytes = step
             .state
             .queue(id)
