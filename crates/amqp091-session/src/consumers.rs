@@ -348,7 +348,9 @@ impl ConsumerSession for Session {
             &fit_properties(m.properties, core.frame_max),
             record.as_deref().unwrap_or(m.body),
         );
-        self.reply(channel, id, HostReply::Done, host);
+        if delivery.is_last {
+            self.reply(channel, id, HostReply::Done, host);
+        }
     }
 
     fn for_each_unacked(&self, mut each: impl FnMut(u32, u64, u64)) {

@@ -16,7 +16,7 @@
 //! Cost: reading a record takes five bounds checks and copies nothing.
 
 /// The capability with which the HTTP API's own AMQP 0-9-1 client requests a message's whole record as
-/// the body of each `basic.get-ok`.
+/// the body of each `basic.get-ok`. Its `basic.get` may also have several of those, up to the prefetch count.
 pub const GET_RECORDS_CAPABILITY: &str = "warren.get_records";
 
 /// The size of a record's fixed header.

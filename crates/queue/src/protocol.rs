@@ -176,7 +176,7 @@ pub enum ControlAction {
     Release,
     /// Like `Release`, but the deliveries do not count as failed.
     Detach,
-    /// Answers [`ToSession::Reserve`]: there is memory for one body of this size.
+    /// Answers [`ToSession::Reserve`]: there is memory for this many bytes, which may exceed the request.
     Reserved(u32),
     /// Answers [`ToSession::Reserve`]: `Reserved` follows later, so other consumers should be asked.
     ReservationDelayed,
@@ -265,6 +265,12 @@ pub enum QueueRequestKind {
         user: String,
         peer: String,
     },
+    /// Like a `Get` with acknowledgement. The response may have further small messages, up to `count` in
+    /// all. Sessions send it from [`warren_model::FeatureLevel::BATCHED_GETS`] on.
+    GetMany {
+        consumer: u32,
+        count: u32,
+    },
 }
 
 /// How long a delivered message has been unacked.
@@ -293,6 +299,7 @@ impl QueueRequestKind {
             QueueRequestKind::Count
                 | QueueRequestKind::EarlyCount { .. }
                 | QueueRequestKind::Get { .. }
+                | QueueRequestKind::GetMany { .. }
                 | QueueRequestKind::Consume { .. }
                 | QueueRequestKind::Reattach {
                     subscription: Some(_),
@@ -312,12 +319,24 @@ impl QueueRequestKind {
         None
     }
 
+    /// Returns the getter, if the request is a get.
+    #[inline]
+    pub fn getter(&self) -> Option<u32> {
+        if let QueueRequestKind::Get { consumer, .. } | QueueRequestKind::GetMany { consumer, .. } =
+            self
+        {
+            return Some(*consumer);
+        }
+        None
+    }
+
     /// Returns the consumer or getter that the request attaches to the queue.
     pub fn consumer(&self) -> Option<u32> {
         match self {
             QueueRequestKind::Consume { consumer, .. }
             | QueueRequestKind::Reattach { consumer, .. }
             | QueueRequestKind::Get { consumer, .. }
+            | QueueRequestKind::GetMany { consumer, .. }
             | QueueRequestKind::InitialCredit { consumer, .. }
             | QueueRequestKind::ConsumerOptions { consumer, .. } => Some(*consumer),
             QueueRequestKind::Link(link) => Some(link.consumer),
@@ -352,6 +371,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Reattach { .. }
             | QueueRequestKind::Get { .. }
+            | QueueRequestKind::GetMany { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Stream(_)
             | QueueRequestKind::Link(_)
@@ -369,6 +389,7 @@ impl QueueRequestKind {
             | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Get { .. }
+            | QueueRequestKind::GetMany { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Prune { .. }
             | QueueRequestKind::Stream(_)
@@ -394,6 +415,7 @@ impl QueueRequestKind {
         matches!(
             self,
             QueueRequestKind::Get { .. }
+                | QueueRequestKind::GetMany { .. }
                 | QueueRequestKind::Purge
                 | QueueRequestKind::Delete {
                     if_unused: true,
@@ -411,6 +433,7 @@ impl QueueRequestKind {
             QueueRequestKind::Count
             | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Get { .. }
+            | QueueRequestKind::GetMany { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Delete { .. }

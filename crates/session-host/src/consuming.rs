@@ -172,6 +172,8 @@ pub struct GetDelivery<'a> {
     pub redelivered: bool,
     /// Ready messages that remain.
     pub remaining: u64,
+    /// Whether the message completes its request.
+    pub is_last: bool,
     /// The message.
     pub message: Message<'a>,
 }

@@ -45,7 +45,7 @@ pub enum HostRequest {
         /// The consumer's number.
         consumer: u32,
     },
-    /// Fetches one message. The host calls [`crate::ConsumerSession::deliver_get`] with the message, or replies with
+    /// Fetches messages. The host calls [`crate::ConsumerSession::deliver_get`] with each, or replies with
     /// [`HostReply::Empty`].
     Get {
         /// The consumer number that tracks the channel's unacked gets from this queue.
@@ -54,6 +54,8 @@ pub enum HostRequest {
         queue: QueueRef,
         /// Whether the message needs no acknowledgement.
         no_ack: bool,
+        /// The most messages to fetch. The host may fetch fewer than the queue has, and only one with `no_ack`.
+        count: u32,
     },
     /// Purges a queue. Reply: [`HostReply::MessageCount`].
     Purge(QueueRef),

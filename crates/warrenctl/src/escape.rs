@@ -5,6 +5,11 @@ use std::fmt::Write as _;
 /// Escapes the control characters in finished output, except tabs and line endings. The escapes use
 /// JSON's syntax, so JSON output keeps its meaning.
 pub fn for_terminal(text: &str) -> String {
+    // Without an early exit, this loop is vectorized.
+    let is_plain = |byte| matches!(byte, b' '..=b'~' | b'\n');
+    if text.bytes().fold(true, |all, byte| all & is_plain(byte)) {
+        return text.to_owned();
+    }
     let mut safe = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {

@@ -175,6 +175,11 @@ impl Channel {
                 consumer,
                 queue,
                 no_ack: m.no_ack,
+                count: if core.gets_records {
+                    self.prefetch.max(1)
+                } else {
+                    1
+                },
             },
             host,
         )

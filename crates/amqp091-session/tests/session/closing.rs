@@ -279,6 +279,7 @@ fn close_after_get_waits_for_fence() {
             position: 3,
             redelivered: false,
             remaining: 0,
+            is_last: true,
             message: message(b"m"),
         },
         &mut peer.host,

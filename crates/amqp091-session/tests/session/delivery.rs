@@ -226,6 +226,7 @@ fn get_ok_reports_remaining_messages() {
         consumer,
         queue,
         no_ack: false,
+        count: 1,
     } = request
     else {
         panic!("{request:?}")
@@ -235,6 +236,7 @@ fn get_ok_reports_remaining_messages() {
         position: 30,
         redelivered: true,
         remaining: 7,
+        is_last: true,
         message: message(b"m"),
     };
     peer.session.deliver_get(1, id + 1, &got, &mut peer.host);
@@ -264,7 +266,8 @@ fn get_ok_reports_remaining_messages() {
         HostRequest::Get {
             consumer,
             queue,
-            no_ack: true
+            no_ack: true,
+            count: 1,
         }
     );
     peer.session.deliver_get(
@@ -331,6 +334,7 @@ fn gets_from_many_queues_keep_getters_bounded() {
                     position: 1,
                     redelivered: false,
                     remaining: 0,
+                    is_last: true,
                     message: message(b"m"),
                 },
                 &mut peer.host,

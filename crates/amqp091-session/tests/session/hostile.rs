@@ -261,6 +261,7 @@ fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
                             position: 4,
                             redelivered: false,
                             remaining: 1,
+                            is_last: true,
                             message: message(b"got"),
                         },
                         host,

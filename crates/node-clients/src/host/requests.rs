@@ -114,42 +114,7 @@ impl SessionHost {
                     deliveries,
                 },
                 _,
-            ) => {
-                let Some((item, block)) = deliveries
-                    .items
-                    .first()
-                    .and_then(|i| Some((i, deliveries.blocks.get(i.block as usize)?)))
-                else {
-                    return;
-                };
-                let (epoch_bits, term) = self
-                    .attachments
-                    .get(&item.consumer)
-                    .map_or((0, 0), |a| (a.epoch << ATTACHMENT_SHIFT, a.term));
-                if deliveries.term < term {
-                    // This response is from an earlier leader. The request was also sent to the
-                    // current one.
-                    self.pending.insert(id, request);
-                    return;
-                }
-                if let Some(attachment) = self.attachments.get_mut(&item.consumer) {
-                    attachment.last_get = (id, item.position);
-                }
-                let get = PendingGet {
-                    channel: request.channel,
-                    id,
-                    block: block.clone(),
-                    offset: item.offset,
-                    position: item.position | epoch_bits,
-                    redelivered: item.redelivered,
-                    remaining,
-                };
-                if matches!(request.on_response, ResponseAction::SettleGet) {
-                    self.settle_get(session, item.consumer, get);
-                } else {
-                    self.complete_get(session, &get, true);
-                }
-            }
+            ) => self.handle_get_ok(session, (id, request), &deliveries, remaining),
             (
                 response,
                 ResponseAction::Reply | ResponseAction::SettleGet | ResponseAction::Delete { .. },
@@ -169,7 +134,54 @@ impl SessionHost {
         }
     }
 
-    /// Requeues the message of a duplicate response to a get.
+    /// Passes on the messages of a get, after which the queue has `remaining` ready ones.
+    fn handle_get_ok(
+        &mut self,
+        session: &mut impl QueueSession,
+        (id, request): (u64, PendingQueueRequest),
+        deliveries: &Deliveries,
+        remaining: u64,
+    ) {
+        let mut epoch_bits = 0;
+        if let Some(getter) = request.kind.getter()
+            && let Some(attachment) = self.attachments.get_mut(&getter)
+        {
+            if deliveries.term < attachment.term {
+                // This response is from an earlier leader. The request was also sent to the
+                // current one.
+                self.pending.insert(id, request);
+                return;
+            }
+            epoch_bits = attachment.epoch << ATTACHMENT_SHIFT;
+            let (last_id, positions) = &mut attachment.last_get;
+            *last_id = id;
+            positions.clear();
+            positions.extend(deliveries.items.iter().map(|item| item.position));
+        }
+        let later_counts = (0..deliveries.items.len() as u64).rev();
+        for (item, later) in deliveries.items.iter().zip(later_counts) {
+            let Some(block) = deliveries.blocks.get(item.block as usize) else {
+                return;
+            };
+            let get = PendingGet {
+                channel: request.channel,
+                id,
+                block: block.clone(),
+                offset: item.offset,
+                position: item.position | epoch_bits,
+                redelivered: item.redelivered,
+                remaining: remaining + later,
+                is_last: later == 0,
+            };
+            if matches!(request.on_response, ResponseAction::SettleGet) {
+                self.settle_get(session, item.consumer, get);
+            } else {
+                self.complete_get(session, &get, true);
+            }
+        }
+    }
+
+    /// Requeues the messages of a duplicate response to a get.
     ///
     /// A retried get can be served twice if its getter was reattached in between. The client never
     /// sees the second message, which would otherwise stay unacked until the channel closes.
@@ -179,7 +191,7 @@ impl SessionHost {
             // message.
             if let Some(attachment) = self.attachments.get(&item.consumer)
                 && deliveries.term >= attachment.term
-                && attachment.last_get != (id, item.position)
+                && !(attachment.last_get.0 == id && attachment.last_get.1.contains(&item.position))
             {
                 let position = item.position | attachment.epoch << ATTACHMENT_SHIFT;
                 self.settle(item.consumer, position, Settlement::Requeue);
@@ -238,6 +250,7 @@ impl SessionHost {
                     position: get.position,
                     redelivered: get.redelivered,
                     remaining: get.remaining,
+                    is_last: get.is_last,
                     message,
                 };
                 session.deliver_get(channel, id, &got, self);
@@ -333,7 +346,10 @@ impl SessionHost {
             return None;
         };
         match request.kind {
-            QueueRequestKind::Count | QueueRequestKind::Get { .. } | QueueRequestKind::Purge => {}
+            QueueRequestKind::Count
+            | QueueRequestKind::Get { .. }
+            | QueueRequestKind::GetMany { .. }
+            | QueueRequestKind::Purge => {}
             QueueRequestKind::Admin(_) if request.kind.store_read().is_some() => {}
             // The leader counts a deletion's messages only after all earlier work is committed.
             QueueRequestKind::Delete { .. }
@@ -408,7 +424,7 @@ impl SessionHost {
             return;
         }
         // No credit bounds the gets that a client sends without reading their responses.
-        if (matches!(request.kind, QueueRequestKind::Get { .. }) || reads_deliveries(&request.kind))
+        if (request.kind.getter().is_some() || reads_deliveries(&request.kind))
             && self.withheld.is_some()
             && self.unread.reservation(Recipient::Get(id)).is_none()
         {
@@ -417,7 +433,7 @@ impl SessionHost {
         }
         // After a reconnect, a get must not overtake its getter's settlements and reattach request,
         // or the leader would requeue all of the getter's unacked messages.
-        if let QueueRequestKind::Get { consumer, .. } = request.kind
+        if let Some(consumer) = request.kind.getter()
             && self
                 .attachments
                 .get(&consumer)
@@ -431,7 +447,8 @@ impl SessionHost {
         };
         if let QueueRequestKind::Consume { consumer, .. }
         | QueueRequestKind::Reattach { consumer, .. }
-        | QueueRequestKind::Get { consumer, .. } = request.kind
+        | QueueRequestKind::Get { consumer, .. }
+        | QueueRequestKind::GetMany { consumer, .. } = request.kind
             && let Some(attachment) = self.attachments.get_mut(&consumer)
         {
             attachment.address = Some(address);
@@ -452,7 +469,7 @@ impl SessionHost {
         self.publisher.add_contacted_worker(address);
         self.send_consumer_options(address, &request);
         self.send_initial_credit(address, &request.kind);
-        if let QueueRequestKind::Get { consumer, .. } = request.kind
+        if let Some(consumer) = request.kind.getter()
             && let Some(bytes) = self.unread.reservation(Recipient::Get(id))
         {
             let credit = Credit { bytes };
@@ -635,6 +652,7 @@ impl SessionHost {
             | QueueRequestKind::Consume { .. }
             | QueueRequestKind::Reattach { .. }
             | QueueRequestKind::Get { .. }
+            | QueueRequestKind::GetMany { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Delete { .. }
             | QueueRequestKind::Prune { .. }

@@ -444,6 +444,13 @@ fn early_counts() -> [(&'static str, Vec<u8>); 2] {
     ]
 }
 
+fn get_many_request() -> Vec<u8> {
+    request(QueueRequestKind::GetMany {
+        consumer: 4,
+        count: 9,
+    })
+}
+
 fn prune_request() -> Vec<u8> {
     request(QueueRequestKind::Prune {
         user: "u".into(),
@@ -667,7 +674,10 @@ fn formats_match_golden_bytes() {
         .chain(survey_messages())
         .chain(links::reservations())
         .chain(early_counts())
-        .chain([("prune-10", prune_request())])
+        .chain([
+            ("prune-10", prune_request()),
+            ("get-many-12", get_many_request()),
+        ])
         .chain(store_messages())
         .chain(ordered_publish_messages());
     let actual: String = formats

@@ -95,6 +95,12 @@ impl<'a> QueueContext<'a> {
         self.captured.take().filter(|_| found)
     }
 
+    /// Returns the size of the record that was captured last.
+    pub(super) fn last_captured_len(&self) -> u32 {
+        let last = self.captured.as_ref().and_then(|got| got.items.last());
+        last.map_or(0, |item| item.len)
+    }
+
     fn entry(&self, index: u64) -> Option<&'a Bytes> {
         let read = || self.read_result?.get(RecordSource::Entry(index));
         self.env.recent_entry(index).or_else(read)

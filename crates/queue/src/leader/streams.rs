@@ -117,7 +117,7 @@ impl QueueLeader {
             {
                 return Some(request);
             }
-            (QueueRequestKind::Get { .. }, true) => "basic.get",
+            (QueueRequestKind::Get { .. } | QueueRequestKind::GetMany { .. }, true) => "basic.get",
             (QueueRequestKind::Purge, true) => "queue.purge",
             (QueueRequestKind::Admin(_) | QueueRequestKind::Consume { .. }, true) => {
                 "this operation is"

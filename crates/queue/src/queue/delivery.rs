@@ -149,6 +149,18 @@ impl Queue {
         true
     }
 
+    /// Whether a get would find a message at once, whose body has at most `bytes_max` bytes.
+    pub(crate) fn next_get_fits(&mut self, bytes_max: i64, context: &mut impl QueueEnv) -> bool {
+        if !self.can_deliver() || self.is_busy() || self.is_behind() {
+            return false;
+        }
+        let next = match self.is_grouped() {
+            true => self.peek_deliverable(context),
+            false => self.peek_next(context),
+        };
+        next.is_some_and(|info| i64::from(info.metadata.body_bytes) <= bytes_max)
+    }
+
     /// Whether a get must wait for the next message's record to be read, or for the log.
     pub(crate) fn awaits_head(&mut self, context: &mut impl QueueEnv) -> bool {
         if self.is_grouped() {

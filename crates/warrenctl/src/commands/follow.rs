@@ -109,6 +109,9 @@ impl LinePrinter {
 
     /// Prints one line.
     pub fn print(&mut self, row: &Value) -> Result<(), Failure> {
+        if self.format == Format::Json && self.selected.is_empty() && row.is_object() {
+            return output::write(&format!("{row}\n"));
+        }
         let row = &amqp10::readable(self.format, row.clone());
         let mut columns: Vec<&str> = self.selected.iter().map(String::as_str).collect();
         if columns.is_empty() {

@@ -48,6 +48,11 @@ pub fn is_reader_gone() -> bool {
     super::stdout_closed() || (polled.is_ok() && has_hung_up)
 }
 
+/// Returns whether standard output is known to be a file.
+pub fn is_file() -> bool {
+    stdout_type().is_ok_and(|kind| kind == FileType::RegularFile)
+}
+
 /// If standard output is a file, writes it to disk.
 pub fn sync() -> Result<(), Failure> {
     if stdout_type()? == FileType::RegularFile {

@@ -18,11 +18,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout_at};
 use warren_amqp091::{
-    BasicGet, BasicNack, CONNECTION_FORCED, INTERNAL_ERROR, Method, NOT_ALLOWED, QueueDeclare,
-    QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, reply_name,
+    BasicGet, BasicNack, BasicQos, CONNECTION_FORCED, INTERNAL_ERROR, Method, NOT_ALLOWED,
+    QueueDeclare, QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, reply_name,
 };
 use warren_amqp091_client::{
-    Closed, Decoder, Event, Handshake, Login, Mechanism, Reply, Termination, request,
+    Closed, Decoder, Delivery, Event, Handshake, Login, Mechanism, Reply, Termination, request,
 };
 use warren_model::Refusal;
 use warren_model::message::{GET_RECORDS_CAPABILITY, Message};
@@ -42,6 +42,8 @@ pub(crate) struct LocalClient {
     deadline: Instant,
     state: SessionState,
     gets_records: bool,
+    /// The `basic.qos-ok` replies that a call of [`Self::get`] has yet to read.
+    unread_qos_replies: u8,
 }
 
 /// The state in which the last operation left the session.
@@ -158,6 +160,7 @@ impl LocalClient {
             deadline: Instant::now() + SESSION_TIMEOUT,
             state: SessionState::Idle,
             gets_records,
+            unread_qos_replies: 0,
         };
         while let Some((bytes, reply)) = handshake.step() {
             client.write(&bytes).await?;
@@ -191,20 +194,46 @@ impl LocalClient {
         self.call(declare).await
     }
 
-    /// Fetches one message, which must be settled later. Returns `None` if the queue is empty.
-    pub(crate) async fn get(&mut self, queue: &str) -> Result<Option<FetchedMessage>, Error> {
+    /// Fetches the next messages, which must be settled later, in one round trip to the queue's leader.
+    /// Returns none only if the queue is empty. After [`Self::open_lossless`] there may be up to `count`
+    /// small ones, and otherwise there is at most one.
+    pub(crate) async fn get(
+        &mut self,
+        queue: &str,
+        count: u16,
+    ) -> Result<Vec<FetchedMessage>, Error> {
         let get = BasicGet {
             queue: to_short_str("queue name", queue)?,
             no_ack: false,
         };
-        self.write(&request::frame(get)).await?;
-        let event = self.next_event("basic.get-ok").await?;
-        if event.name() == "basic.get-empty" {
-            return Ok(None);
+        let qos = request::frame(BasicQos {
+            prefetch_size: 0,
+            prefetch_count: count,
+            global: false,
+        });
+        // The reply to the second basic.qos marks the end of the messages.
+        self.write(&[&qos[..], &request::frame(get), &qos].concat())
+            .await?;
+        self.unread_qos_replies = 2;
+        self.read_messages().await
+    }
+
+    async fn read_messages(&mut self) -> Result<Vec<FetchedMessage>, Error> {
+        let mut messages = Vec::new();
+        while self.unread_qos_replies > 0 {
+            let event = self.next_event("basic.get-ok").await?;
+            if let Event::GetOk(got) = event {
+                messages.push(self.to_fetched(got)?);
+            } else if event.name() == "basic.qos-ok" {
+                self.unread_qos_replies -= 1;
+            } else if event.name() != "basic.get-empty" {
+                return Err(unexpected_reply("basic.get-ok"));
+            }
         }
-        let Event::GetOk(got) = event else {
-            return Err(unexpected_reply("basic.get-ok"));
-        };
+        Ok(messages)
+    }
+
+    fn to_fetched(&self, got: Delivery) -> Result<FetchedMessage, Error> {
         let message = got.message;
         let (body, native) = if self.gets_records {
             let record =
@@ -214,7 +243,7 @@ impl LocalClient {
             (message.body.into(), Vec::new())
         };
         // Copied, because each message would otherwise keep a whole read buffer.
-        Ok(Some(FetchedMessage {
+        Ok(FetchedMessage {
             redelivered: got.redelivered,
             exchange: message.exchange.to_vec(),
             routing_key: message.key.to_vec(),
@@ -222,7 +251,7 @@ impl LocalClient {
             properties: Bytes::copy_from_slice(&message.properties),
             body,
             native,
-        }))
+        })
     }
 
     /// Settles all fetched messages and waits until the queue leader has applied the settlement, so
@@ -290,9 +319,10 @@ impl LocalClient {
     pub(crate) async fn requeue_and_close(mut self, queue: &str) {
         self.renew_deadline();
         let is_usable = match self.state {
+            SessionState::Closed => false,
+            _ if self.unread_qos_replies > 0 => self.read_messages().await.is_ok(),
             SessionState::Idle => true,
             SessionState::AwaitingReply => self.next_event("a reply").await.is_ok(),
-            SessionState::Closed => false,
         };
         if is_usable && self.settle_all(queue, SettleMode::Requeue).await.is_ok() {
             self.close().await;

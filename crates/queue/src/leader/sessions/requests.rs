@@ -27,7 +27,7 @@ use crate::replica::index::{QueueIndex, USED_BY_CONSUMERS, USED_BY_GETS};
 use crate::types::discard::DiscardReason;
 use std::ops::RangeInclusive;
 use std::time::Duration;
-use warren_model::{ConsumerId, QueueId, SessionId, Subscription, mutant};
+use warren_model::{ConsumerId, Credit, QueueId, SessionId, Subscription, mutant};
 
 /// How long a request may wait for its queue; slightly less than the session's own timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
@@ -122,7 +122,9 @@ impl QueueLeader {
                 subscription: Some(_),
                 ..
             } => USED_BY_CONSUMERS,
-            QueueRequestKind::Get { .. } | QueueRequestKind::Reattach { .. } => USED_BY_GETS,
+            QueueRequestKind::Get { .. }
+            | QueueRequestKind::GetMany { .. }
+            | QueueRequestKind::Reattach { .. } => USED_BY_GETS,
             QueueRequestKind::Count
             | QueueRequestKind::EarlyCount { .. }
             | QueueRequestKind::Cancel { .. }
@@ -224,10 +226,8 @@ impl QueueLeader {
 /// shows that another leader served the previous one. Serving that again would take a message that
 /// is then requeued and overtaken.
 fn supersedes(request: &QueueRequest, earlier: &QueueRequest) -> bool {
-    let is_next_get = matches!(
-        (&request.kind, &earlier.kind),
-        (QueueRequestKind::Get { consumer: now, .. }, QueueRequestKind::Get { consumer: before, .. }) if now == before
-    );
+    let getter = request.kind.getter();
+    let is_next_get = getter.is_some() && getter == earlier.kind.getter();
     request.id == earlier.id || is_next_get && request.id > earlier.id
 }
 
@@ -236,19 +236,10 @@ impl ServedQueue {
     /// change. The first response is in flight, and a second message would be requeued and
     /// overtaken by the next get.
     fn is_duplicate_get(&self, request: &QueueRequest) -> bool {
-        let (
-            session,
-            QueueRequestKind::Get {
-                consumer: number, ..
-            },
-        ) = (request.session, &request.kind)
-        else {
+        let (session, Some(number)) = (request.session, request.kind.getter()) else {
             return false;
         };
-        let last = self.last_gets.get(&ConsumerId {
-            session,
-            number: *number,
-        });
+        let last = self.last_gets.get(&ConsumerId { session, number });
         last.is_some_and(|last| *last >= request.id)
     }
 
@@ -259,7 +250,7 @@ impl ServedQueue {
         context: &mut QueueContext<'_>,
     ) -> bool {
         let QueueRequest { session, kind, .. } = request;
-        let is_get = matches!(kind, QueueRequestKind::Get { .. });
+        let is_get = kind.getter().is_some();
         if !kind.depends_on_consumers(self.definition.auto_delete) {
             return true;
         }
@@ -275,7 +266,7 @@ impl ServedQueue {
             ServiceMode::NotInUse if is_get => return false,
             ServiceMode::NotInUse | ServiceMode::Full => {}
         }
-        if let Some(number) = kind.consumer().filter(|_| is_get) {
+        if let Some(number) = kind.getter() {
             let session = *session;
             self.queue
                 .reset_if_disconnected(ConsumerId { session, number }, context);
@@ -348,23 +339,10 @@ impl ServedQueue {
             | QueueRequestKind::Link(_)
             | QueueRequestKind::Stream(_) => Disposition::Now(QueueResponse::Done),
             QueueRequestKind::Get { consumer, no_ack } => {
-                let reserved = self.initial_credit.remove(&id(consumer));
-                if let Some(bytes) = self.queue.reservation_for_get(context)
-                    && reserved.is_none_or(|reserved| reserved.bytes < bytes)
-                {
-                    return Disposition::Now(QueueResponse::NeedsReservation(bytes));
-                }
-                self.last_gets.insert(id(consumer), request.id);
-                let options = self.consumer_options.remove(&id(consumer));
-                let response = self.get(id(consumer), *no_ack, context);
-                if options.is_some_and(|options| options.no_ack)
-                    && matches!(response, QueueResponse::GetOk { .. })
-                {
-                    // The session settles the message for its client.
-                    self.queue.flow.get -= u64::from(!*no_ack);
-                    self.queue.flow.get_no_ack += u64::from(!*no_ack);
-                }
-                Disposition::Now(response)
+                Disposition::Now(self.serve_get(request.id, id(consumer), (1, *no_ack), context))
+            }
+            QueueRequestKind::GetMany { consumer, count } => {
+                Disposition::Now(self.serve_get(request.id, id(consumer), (*count, false), context))
             }
             QueueRequestKind::Purge => {
                 Disposition::WhenApplied(QueueResponse::MessageCount(self.queue.purge()))
@@ -462,10 +440,36 @@ impl ServedQueue {
         }
     }
 
+    fn serve_get(
+        &mut self,
+        request: u64,
+        getter: ConsumerId,
+        (count, no_ack): (u32, bool),
+        context: &mut QueueContext<'_>,
+    ) -> QueueResponse {
+        let reserved = self.initial_credit.remove(&getter);
+        if let Some(bytes) = self.queue.reservation_for_get(context)
+            && reserved.is_none_or(|reserved| reserved.bytes < bytes)
+        {
+            return QueueResponse::NeedsReservation(bytes);
+        }
+        self.last_gets.insert(getter, request);
+        let options = self.consumer_options.remove(&getter);
+        let response = self.get(getter, (count, no_ack), context);
+        if options.is_some_and(|options| options.no_ack)
+            && matches!(response, QueueResponse::GetOk { .. })
+        {
+            // The session settles the message for its client.
+            self.queue.flow.get -= u64::from(!no_ack);
+            self.queue.flow.get_no_ack += u64::from(!no_ack);
+        }
+        response
+    }
+
     fn get(
         &mut self,
         id: ConsumerId,
-        no_ack: bool,
+        (count, no_ack): (u32, bool),
         context: &mut QueueContext<'_>,
     ) -> QueueResponse {
         if self.queue.settings().quorum && self.queue.settings().single_active_consumer {
@@ -476,7 +480,20 @@ impl ServedQueue {
             );
             return QueueResponse::Refused { code: 405, text };
         }
-        match context.capture_delivery(|context| self.queue.get(id, no_ack, context)) {
+        let take = |context: &mut QueueContext<'_>| {
+            let is_found = self.queue.get(id, no_ack, context);
+            // The session has reserved no memory for further messages.
+            let mut room = i64::from(Credit::overdraft(context.unreserved_bytes_max()));
+            for _ in (1..count).take_while(|_| is_found) {
+                room -= Credit::cost(context.last_captured_len());
+                if !(self.queue.next_get_fits(room, context) && self.queue.get(id, no_ack, context))
+                {
+                    break;
+                }
+            }
+            is_found
+        };
+        match context.capture_delivery(take) {
             Some(deliveries) => QueueResponse::GetOk {
                 remaining: self.queue.counts().ready,
                 deliveries,

@@ -33,6 +33,8 @@ const OTHER_COLUMNS: [&str; 9] = [
 ];
 /// Maximum messages per request.
 const BATCH_MAX: u64 = 100;
+/// The same for a file, which is synced once per request.
+const FILE_BATCH_MAX: u64 = 1000;
 
 /// Arguments of `message consume`.
 #[derive(Debug, clap::Args)]
@@ -53,14 +55,18 @@ pub struct Consume {
 /// Consumes until a limit is reached, a signal arrives or the output ends.
 pub fn run(context: &Context, options: &Consume) -> Result<(), Failure> {
     let mut printer = LinePrinter::checked(context, &COLUMNS, &OTHER_COLUMNS)?;
-    let writer = Writer::start(move |message| printer.print(&message));
+    let mut writer = Writer::start(move |message| printer.print(&message));
     let stop = Stop::on_signal()?;
-    let mut session = Session::new(&context.client, &options.queue, BATCH_MAX);
+    let batch_max = match writer {
+        Writer::File(_) => FILE_BATCH_MAX,
+        Writer::Thread { .. } => BATCH_MAX,
+    };
+    let mut session = Session::new(&context.client, &options.queue, batch_max);
     session.fetch(0)?;
     context.print_status("waiting for messages; press Ctrl-C to stop");
     let consumed = consume(
         &mut session,
-        &writer,
+        &mut writer,
         options,
         &stop.or_after(options.duration),
     );
@@ -73,7 +79,7 @@ pub fn run(context: &Context, options: &Consume) -> Result<(), Failure> {
 
 fn consume(
     session: &mut Session,
-    writer: &Writer<Value>,
+    writer: &mut Writer<Value>,
     options: &Consume,
     stop: &Stop,
 ) -> Result<(), Failure> {
@@ -82,7 +88,7 @@ fn consume(
         // Batches start small, so that few messages are requeued for a reader such as `head`.
         let count = session
             .printed
-            .clamp(1, BATCH_MAX)
+            .clamp(1, session.prefetch)
             .min(limit - session.printed);
         let messages = match session.fetch(count) {
             Ok(messages) => messages,

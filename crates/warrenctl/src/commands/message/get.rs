@@ -80,7 +80,7 @@ fn take(context: &Context, options: &Get, session: &mut Session) -> Result<(), F
     }
     let (format, chosen, headings) = (context.format, context.columns.clone(), context.headings);
     // No cell is shortened, because the command cannot be repeated with wider output.
-    let writer = Writer::start(move |rows: Vec<Value>| {
+    let mut writer = Writer::start(move |rows: Vec<Value>| {
         let chosen = Vec::from_iter(chosen.iter().map(String::as_str));
         let columns = if chosen.is_empty() {
             &COLUMNS[..]

@@ -1,8 +1,8 @@
 //! Removes messages from a queue only after their output has [reached its destination](handoff).
 //!
 //! However a command ends, the node requeues the others. A message can therefore be printed twice, but
-//! not lost. A second thread writes the output, so that a slow reader neither lets the session expire
-//! nor delays an interrupt.
+//! not lost. Unless the output is a file, a second thread writes it, so that a slow reader neither lets the
+//! session expire nor delays an interrupt. A file system that hangs does both.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -22,39 +22,51 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 /// nine nodes at random misses the session's node this often in less than one of a billion cases.
 const ATTEMPTS_MAX: usize = 200;
 
-/// The thread that writes the output.
-pub(super) struct Writer<T> {
-    messages: mpsc::Sender<T>,
-    results: mpsc::Receiver<Result<bool, Failure>>,
+/// Writes the output.
+pub(super) enum Writer<T> {
+    /// A file has no reader to wait for.
+    File(Box<dyn FnMut(T) -> Result<(), Failure>>),
+    Thread {
+        messages: mpsc::Sender<T>,
+        results: mpsc::Receiver<Result<bool, Failure>>,
+    },
 }
 
 impl<T: Send + 'static> Writer<T> {
     pub(super) fn start(mut print: impl FnMut(T) -> Result<(), Failure> + Send + 'static) -> Self {
+        if handoff::is_file() {
+            return Self::File(Box::new(print));
+        }
         let ((messages, input), (report, results)) = (mpsc::channel(), mpsc::channel());
         std::thread::spawn(move || {
             input.into_iter().try_for_each(|message| {
                 report.send(print(message).and_then(|()| handoff::await_reader()))
             })
         });
-        Self { messages, results }
+        Self::Thread { messages, results }
     }
 
     /// Prints, and renews the session meanwhile. Returns whether the output has arrived.
     pub(super) fn print(
-        &self,
+        &mut self,
         message: T,
         session: &mut Session,
         stop: &Stop,
     ) -> Result<bool, Failure> {
-        let ended = || Failure::Output("the writing thread has ended".to_owned());
-        self.messages.send(message).map_err(|_| ended())?;
-        loop {
-            if session.requested_at.elapsed() >= RENEW_INTERVAL {
-                session.fetch(0)?;
+        let (messages, results) = match self {
+            Self::File(print) => {
+                session.renew_if_due()?;
+                return print(message).map(|()| true);
             }
+            Self::Thread { messages, results } => (messages, results),
+        };
+        let ended = || Failure::Output("the writing thread has ended".to_owned());
+        messages.send(message).map_err(|_| ended())?;
+        loop {
+            session.renew_if_due()?;
             // Checked before the wait, so that the thread has time to report a line just read.
             let is_last_wait = stop.is_due();
-            match self.results.recv_timeout(POLL_INTERVAL) {
+            match results.recv_timeout(POLL_INTERVAL) {
                 Ok(result) => return result,
                 Err(RecvTimeoutError::Timeout) if is_last_wait => return Ok(false),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -72,7 +84,7 @@ pub(super) struct Session {
     /// `None` before the first request and after a failed one.
     receipt: Option<String>,
     /// Maximum unacknowledged messages.
-    prefetch: u64,
+    pub(super) prefetch: u64,
     pub(super) printed: u64,
     pub(super) acknowledged: u64,
     requested_at: Instant,
@@ -106,6 +118,13 @@ impl Session {
 
     pub(super) fn fetch(&mut self, count: u64) -> Result<Vec<Value>, Failure> {
         self.request(json!({"count": count, "prefetch": self.prefetch}))
+    }
+
+    fn renew_if_due(&mut self) -> Result<(), Failure> {
+        if self.requested_at.elapsed() >= RENEW_INTERVAL {
+            self.fetch(0)?;
+        }
+        Ok(())
     }
 
     pub(super) fn close(&mut self) -> Result<(), Failure> {

@@ -1,5 +1,6 @@
 //! Tests of deliveries and settlements.
 
+mod gets;
 pub(super) mod groups;
 mod groups_model;
 pub(super) mod links;
