@@ -11,7 +11,7 @@ from targets import eventually
 
 _numbers = itertools.count(1)
 
-#: Arguments that spread non-durable queues over all nodes, instead of keeping them on the declaring node.
+#: Arguments that spread queues over all nodes, instead of keeping them on the declaring node.
 BALANCED = {"x-queue-leader-locator": "balanced"}
 
 
@@ -45,9 +45,16 @@ def settled_leader(nodes: Any, queue: str, asked: int = 1, calm_s: float = 1.0) 
     return state["leader"]
 
 
+def declare_by_name(api: Any, queue: str, arguments: dict[str, Any] | None = None, vhost: str = "/") -> None:
+    """Declares a durable queue in the shard that its name hashes to. A client's own declare would prefer a shard of its node."""
+    api.put("queues", vhost, queue, body={"durable": True, "arguments": arguments or {}})
+
+
 def queue_led_by(nodes: Any, node: int, ask: int | None = None, **options: Any) -> str:
-    """Declares queues until one is led by this node; its name."""
+    """Declares queues until one is led by this node; its name. If another node is asked, they have the locator `balanced`."""
     ask = node if ask is None else ask
+    if ask != node:
+        options["arguments"] = options.get("arguments", {}) | BALANCED
     ch = nodes.channel(ask)
     for _ in range(200):
         queue = f"led{next(_numbers)}"

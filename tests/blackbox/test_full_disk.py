@@ -16,6 +16,7 @@ import pytest
 from amqp import Closed, Connection, Deadline
 from load import Consumer, Producer, accounts, drained
 from own import OwnCluster
+from replicated import declare_by_name
 from targets import eventually, from_environment
 
 QUEUES = 6
@@ -111,7 +112,7 @@ def through(cluster, body):
 def test_a_node_with_a_full_disk_comes_back_by_itself(cluster):
     with Connection(cluster.amqp(1), timeout=30) as connection:
         for number in range(QUEUES):
-            connection.channel().queue_declare(f"load{number}", arguments={"x-queue-type": ("classic", "quorum")[number % 2]})
+            declare_by_name(cluster.api(1), f"load{number}", {"x-queue-type": ("classic", "quorum")[number % 2]})
         connection.channel().queue_declare("aside", durable=True)
     at = lambda number: cluster.amqp(number % 2 + 1)  # noqa: E731
     producers = [Producer(at(n), f"load{n}", prefix=f"p{n}-", window=20, size=30_000) for n in range(QUEUES)]

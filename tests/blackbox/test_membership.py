@@ -9,6 +9,7 @@ import pytest
 from amqp import Connection
 from load import Consumer, Producer, accounts, drained
 from own import own_cluster
+from replicated import declare_by_name
 from targets import ApiError, eventually
 
 QUEUES = 6
@@ -33,8 +34,8 @@ class Load:
             ch.confirm_select()
             for number in range(QUEUES):
                 kind = {"x-queue-type": ("classic", "quorum")[number % 2]}
-                ch.queue_declare(f"load{number}", arguments=kind)
-                ch.queue_declare(f"kept{number}", arguments=kind)
+                declare_by_name(cluster.api(nodes[0]), f"load{number}", kind)
+                declare_by_name(cluster.api(nodes[0]), f"kept{number}", kind)
                 for n in range(kept):
                     ch.publish("", f"kept{number}", b"%d" % n + b"." * 1000, mandatory=True, properties={"delivery_mode": 2})
             assert set(ch.confirms(range(1, QUEUES * kept + 1), timeout=60).values()) == {"ack"}
@@ -162,7 +163,7 @@ def test_a_node_is_replaced_and_the_others_die_in_turn(cluster):
         ch = connection.channel()
         ch.confirm_select()
         for number in range(20):
-            ch.queue_declare(f"q{number}", arguments={"x-queue-type": ("classic", "quorum")[number % 2]})
+            declare_by_name(cluster.api(1), f"q{number}", {"x-queue-type": ("classic", "quorum")[number % 2]})
             for n in range(100):
                 ch.publish("", f"q{number}", b"%d" % n, mandatory=True)
         assert set(ch.confirms(range(1, 2001), timeout=60).values()) == {"ack"}
@@ -220,7 +221,7 @@ def test_who_is_not_needed_may_be_lost_right_after_another_was_revived(cluster):
         ch = connection.channel()
         ch.confirm_select()
         for number in range(40):
-            ch.queue_declare(f"q{number}", arguments={"x-queue-type": "quorum"})
+            declare_by_name(cluster.api(1), f"q{number}", {"x-queue-type": "quorum"})
             assert ch.routed("", f"q{number}", b"m")
     for revived, lost in ((2, 3), (1, 2), (3, 1)):
         name = cluster.nodes[revived - 1].name

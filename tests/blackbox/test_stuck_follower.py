@@ -14,6 +14,7 @@ import pytest
 from amqp import Closed, Connection, Deadline
 from load import Consumer, Producer, accounts, drained
 from own import own_cluster
+from replicated import declare_by_name
 from targets import eventually
 
 NOTICE_S = 10.0  # within it, everything that has a majority goes on
@@ -120,7 +121,7 @@ def test_a33_a_node_is_gone(cluster, how, as_written):
     setup = Connection(cluster.amqp(1)).channel()
     # All queues stay short, by a limit or by a consumer that can outrun the producers: their length would be taken for a backlog for N3.
     for number in range(24):  # some in every shard, most likely
-        setup.queue_declare(f"shard{number}", arguments={"x-max-length": 10})
+        declare_by_name(cluster.api(1), f"shard{number}", {"x-max-length": 10})
         setup.queue_bind(f"shard{number}", "amq.fanout")
     setup.queue_declare("load", arguments={"x-queue-type": "quorum"})
     at_third = Connection(cluster.amqp(3), timeout=5).channel()

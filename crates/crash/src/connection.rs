@@ -97,6 +97,8 @@ impl AmqpConnection {
     ) -> Result<u32, ConnectionError> {
         let mut arguments = TableBuilder::new();
         arguments.put("x-queue-type", &kind.into());
+        // One node declares all queues, and a fault of any node should hit some of their leaders.
+        arguments.put("x-queue-leader-locator", &"balanced".into());
         let response = self.call(QueueDeclare {
             passive,
             arguments: arguments.as_table(),

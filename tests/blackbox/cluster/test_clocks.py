@@ -14,6 +14,7 @@ import pytest
 from amqp import Connection
 from launcher import Cluster
 from programs import warrenctl
+from replicated import declare_by_name
 from targets import eventually
 
 HOUR_S = 3600
@@ -86,7 +87,7 @@ class ClockCluster(Cluster):
             channel = connection.channel()
             channel.confirm_select()
             for queue in QUEUES:
-                channel.queue_declare(queue, arguments=TTL)
+                declare_by_name(self.api(node), queue, TTL)
                 assert channel.routed("", queue, b"m")
 
     def lengths(self) -> set[int]:

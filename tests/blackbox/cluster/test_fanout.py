@@ -7,6 +7,7 @@ import re
 
 from amqp import Connection
 from launcher import TIMEOUT_S, Cluster
+from replicated import declare_by_name
 from targets import eventually
 
 QUEUES = [f"q{number}" for number in range(10)]
@@ -29,7 +30,7 @@ def test_fanout_reaches_each_node_once_and_survives_the_publishers_node(tmp_path
         expected = {queue: [] for queue in QUEUES}
         for key, queues in ROUTES.items():
             for queue in queues:
-                channel.queue_declare(queue)
+                declare_by_name(cluster.api(1), queue)
                 channel.queue_bind(queue, "amq.direct", key)
 
         def round_needs_few_copies():

@@ -13,7 +13,7 @@ from launcher import TIMEOUT_S, Cluster, Node, lines_with, logged
 from own import Authority
 from ports import free_ports
 from programs import warrenctl
-from replicated import bodies, fill
+from replicated import bodies, declare_by_name, fill
 from targets import HOST, ApiError, eventually
 
 QUEUES = [f"q{number}" for number in range(6)]
@@ -26,7 +26,7 @@ def publish(cluster: Cluster, number: int, first: int, last: int) -> None:
         channel = connection.channel()
         channel.confirm_select()
         for queue in QUEUES:
-            channel.queue_declare(queue)
+            declare_by_name(cluster.api(number), queue)
             fill(channel, queue, first, last)
 
 

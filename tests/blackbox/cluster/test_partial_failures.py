@@ -16,6 +16,7 @@ import pytest
 from incidents import TIMEOUT, await_finding, connect, disk_alarm, findings
 from launcher import Cluster
 from programs import warrenctl
+from replicated import declare_by_name
 from targets import ApiError, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timed("faults must be worked around within seconds"), pytest.mark.timeout(300)]
@@ -88,10 +89,8 @@ def stalled_threads(cluster: Cluster, node: int, prefix: str = "warren-shard") -
 def prepare(cluster: Cluster) -> None:
     eventually(cluster.nodes[0].has_shards, TIMEOUT, "the shards are placed")
     await_preferred_leaders(cluster)
-    with connect(cluster, "setup") as connection:
-        channel = connection.channel()
-        for queue in QUEUES:
-            channel.queue_declare(queue, arguments={"x-queue-type": "quorum"})
+    for queue in QUEUES:
+        declare_by_name(cluster.api(1), queue, {"x-queue-type": "quorum"})
 
 
 def leaders(cluster: Cluster, node: int) -> list[str | None]:

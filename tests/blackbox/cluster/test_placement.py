@@ -10,6 +10,7 @@ import pytest
 from amqp import Connection
 from launcher import TIMEOUT_S, Cluster, logged
 from programs import warrenctl
+from replicated import declare_by_name
 from targets import eventually
 
 
@@ -37,7 +38,7 @@ def test_joining_node_gets_even_share_of_old_and_new_shards(tmp_path):
 
             def declare_and_publish(prefix):
                 for number in range(20):
-                    channel.queue_declare(f"{prefix}{number}")
+                    declare_by_name(cluster.api(1), f"{prefix}{number}")
                     assert channel.routed("", f"{prefix}{number}", b"m")
 
             declare_and_publish("old")
@@ -140,7 +141,7 @@ def test_retiring_a_lost_shard_restores_health_and_keeps_other_queues(tmp_path, 
             channel = connection.channel()
             channel.confirm_select()
             for queue in queues:
-                channel.queue_declare(queue)
+                declare_by_name(cluster.api(1), queue)
                 assert channel.routed("", queue, b"old")
             lost = [queue for queue in queues if cluster.api(1).get("queues", "/", queue)["members"] == ["node3"]]
             assert 0 < len(lost) < len(queues)

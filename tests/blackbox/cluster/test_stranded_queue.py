@@ -9,7 +9,7 @@ import pytest
 from amqp import Connection
 from helpers import missing
 from launcher import Cluster
-from replicated import bodies, fill
+from replicated import bodies, declare_by_name, fill
 
 pytestmark = pytest.mark.slow
 
@@ -41,7 +41,7 @@ def test_a30_most_replicas_of_a_queue_are_down(tmp_path):
         cluster.settle()
         setup = Connection(cluster.amqp(1)).channel()
         setup.confirm_select()
-        setup.queue_declare("kept")
+        declare_by_name(cluster.api(1), "kept")
         down = homes(cluster, "kept")[:2]
         deleted = declare_on(cluster, setup, down, "deleted")
         quorum = declare_on(cluster, setup, down, "quorum", {"x-queue-type": "quorum"})

@@ -10,7 +10,7 @@ import pytest
 from amqp import Connection
 from launcher import Cluster
 from programs import warrenctl
-from replicated import bodies, fill
+from replicated import bodies, declare_by_name, fill
 from targets import ApiError, eventually
 
 QUEUES = [f"q{number}" for number in range(12)]
@@ -44,7 +44,7 @@ def publish(cluster, number, first, last):
         channel = connection.channel()
         channel.confirm_select()
         for queue in QUEUES:
-            channel.queue_declare(queue)
+            declare_by_name(cluster.api(number), queue)
             fill(channel, queue, first, last)
 
 

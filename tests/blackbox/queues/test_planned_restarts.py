@@ -12,6 +12,7 @@ import pika
 import pytest
 
 from launcher import Cluster, Node
+from replicated import declare_by_name
 from targets import eventually
 
 pytestmark = [pytest.mark.suite("scenarios"), pytest.mark.timeout(300)]
@@ -26,9 +27,9 @@ def fill(node: Node) -> None:
     """Publishes messages that expire into the queue `dead` at a steady rate, for 30 s."""
     with node.connect() as connection:
         channel = connection.channel()
-        channel.queue_declare("dead", durable=True)
+        declare_by_name(node.api(), "dead")
         for source in SOURCES:
-            channel.queue_declare(source, durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+            declare_by_name(node.api(), source, {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
         channel.tx_select()
         for number in range(MESSAGES):
             channel.basic_publish("", SOURCES[number % len(SOURCES)], b"%d" % number, pika.BasicProperties(expiration=str(number * 10)))

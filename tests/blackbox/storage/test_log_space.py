@@ -10,6 +10,7 @@ import pytest
 
 from amqp import Channel, Connection
 from launcher import Cluster
+from replicated import declare_by_name
 from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, has_disk_alarm, leave_free, publish_confirmed
 from targets import eventually
 
@@ -29,7 +30,7 @@ def fanout(cluster: Cluster) -> Iterator[Channel]:
         channel = connection.channel()
         channel.confirm_select()
         for queue in QUEUES:
-            channel.queue_declare(queue, durable=True)
+            declare_by_name(cluster.api(1), queue)
             channel.queue_bind(queue, "amq.fanout")
         yield channel
 

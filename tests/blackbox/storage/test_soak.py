@@ -15,6 +15,7 @@ import pytest
 
 from amqp import Channel, Connection
 from launcher import Cluster
+from replicated import declare_by_name
 from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, idle_bytes_max, publish_confirmed, used_bytes
 from targets import eventually
 
@@ -73,7 +74,7 @@ def test_backlog_survives_restart_and_returns_its_space(tmp_path: Path) -> None:
         channel = connection.channel()
         channel.confirm_select()
         for queue in DIRECT + FANOUT:
-            channel.queue_declare(queue, arguments={"x-queue-type": "quorum"})
+            declare_by_name(cluster.api(1), queue, {"x-queue-type": "quorum"})
         for queue in FANOUT:
             channel.queue_bind(queue, "amq.fanout")
         for node in cluster.all():
@@ -155,7 +156,7 @@ def test_backlog_and_streams_survive_restart_and_flipped_bits_on_crowded_disks(t
         channel = connection.channel()
         channel.confirm_select()
         for queue in DIRECT + FANOUT + STREAMS:
-            channel.queue_declare(queue, arguments={"x-queue-type": "stream" if queue in STREAMS else "quorum"})
+            declare_by_name(cluster.api(1), queue, {"x-queue-type": "stream" if queue in STREAMS else "quorum"})
         for queue in FANOUT:
             channel.queue_bind(queue, "amq.fanout")
         for node in cluster.all():

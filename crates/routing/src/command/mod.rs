@@ -3,6 +3,7 @@
 pub(crate) mod aliases;
 pub(crate) mod apply;
 pub(crate) mod check;
+mod client_shard;
 pub(crate) mod consumer_groups;
 pub(crate) mod declare;
 pub(crate) mod delete;

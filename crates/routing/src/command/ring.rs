@@ -109,9 +109,9 @@ impl Table {
         Ok(())
     }
 
-    /// Returns the location of a new queue. That is the proposer's choice, unless the queue belongs
-    /// in a reduced pool that the proposer did not know. The first such queue creates the pool,
-    /// with a shard for each node that is up.
+    /// Returns the location of a new queue. That is the proposer's choice, unless a shard of the client's
+    /// node takes the queue, or it belongs in a reduced pool that the proposer did not know. The first such
+    /// queue creates the pool, with a shard for each node that is up.
     pub(crate) fn locate_in_pool(
         &mut self,
         declare: &DeclareQueue,
@@ -122,7 +122,8 @@ impl Table {
         };
         let pool = self.pool_for(declare);
         if pool == self.pool_of(proposed) {
-            return declare.location;
+            let preferred = (pool == Pool::General).then(|| self.client_shard(declare, proposed));
+            return QueueLocation::Shard(preferred.flatten().unwrap_or(proposed));
         }
         let nodes = self.nodes().filter(|n| n.up && !self.is_draining(n.id));
         let nodes = u16::try_from(nodes.count().max(1)).unwrap_or(SHARDS_MAX);

@@ -1,6 +1,7 @@
 //! Chooses the location of a new queue that is not pinned to its connection's node.
 //!
-//! A durable or lazy queue goes to the shard of its pool that its name hashes to. Any other queue
+//! A durable or lazy queue is proposed for the shard of its pool that its name hashes to. When the routing
+//! table applies a client's declare, it may prefer a shard of that client's node. Any other queue
 //! goes to the memory of the declaring node, so that it fails only together with its client's
 //! connection: most clients redeclare their queues after a reconnect, but not after a consumer is
 //! cancelled. A [`Locator`] overrides both defaults. A queue keeps its location, even when its
