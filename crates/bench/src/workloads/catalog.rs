@@ -23,6 +23,7 @@ const LATENCY: &[Figure] = &[LatencyMedian, LatencyP99, Cpu];
 
 /// The workloads of the manual's comparison with RabbitMQ. The idle broker is measured first,
 /// before other workloads leave it anything to clean up, and overload is measured last.
+/// `docs/internals/benchmarking.md` says where each one's queues are led.
 #[rustfmt::skip]
 pub const MANUAL: &[Workload] = &[
     workload("idle", "No clients", All, &[Cpu], "idle"),
@@ -55,6 +56,9 @@ pub const MANUAL: &[Workload] = &[
     workload("classic-get-ack", "Classic queue, get and ack", First, &[Deliveries], "sequential get-ack --queue-type classic"),
     workload("classic-get-no-ack", "Classic queue, get without acks", First, &[Deliveries], "sequential get-no-ack --queue-type classic"),
     workload("classic-rpc", "Classic queue, RPC", First, &[RoundTrips], "sequential rpc --queue-type classic"),
+    workload("classic-prefetch-1-remote", "Classic queue, clients on another node, prefetch 1", Several, &[Deliveries], "sequential prefetch-1 --queue-type classic --leader-locator client-local --remote"),
+    workload("classic-get-ack-remote", "Classic queue, clients on another node, get and ack", Several, &[Deliveries], "sequential get-ack --queue-type classic --leader-locator client-local --remote"),
+    workload("classic-rpc-remote", "Classic queue, clients on another node, RPC", Several, &[RoundTrips], "sequential rpc --queue-type classic --leader-locator client-local --remote"),
     workload("classic-1k", "Classic queue, default placement, 1 KiB", First, &[Confirms], "load --queue-type classic --confirm 1000 --prefetch 1000 --multi-ack --size 1024"),
     workload("classic-64k", "Classic queue, default placement, 64 KiB", First, &[Confirms], "load --queue-type classic --confirm 20 --prefetch 20 --multi-ack --size 65536"),
     workload("classic-1m", "Classic queue, default placement, 1 MiB", First, &[Confirms], "load --queue-type classic --confirm 4 --prefetch 4 --multi-ack --size 1048576"),
@@ -68,6 +72,7 @@ pub const MANUAL: &[Workload] = &[
     workload("quorum-rpc", "Quorum queue, RPC", First, &[RoundTrips], "sequential rpc --queue-type quorum"),
     workload("quorum-64k", "Quorum queue, default placement, 64 KiB", First, &[Confirms], "load --queue-type quorum --confirm 20 --prefetch 20 --multi-ack --size 65536"),
     workload("quorum-1m", "Quorum queue, default placement, 1 MiB", First, &[Confirms], "load --queue-type quorum --confirm 4 --prefetch 4 --multi-ack --size 1048576"),
+    workload("quorum-1m-remote", "Quorum queue, clients on other nodes, 1 MiB", Several, &[Confirms], "load --queue-type quorum --leader-locator client-local --confirm 4 --prefetch 4 --multi-ack --size 1048576"),
     workload("http-queue", "One queue over HTTP, beside 1,000 consumers", All, &[Requests], "http queue"),
     workload("http-overview", "The overview over HTTP, beside 1,000 consumers", All, &[Requests], "http overview"),
     workload("overload", "Overload of quorum queues, 1 KiB", All, overload::FIGURES, "overload"),

@@ -23,7 +23,7 @@ const QUEUES_MIN: u32 = 6;
 /// Arguments of `warren-bench sequential`.
 #[derive(Debug, Clone, Args)]
 pub struct SequentialOptions {
-    /// The brokers; only the first is used.
+    /// The brokers; clients use the first.
     #[command(flatten)]
     pub urls: Urls,
     /// Operation to repeat.
@@ -35,6 +35,9 @@ pub struct SequentialOptions {
     /// Value of x-queue-leader-locator, such as client-local or balanced.
     #[arg(long, value_name = "LOCATOR")]
     pub leader_locator: Option<String>,
+    /// Declare each queue through the last broker, so that `client-local` places it there.
+    #[arg(long)]
+    pub remote: bool,
     /// Minimum duration of the run.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
@@ -69,7 +72,8 @@ pub fn run(options: &SequentialOptions) -> Result<f64> {
     let (mut queues, mut elapsed) = (0, Duration::ZERO);
     while queues < QUEUES_MIN || Instant::now() < deadline {
         let queue = format!("bench.{unique}.{queues}");
-        let measured = measure(options.pattern, &brokers[0], &queue, &arguments);
+        let declarer = &brokers[if options.remote { brokers.len() - 1 } else { 0 }];
+        let measured = measure(options.pattern, (declarer, &brokers[0]), &queue, &arguments);
         let deleted = topology::delete(brokers, slice::from_ref(&queue), "");
         elapsed += measured?;
         deleted?;
@@ -78,14 +82,21 @@ pub fn run(options: &SequentialOptions) -> Result<f64> {
     Ok(f64::from(queues) * f64::from(OPERATIONS) / elapsed.as_secs_f64())
 }
 
-/// Declares a queue, and returns the time that the operations on it take.
-fn measure(pattern: Pattern, broker: &Target, queue: &str, arguments: &[u8]) -> Result<Duration> {
-    let mut client = connection::open(broker, "warren-bench sequential")?;
+/// Declares a queue through `declarer`, and returns the time that the operations on it take.
+fn measure(
+    pattern: Pattern,
+    (declarer, broker): (&Target, &Target),
+    queue: &str,
+    arguments: &[u8],
+) -> Result<Duration> {
     let declare = QueueDeclare {
         arguments: Table::parse(arguments)?,
         ..request::declare_queue(queue, true)
     };
-    client.call(declare)?;
+    let mut control = connection::open(declarer, "warren-bench declarer")?;
+    control.call(declare)?;
+    control.close()?;
+    let mut client = connection::open(broker, "warren-bench sequential")?;
     let publish = message(queue);
     let elapsed = match pattern {
         Pattern::ConfirmEach => {
