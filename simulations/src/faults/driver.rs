@@ -380,10 +380,6 @@ impl FaultDriver {
                 oracle.node_faulted(node, sim.elapsed() + RECOVERY_GRACE);
                 self.crash(node, true, sim, cluster, oracle);
                 cluster.restore_disk(node);
-                // No peer has the later entries, so they are lost as in a forced recovery.
-                if cluster.hosts() == 1 {
-                    oracle.state().committed_entries = Default::default();
-                }
                 self.start(node, sim, cluster);
             }
             FaultKind::Join | FaultKind::Move | FaultKind::Jump => {}

@@ -47,7 +47,7 @@ impl Fold {
         }
         self.queues.retain(|_, queue| scope.has_queue(&queue.info));
         self.missing.retain(|_, queue| scope.has_missing(queue));
-        let definitions = scope.narrow(self.definitions).map_err(damaged)?;
+        let definitions = scope.narrow(self.definitions.join()).map_err(damaged)?;
         let has_queues = !self.queues.is_empty() || !self.missing.is_empty();
         check_selection(scope, &definitions, has_queues)?;
         let counts = self.queues.values().map(|queue| queue.live.count());

@@ -2,14 +2,13 @@
 //! holds each live message.
 
 use super::live_ranges::{LiveRanges, remove_entries};
+use super::text_patch::PatchedText;
 use crate::{
     Amendment, BackupHeader, Change, Edit, Frame, FrameDecoder, MessageState, MissingQueue,
     QueueInfo, QueueNumber,
 };
+use bytes::Bytes;
 use std::collections::BTreeMap;
-
-/// Reused text can multiply a small input, so the result needs a bound of its own.
-const DEFINITIONS_BYTES_MAX: usize = u32::MAX as usize;
 
 /// Why no backup can be extracted.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -31,8 +30,8 @@ pub struct Fold {
     /// Whether the next one has begun.
     pub(super) is_open: bool,
     pub(super) header: BackupHeader,
-    pub(super) definitions: Vec<u8>,
-    next_definitions: Option<Vec<u8>>,
+    pub(super) definitions: PatchedText,
+    next_definitions: Option<PatchedText>,
     pub(super) queues: BTreeMap<QueueNumber, FoldedQueue>,
     pub(super) missing: BTreeMap<QueueNumber, MissingQueue>,
 }
@@ -76,11 +75,17 @@ impl Fold {
         match (self.is_open, frame) {
             (false, Frame::Begin(header)) => (self.header, self.is_open) = (header, true),
             (true, Frame::Definitions(text)) => {
-                extend_text(&mut self.next_definitions, &text)?;
+                // The frame shares its memory with the messages that follow it.
+                let (next, text) = (
+                    self.next_definitions.get_or_insert_default(),
+                    Bytes::copy_from_slice(&text),
+                );
+                next.add(text).ok_or_else(invalid_patch)?;
             }
             (true, Frame::Change(Change::ReusedText(start, end))) => {
-                let text = self.definitions.get(start as usize..end as usize);
-                extend_text(&mut self.next_definitions, text.ok_or_else(misplaced)?)?;
+                let next = self.next_definitions.get_or_insert_default();
+                next.reuse(&self.definitions, start as usize..end as usize)
+                    .ok_or_else(invalid_patch)?;
             }
             (true, Frame::Change(Change::Deleted(numbers))) => {
                 for number in numbers {
@@ -156,13 +161,8 @@ fn set<K: Ord, V>(entries: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     };
 }
 
-fn extend_text(text: &mut Option<Vec<u8>>, piece: &[u8]) -> Result<(), FoldError> {
-    let text = text.get_or_insert_default();
-    if piece.len() > DEFINITIONS_BYTES_MAX - text.len() {
-        return Err(damaged("the definitions exceed 4 GiB"));
-    }
-    text.extend_from_slice(piece);
-    Ok(())
+fn invalid_patch() -> FoldError {
+    damaged("the definitions exceed 4 GiB, or reuse text that does not exist")
 }
 
 pub(super) fn damaged(cause: impl ToString) -> FoldError {

@@ -5,9 +5,10 @@ use super::request::Witness;
 use crate::{Edit, MessageFrame, MissingQueue, QueueInfo};
 use std::collections::BTreeMap;
 
-/// Each block of this many positions keeps its first and its newest witness. The first one outlasts a
-/// newer message that is consumed early.
-const BLOCK_POSITIONS: u64 = 4096;
+/// A witness is kept after this many bytes, which a leader change may thus resend.
+const WITNESS_SPACING_BYTES: usize = 4 << 20;
+/// A smaller message counts as this size.
+const MESSAGE_BYTES_MIN: usize = 1 << 10;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FollowedQueue {
@@ -17,6 +18,10 @@ pub(super) struct FollowedQueue {
     bytes: u64,
     /// The hashes of some live messages, by position.
     witnesses: BTreeMap<u64, u64>,
+    /// The witness that is kept only until a newer message arrives.
+    provisional: Option<u64>,
+    /// The bytes received since the last witness that stays.
+    unwitnessed_bytes: usize,
 }
 
 impl FollowedQueue {
@@ -68,14 +73,19 @@ impl FollowedQueue {
         if self.live.get(position).is_none() {
             return false;
         }
-        let (block, next) = (
-            position / BLOCK_POSITIONS,
-            self.live.first_from(position + 1),
-        );
-        if next.is_none_or(|next| next / BLOCK_POSITIONS != block) {
-            let first = self.witnesses.range(block * BLOCK_POSITIONS..).next();
-            let replaced = first.map_or(position, |(first, _)| first + 1)..position;
-            remove_entries(&mut self.witnesses, replaced);
+        self.unwitnessed_bytes += message.record.len().max(MESSAGE_BYTES_MIN);
+        let stays = self.unwitnessed_bytes >= WITNESS_SPACING_BYTES;
+        let is_newest = self.live.last() == Some(position);
+        if is_newest
+            && let Some(replaced) =
+                std::mem::replace(&mut self.provisional, (!stays).then_some(position))
+        {
+            self.witnesses.remove(&replaced);
+        }
+        if stays {
+            self.unwitnessed_bytes = 0;
+        }
+        if stays || is_newest {
             let hash = Witness::hash(message.arrived_ms, &message.record);
             self.witnesses.insert(position, hash);
         }

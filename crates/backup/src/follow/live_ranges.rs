@@ -35,10 +35,8 @@ impl<T: Copy + PartialEq> LiveRanges<T> {
         (position < *end).then_some(*value)
     }
 
-    /// Returns the first live position from `position` on.
-    pub(super) fn first_from(&self, position: u64) -> Option<u64> {
-        let later = || Some(*self.ranges.range(position..).next()?.0);
-        self.get(position).map(|_| position).or_else(later)
+    pub(super) fn last(&self) -> Option<u64> {
+        self.ranges.values().next_back().map(|(end, _)| end - 1)
     }
 
     /// Replaces everything from the start of `positions` on.

@@ -171,19 +171,20 @@ fn instant_that_is_not_committed_changes_nothing() {
 }
 
 #[test]
-fn conflict_sends_the_first_and_the_newest_live_witness_of_each_block() {
+fn conflict_sends_the_newest_message_and_one_for_every_four_mebibytes() {
     let mut chain = Chain::new();
-    for position in 4..7 {
-        let appended = edits([Edit::Cut(position, position + 1)]);
-        chain.store(&[appended], &[position]).unwrap();
-    }
+    let positions = Vec::from_iter(4..9000);
+    chain
+        .store(&[edits([Edit::Cut(4, 9000)])], &positions)
+        .unwrap();
     assert!(chain.witnessed().is_empty());
     chain.follower.on_conflict();
-    assert_eq!(chain.witnessed(), [6, 3]);
-    let appended = edits([Edit::Cut(7, 4098), Edit::Removed(6, 4095)]);
-    chain.store(&[appended], &[4095, 4096, 4097]).unwrap();
+    assert_eq!(chain.witnessed(), [8999, 8192, 4096]);
+    chain
+        .store(&[edits([Edit::Removed(8000, 9000)])], &[])
+        .unwrap();
     chain.follower.on_conflict();
-    assert_eq!(chain.witnessed(), [4097, 4095, 3]);
+    assert_eq!(chain.witnessed(), [4096]);
 }
 
 #[test]

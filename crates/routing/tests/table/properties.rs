@@ -549,6 +549,7 @@ proptest! {
         prop_assert_eq!(&records, &mirror.into_iter().collect::<Vec<_>>());
         let restored = Table::restore(records.into_iter(), one.index()).unwrap();
         prop_assert_eq!(restored.digest(), one.digest());
+        prop_assert_eq!(restored.backup_digest(), one.backup_digest());
         // Incrementally updated policy caches must equal those computed from scratch.
         prop_assert_eq!(group_sizes(&restored), group_sizes(&one));
         prop_assert_eq!(group_sizes(&other), group_sizes(&one));

@@ -299,6 +299,7 @@ impl TableFixture {
         );
         let restored = Table::restore(records.iter().cloned(), self.table.index()).unwrap();
         assert_eq!(restored.digest(), self.table.digest());
+        assert_eq!(restored.backup_digest(), self.table.backup_digest());
         assert_eq!(restored.epoch(), self.table.epoch());
         assert_eq!(restored.records().collect::<Vec<_>>(), records);
         let sizes = |table: &Table| {

@@ -52,13 +52,6 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: restored_disk,
     },
     Scenario {
-        name: "followed-rollback",
-        description: "the only node returns to older disks, and reuses positions that a follower has",
-        reaches: &[Subject::Fault(FaultKind::OlderDisk)],
-        seconds: 16,
-        script: followed_rollback,
-    },
-    Scenario {
         name: "needed-copy",
         description: "a node's disk is restored while a peer is down, so its quarantine must wait",
         reaches: &[Subject::Case(Case::Resync)],
@@ -135,15 +128,6 @@ fn restored_disk(options: &mut Options) {
     options.tuning.awaits_all = true;
     let rng = &mut options.draws().stream("restores");
     faults::plan_restores(rng, &mut options.faults, options.nodes, options.work);
-}
-
-fn followed_rollback(options: &mut Options) {
-    (options.nodes, options.shards) = (1, 1);
-    options.workloads = vec![Workload::Follow; 2];
-    options.habits.think = Duration::from_millis(700);
-    for start in [3, 6, 9, 12] {
-        add_fault(options, FaultKind::OlderDisk, 0, start..start + 1);
-    }
 }
 
 fn needed_copy(options: &mut Options) {

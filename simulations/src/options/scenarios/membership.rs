@@ -80,6 +80,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: forced_recovery,
     },
     Scenario {
+        name: "followed-recovery",
+        description: "a continuous backup runs while shards lose their majority, and are recovered or retired",
+        reaches: &[Subject::Operation(Operation::LoseShard)],
+        seconds: 10,
+        script: followed_recovery,
+    },
+    Scenario {
         name: "superseded-replica",
         description: "a shard is recovered without two nodes, which return and quarantine their data",
         reaches: &[Subject::Case(Case::Resync)],
@@ -192,6 +199,16 @@ fn forced_recovery(options: &mut Options) {
         .machines
         .iter_mut()
         .for_each(|machine| machine.drift = 0.0);
+}
+
+fn followed_recovery(options: &mut Options) {
+    (options.nodes, options.shards) = (5, 2);
+    options.workloads = vec![Workload::Publish, Workload::Follow];
+    options.habits.think = Duration::from_millis(150);
+    operate(options, 5, &[], Vec::new());
+    if let Some(plan) = &mut options.operator {
+        plan.first = Some(Operation::LoseShard);
+    }
 }
 
 fn superseded_replica(options: &mut Options) {

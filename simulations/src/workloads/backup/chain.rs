@@ -1,5 +1,8 @@
 //! [`Chain`], a continuous backup through random nodes. Each instant is folded, and must equal an ordinary
 //! read of the same sealed copies. A missing queue must be as it was in the previous instant.
+//!
+//! Real faults rarely put another message at a position that a follower has. Some instants therefore play
+//! a history that is then rolled back: the follower gets their messages with other arrival times.
 
 use super::create::{self, SavedBackup, SavedQueue};
 use crate::cluster::node_task::run_on_within;
@@ -26,6 +29,8 @@ pub(super) struct Chain {
     instants: Vec<Vec<u8>>,
     fold: Fold,
     previous: BTreeMap<QueueNumber, SavedQueue>,
+    /// Whether the last instant is from a lost history, of which no node has a copy.
+    is_rolled_back: bool,
 }
 
 /// Why no instant was stored.
@@ -52,13 +57,19 @@ impl Chain {
             response = self.request(ctx).await?;
         }
         let (bytes, whole) = response.map_err(|error| self.on_refusal(&error))?;
+        let is_lost = !ctx.oracle.is_stopping() && ctx.chance(0.1);
+        let bytes = if is_lost {
+            with_other_messages(bytes)?
+        } else {
+            bytes
+        };
         self.store(ctx, &bytes)?;
+        self.is_rolled_back = is_lost;
         let checked = self.extract().map_err(|error| error.to_string());
         let checked = checked.and_then(|frames| self.check(frames, whole));
-        checked.map_err(|violation| {
-            ctx.oracle.report_violation(Backups::NAME, &violation);
-            Setback::Other(violation)
-        })
+        let instant =
+            checked.inspect_err(|violation| ctx.oracle.report_violation(Backups::NAME, violation));
+        instant.map_err(other)
     }
 
     /// Returns the response and the ordinary read.
@@ -66,7 +77,10 @@ impl Chain {
         &self,
         ctx: &mut WorkloadContext,
     ) -> Result<Result<(Vec<u8>, Bytes), BackupError>, Setback> {
-        let request = FollowRequest::parse(&self.follower.request(0)).map_err(other)?;
+        let mut request = FollowRequest::parse(&self.follower.request(0)).map_err(other)?;
+        if let Some(since) = request.since.as_mut().filter(|_| self.is_rolled_back) {
+            since.backup.clear();
+        }
         let (node, pause) = (
             running_node(ctx),
             Duration::from_millis(*ctx.pick(&[0, 0, 0, 50])),
@@ -151,12 +165,26 @@ impl Chain {
             expected.extend(stale.map(|stale| (*number, stale)));
         }
         self.previous = folded.contents();
+        if self.is_rolled_back {
+            return Ok(folded);
+        }
         let mut numbers = expected.keys().chain(self.previous.keys());
         match numbers.find(|number| expected.get(number) != self.previous.get(number)) {
             Some(number) => Err(difference(self.previous.get(number), expected.get(number))),
             None => Ok(folded),
         }
     }
+}
+
+fn with_other_messages(response: Vec<u8>) -> Result<Vec<u8>, Setback> {
+    let mut changed = Vec::new();
+    for mut frame in Frame::decode_all(response.into()).map_err(other)? {
+        if let Frame::Message(message) = &mut frame {
+            message.arrived_ms += 1;
+        }
+        frame.encode(&mut changed);
+    }
+    Ok(changed)
 }
 
 fn save(mut frames: Vec<Frame>) -> Result<SavedBackup, String> {

@@ -18,11 +18,9 @@ const LAST_COPY_AGE: Duration = Duration::from_secs(2);
 pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     let (mut chain, queues) = (Chain::default(), [format!("f.{}", ctx.host)]);
     while !ctx.oracle.is_stopping() {
-        // After a rollback, the new messages thus reuse positions before the follower notices it.
-        if let Some(client) = declare(ctx, &queues, &OwnedTable::new()).await
-            && change_backlog(ctx, client, &queues[0]).await.is_err()
-        {
-            continue;
+        if let Some(client) = declare(ctx, &queues, &OwnedTable::new()).await {
+            // The queue's shard may have no leader, and the instant must then be incomplete.
+            let _ = change_backlog(ctx, client, &queues[0]).await;
         }
         if let Err(setback) = chain.advance(ctx).await {
             ctx.oracle

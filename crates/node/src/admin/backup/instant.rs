@@ -157,7 +157,8 @@ impl Steps<'_> {
 
     async fn take_moment(&self) -> Result<Moment, BackupError> {
         let (admin, scope) = (self.sources.admin(), self.scope.clone());
-        // This time follows the pins and precedes the barrier, so the backup has all that was held then.
+        // This time follows the pins and precedes the barrier, so the backup has all that was held then,
+        // unless its queue is deleted before the barrier.
         let (time_ms, metadata) = (admin.cluster.clock.now_ms(), admin.cluster.metadata());
         // A lease is not enough: another node may route to a queue before its declaration is acknowledged.
         let barrier = metadata.propose(Command::Barrier, OUTAGE_MAX).await;

@@ -273,7 +273,9 @@ pub(super) fn review(admin: &Admin, key: &CopyKey) -> bool {
         None => slot.renewed.elapsed() > COPY_LEASE,
     };
     if is_over || admin.cluster.local.is_stopping() {
-        copies.remove(key);
+        let released = copies.remove(key);
+        drop(copies);
+        admin.cluster.local.spawn_blocking(|| drop(released));
         return false;
     }
     let alarm = match slot.kept {
