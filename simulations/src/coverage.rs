@@ -249,7 +249,9 @@ impl Subject {
     pub fn parse(text: &str) -> Option<Self> {
         let cases = Case::ALL.map(|(case, _, _)| Self::Case(case));
         let rules = Rule::weighted().into_iter().map(Rule::name).map(Self::Rule);
-        let mut all = Self::drawable().into_iter().chain(cases).chain(rules);
+        let special = [Workload::Quota, Workload::Hoarder, Workload::Modest(0)].map(Self::Workload);
+        let all = Self::drawable().into_iter().chain(special);
+        let mut all = all.chain(cases).chain(rules);
         all.find(|subject| text.split_once(':') == Some(subject.kind_and_name()))
     }
 

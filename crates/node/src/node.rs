@@ -382,6 +382,11 @@ impl Node {
         self.cluster.local.own_session()
     }
 
+    /// Returns, for each virtual host with a publish rate, how long its publishes have waited on this node.
+    pub fn throttled_times(&self) -> Vec<(String, Duration)> {
+        self.publish.quotas.throttled_times()
+    }
+
     /// Returns the global parameter `cluster_name`, or else the configured cluster name.
     pub fn cluster_name(&self) -> String {
         self.cluster.cluster_name()

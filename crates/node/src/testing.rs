@@ -52,6 +52,7 @@ pub(crate) fn config() -> Config {
         max_feature_level: FeatureLevel::NEWEST,
         first_user: Some(crate::FirstUser::default()),
         first_vhost: "/".into(),
+        default_vhost_limits: None,
         event_vhost: None,
     }
 }

@@ -130,6 +130,7 @@ impl Conversion {
             .take_if(|s| s.value.starts_with("encrypted:"));
         conversion.skip_unknown_values(encrypted, "is encrypted");
         conversion.convert_default_user()?;
+        conversion.convert_default_limits()?;
         conversion.convert_network()?;
         for (from, to) in TEXTS {
             if let Some(setting) = conversion.settings.take(from) {

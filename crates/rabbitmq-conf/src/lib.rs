@@ -12,6 +12,7 @@
 mod arguments;
 mod auth;
 mod convert;
+mod default_limits;
 mod env_file;
 mod environment;
 mod erlang;

@@ -54,8 +54,8 @@ const REASONS: &[(&[&str], &str)] = &[
         "define further users in definitions.file",
     ),
     (
-        &["default_limits", "default_policies"],
-        "define limits and operator policies for each virtual host, for example in definitions.file",
+        &["default_policies"],
+        "define operator policies for each virtual host, for example in definitions.file",
     ),
     (
         &["definitions."],

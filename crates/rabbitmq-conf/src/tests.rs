@@ -483,3 +483,18 @@ fn unusable_mqtt_and_stomp_settings_neither_stop_a_node_nor_admit_clients() -> R
     }
     Ok(())
 }
+
+#[test]
+fn default_limits_convert_in_the_order_of_their_ids() -> Result<(), Error> {
+    let text = "default_limits.vhosts.b.max_connections = -1
+        default_limits.vhosts.a.pattern = ^device
+        default_limits.vhosts.a.max_queues = 10
+        default_limits.vhosts.c.pattern = $(UNSET)
+        default_limits.vhosts.c.max_queues = 0";
+    assert_eq!(
+        converted(text, "default.vhost_limits")?,
+        r#"[{ max-queues = 10, pattern = "^device" }, { max-connections = -1 }]"#
+    );
+    assert!(convert(&["default_limits.vhosts.a.max_queues = many"], &[]).is_err());
+    Ok(())
+}

@@ -91,6 +91,7 @@ pub use table::dependencies::Dependencies;
 pub use table::forbidden_routes::ForbiddenRoutes;
 pub use table::view::{BindingView, ExchangeView, QueueView};
 pub use update::changed_arguments;
+pub use vhost::default_limits::{DefaultLimits, parse_vhost_limit, parse_vhost_limit_name};
 pub use vhost::limits::Limits;
 pub use vhost::link_progress::LinkProgress;
 pub use vhost::links::LinkState;

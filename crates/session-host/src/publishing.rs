@@ -9,6 +9,11 @@ pub trait Publishing {
     /// Returns whether there is memory to buffer the next frame of a publish. If not, the frame
     /// stays in the read buffer. `has_begun` is whether the session has buffered an earlier one.
     fn can_buffer_content(&mut self, has_begun: bool) -> bool;
+    /// Like [`Self::can_buffer_content`] for the first frame of a publish whose properties and body are known
+    /// to have `bytes`.
+    fn can_begin_content(&mut self, _bytes: u64) -> bool {
+        self.can_buffer_content(false)
+    }
     /// Returns whether the user may publish messages with another user's name in `user_id`.
     fn may_impersonate(&self) -> bool;
     /// Routes a publish and sends it to its queues.

@@ -149,6 +149,11 @@ pub trait Host {
     /// Returns whether publishes to a stream are accepted now. If not, the session retries later. A
     /// publisher that `is_deduplicated` should wait rather than be refused.
     fn may_publish(&self, stream: StreamKey, is_deduplicated: bool) -> bool;
+    /// Returns whether the virtual host's rates admit these entries now. If not, the session retries later.
+    /// Without entries, it returns whether the wait for earlier ones has ended.
+    fn pay_for(&mut self, _entries: &[PublishedEntry<'_>]) -> bool {
+        true
+    }
     /// Appends entries to a stream, deduplicated by `reference` unless that is empty. Completed by
     /// [`confirm`](crate::Session::confirm).
     fn publish(

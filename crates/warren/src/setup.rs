@@ -213,6 +213,9 @@ pub(crate) fn node_config(
         first_user: file.first_user(definitions_have_users),
         first_vhost: file.vhost_or_default(None),
         event_vhost: file.default.event_vhost.clone(),
+        default_vhost_limits: Some(&file.default.vhost_limits)
+            .filter(|entries| !entries.is_empty())
+            .map(|entries| serde_json::json!(entries).to_string()),
     }
 }
 

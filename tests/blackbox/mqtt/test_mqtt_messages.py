@@ -363,7 +363,8 @@ def test_settings_take_effect_and_an_alarm_blocks_only_publishes(tmp_path):
         api.put("vhost-limits", "/", "max-bytes", body={"value": 1000})
 
         def is_blocked():
-            client.start_publish("ok/nobody", b"", 0)
+            # A smaller message for no queue would pass the block.
+            client.start_publish("ok/nobody", bytes(65 << 10), 0)
             return api.get("connections")[0]["state"] == "blocked"
 
         eventually(is_blocked, TIMEOUT_S, "the byte limit blocks the client")

@@ -197,7 +197,8 @@ def test_will_precedes_the_next_publish_when_a_limit_has_delayed_it(cluster, vho
 
     def are_blocked():
         for probe in probes:
-            probe.start_publish("nobody", b"", 0)
+            # A smaller message for no queue would pass the block.
+            probe.start_publish("nobody", bytes(65 << 10), 0)
         return [each["state"] for each in api.get("vhosts", vhost, "connections")].count("blocked") == len(probes)
 
     eventually(are_blocked, TIMEOUT_S, "the limit blocks all nodes")

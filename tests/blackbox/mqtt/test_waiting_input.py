@@ -32,11 +32,15 @@ def full_queue(cluster, vhost, connect):
     api.put("vhost-limits", vhost, "max-bytes", body={"value": 1000})
 
     def is_blocked():
-        probe.start_publish("nobody", b"", 0)
+        # A smaller message for no queue would pass the block.
+        probe.start_publish("nobody", bytes(65 << 10), 0)
         return any(each["state"] == "blocked" for each in api.get("vhosts", vhost, "connections"))
 
     eventually(is_blocked, TIMEOUT_S, "the limit blocks publishes")
     (queue,) = (each["name"] for each in api.get("queues", vhost))
+    # Publishes to `status` wait only if they reach a permanent queue.
+    api.put("queues", vhost, "statuses", body={"durable": True})
+    api.post("bindings", vhost, "e", "amq.topic", "q", "statuses", body={"routing_key": "status"})
     return queue
 
 
@@ -87,7 +91,7 @@ def test_subscription_changes_pass_blocked_publishes(connect, full_queue, retain
     assert worker.unsubscribe("other") == [0]
     assert worker.subscribe("$share/workers/jobs") == [1]
     assert worker.payloads(1) == [bytes(5000)]
-    assert [worker.acknowledgement(PUBACK, each) for each in blocked] == [0x10, 0x10]
+    assert [worker.acknowledgement(PUBACK, each) for each in blocked] == [0, 0]
     worker.ping()
 
 

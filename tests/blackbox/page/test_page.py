@@ -422,6 +422,15 @@ def test_a_tenant_is_set_up_and_taken_away(cluster, api, tab):
         assert status(api, view, MARKUP) == 404
 
 
+def test_default_limits_are_edited(cluster, tab):
+    card = tab.card("Defaults at creation")
+    tab.go("limits")
+    tab.press("Edit", card)
+    tab.submit(Entries_as_JSON='[{"pattern": "^team-", "max-publish-byte-rate": 2048}]')
+    expect(card).to_contain_text(re.compile(r"\^team-.*max-publish-byte-rate 2(\.0)? KiB/s"))
+    assert cluster.api(1).delete("global-parameters", "default_vhost_limits") == 204
+
+
 def test_a_connection_is_looked_at_and_closed(cluster, tab):
     connection = pika.BlockingConnection(pika.ConnectionParameters(*cluster.amqp(3), client_properties={"connection_name": "stray", MARKUP: MARKUP}))
     connection.channel().basic_consume("refunds", print, consumer_tag=MARKUP)

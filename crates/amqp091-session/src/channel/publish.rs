@@ -222,7 +222,11 @@ impl Channel {
                 .finish_content(core, header.properties, Vec::new(), host)
                 .map(|(flow, _)| flow);
         }
-        if !host.can_buffer_content(false) {
+        if !host.can_begin_content(
+            header
+                .body_size
+                .saturating_add(header.properties.len() as u64),
+        ) {
             return Ok(FrameOutcome::HostBusy);
         }
         // Allocate as the body arrives; the announced size is untrusted.

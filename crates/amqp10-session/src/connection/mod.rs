@@ -92,6 +92,8 @@ pub(crate) struct ConnectionCore {
     pub(crate) watchers: BTreeSet<(QueueId, LinkId)>,
     /// The links whose work [`warren_session_host::DuplexSession::resume`] retries.
     pub(crate) blocked: BTreeSet<LinkId>,
+    /// The link that last published in a retry and must wait again. The next retry starts behind it.
+    pub(crate) last_served: Option<LinkId>,
     /// The links that wait for the end of a prolonged alarm. Retrying them in each iteration would slow
     /// down the receivers.
     pub(crate) suspended: BTreeSet<LinkId>,

@@ -45,8 +45,16 @@ impl DuplexSession for Connection {
 
     fn resume(&mut self, host: &mut impl Host) {
         self.has_host_progressed = false;
-        for id in std::mem::take(&mut self.core.blocked) {
+        // The links take turns, or the first would use all that the host admits.
+        let mut links = Vec::from_iter(std::mem::take(&mut self.core.blocked));
+        let served = links.partition_point(|id| Some(*id) <= self.core.last_served);
+        links.rotate_left(served);
+        for id in links {
+            let published = self.core.counts.now.publish;
             self.with_link(id, host, |_, _| Ok(()));
+            if self.core.counts.now.publish != published {
+                self.core.last_served = self.core.blocked.get(&id).copied();
+            }
         }
         self.let_partial_transfers_finish(host);
     }

@@ -283,6 +283,30 @@ pub enum VhostLimit {
     MaxQueues,
     /// Bytes of messages.
     MaxBytes,
+    /// Publishes per second.
+    MaxPublishRate,
+    /// Published bytes per second.
+    MaxPublishByteRate,
+}
+
+/// The global parameter that gives new virtual hosts their limits.
+pub const DEFAULT_VHOST_LIMITS: &str = "default_vhost_limits";
+
+impl VhostLimit {
+    /// All kinds.
+    pub const ALL: [Self; 5] = [
+        Self::MaxConnections,
+        Self::MaxQueues,
+        Self::MaxBytes,
+        Self::MaxPublishRate,
+        Self::MaxPublishByteRate,
+    ];
+
+    /// Returns whether this limits the rate of publishes.
+    #[must_use]
+    pub fn is_rate(self) -> bool {
+        matches!(self, Self::MaxPublishRate | Self::MaxPublishByteRate)
+    }
 }
 
 /// A kind of limit on a user.

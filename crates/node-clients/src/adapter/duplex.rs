@@ -38,9 +38,10 @@ impl<S: DuplexSession> Intake<S> for Duplex {
         }
     }
 
-    /// Reading the end of the stream would drop the frames that are about to be processed.
+    /// Reading the end of the stream would drop the frames that are about to be processed. Those that wait
+    /// for a rate are released by it instead.
     fn wants_input(&self, session: &S, host: &SessionHost) -> bool {
-        !session.is_input_stalled() || host.is_blocked()
+        !session.is_input_stalled() || host.is_blocked() || host.throttle.retry_at().is_some()
     }
 
     /// Blocked publishes wait in the backlog, which takes whole frames. The driver's lower limit on
@@ -74,6 +75,7 @@ impl<S: DuplexSession> Intake<S> for Duplex {
     fn end_iteration(&mut self, session: &S, host: &mut SessionHost) {
         host.record_backlog(|| self.has_unprocessed_input || session.has_backlog());
         self.backlog.set(session.shared_bytes());
+        host.review_exemption(|| session.has_backlog() || session.unfinished_bytes() > 0);
     }
 
     fn disconnect(&mut self, session: &mut S, host: &mut SessionHost) {

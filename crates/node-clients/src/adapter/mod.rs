@@ -22,6 +22,7 @@ use warren_model::Refusal;
 use warren_node_core::cluster::inbox::InboxMessage;
 use warren_node_core::cluster::rpc::ConnectionDetail;
 use warren_node_core::publish::Publisher;
+use warren_node_core::publish::quotas::Throttle;
 use warren_node_core::stats::connection::ConnectionStatus;
 use warren_session_host::{
     LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage,
@@ -77,6 +78,10 @@ impl<P: QueueProtocol> Protocol for Adapter<P> {
 
     fn unread(&mut self) -> &mut UnreadAccount {
         &mut self.host.unread
+    }
+
+    fn throttle(&mut self) -> &mut Throttle {
+        &mut self.host.throttle
     }
 
     fn declines(&self) -> bool {
@@ -198,6 +203,7 @@ impl<P: QueueProtocol> Protocol for Adapter<P> {
     }
 
     fn disconnect(&mut self) {
+        self.host.throttle.waive();
         self.intake
             .disconnect(self.protocol.session_mut(), &mut self.host);
         self.log_dropped_publishes();

@@ -152,10 +152,12 @@ impl Intake<Session> for BlockingIntake {
         let done = session.input(socket.input(), host);
         socket.consume(done);
         // If complete frames remain, the session is waiting for the timer or for an inbox message.
-        if host.record_backlog(|| before > done || session.has_backlog())
-            && let Err(reason) = host.verdict()
-        {
-            session.set_blocked(Some(reason.text()));
+        let is_blocked = host.record_backlog(|| before > done || session.has_backlog());
+        match host.verdict() {
+            Err(reason) if is_blocked => session.set_blocked(Some(reason.text())),
+            // A publish that has passed may have ended the session's block.
+            Ok(()) if was_blocked && !is_blocked => session.set_blocked(None),
+            Ok(()) | Err(_) => {}
         }
     }
 }

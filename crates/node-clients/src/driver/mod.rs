@@ -329,7 +329,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
 
     /// Returns whether publishes that a rate has held back are about to be processed.
     fn has_released_input(&mut self) -> bool {
-        let awaits_window = self.protocol.awaits_window();
+        let awaits_window = self.protocol.input_max().is_none();
         let throttle = self.protocol.throttle();
         throttle.is_releasing() && (awaits_window || throttle.retry_at().is_some())
     }

@@ -13,6 +13,7 @@ use warren_node_core::auth::login::counts::LoginProtocol;
 use warren_node_core::cluster::inbox::InboxMessage;
 use warren_node_core::cluster::rpc::ConnectionDetail;
 use warren_node_core::publish::Publisher;
+use warren_node_core::publish::quotas::Throttle;
 use warren_node_core::stats::connection::ConnectionStatus;
 use warren_node_core::stats::protocol::ClientProtocol;
 use warren_session_host::{LoginError, MessageCounts, ProtocolSession};
@@ -37,6 +38,9 @@ pub trait Protocol: Sized {
     }
 
     fn unread(&mut self) -> &mut UnreadAccount;
+
+    /// Returns the session's throttle. [`Self::process`] must take its retry.
+    fn throttle(&mut self) -> &mut Throttle;
 
     /// Returns whether the client speaks another protocol of the same port. The session must not have
     /// consumed input or written output.

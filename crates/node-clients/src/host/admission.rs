@@ -16,13 +16,29 @@ use warren_session_host::{NoLease, Publish, PublishStatus};
 /// How the block of a virtual host concerns one of its sessions.
 #[derive(Default)]
 pub(super) struct VhostBlock {
-    /// Whether the session's last publish has waited, or has passed only because it had begun.
+    /// Whether the session's last publish has waited for the block.
     applies: bool,
     /// Whether the session's incomplete publishes may have begun before the block. They may finish, because
     /// they would otherwise take the memory of all tenants for as long as their own is blocked.
     may_finish: bool,
-    /// Whether the last publish began during the block, because it may fit into the reserve.
+    /// Whether one of those has passed the block. It then applies until it ends, or the client could keep
+    /// beginning publishes as others finish.
+    has_passed: bool,
+    /// Whether an incomplete publish began during the block, because it may fit into the reserve. There is at
+    /// most one, which bounds their memory.
     has_candidate: bool,
+}
+
+impl VhostBlock {
+    /// Records that the session has taken a publish that it had buffered.
+    pub(super) fn finish_buffered(&mut self) {
+        self.has_candidate = false;
+    }
+
+    #[inline]
+    fn lift(&mut self) {
+        (self.applies, self.may_finish, self.has_passed) = (false, true, false);
+    }
 }
 
 impl SessionHost {
@@ -39,7 +55,7 @@ impl SessionHost {
             Err(NoLease) => return Some(PublishStatus::Unavailable(NO_LEASE.into())),
         }
         if self.handles.alarms.admits_all_messages() {
-            (self.vhost_block.applies, self.vhost_block.may_finish) = (false, true);
+            self.vhost_block.lift();
         } else if !self.passes_shortage(publish, may_use_reserve) {
             return Some(PublishStatus::Busy);
         }
@@ -51,15 +67,15 @@ impl SessionHost {
     /// Returns whether a publish may proceed while something is short. If not, it records the wait.
     fn passes_shortage(&mut self, publish: &Publish<'_>, may_use_reserve: bool) -> bool {
         let (message, has_begun) = (outgoing(publish), publish.was_buffered);
+        // The properties may have grown since the candidate's header.
         let is_candidate =
-            self.vhost_block.has_candidate && message.cost().bytes <= MESSAGE_BYTES_MAX;
+            self.vhost_block.has_candidate && publish.body.len() as u64 <= MESSAGE_BYTES_MAX;
         let is_exempt = has_begun && self.vhost_block.may_finish && !is_candidate;
         let has_other_wait = self.vhost_block.applies && self.wait.awaits_resources();
         let verdict =
             self.decide_and_record(is_exempt, has_begun, |host| host.destinations(publish));
         let Err(reason) = verdict else {
-            // A client must not keep beginning publishes as others finish.
-            self.vhost_block.applies = is_exempt && self.is_vhost_blocked();
+            self.vhost_block.has_passed |= is_exempt && self.is_vhost_blocked();
             if has_begun {
                 self.handles.alarms.end_turn(self.id);
             }
@@ -81,7 +97,11 @@ impl SessionHost {
         let applied = self.vhost_block.applies;
         let verdict = self.decide_publish(false, Self::blocked_shard);
         if let Err(reason) = verdict {
-            if !self.publisher.may_fit_reserve(reason, bytes) {
+            // A begun publish would pass a buffer alarm, whatever its route.
+            if self.vhost_block.has_candidate
+                || reason == Reason::Buffers
+                || !self.publisher.may_fit_reserve(reason, bytes)
+            {
                 return false;
             }
             self.vhost_block.applies = applied;
@@ -143,9 +163,10 @@ impl SessionHost {
         L: IntoIterator<Item = QueueLocation>,
     {
         let verdict = self.decide(self.account(!is_exempt), has_begun, to);
-        if !is_exempt {
-            self.vhost_block.applies = matches!(verdict, Err(Reason::Vhost(_)));
-            self.vhost_block.may_finish |= !self.vhost_block.applies;
+        match (is_exempt, verdict) {
+            (true, _) => {}
+            (false, Err(Reason::Vhost(_))) => self.vhost_block.applies = true,
+            (false, _) => self.vhost_block.lift(),
         }
         verdict
     }
@@ -154,7 +175,7 @@ impl SessionHost {
     /// only some shards, count once one of its publishes waits for them.
     #[inline]
     pub(crate) fn verdict(&self) -> Verdict {
-        let account = self.account(self.vhost_block.applies);
+        let account = self.account(self.vhost_block.applies || self.vhost_block.has_passed);
         self.decide(account, false, Self::blocked_shard)
     }
 

@@ -108,7 +108,7 @@ impl OrderedPublishes {
 impl SessionHost {
     /// See [`warren_session_host::Publishing::publish_in_order`].
     pub(super) fn submit_in_order(&mut self, topic: &[u8], publish: &Publish<'_>) -> PublishStatus {
-        if let Some(status) = self.check_admission(publish) {
+        if let Some(status) = self.check_admission(publish, false) {
             return status;
         }
         // A user who may not publish must not create the store.
@@ -185,6 +185,7 @@ impl SessionHost {
                 };
                 Message::from(stored).to_record()
             });
+        self.throttle.record_publish(message.cost());
         self.ordered.bytes += bytes;
         self.ordered.publishes.push_back(Unrouted {
             tag: publish

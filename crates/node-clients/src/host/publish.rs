@@ -44,6 +44,10 @@ impl Publishing for SessionHost {
         self.admit_content(has_begun)
     }
 
+    fn can_begin_content(&mut self, bytes: u64) -> bool {
+        self.admit_first_content(bytes)
+    }
+
     fn may_impersonate(&self) -> bool {
         self.identity
             .principal()
@@ -86,7 +90,9 @@ impl SessionHost {
     /// Passes a publish to the publisher, unless it must wait.
     #[inline]
     fn submit_publish(&mut self, publish: &Publish<'_>, timing: PublishTiming) -> PublishStatus {
-        if let Some(status) = self.check_admission(publish) {
+        // A transaction could hold any amount of the reserve without being counted.
+        let may_use_reserve = matches!(timing, PublishTiming::Now);
+        if let Some(status) = self.check_admission(publish, may_use_reserve) {
             return status;
         }
         if !self.ordered.is_empty() {
@@ -132,6 +138,12 @@ impl SessionHost {
         // A link that relieves the alarm may publish forever, and must not keep dead clients open.
         if publish.was_buffered && receivers.is_ok() && self.shortage().is_err() {
             *self.handles.alarms.publish_finished_at.lock() = Some(Instant::now());
+        }
+        if receivers.is_ok() {
+            self.throttle.record_publish(outgoing.cost());
+            if publish.was_buffered {
+                self.vhost_block.finish_buffered();
+            }
         }
         let histories = self.publisher.take_history_count();
         match receivers {
@@ -194,7 +206,7 @@ impl SessionHost {
 
     /// Returns whether a publish has had to wait since the last call, and must be retried.
     pub(crate) fn take_retry(&mut self) -> bool {
-        self.wait.take_retry()
+        self.wait.take_retry() | self.throttle.take_retry().is_some()
     }
 
     /// Records whether the session has left input unprocessed. Returns whether that input is

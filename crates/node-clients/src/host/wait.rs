@@ -87,6 +87,10 @@ impl PublishWait {
         self.blocked_shard
     }
 
+    pub(super) fn awaits_resources(&self) -> bool {
+        self.awaits_resources
+    }
+
     pub(super) fn awaits_window(&self) -> bool {
         self.awaits_window
     }

@@ -20,11 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::Instant;
-use warren_admission::Writer;
+use warren_admission::{Cost, Writer};
 use warren_model::stream::{Amqp10Entry, StreamFilter, StreamStart, SubBatch};
 use warren_model::{Refusal, SessionId};
 use warren_node_core::audit;
 use warren_node_core::auth::permissions::Access;
+use warren_node_core::publish::quotas::Throttle;
 use warren_node_core::streams::{StreamAppend, StreamError, StreamSession, super_streams};
 use warren_routing::{Publish, Route, STREAM, Table};
 use warren_session_host::{Identity, NoLease};
@@ -55,6 +56,7 @@ pub(super) struct StreamHost {
     pub(super) id: SessionId,
     pub(super) identity: ClientIdentity,
     lease: LeaseWatch,
+    pub(super) throttle: Throttle,
     /// Whether the authorization backend is being asked.
     is_asking: bool,
     /// Opened on first use.
@@ -74,6 +76,7 @@ impl StreamHost {
             handles: identity.handles.clone(),
             id: identity.id,
             lease: LeaseWatch::new(identity.handles.cluster.clone()),
+            throttle: Throttle::new(identity.handles.publish.quotas.clone()),
             identity,
             is_asking: false,
             streams: None,
@@ -407,6 +410,10 @@ impl Host for StreamHost {
             && (!is_deduplicated || self.handles.streams.has_disk_space(stream))
     }
 
+    fn pay_for(&mut self, entries: &[PublishedEntry<'_>]) -> bool {
+        self.throttle.admit(self.identity.vhost(), cost_of(entries))
+    }
+
     fn publish(
         &mut self,
         ticket: u64,
@@ -431,6 +438,7 @@ impl Host for StreamHost {
                     .then_some((reference.as_bytes(), entry.publishing_id)),
             });
         }
+        self.throttle.record_publish(cost_of(entries));
         let outcome = self.streams().append(stream, append);
         self.appends.push(stream.id, ticket, outcome);
     }
@@ -482,6 +490,15 @@ impl Host for StreamHost {
     fn leave_group(&mut self, key: SubscriptionKey) {
         self.propose_leave(key);
     }
+}
+
+/// Counts each message of a batch, and the batch's size as it is stored.
+fn cost_of(entries: &[PublishedEntry<'_>]) -> Cost {
+    let costs = entries.iter().map(|entry| Cost {
+        messages: entry.sub_batch.map_or(1, |batch| batch.records.into()),
+        bytes: entry.data.len() as u64,
+    });
+    costs.fold(Cost::default(), Cost::saturating_add)
 }
 
 fn stream_start(start: Start) -> StreamStart {

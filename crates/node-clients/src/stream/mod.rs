@@ -41,6 +41,7 @@ use warren_node_core::auth::login::counts::LoginProtocol;
 use warren_node_core::auth::permissions::Access;
 use warren_node_core::cluster::inbox::InboxMessage;
 use warren_node_core::cluster::rpc::ConnectionDetail;
+use warren_node_core::publish::quotas::Throttle;
 use warren_node_core::stats::connection::ConnectionStatus;
 use warren_node_core::stats::meter::Meter;
 use warren_node_core::stats::protocol::ClientProtocol;
@@ -195,6 +196,10 @@ impl Protocol for StreamProtocol {
         &mut self.unread
     }
 
+    fn throttle(&mut self) -> &mut Throttle {
+        &mut self.host.throttle
+    }
+
     fn awaits_empty_output(&self) -> bool {
         self.is_congested
     }
@@ -228,6 +233,7 @@ impl Protocol for StreamProtocol {
         for completion in self.completions.drain(..) {
             self.host.complete(&mut self.session, completion);
         }
+        self.host.throttle.take_retry();
         if socket.has_room_for_responses(self.session.out()) {
             let used = self.session.input(socket.input(), &mut self.host);
             socket.consume(used);

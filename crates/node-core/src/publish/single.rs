@@ -15,7 +15,7 @@ use crate::stats::protocol::ClientProtocol;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use warren_admission::{Reason, Writer};
 use warren_amqp091_session::{Limits, check_properties, check_size, with_reply_address};
 use warren_model::{QueueId, Refusal};
@@ -86,7 +86,9 @@ pub async fn publish(
     message: &OutgoingMessage<'_>,
     timeout: Duration,
 ) -> Result<bool, PublishError> {
-    let mut throttle = Throttle::with_wait_max(handles.quotas.clone(), timeout);
+    let quotas = &handles.quotas;
+    let wait_max = timeout * u32::from(quotas.may_sleep(vhost));
+    let mut throttle = Throttle::with_wait_max(quotas.clone(), wait_max);
     let (mut session, until) = loop {
         let until = Instant::now() + timeout;
         if !handles.cluster.metadata().wait_routable(timeout).await {
@@ -99,7 +101,8 @@ pub async fn publish(
             break (session, until);
         }
         drop(session);
-        sleep_until(throttle.take_retry().ok_or(PublishError::Throttled)?).await;
+        let due = throttle.take_retry().ok_or(PublishError::Throttled)?;
+        quotas.sleep_until(vhost, message.cost().bytes, due).await;
     };
     let (outcomes, routed) = loop {
         let replay = RoutingObstacle::possible_replay(&handles.cluster);

@@ -71,16 +71,25 @@ pub(super) fn load_identity(
 }
 
 /// Returns the commands that replace the virtual host `/`, which every new routing table has, and
-/// that place the event exchange.
-pub(super) fn first_vhost_commands(vhost: &str, event_vhost: Option<&str>) -> Vec<Command> {
+/// that place the event exchange. The `default_limits` apply to these virtual hosts too.
+pub(super) fn first_vhost_commands(
+    vhost: &str,
+    event_vhost: Option<&str>,
+    default_limits: Option<&str>,
+) -> Vec<Command> {
     let event_vhost = event_vhost.unwrap_or(vhost);
     let names = [vhost, event_vhost];
-    let created = names.into_iter().filter(|name| *name != "/");
-    let mut commands: Vec<_> = created
-        .map(|name| Command::PutVhost { name: name.into() })
-        .collect();
-    if !names.contains(&"/") {
+    let mut commands = Vec::from_iter(default_limits.map(|value| Command::PutGlobalParameter {
+        name: warren_model::command::DEFAULT_VHOST_LIMITS.to_owned(),
+        value: value.to_owned(),
+    }));
+    let put = |name: &str| Command::PutVhost { name: name.into() };
+    commands.extend(names.into_iter().filter(|name| *name != "/").map(put));
+    let has_root = names.contains(&"/");
+    if !has_root || default_limits.is_some() {
         commands.push(Command::DeleteVhost { name: "/".into() });
+        // Only a new virtual host gets the default limits.
+        commands.extend(has_root.then(|| put("/")));
     }
     if event_vhost != "/" {
         commands.push(Table::event_vhost_command(event_vhost));

@@ -266,7 +266,12 @@ impl Node {
         runtime.spawn_boxed(watch_unreachable_peers(node.publish.clone()));
         runtime.spawn_boxed(watch_disk(node.alarms.clone()));
         let bodies = node.cluster.bodies.clone();
-        runtime.spawn_boxed(maintain_body_cache(node.alarms.clone(), bodies));
+        let scarce = node.alarms.scarce_for_bodies.clone();
+        runtime.spawn_boxed(maintain_body_cache(
+            node.alarms.memory.clone(),
+            scarce,
+            bodies,
+        ));
         runtime.spawn_boxed(crate::admin::replay::run(node.publish.clone()));
         runtime.spawn_boxed(warren_node_core::publish::wills::run(node.publish.clone()));
         runtime.spawn_boxed(broadcast_usage(node.access.clone()));

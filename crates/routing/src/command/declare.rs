@@ -34,6 +34,7 @@ impl Table {
         let vhost = self.index_vhost(name);
         self.put(applied, record::vhost_key(name), record::empty_value());
         self.record_vhost_creation(vhost, applied);
+        self.set_default_limits(name, applied)?;
         for (exchange, kind) in PREDECLARED {
             let exchange = Exchange::new(vhost, exchange, kind, [true, false, false], b"", name)?;
             self.insert_exchange(exchange, applied);

@@ -23,6 +23,13 @@ impl ImportFilter {
         if let Definition::Queue(_) | Definition::Exchange(_) = definition {
             return differs;
         }
+        // The import gives a new virtual host its default limits, which this may have to clear.
+        if let Definition::VhostLimit { vhost, .. } = definition
+            && !table.vhost_exists(vhost)
+            && table.default_limits_for(vhost).is_some()
+        {
+            return true;
+        }
         // The effect of an author or an update depends on earlier definitions.
         let Some((key, _)) = to_record(definition) else {
             return true;

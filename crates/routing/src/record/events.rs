@@ -242,6 +242,8 @@ pub fn vhost_limit_name(limit: VhostLimit) -> &'static str {
         VhostLimit::MaxConnections => "max-connections",
         VhostLimit::MaxQueues => "max-queues",
         VhostLimit::MaxBytes => "max-bytes",
+        VhostLimit::MaxPublishRate => "max-publish-rate",
+        VhostLimit::MaxPublishByteRate => "max-publish-byte-rate",
     }
 }
 

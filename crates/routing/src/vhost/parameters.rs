@@ -94,6 +94,7 @@ impl Table {
         let event_vhost = self.event_vhost();
         let (key, new) = (record::global_key(name), record::global_value(value));
         let before = self.globals.insert(name.to_owned(), value.to_owned());
+        self.forget_default_limits(name);
         if before.as_deref() != Some(value) {
             let before = before.as_deref().map(record::global_value);
             self.update_record(applied, key, before, Some(new));
@@ -108,6 +109,7 @@ impl Table {
     ) -> Result<(), Refusal> {
         let event_vhost = self.event_vhost();
         let before = self.globals.remove(name);
+        self.forget_default_limits(name);
         let before = before.as_deref().map(record::global_value);
         self.update_record(applied, record::global_key(name), before, None);
         self.move_event_exchange(event_vhost, applied)

@@ -79,6 +79,8 @@ pub enum Stall {
     Pending,
     /// The host is not ready. Retry after a delay.
     Blocked,
+    /// A publish waits for its rate. Retry at the time that the host has chosen.
+    Throttled,
     /// The call has done its share of work. Retry once the output has room.
     Yielded,
 }
@@ -194,6 +196,12 @@ impl Session {
                     self.stall = Some(Stall::Pending);
                     break;
                 }
+                Ok(ClientFrame::Publish { entries, .. })
+                    if self.phase == Phase::Running && !host.pay_for(&entries) =>
+                {
+                    self.stall = Some(Stall::Throttled);
+                    break;
+                }
                 Ok(frame) => self.dispatch(frame, host),
                 Err(error) => self.fail(ResponseCode::UnknownFrame, error.to_string(), host),
             }
@@ -224,6 +232,9 @@ impl Session {
         let publisher = frame
             .get(PUBLISHER_ID_AT)
             .filter(|_| command == key::PUBLISH);
+        if publisher.is_some() && !host.pay_for(&[]) {
+            return Err(Stall::Throttled);
+        }
         match host.may_look_up() {
             Ok(true) if publisher.is_none_or(|id| self.publishers.may_publish(*id, host)) => Ok(()),
             Ok(_) => Err(Stall::Blocked),

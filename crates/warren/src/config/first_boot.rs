@@ -26,6 +26,8 @@ pub struct DefaultSection {
     pub vhost: Option<String>,
     /// The virtual host of the event exchange, in place of the first one.
     pub event_vhost: Option<String>,
+    /// The limits of new virtual hosts: the first value of the global parameter `default_vhost_limits`.
+    pub vhost_limits: Vec<serde_json::Value>,
 }
 
 impl Default for DefaultSection {
@@ -41,6 +43,7 @@ impl Default for DefaultSection {
             implicit_user: true,
             vhost: None,
             event_vhost: None,
+            vhost_limits: Vec::new(),
         }
     }
 }

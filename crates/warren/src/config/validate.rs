@@ -88,6 +88,10 @@ impl ConfigFile {
                 return self.invalid(key, format!("{pattern:?}"), error);
             }
         }
+        let limits = serde_json::json!(default.vhost_limits);
+        if let Err(error) = warren_routing::DefaultLimits::parse(&limits) {
+            return self.invalid("default.vhost_limits", limits, error);
+        }
         if default.password.as_deref() == Some("") {
             return self.invalid(
                 "default.password",

@@ -23,10 +23,11 @@ const DEFAULTS: [(&str, &str); 5] = [
 
 /// The keys that may be set, besides the listeners' addresses. None of them leads to stored data,
 /// to peers or to a public address. A final `*` stands for all keys of a section.
-const ADJUSTABLE: [&str; 22] = [
+const ADJUSTABLE: [&str; 23] = [
     "authorization.*",
     "cluster.name",
     "cluster.shards",
+    "default.vhost_limits",
     "default.event_vhost",
     "default.password",
     "default.user",

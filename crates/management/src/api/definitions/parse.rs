@@ -108,6 +108,7 @@ pub(super) fn parse_definitions(
     let mut limits = definitions.add_vhosts(&mut parser);
     limits.extend(definitions.add_users(&mut parser, node));
     let all = &mut definitions.all;
+    let after_users = all.len();
     parser.add(all, "permissions", |body| {
         let (user, vhost) = (
             body.required_str("user")?.to_owned(),
@@ -167,10 +168,40 @@ pub(super) fn parse_definitions(
         };
         let author = parse_author(parameter.clone(), body)?;
         let commands = parameters::parse_parameter(parameter, PolicySource::Export, body)?;
+        let commands = limits::without_unknown_clears(node, commands);
         Ok(commands_to_definitions(commands).chain(author))
     });
     all.extend(parameters.into_iter().flatten());
+    lift_default_queue_limits(&node.metadata().table().read(), all, after_users);
     (definitions, parser.finish(ignored))
+}
+
+/// Inserts definitions at `index` that clear the default `max-queues` of each new virtual host for which the
+/// import has its own. That applies last, so the default could refuse the import's queues.
+fn lift_default_queue_limits(
+    table: &warren_routing::Table,
+    all: &mut Vec<Definition>,
+    index: usize,
+) {
+    let limit = warren_model::command::VhostLimit::MaxQueues;
+    let has_default = |vhost: &str| {
+        let defaults = table.default_limits_for(vhost);
+        !table.vhost_exists(vhost) && defaults.is_some_and(|limits| limits.contains_key(&limit))
+    };
+    let lifted = Vec::from_iter(all.iter().filter_map(|definition| {
+        let Definition::VhostLimit {
+            vhost, limit: own, ..
+        } = definition
+        else {
+            return None;
+        };
+        (*own == limit && has_default(vhost)).then(|| Definition::VhostLimit {
+            vhost: vhost.clone(),
+            limit,
+            value: None,
+        })
+    }));
+    all.splice(index..index, lifted);
 }
 
 /// Converts commands that each set one value into definitions.

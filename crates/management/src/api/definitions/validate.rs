@@ -30,8 +30,16 @@ pub(super) async fn validate_import(
     refusals: &mut Refusals,
 ) {
     check_queue_limits(&node.metadata().table().read(), definitions, refusals);
-    let seed = seed_commands(node, definitions).await;
+    let mut seed = seed_commands(node, definitions).await;
+    seed.extend(default_limits(&node.metadata().table().read()));
     build_scratch_table(&seed, definitions, refusals).await;
+}
+
+/// Returns the command that sets the default limits. It must follow the existing virtual hosts.
+fn default_limits(table: &Table) -> Option<Command> {
+    let name = warren_model::command::DEFAULT_VHOST_LIMITS.to_owned();
+    let value = table.global_parameter(&name)?.to_owned();
+    Some(Command::PutGlobalParameter { name, value })
 }
 
 /// Returns a scratch table in which the import's queues have the settings that they would get in the

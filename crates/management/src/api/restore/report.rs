@@ -39,13 +39,7 @@ pub(super) fn build(
             needs_explicit_type: defaults.any(|kind| kind != "classic"),
             is_claimed_by_other: *state == TargetState::Conflict(LoadConflict::OtherRestore),
             is_copy: find(&table, queue).is_some_and(|view| is_restored_copy(view.arguments)),
-            vhost_bytes: node
-                .alarms()
-                .vhost_usage(&queue.vhost)
-                .map(|usage| VhostBytes {
-                    bytes: usage.bytes,
-                    limit: usage.limit,
-                }),
+            vhost_bytes: vhost_bytes(node, &table, &queue.vhost),
             ..progress_of(*state)
         }
     };
@@ -55,6 +49,19 @@ pub(super) fn build(
         upload_bytes,
         queues: queues.iter().zip(states).map(row).collect(),
     }
+}
+
+/// Returns the usage of a virtual host with `max-bytes`, or of one that would get it by default.
+fn vhost_bytes(node: &Node, table: &Table, vhost: &str) -> Option<VhostBytes> {
+    if table.vhost_exists(vhost) {
+        let usage = node.alarms().vhost_usage(vhost)?;
+        let (bytes, limit) = (usage.bytes, usage.limit);
+        return Some(VhostBytes { bytes, limit });
+    }
+    let defaults = table.default_limits_for(vhost)?;
+    let limit = *defaults.get(&warren_model::command::VhostLimit::MaxBytes)?;
+    let limit = limit.try_into().ok()?;
+    Some(VhostBytes { bytes: 0, limit })
 }
 
 fn find<'a>(table: &'a Table, queue: &QueueInfo) -> Option<QueueView<'a>> {

@@ -15,8 +15,9 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use warren_model::Command;
+use warren_model::command::DEFAULT_VHOST_LIMITS;
 use warren_node::{CLUSTER_NAME, Node};
-use warren_routing::Table;
+use warren_routing::{DefaultLimits, Table};
 
 const MQTT_VHOST_PARAMETERS: [&str; 2] = ["mqtt_port_to_vhost_mapping", "mqtt_default_vhosts"];
 
@@ -30,7 +31,17 @@ pub(crate) fn global_parameter_json((name, value): (&str, &str)) -> Value {
 pub(crate) fn parse_global_parameter(body: &JsonBody) -> Result<(String, String), Error> {
     let name = body.required_str("name")?;
     check_name("parameter name", name)?;
-    Ok((name.to_owned(), body.required("value")?.to_string()))
+    Ok((name.to_owned(), checked_value(name, body)?))
+}
+
+/// Returns the serialized value of the parameter `name`.
+fn checked_value(name: &str, body: &JsonBody) -> Result<String, Error> {
+    let value = body.required("value")?;
+    if name == DEFAULT_VHOST_LIMITS {
+        DefaultLimits::parse(value)
+            .map_err(|error| Error::bad_request(format!("invalid {name}: {error}")))?;
+    }
+    Ok(value.to_string())
 }
 
 pub(crate) async fn list(State(node): NodeState, listing: Listing) -> Result<Json<Value>, Error> {
@@ -58,7 +69,12 @@ fn parameter_exists(node: &Node, name: &str) -> bool {
 }
 
 fn authorize_change(access: &Access, name: &str) -> Result<(), Error> {
-    match [CLUSTER_NAME, Table::EVENT_VHOST_PARAMETER].contains(&name)
+    match [
+        CLUSTER_NAME,
+        Table::EVENT_VHOST_PARAMETER,
+        DEFAULT_VHOST_LIMITS,
+    ]
+    .contains(&name)
         || MQTT_VHOST_PARAMETERS.contains(&name)
         || name.starts_with(IMPORT_MARKER_PREFIX)
     {
@@ -80,7 +96,7 @@ pub(crate) async fn put(
         check_name("vhost", body.required_str("value")?)?;
     }
     let existed = parameter_exists(&node, &name);
-    let value = body.required("value")?.to_string();
+    let value = checked_value(&name, &body)?;
     propose_change(&node, Command::PutGlobalParameter { name, value }).await?;
     Ok(put_status(existed))
 }

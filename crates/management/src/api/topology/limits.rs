@@ -13,21 +13,16 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
-use warren_model::Command;
 use warren_model::command::{UserLimit, VhostLimit};
+use warren_model::{Command, FeatureLevel};
 use warren_node::Node;
-use warren_routing::{Limits, Table};
+use warren_routing::{Limits, Table, parse_vhost_limit, parse_vhost_limit_name, vhost_limit_name};
 
 /// The parameter component that holds virtual host limits in RabbitMQ's exports.
 pub(crate) const COMPONENT: &str = "vhost-limits";
 /// The name of the parameter that holds a virtual host's limits.
 const PARAMETER: &str = "limits";
 
-const VHOST_LIMITS: [(&str, VhostLimit); 3] = [
-    ("max-connections", VhostLimit::MaxConnections),
-    ("max-queues", VhostLimit::MaxQueues),
-    ("max-bytes", VhostLimit::MaxBytes),
-];
 const USER_LIMITS: [(&str, UserLimit); 2] = [
     ("max-connections", UserLimit::MaxConnections),
     ("max-channels", UserLimit::MaxChannels),
@@ -39,6 +34,11 @@ fn limits_json<L: Copy + Ord>(names: &[(&str, L)], limits: &Limits<L>) -> Value 
         Some(((*name).to_owned(), Value::from(*value)))
     });
     Value::Object(named.collect())
+}
+
+fn vhost_limits_json(limits: &Limits<VhostLimit>) -> Value {
+    let names = VhostLimit::ALL.map(|limit| (vhost_limit_name(limit), limit));
+    limits_json(&names, limits)
 }
 
 /// Returns a user's limits as a JSON object, which is empty if none are set.
@@ -55,7 +55,7 @@ pub(crate) fn as_parameter(table: &Table, vhost: &str) -> Option<Value> {
         "vhost": vhost,
         "component": COMPONENT,
         "name": PARAMETER,
-        "value": limits_json(&VHOST_LIMITS, limits),
+        "value": vhost_limits_json(limits),
     }))
 }
 
@@ -96,15 +96,36 @@ pub(crate) fn parse_pair(value: &Value) -> Option<(String, Value)> {
     }
 }
 
+fn set_command(vhost: &str, name: &str, value: &Value) -> Result<Command, Error> {
+    let (limit, value) = parse_vhost_limit(name, value).map_err(Error::bad_request)?;
+    Ok(Command::SetVhostLimit {
+        vhost: vhost.to_owned(),
+        limit,
+        value: Some(value),
+    })
+}
+
+fn clear_command(vhost: &str, limit: VhostLimit) -> Command {
+    Command::SetVhostLimit {
+        vhost: vhost.to_owned(),
+        limit,
+        value: None,
+    }
+}
+
+/// Drops the commands that clear a limit which cannot exist yet, so that the others work during an upgrade.
+pub(crate) fn without_unknown_clears(node: &Node, mut commands: Vec<Command>) -> Vec<Command> {
+    if node.metadata().table().level() < FeatureLevel::QUOTAS {
+        commands.retain(|command| {
+            !matches!(command, Command::SetVhostLimit { limit, value: None, .. } if limit.is_rate())
+        });
+    }
+    commands
+}
+
 /// Returns commands that set the virtual host limits listed in `value`.
 pub(crate) fn parse_vhost_limits(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
-    let set = |(name, value): (&String, &Value)| {
-        Ok(Command::SetVhostLimit {
-            vhost: vhost.to_owned(),
-            limit: parse_limit_name(&VHOST_LIMITS, name)?,
-            value: Some(parse_integer(name, value)?),
-        })
-    };
+    let set = |(name, value): (&String, &Value)| set_command(vhost, name, value);
     parse_limits_object(value)?.iter().map(set).collect()
 }
 
@@ -112,14 +133,9 @@ pub(crate) fn parse_vhost_limits(vhost: &str, value: &Value) -> Result<Vec<Comma
 pub(crate) fn parse_limits_parameter(vhost: &str, value: &Value) -> Result<Vec<Command>, Error> {
     let mut all = parse_vhost_limits(vhost, value)?;
     let named = parse_limits_object(value)?;
-    let others = VHOST_LIMITS
-        .iter()
-        .filter(|(name, _)| !named.contains_key(*name));
-    all.extend(others.map(|(_, limit)| Command::SetVhostLimit {
-        vhost: vhost.to_owned(),
-        limit: *limit,
-        value: None,
-    }));
+    let is_omitted = |limit: &VhostLimit| !named.contains_key(vhost_limit_name(*limit));
+    let omitted = VhostLimit::ALL.into_iter().filter(is_omitted);
+    all.extend(omitted.map(|limit| clear_command(vhost, limit)));
     Ok(all)
 }
 
@@ -136,7 +152,7 @@ pub(crate) fn parse_user_limits(user: &str, value: &Value) -> Result<Vec<Command
 }
 
 fn vhost_row(node: &Node, vhost: &str, limits: &Limits<VhostLimit>) -> Value {
-    let mut row = json!({"vhost": vhost, "value": limits_json(&VHOST_LIMITS, limits)});
+    let mut row = json!({"vhost": vhost, "value": vhost_limits_json(limits)});
     if limits.contains_key(&VhostLimit::MaxBytes)
         && let Some(usage) = node.alarms().vhost_usage(vhost)
     {
@@ -202,11 +218,7 @@ pub(crate) async fn put_vhost(
     body: JsonBody,
 ) -> Result<StatusCode, Error> {
     vhosts::check_exists(&node.metadata().table().read(), &vhost)?;
-    let set = Command::SetVhostLimit {
-        vhost,
-        limit: parse_limit_name(&VHOST_LIMITS, &name)?,
-        value: Some(parse_integer(&name, body.required("value")?)?),
-    };
+    let set = set_command(&vhost, &name, body.required("value")?)?;
     propose_change(&node, set).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -231,13 +243,10 @@ pub(crate) async fn delete_vhost(
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     vhosts::check_exists(&node.metadata().table().read(), &vhost)?;
-    let (limit, value) = (parse_limit_name(&VHOST_LIMITS, &name)?, None);
-    let clear = Command::SetVhostLimit {
-        vhost,
-        limit,
-        value,
-    };
-    propose_change(&node, clear).await?;
+    let limit = parse_vhost_limit_name(&name).map_err(Error::bad_request)?;
+    for clear in without_unknown_clears(&node, vec![clear_command(&vhost, limit)]) {
+        propose_change(&node, clear).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -277,13 +286,16 @@ mod tests {
             [
                 max_queues,
                 set(VhostLimit::MaxConnections, None),
-                set(VhostLimit::MaxBytes, None)
+                set(VhostLimit::MaxBytes, None),
+                set(VhostLimit::MaxPublishRate, None),
+                set(VhostLimit::MaxPublishByteRate, None)
             ]
         );
         assert!(parse_vhost_limits("v", &json!([])).unwrap().is_empty());
         for bad in [
             json!({"max-queues": "5"}),
             json!({"max-queues": 1.5}),
+            json!({"max-publish-rate": 0}),
             json!({"max-channels": 5}),
             json!([1]),
             json!(1),

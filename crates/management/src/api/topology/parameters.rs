@@ -224,7 +224,7 @@ pub(crate) async fn put(
     let value = body.0.get("value").unwrap_or(&Value::Null);
     let of_link = put_commands(&node, &access, &parameter, value).await?;
     check_edit_keeps_backlog(&node, &parameter, value).await?;
-    for command in of_link.unwrap_or(commands) {
+    for command in limits::without_unknown_clears(&node, of_link.unwrap_or(commands)) {
         propose_change(&node, command).await?;
     }
     Ok(put_status(existed))
@@ -239,7 +239,7 @@ pub(crate) async fn delete(
     if !authorize_and_check_exists(&node, &access, &parameter)? {
         return Err(parameter_not_found(&parameter));
     }
-    for command in delete_commands(parameter)? {
+    for command in limits::without_unknown_clears(&node, delete_commands(parameter)?) {
         propose_change(&node, command).await?;
     }
     Ok(StatusCode::NO_CONTENT)

@@ -67,6 +67,7 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
         max_feature_level: warren_model::FeatureLevel::NEWEST,
         first_user: Some(warren_node::FirstUser::default()),
         first_vhost: "/".into(),
+        default_vhost_limits: None,
         event_vhost: None,
     };
     Node::start(

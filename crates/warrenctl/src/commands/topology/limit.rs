@@ -1,4 +1,4 @@
-//! `warrenctl limit`: manages the connection, queue, byte and channel limits of virtual hosts and users.
+//! `warrenctl limit`: manages the limits of virtual hosts and users.
 
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::client::{Method, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
+use crate::output;
 use crate::units::{self, UnitError};
 
 /// Subcommands of `warrenctl limit`.
@@ -40,6 +41,12 @@ pub enum Limit {
     /// Maximum size of a virtual host's messages, at which its publishers are blocked.
     #[value(name = "max-bytes")]
     Bytes,
+    /// Maximum publishes per second in a virtual host; further ones wait.
+    #[value(name = "max-publish-rate")]
+    PublishRate,
+    /// Maximum size of a virtual host's publishes per second; further ones wait.
+    #[value(name = "max-publish-byte-rate")]
+    PublishByteRate,
     /// Maximum channels of a user.
     #[value(name = "max-channels")]
     Channels,
@@ -78,7 +85,7 @@ pub struct Set {
     /// Limit to set.
     #[arg(value_enum)]
     limit: Limit,
-    /// Maximum count, or a size such as 10GiB for max-bytes; a negative number means unlimited.
+    /// Maximum count, or a size such as 10GiB for a limit on bytes; a negative number means unlimited.
     #[arg(allow_hyphen_values = true, value_parser = LimitValue::parse)]
     value: LimitValue,
     #[command(flatten)]
@@ -99,10 +106,15 @@ impl LimitValue {
 
     fn for_limit(self, limit: Limit) -> Result<i64, Failure> {
         match (self, limit) {
-            (Self::Number(value), _) | (Self::Size(value), Limit::Bytes) => Ok(value),
-            (Self::Size(_), Limit::Connections | Limit::Queues | Limit::Channels) => Err(
-                Failure::Usage(format!("{} must be a whole number", limit.name())),
-            ),
+            (Self::Number(value), _)
+            | (Self::Size(value), Limit::Bytes | Limit::PublishByteRate) => Ok(value),
+            (
+                Self::Size(_),
+                Limit::Connections | Limit::Queues | Limit::PublishRate | Limit::Channels,
+            ) => Err(Failure::Usage(format!(
+                "{} must be a whole number",
+                limit.name()
+            ))),
         }
     }
 }
@@ -149,6 +161,8 @@ impl LimitScope {
                 "value.max-queues",
                 "value.max-bytes",
                 "usage.bytes",
+                "value.max-publish-rate",
+                "value.max-publish-byte-rate",
             ],
             Self::User => &["user", "value.max-connections", "value.max-channels"],
         }
@@ -211,7 +225,14 @@ pub fn list(context: &Context, kind: LimitScope, target: Option<&str>) -> Result
         Some(name) => format!("{}/{}", kind.path(), segment(name)),
         None => kind.path().to_owned(),
     };
-    context.list(&path, kind.columns(), &[])
+    let rows = context.client.get(&path, &[])?;
+    // All columns together are wider than most terminals.
+    let is_unused = |column: &&str| {
+        let mut rows = rows.as_array().into_iter().flatten();
+        column.contains("publish") && rows.all(|row| output::field(row, column).is_none())
+    };
+    let unused = Vec::from_iter(kind.columns().iter().copied().filter(is_unused));
+    context.print_narrowed_list(&rows, &path, kind.columns(), &unused)
 }
 
 fn path(kind: LimitScope, name: &str, limit: &str) -> String {
@@ -279,9 +300,15 @@ fn clear_vhost_limits_except(
     vhost: &str,
     kept: &Map<String, Value>,
 ) -> Result<(), Failure> {
-    let mut limits = [Limit::Connections, Limit::Queues, Limit::Bytes]
-        .map(Limit::name)
-        .to_vec();
+    let mut limits = [
+        Limit::Connections,
+        Limit::Queues,
+        Limit::Bytes,
+        Limit::PublishRate,
+        Limit::PublishByteRate,
+    ]
+    .map(Limit::name)
+    .to_vec();
     limits.retain(|limit| !kept.contains_key(limit));
     clear_each(context, LimitScope::Vhost, vhost, &limits)
 }
@@ -298,9 +325,9 @@ fn clear_each(
     for limit in limits {
         if before[0]["value"].get(limit).is_some() {
             clear(context, kind, name, limit)?;
-        } else {
+        } else if !limit.contains("publish") {
             // Send the request anyway: the limit may have been set since the read, and a user
-            // without permission must get an error.
+            // without permission must get an error. A node of 1.1.0 would refuse the name of a rate.
             let path = path(kind, name, limit);
             context.client.send(Method::Delete, &path, None)?;
         }

@@ -7,12 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use warren_api_types::restore::{RestoreTarget, VhostBytes};
-use warren_backup::{QueueKind, QueueNumber, StoredQueue};
+use warren_backup::StoredQueue;
 
 use super::api::RestoreApi;
 use super::claims::{Claims, is_claimed};
-use super::definitions::{Stage, rows_by_vhost};
-use super::settings;
 use super::source::{Skip, Source};
 use crate::failure::Failure;
 use crate::output::{cell_of, format_size, write_status};
@@ -57,16 +55,10 @@ fn claimed_vhosts(claims: &Claims) -> BTreeSet<String> {
 }
 
 /// Returns the queues of the virtual hosts in which a new restore does not fit. Warns of those that are exempt.
-pub(super) fn conflicts(
-    source: &Source,
-    api: &RestoreApi<'_>,
-    loads: &Claims,
-) -> Result<Vec<Skip>, Failure> {
+pub(super) fn conflicts(api: &RestoreApi<'_>, loads: &Claims) -> Vec<Skip> {
     // An earlier attempt has admitted these. It may have skipped the others because they did not fit.
     let admitted = claimed_vhosts(loads);
-    let bounded = bounded_logs(source, api, loads)?;
-    let loads = loads
-        .filter(|queue, target| target.conflict.is_none() && !bounded.contains(&queue.info.number));
+    let loads = loads.filter(|_, target| target.conflict.is_none());
     let mut reasons = BTreeMap::new();
     for (vhost, (VhostBytes { bytes, limit }, added)) in additions(loads.iter()) {
         if admitted.contains(vhost) || bytes.saturating_add(added) < limit {
@@ -89,28 +81,7 @@ pub(super) fn conflicts(
         let reason = reasons.get(queue.info.vhost.as_str())?;
         Some(Skip::of_queue(&queue.info, reason))
     };
-    Ok(loads.iter().filter_map(skip).collect())
-}
-
-/// Returns the streams and histories that will have a size limit of their own, and so do not count.
-fn bounded_logs(
-    source: &Source,
-    api: &RestoreApi<'_>,
-    loads: &Claims,
-) -> Result<BTreeSet<QueueNumber>, Failure> {
-    let logs = loads.filter(|queue, target| {
-        target.vhost_bytes.is_some()
-            && matches!(queue.info.kind, QueueKind::Stream(_) | QueueKind::History)
-    });
-    if logs.queues.is_empty() {
-        return Ok(BTreeSet::new());
-    }
-    let policies = rows_by_vhost(source, &[Stage::Vhosts, Stage::Policies])?;
-    let checked = settings::check(api, &logs.queues, &policies, |visit| {
-        source.read_definitions(visit)
-    })?;
-    let bounded = checked.iter().filter(|log| log.target.bytes_max.is_some());
-    Ok(bounded.map(|log| log.queue.info.number).collect())
+    loads.iter().filter_map(skip).collect()
 }
 
 /// Returns the usage of each limited virtual host that gets messages, and their size.

@@ -16,6 +16,7 @@ use crate::failure::Failure;
 
 /// An import is one log entry, which delays all other changes, and needs 12 times its size to parse.
 const DOCUMENT_BYTES: usize = 1 << 20;
+const LIMITS_COMPONENT: &str = "vhost-limits";
 
 /// Definitions that depend only on those of earlier stages.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,6 +102,14 @@ impl Document {
         }
     }
 
+    /// Adds a parameter that leaves a virtual host without limits.
+    fn clear_limits(&mut self, vhost: &str) {
+        let row =
+            json!({"vhost": vhost, "component": LIMITS_COMPONENT, "name": "limits", "value": {}});
+        let parameters = self.lists.entry(List::Parameters).or_default();
+        parameters.push(row.to_string());
+    }
+
     pub(super) fn to_json(&self) -> String {
         let lists = self
             .lists
@@ -117,6 +126,9 @@ pub(super) struct Importer<'a> {
     /// The cluster's users, if the restore brings none. Only they can get permissions.
     existing_users: Option<BTreeSet<String>>,
     withheld_user: Option<&'a str>,
+    /// The new virtual hosts that have their own limits. Those come last, so the cluster's default limits
+    /// must not apply meanwhile.
+    without_defaults: BTreeSet<String>,
 }
 
 /// Definitions by their virtual host.
@@ -124,21 +136,30 @@ pub(super) type RowsByVhost = BTreeMap<String, Vec<(List, Row)>>;
 
 impl<'a> Importer<'a> {
     pub(super) fn new(source: &'a Source, api: &'a RestoreApi<'a>) -> Result<Self, Failure> {
-        let mut existing_users = None;
-        if source.scope.vhost.is_some() {
-            let users = api.send(Request::new(Method::Get, "/api/users"), None)?;
-            let names = users
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(|user| user["name"].as_str());
-            existing_users = Some(names.map(str::to_owned).collect());
+        let names = |path| {
+            let rows = api.send(Request::new(Method::Get, path), None)?;
+            let rows = rows.as_array().into_iter().flatten();
+            let names = rows.filter_map(|row| row["name"].as_str());
+            Ok::<_, Failure>(BTreeSet::from_iter(names.map(str::to_owned)))
+        };
+        let has_no_users = source.scope.vhost.is_some();
+        let existing_users = has_no_users.then(|| names("/api/users")).transpose()?;
+        let mut without_defaults = BTreeSet::new();
+        source.read_definitions(&mut |list, row| {
+            if list == List::Parameters && row.component == LIMITS_COMPONENT {
+                without_defaults.insert(row.vhost);
+            }
+            Ok(())
+        })?;
+        if !without_defaults.is_empty() {
+            without_defaults = &without_defaults - &names("/api/vhosts")?;
         }
         Ok(Self {
             source,
             api,
             existing_users,
             withheld_user: None,
+            without_defaults,
         })
     }
 
@@ -212,6 +233,15 @@ impl<'a> Importer<'a> {
 
     fn validate(&self, stage: Stage, mut document: Document) -> Result<ImportReport, Failure> {
         document.add_placeholders();
+        for vhost in self
+            .without_defaults
+            .iter()
+            .filter(|_| stage == Stage::Objects)
+        {
+            if document.required.contains(&(List::Vhosts, vhost.clone())) {
+                document.clear_limits(vhost);
+            }
+        }
         // A placeholder looks like the removal of an administrator.
         let force = (stage == Stage::Permissions).to_string();
         let mut report = self.post(&document, &[("dry_run", "true"), ("force", &force)])?;
@@ -268,6 +298,9 @@ impl<'a> Importer<'a> {
                 total.merge(send(std::mem::take(&mut document))?);
             }
             document.push(list, &row);
+            if list == List::Vhosts && self.without_defaults.contains(&row.name) {
+                document.clear_limits(&row.name);
+            }
             Ok(())
         };
         if stage == Stage::Policies {

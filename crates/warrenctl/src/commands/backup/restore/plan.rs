@@ -62,7 +62,7 @@ impl Plan {
         let mut found = conflicts::destructive(source, &importer, Stage::Parameters, &definitions)?;
         if !is_loaded {
             found.extend(loads.conflicts());
-            found.extend(byte_limits::conflicts(source, api, &loads)?);
+            found.extend(byte_limits::conflicts(api, &loads));
             found.extend(conflicts::differing(source, &definitions)?);
             found.extend(conflicts::destructive(
                 source,
