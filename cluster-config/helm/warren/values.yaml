@@ -93,6 +93,8 @@ backup:
   destination: ""
   interval: 5s
   keep: 24h
+  # How long a rollout keeps the old follower. A full backup that takes longer leaves a gap.
+  overlapSeconds: 30
   # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.
   s3Secret: ""
   # A Secret with backup.key, from `openssl rand -base64 32`. Keep a copy outside the site.

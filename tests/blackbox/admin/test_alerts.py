@@ -158,6 +158,7 @@ def test_failed_links_alert_unless_they_recover_promptly(tmp_path: Path) -> None
         pytest.param({"a": "0 60 stale", "b": "_ _ 120+60x9"}, False, id="moved to another node"),
         pytest.param({"a": "0+60x8 0 600"}, False, id="follower restarted"),
         pytest.param({"a": "_x10 0"}, False, id="first report"),
+        pytest.param({"a": "_ _ 10+60x9"}, False, id="rare scrapes"),
         pytest.param({}, False, id="never followed"),
         pytest.param({"a": "0+60x6 360x4"}, True, id="follower stopped"),
         pytest.param({"a": "0 60 stale"}, True, id="follower stopped and node restarted"),

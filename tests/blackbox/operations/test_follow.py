@@ -151,7 +151,7 @@ def test_bad_input_is_refused_and_changes_nothing(tmp_path, node, copy, argument
     words, files = arguments.format(key=copy.environment["WARREN_BACKUP_KEY_FILE"], **names).split(), copy.files()
     # No case may reach a server. If one did, it would be the test's own node.
     result = warrenctl(node, "backup", *words, status=status, environment={"AWS_ENDPOINT_URL": f"http://127.0.0.1:{node.http}"})
-    assert error in result.stderr
+    assert error in result.stderr and "usable instant" not in result.stderr
     assert copy.files() == files and not list(tmp_path.glob("out/*"))
 
 

@@ -100,20 +100,33 @@ def test_rolled_back_data_reuses_positions(tmp_path, repository):
     assert restored(repository, tmp_path, [*QUEUES, "revived"]) == [bodies(1, 2) + bodies(13, 16)] * len(QUEUES) + [bodies(1, 2)]
 
 
-def test_recovered_shard_is_followed(tmp_path, repository):
-    with Cluster(tmp_path / "cluster", 3, shards=1) as cluster:
+def test_shard_that_is_recovered_from_a_lagging_replica_reuses_positions(tmp_path, repository):
+    with Cluster(tmp_path / "cluster", 5, shards=1) as cluster:
         cluster.settle()
-        cluster.api(1).post("cluster", "drain", "node3")
-        cluster.settle(replicas=2)
+        eventually(lambda: all(member["voter"] for member in cluster.view(1)["members"]), TIMEOUT_S, "all nodes vote")
         publish(cluster.nodes[0], 1, 2)
-        with repository.followed(cluster.nodes[2:]):
-            cluster.kill(2)
-            shutil.rmtree(cluster.nodes[1].folder / "data")
-            cluster.start(2)
-            warrenctl(cluster.nodes[2], "ring", "recover", "0", "--yes", "--timeout", "45")
-            publish(cluster.nodes[0], 3, 4)
+
+        def shard():
+            return cluster.api(1).get("ring")["placements"][0]
+
+        eventually(lambda: (shard()["state"], shard()["lag"]) == ("running", 0), TIMEOUT_S, "all replicas have the messages")
+        leader, replicas = cluster.number_of(shard()["leader"]), set(map(cluster.number_of, shard()["replicas"]))
+        lagging, other = min(replicas - {leader}), cluster.nodes[min(set(cluster.all()) - replicas) - 1]
+        with repository.followed([other]) as follower:
+            cluster.kill(lagging)
+            publish(other, 3, 4)
             repository.await_instant()
-    assert restored(repository, tmp_path) == [bodies(1, 4)] * len(QUEUES)
+            follower.process.send_signal(signal.SIGSTOP)
+            cluster.kill(*replicas - {lagging})
+            cluster.start(lagging)
+            for number in replicas - {lagging}:
+                forget = ("cluster", "forget", cluster.nodes[number - 1].name, "--force", "--yes")
+                eventually(lambda command=forget: warrenctl(other, *command), TIMEOUT_S, "the node is forgotten")
+            warrenctl(other, "ring", "recover", "0", "--yes", "--timeout", "45")
+            publish(other, 13, 15)
+            follower.process.send_signal(signal.SIGCONT)
+            repository.await_instant()
+    assert restored(repository, tmp_path) == [bodies(1, 2) + bodies(13, 15)] * len(QUEUES)
 
 
 def test_shard_without_a_quorum_keeps_its_queues_as_they_were(tmp_path, repository):

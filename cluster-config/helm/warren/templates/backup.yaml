@@ -10,8 +10,9 @@ metadata:
     {{- include "warren.labels" . | nindent 4 }}
 spec:
   replicas: {{ min 1 .Values.replicas }}
-  # During a rollout, the old follower covers the start of the new one's full backup.
-  minReadySeconds: 30
+  # During a rollout, the old follower covers the new one's full backup.
+  minReadySeconds: {{ int $backup.overlapSeconds }}
+  progressDeadlineSeconds: {{ add (int $backup.overlapSeconds) 600 }}
   selector:
     matchLabels:
       app.kubernetes.io/name: {{ $name }}-backup

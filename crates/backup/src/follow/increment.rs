@@ -95,6 +95,11 @@ impl Increment<'_> {
         self.messages
     }
 
+    /// Whether the instant is incomplete. That is known before its first message.
+    pub fn has_missing_queues(&self) -> bool {
+        !self.received.missing.is_empty()
+    }
+
     /// Takes the next bytes of the response, and appends the bytes to store to `out`.
     pub fn push(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), FollowError> {
         self.decoder.push(bytes);

@@ -51,7 +51,9 @@ pub(super) struct LiveChain {
     uncommitted: Option<(FinishedInstant, Received)>,
     /// When the first instant was stored, and the last one's summary.
     stored: Option<(Instant, InstantSummary)>,
-    must_begin_complete: bool,
+    /// The copying time of the instant before the last.
+    earlier_copy_ms: u64,
+    is_successor: bool,
     has_failed: bool,
 }
 
@@ -78,17 +80,26 @@ impl LiveChain {
             writer: None,
             uncommitted: None,
             stored: None,
-            must_begin_complete: false,
+            earlier_copy_ms: 0,
+            is_successor: false,
             has_failed: false,
         }
     }
 
-    /// Prepares a chain that replaces a working one. Its first instant must be complete, because only
-    /// the old chain has the last contents of unavailable queues.
+    /// Prepares a chain that replaces a working one. Until it takes over, it stores only complete
+    /// instants, because the old chain has the last contents of unavailable queues.
     pub(super) fn successor(settings: &Arc<Settings>, old: &ChainId) -> Self {
         Self {
-            must_begin_complete: true,
+            is_successor: true,
             ..Self::new(settings, Some(old.cluster()))
+        }
+    }
+
+    /// Lets a successor store incomplete instants too.
+    pub(super) fn take_over(self) -> Self {
+        Self {
+            is_successor: false,
+            ..self
         }
     }
 
@@ -109,6 +120,8 @@ impl LiveChain {
     /// Returns the shortest pause that the nodes need between two requests.
     pub(super) fn pause_min(&self) -> Duration {
         let copy_ms = self.last().map_or(0, |(_, last)| last.copy_ms);
+        // One slow copy may have been a stall of the machine.
+        let copy_ms = copy_ms.min(self.earlier_copy_ms);
         Duration::from_millis(copy_ms.saturating_mul(COPY_PAUSE_FACTOR))
     }
 
@@ -193,6 +206,9 @@ impl LiveChain {
             increment
                 .push(&piece[..length], &mut bytes)
                 .map_err(failed)?;
+            if self.is_successor && increment.has_missing_queues() {
+                return Err(Failure::Unavailable("some queues are unavailable".to_owned()).into());
+            }
             let Some(header) = increment.header() else {
                 continue;
             };
@@ -211,9 +227,6 @@ impl LiveChain {
         let (summary, writer) = (received.summary(), self.writer.as_mut());
         let writer = writer.ok_or_else(|| broken_transfer("the response is empty"))?;
         let is_complete = summary.missing.is_empty();
-        if is_full && self.must_begin_complete && !is_complete {
-            return Err(Failure::Unavailable("some queues are unavailable".to_owned()).into());
-        }
         let instant = writer.finish(&settings.store, summary.time_ms, is_complete)?;
         Ok((instant, received))
     }
@@ -229,6 +242,7 @@ impl LiveChain {
                 let stored_ms = &self.settings.stored_ms;
                 stored_ms.store(summary.time_ms, Ordering::Relaxed);
             }
+            self.earlier_copy_ms = self.last().map_or(0, |(_, last)| last.copy_ms);
             let began = self.stored.take().map(|(began, _)| began);
             if began.is_none() {
                 announce(&summary, self.settings.format);

@@ -6,7 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use warren_backup::repository::{Catalog, ChainReader, InstantRef, RepositoryError, Store};
+use warren_backup::repository::{
+    Catalog, ChainReader, InstantRef, RepositoryError, Store, check_instant,
+};
 use warren_backup::{
     BackupWriter, DirectoryClaim, Extraction, Fold, FoldError, Manifest, Scope, WriteError,
 };
@@ -66,8 +68,13 @@ pub fn run(options: &Options, format: Format, quiet: bool) -> Result<(), Failure
     let released = claim.release();
     let manifest = extracted.map_err(|error| match error {
         ExtractError::Unusable(cause) => {
-            let remedy = alternative(&store, instant, reader.position());
-            Failure::Data(format!("{cause}; {remedy}"))
+            Failure::Data(match alternative(&store, instant, reader.position()) {
+                Some(time_ms) => format!(
+                    "{cause}; for the newest usable instant, use --at {}",
+                    time::format(time_ms)
+                ),
+                None => cause,
+            })
         }
         ExtractError::Other(failure) => failure,
     })?;
@@ -148,24 +155,17 @@ fn copy(
     Ok(writer.finish()?)
 }
 
-/// Names the best instant that remains if `wanted`'s chain is unusable from the sequence number
-/// `failed` on. It lists the repository again, because the chain may have expired meanwhile.
-fn alternative(store: &dyn Store, wanted: InstantRef<'_>, failed: usize) -> String {
-    let catalog = match store.list() {
-        Ok(listing) => Catalog::new(listing),
-        Err(error) => return error.to_string(),
-    };
+/// Returns the time of the best instant that remains if `wanted`'s chain is unusable from the sequence
+/// number `failed` on. It lists the repository again, because the chain may have expired meanwhile.
+fn alternative(store: &dyn Store, wanted: InstantRef<'_>, failed: usize) -> Option<u64> {
+    let catalog = Catalog::new(store.list().ok()?);
     let is_usable = |at: &InstantRef<'_>| {
         at.is_usable() && (at.chain.id() != wanted.chain.id() || at.name.sequence < failed)
     };
     let earlier = catalog.newest(|at| is_usable(at) && at.name.time_ms <= wanted.name.time_ms);
-    match earlier.or_else(|| catalog.newest(is_usable)) {
-        Some(at) => format!(
-            "for the newest usable instant, use --at {}",
-            time::format(at.name.time_ms)
-        ),
-        None => "no other instant is usable".to_owned(),
-    }
+    let best = earlier.or_else(|| catalog.newest(is_usable))?;
+    // With a wrong key, no other instant helps.
+    check_instant(store, best).ok().map(|()| best.name.time_ms)
 }
 
 /// Points to a better instant, if there may be one.

@@ -101,7 +101,7 @@ fn check_key(store: &dyn Store, catalog: &Catalog) -> Result<(), RepositoryError
 
 fn follow(settings: &Arc<Settings>, mut chain: LiveChain) -> Result<(), Failure> {
     let (mut problems, mut background) = (ProblemLog::default(), Background::new());
-    let (mut is_running, mut retry_pause) = (false, RETRY_PAUSE_MIN);
+    let (mut is_running, mut is_slowed, mut retry_pause) = (false, false, RETRY_PAUSE_MIN);
     loop {
         let began = Instant::now();
         let pause = match chain.advance() {
@@ -121,6 +121,13 @@ fn follow(settings: &Arc<Settings>, mut chain: LiveChain) -> Result<(), Failure>
             }
             Err(failure) => return Err(failure),
         };
+        let was_slowed = std::mem::replace(&mut is_slowed, chain.pause_min() > settings.interval);
+        if is_slowed && !was_slowed {
+            output::write_status(&format!(
+                "warning: the nodes take long to copy their indexes, so instants are {:.1} s apart",
+                chain.pause_min().as_secs_f64()
+            ));
+        }
         std::thread::sleep(pause.max(chain.pause_min()));
         if let Some(replacement) = background.take_replacement() {
             chain = replacement;

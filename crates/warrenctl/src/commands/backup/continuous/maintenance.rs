@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output;
 
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
-/// A successor takes over after this many increments, even if they are still slow.
+/// A successor takes over after this many increments, if they are slow but succeed.
 const CATCH_UP_ROUNDS_MAX: u32 = 10;
 
 /// One round of maintenance, with the state of the current chain at its start.
@@ -85,22 +85,19 @@ impl Maintenance {
     /// Stores a full backup, and then the changes that have accumulated meanwhile.
     fn begin_successor(&self) -> Result<LiveChain, Failure> {
         let mut successor = LiveChain::successor(&self.settings, &self.chain);
-        let mut began = Instant::now();
+        let (interval, mut began) = (self.settings.interval, Instant::now());
         successor.advance()?;
-        let mut has_caught_up = began.elapsed() <= self.settings.interval;
+        let mut last_round = Ok(());
         for _ in 0..CATCH_UP_ROUNDS_MAX {
-            if has_caught_up {
-                break;
+            match last_round {
+                Ok(()) if began.elapsed() <= interval => break,
+                Ok(()) => std::thread::sleep(successor.pause_min()),
+                Err(_) => std::thread::sleep(successor.pause_min().max(interval)),
             }
-            std::thread::sleep(successor.pause_min());
             began = Instant::now();
-            // The current chain meets the same failures, and reports them.
-            let is_stored = successor.advance().is_ok();
-            has_caught_up = is_stored && began.elapsed() <= self.settings.interval;
-            if !is_stored {
-                std::thread::sleep(self.settings.interval);
-            }
+            last_round = successor.advance();
         }
-        Ok(successor)
+        // A large increment may keep failing where the current chain's small ones succeed.
+        last_round.map(|()| successor.take_over())
     }
 }

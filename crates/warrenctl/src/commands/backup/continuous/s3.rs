@@ -262,10 +262,14 @@ fn bucket(name: &str, region: String, endpoint: Option<String>) -> Result<Bucket
         false => UrlStyle::VirtualHost,
     };
     let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
-    let url = endpoint.parse().ok();
+    // Errors name the server, and must not show a login.
+    let url = endpoint.parse().ok().filter(|_| !endpoint.contains('@'));
     url.and_then(|url| Bucket::new(url, style, name.to_owned(), region).ok())
         .ok_or_else(|| {
-            Failure::Config("AWS_ENDPOINT_URL must be a URL such as https://HOST:PORT".to_owned())
+            Failure::Config(
+                "AWS_ENDPOINT_URL must be a URL such as https://HOST:PORT, without a login"
+                    .to_owned(),
+            )
         })
 }
 
@@ -313,6 +317,7 @@ mod tests {
         ] {
             assert_eq!(url(name, "eu-west-1", endpoint).as_deref(), Some(expected));
         }
+        assert_eq!(url("b", "eu-west-1", Some("http://u:p@store")), None);
         assert_eq!(url("b", "example.org/", None), None);
         assert_eq!(url("b", "eu-west-1", Some("store:9000")), None);
     }
