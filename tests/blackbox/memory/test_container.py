@@ -108,6 +108,7 @@ def test_workload_alone_fits(tmp_path: Path, name: str) -> None:
 @pytest.mark.timeout(900)
 def test_workloads_together_fit(tmp_path: Path) -> None:
     with container(tmp_path) as (cluster, port):
+        # Twelve tenants use up the room under the ceiling, so a modest one could be blocked too.
         run_together(cluster, port, STORING, STALLING, FLOODING)
         assert "memory alarm raised" in cluster.nodes[0].log
         cluster.kill(1)
@@ -127,7 +128,8 @@ def test_many_publishers_of_large_messages_fit(tmp_path: Path) -> None:
     with container(tmp_path) as (cluster, port), contextlib.closing(Driver(cluster, port)) as driver, ThreadPoolExecutor(len(queues)) as threads:
         driver.declare(*queues)
         channels = [driver.channel() for _ in queues]
-        assert all(threads.map(lambda channel, queue: all(channel.routed("", queue, body, timeout=TIMEOUT_S) for _ in range(2)), channels, queues))
+        with beside_modest_tenant(cluster):
+            assert all(threads.map(lambda channel, queue: all(channel.routed("", queue, body, timeout=TIMEOUT_S) for _ in range(2)), channels, queues))
         peak = peak_size(cluster.pid(1))
         print(f"peak: {peak // MIB} MiB")
         assert peak < LIMIT

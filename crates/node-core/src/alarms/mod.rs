@@ -80,7 +80,7 @@ pub struct Alarms {
     /// Notified for each change while memory is scarce.
     pub scarce: Notify,
     /// Likewise, for the cache of shared bodies.
-    pub(crate) scarce_for_bodies: Notify,
+    pub scarce_for_bodies: Arc<Notify>,
     disk_free_limit: AtomicU64,
     /// Locked during a check of the disk, so that an older result cannot replace a newer one.
     shortages: Mutex<disk::RecentShortages>,
@@ -96,7 +96,7 @@ impl Alarms {
         let alarms = Arc::new(Self {
             memory: cluster.local.memory.clone(),
             scarce: Notify::new(),
-            scarce_for_bodies: Notify::new(),
+            scarce_for_bodies: Arc::default(),
             disk_free_limit: cluster.settings().disk_free_limit_bytes.into(),
             shortages: Mutex::default(),
             resources: watch::Sender::new(ClusterResources::new(cluster.id()).into()),

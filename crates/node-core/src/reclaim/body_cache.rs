@@ -1,18 +1,17 @@
 //! Counts the node's [`BodyCache`] in its pool, sizes it and lets it expire.
 
-use crate::alarms::Alarms;
 use std::sync::Arc;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use warren_consensus::BodyCache;
 use warren_memory::{Ledger, Pool};
 
 /// Runs until the node stops. It does not wake while the cache is empty.
-pub async fn maintain_body_cache(alarms: Arc<Alarms>, cache: Arc<BodyCache>) {
-    let memory = &alarms.memory;
+pub async fn maintain_body_cache(memory: Arc<Ledger>, scarce: Arc<Notify>, cache: Arc<BodyCache>) {
     let (mut charge, mut ages_at) = (memory.charge(Pool::SharedBodies), None);
     loop {
         let was_scarce = memory.is_scarce();
-        cache.set_limit(size_limit(memory));
+        cache.set_limit(size_limit(&memory));
         let bytes = cache.bytes();
         charge.set(bytes as u64);
         if bytes == 0 {
@@ -30,7 +29,7 @@ pub async fn maintain_body_cache(alarms: Arc<Alarms>, cache: Arc<BodyCache>) {
                 ages_at = None;
             }
             // The limit falls as soon as memory is scarce.
-            () = alarms.scarce_for_bodies.notified(), if !was_scarce => {}
+            () = scarce.notified(), if !was_scarce => {}
         }
     }
 }

@@ -267,17 +267,17 @@ fn group_expires_once_no_session_is_a_member() {
         session: session(1, 9),
     };
     let sibling = subscription("amq.topic", "$share/g/a/b", &first);
-    for (command, is_reported, expected) in [
-        (Command::Bind(member(&first)), true, None),
-        (Command::Bind(member(&second)), false, None),
-        (Command::Unbind(member(&first)), false, None),
-        (delete_second, true, Some(30_000)),
-        (Command::Bind(sibling), true, Some(30_000)),
+    for (command, reported, expected) in [
+        (Command::Bind(member(&first)), Some(&group), None),
+        (Command::Bind(member(&second)), None, None),
+        (Command::Unbind(member(&first)), None, None),
+        (delete_second, Some(&group), Some(30_000)),
+        (Command::Bind(sibling), Some(&of_operator), Some(30_000)),
     ] {
         assert!(!matches!(world.run(command), CommandOutcome::Refused(_)));
         assert_eq!(
-            crate::policies::reconfigured(&world).contains(&group.as_str()),
-            is_reported
+            crate::policies::reconfigured(&world).first().copied(),
+            reported.map(String::as_str)
         );
         let restored = Table::restore(world.table.records(), world.table.index()).unwrap();
         assert_eq!(expiry(&world.table, &group), expected);

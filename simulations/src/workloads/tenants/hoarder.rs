@@ -1,12 +1,14 @@
 //! The hoarder: in each round, a new virtual host offers the nodes several watermarks through one [`Feature`],
 //! keeps what they have taken for a while, and is deleted. It may begin with a smaller dose of another feature.
 //!
-//! A round fails if its feature must exhaust memory or disk space, and nothing has stopped it.
+//! A round fails if its feature must exhaust memory or disk space, and nothing has stopped it, or if a
+//! node holds far more than its watermark.
 
 use super::connection::{Connection, Interruption, Progress};
 use super::{DISK_ROOM_BYTES, MESSAGE_BYTES_MAX, WATERMARK_BYTES};
 use crate::cluster::node_task::run_on;
 use crate::invariants::ISOLATION;
+use crate::options::node_name;
 use crate::workloads::{WorkloadContext, freeze, vhost};
 use rand::seq::SliceRandom as _;
 use std::sync::Arc;
@@ -19,6 +21,9 @@ const WATERMARK: usize = WATERMARK_BYTES as usize;
 const BODY_BYTES: usize = 16 << 10;
 /// What the hoarder sends before it waits for the confirms.
 const BURST_BYTES: usize = 128 << 10;
+/// What a node may hold beyond its watermark: a large message that was in flight, which counts twice, and
+/// the modest tenant's messages.
+const OVERSHOOT_BYTES_MAX: u64 = 3 * MESSAGE_BYTES_MAX;
 const FANOUT_QUEUES: usize = 20;
 /// The least memory that a node needs for a timer, and for a consumer.
 const TIMER_BYTES: usize = 64;
@@ -143,6 +148,15 @@ async fn run_round(ctx: &mut WorkloadContext, vhost: &str, node: usize, feature:
         Err(stop) => oracle.record(host, format_args!("the hoarder {stop} in {feature:?}")),
     }
     tokio::time::sleep(HOLD_TIME).await;
+    // The limit of the pool includes the room of the other tenants.
+    for (number, node) in oracle.running() {
+        let (bytes, name) = (node.alarms().memory.message_bytes(), node_name(number));
+        if bytes > WATERMARK_BYTES + OVERSHOOT_BYTES_MAX {
+            let description =
+                format_args!("{feature:?} has left {bytes} bytes of messages on {name}");
+            oracle.report_violation(ISOLATION, description);
+        }
+    }
 }
 
 /// One round's connections, which stay open until its end.

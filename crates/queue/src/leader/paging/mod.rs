@@ -32,8 +32,8 @@ const GARBAGE_FILES: u64 = 2;
 /// A queue with less than this fraction of a long one is never paged. It would free about as much memory as
 /// its index takes.
 const SHORTEST_DIVISOR: u64 = 64;
-/// Short queues are paged only while they hold as much as this many long ones. A few busy queues thus
-/// never touch the disk, whatever else fills the memory.
+/// Short queues are paged only while they hold as much as this many long ones. A few of them would
+/// free too little, whatever else fills the memory.
 const SHORT_TOTAL_FACTOR: u64 = 4;
 
 /// The sizes by which a leader pages.
@@ -55,6 +55,8 @@ pub(super) struct Paging {
     by_magnitude: BTreeSet<(u32, QueueId)>,
     /// The sum of those queues' resident bytes, each rounded down to a power of two.
     total_bytes: u64,
+    /// Those of them that have no consumer.
+    unconsumed: BTreeSet<QueueId>,
     files: FileTable,
     last_file: u64,
     is_writing: bool,
@@ -73,6 +75,11 @@ impl Paging {
                 && !queue.is_ttl_clock_stopped(now_ms)
         });
         self.set_magnitude(id, bytes.and_then(u64::checked_ilog2));
+        if bytes.is_some() && queue.counts().consumers == 0 {
+            self.unconsumed.insert(id);
+        } else {
+            self.unconsumed.remove(&id);
+        }
         for released in queue.take_released_pages() {
             self.files.release(released);
         }
@@ -90,10 +97,12 @@ impl Paging {
         self.sizes.backlog_bytes_min.max(1).ilog2()
     }
 
-    /// Returns whether a queue is long, or no other is longer.
-    fn is_among_longest(&self, id: QueueId) -> bool {
+    /// Returns whether a queue is long, or nobody consumes it and no other is longer.
+    fn slows_publishers(&self, id: QueueId) -> bool {
         let both = self.magnitudes.get(&id).zip(self.by_magnitude.last());
-        both.is_some_and(|(own, (longest, _))| *own >= self.long_magnitude().min(*longest))
+        both.is_some_and(|(own, (longest, _))| {
+            *own >= self.long_magnitude() || (own == longest && self.unconsumed.contains(&id))
+        })
     }
 
     #[inline]
@@ -117,6 +126,7 @@ impl Paging {
     /// Gives up the files of a queue that is dropped.
     pub(super) fn forget(&mut self, id: QueueId, queue: &Queue) {
         self.set_magnitude(id, None);
+        self.unconsumed.remove(&id);
         for released in queue.remaining_pages() {
             self.files.release(released);
         }
@@ -129,7 +139,7 @@ impl Paging {
         outcome: PendingOutcome,
         now: Duration,
     ) -> Option<PendingOutcome> {
-        if !self.is_holding || !items.iter().any(|item| self.is_among_longest(item.queue)) {
+        if !self.is_holding || !items.iter().any(|item| self.slows_publishers(item.queue)) {
             return Some(outcome);
         }
         self.held.push_back((now + HOLD_TIME_MAX, outcome));
@@ -150,6 +160,7 @@ impl QueueLeader {
             magnitudes: BTreeMap::new(),
             by_magnitude: BTreeSet::new(),
             total_bytes: 0,
+            unconsumed: BTreeSet::new(),
             files: FileTable::default(),
             last_file: 0,
             is_writing: false,

@@ -173,6 +173,18 @@ fn publisher_to_a_short_queue_does_not_wait_for_a_long_one() {
 }
 
 #[test]
+fn publisher_to_a_short_queue_waits_only_without_a_consumer() {
+    let mut rig = with_many_queues(64 << 10);
+    rig.consume(1, 1, 0);
+    // With a third message, a queue still has the same magnitude.
+    fan_out(&mut rig, [(0, vec![0, 1]), (1, vec![0, 1])]);
+    rig.leader.hold_publishers(true);
+    fan_out(&mut rig, [(2, vec![0])]);
+    fan_out(&mut rig, [(3, vec![1])]);
+    assert_eq!(Vec::from_iter(rig.outcomes.keys().copied()), [1, 2]);
+}
+
+#[test]
 fn paged_backlog_leaves_memory_and_returns_in_order() {
     let mut resident = Rig::in_memory(QueueSettings::default());
     resident.publish((0..1000).map(plain));
