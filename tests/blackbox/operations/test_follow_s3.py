@@ -125,12 +125,12 @@ def test_chain_that_expires_during_an_extraction_is_named(tmp_path, server, node
     for _ in range(2):
         with repository.followed([node], interval="1h"):
             newest = repository.status()["newest"]
-    older = repository.status()["oldest"]
+    older, file = repository.status()["oldest"], repository.instants()[0]
 
     def expire(method, path):
-        if ".instant" in path:
+        if file.name in path:
             server.stop()
-            repository.instants()[0].unlink()
+            file.unlink()
             server.start()
 
     with server.proxy(expire) as endpoint:
