@@ -217,6 +217,7 @@ impl UnreadAccount {
         }
         let is_generous = matches!(recipient, Recipient::Consumer(_))
             && self.link_charge.is_none()
+            && !self.handles.alarms.memory.is_scarce()
             && usage.used + u64::from(READER_RESERVATION_BYTES) <= share / 2
             && self
                 .progress

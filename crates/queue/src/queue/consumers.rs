@@ -58,7 +58,7 @@ pub(super) struct Consumer {
     /// The single-active-consumer status that was last sent to the session.
     reported_active: Option<bool>,
     /// Remaining byte credit. It may go negative by one message, so that a message larger than the
-    /// window can still be delivered.
+    /// window can still be delivered, and by the surplus of a reservation.
     credit: i64,
     reservation: Reservation,
     link: Option<Box<LinkFlowState>>,
@@ -99,7 +99,13 @@ impl Consumer {
 
     /// Whether the consumer's session can buffer another delivery.
     fn has_room(&self) -> bool {
-        self.credit > 0 && self.reservation != Reservation::Requested
+        match self.reservation {
+            Reservation::None | Reservation::Answered(_) | Reservation::Granted(_) => {
+                self.credit > 0
+            }
+            Reservation::Requested => false,
+            Reservation::Surplus(_) => true,
+        }
     }
 
     /// Returns the maximum number of unacked messages, if there is one.
@@ -259,7 +265,7 @@ impl Consumers {
             .filter_map(|(_, i)| self.list[*i as usize].as_ref());
         let mut sum = 0;
         for consumer in candidates.filter(|c| c.permits == Permits::Unneeded && c.can_receive()) {
-            let by_credit = (consumer.credit as u64).div_ceil(Credit::cost(len) as u64);
+            let by_credit = (consumer.credit.max(0) as u64).div_ceil(Credit::cost(len) as u64);
             let by_credit = by_credit.min(consumer.link_credit());
             sum += by_credit.min(consumer.prefetch_left().into());
             if sum >= max {
@@ -443,12 +449,13 @@ impl Consumers {
     pub(super) fn charge(&mut self, index: u32, len: u32) {
         if let Some(consumer) = self.get_mut(index) {
             debug_assert!(
-                (1..=i64::from(Credit::WINDOW.bytes)).contains(&consumer.credit),
+                consumer.has_room() && consumer.credit <= i64::from(Credit::WINDOW.bytes),
                 "delivery with a credit of {}",
                 consumer.credit
             );
             debug_assert!(consumer.below_prefetch(), "delivery beyond the prefetch");
             consumer.credit -= Credit::cost(len);
+            consumer.reservation.charge(len);
             if let Some(link) = &mut consumer.link {
                 link.sent += 1;
             }

@@ -14,7 +14,11 @@
 //! other consumers until it expires. The size of a message on disk is an estimate, so even a
 //! delivery may leave the reservation unused.
 //!
-//! Cost: one round trip to the session for each large message. Each dispatch visits the kept
+//! A session may grant more than it was asked for. A queue's only consumer gets further messages for
+//! that *surplus*, even beyond its credit. The session ends a reservation when its first message
+//! arrives, so the surplus lasts only for that dispatch.
+//!
+//! Cost: at most one round trip to the session for each large message. Each dispatch visits the kept
 //! reservations.
 
 use super::{ANSWER_TIMEOUT_MS, Consumer, Consumers};
@@ -29,7 +33,31 @@ const TTL_MIN_MS: u64 = 100;
 pub(super) enum Reservation {
     None,
     Requested,
+    /// Granted in answer to a request, with no delivery since. The session certainly still has it.
+    Answered(u32),
+    /// Good for one message. The session may have ended it for another one.
     Granted(u32),
+    /// The rest of a reservation that the current dispatch has begun to use.
+    Surplus(u32),
+}
+
+impl Reservation {
+    /// Accounts for a delivered record of `len` bytes.
+    #[inline]
+    pub(super) fn charge(&mut self, len: u32) {
+        match *self {
+            Self::None | Self::Requested | Self::Granted(_) => {}
+            Self::Answered(bytes) => *self = Self::Granted(bytes),
+            Self::Surplus(bytes) => {
+                let left = bytes.saturating_sub(len.saturating_add(Credit::OVERHEAD));
+                *self = if left == 0 {
+                    Self::None
+                } else {
+                    Self::Surplus(left)
+                };
+            }
+        }
+    }
 }
 
 impl Queue {
@@ -46,7 +74,19 @@ impl Queue {
             return Some(next);
         };
         let index = self.find_reservation(bytes, context)?;
-        self.consumers.get_mut(index)?.reservation = Reservation::None;
+        // Among several consumers, the first to answer would take the turns of the others.
+        let is_alone = self.consumers.len() == 1;
+        let reservation = &mut self.consumers.get_mut(index)?.reservation;
+        *reservation = match *reservation {
+            Reservation::Answered(bytes) | Reservation::Surplus(bytes) if is_alone => {
+                Reservation::Surplus(bytes)
+            }
+            Reservation::None
+            | Reservation::Requested
+            | Reservation::Answered(_)
+            | Reservation::Granted(_)
+            | Reservation::Surplus(_) => Reservation::None,
+        };
         Some(index)
     }
 
@@ -70,6 +110,7 @@ impl Queue {
         });
         let bytes = head
             .and_then(|head| self.reservation_for(&self.lookup_in_index(head, context)?, context));
+        // A surplus counts too: it would not outlast a disk read, but a recent entry needs none.
         bytes.is_none_or(|bytes| self.find_reservation(bytes, context).is_some())
     }
 
@@ -81,7 +122,8 @@ impl Queue {
                 .settings
                 .exceeds_limits(self.ready.len(), self.ready.bytes)
         {
-            self.consumers.grant_reservation(index, u32::MAX);
+            self.consumers
+                .grant_reservation(index, Reservation::Granted(u32::MAX));
         }
     }
 
@@ -92,8 +134,23 @@ impl Queue {
             let (index, has_asked_enough) =
                 (self.consumers.next_receiver()?, self.awaits_reservations());
             let consumer = self.consumers.get_mut(index)?;
-            if matches!(consumer.reservation, Reservation::Granted(granted) if granted >= bytes) {
-                return Some(index);
+            match consumer.reservation {
+                Reservation::Answered(size)
+                | Reservation::Granted(size)
+                | Reservation::Surplus(size)
+                    if size >= bytes =>
+                {
+                    return Some(index);
+                }
+                Reservation::Surplus(_) => {
+                    // The consumer may have no credit either.
+                    consumer.reservation = Reservation::None;
+                    continue;
+                }
+                Reservation::None
+                | Reservation::Requested
+                | Reservation::Answered(_)
+                | Reservation::Granted(_) => {}
             }
             if has_asked_enough {
                 return None;
@@ -143,7 +200,11 @@ impl Queue {
         let Some(index) = self.consumers.index_of(id) else {
             return context.reserve(id, 0);
         };
-        self.consumers.grant_reservation(index, bytes);
+        let reservation = match self.consumers.get(index).reservation == Reservation::Requested {
+            true => Reservation::Answered(bytes),
+            false => Reservation::Granted(bytes),
+        };
+        self.consumers.grant_reservation(index, reservation);
         self.consumers.reserved.insert(index);
         self.dispatch(context);
     }
@@ -158,12 +219,18 @@ impl Queue {
 
     #[cold]
     fn review_reservations(&mut self, context: &mut impl QueueEnv) {
+        self.consumers.end_surplus();
         let has_message = self.can_deliver() && self.ready.len() > 0;
         // This may start a read, so it is evaluated once, and only for a consumer that wants messages.
         let mut awaits_head = None;
         let mut reserved = std::mem::take(&mut self.consumers.reserved);
         reserved.retain(|&index| {
-            let is_granted = |c: &&mut Consumer| matches!(c.reservation, Reservation::Granted(_));
+            let is_granted = |c: &&mut Consumer| {
+                matches!(
+                    c.reservation,
+                    Reservation::Answered(_) | Reservation::Granted(_)
+                )
+            };
             let Some(consumer) = self.consumers.get_mut(index).filter(is_granted) else {
                 return false;
             };
@@ -207,6 +274,16 @@ impl Consumers {
         }
     }
 
+    fn end_surplus(&mut self) {
+        for &index in &self.reserved {
+            if let Some(Some(consumer)) = self.list.get_mut(index as usize)
+                && let Reservation::Surplus(_) = consumer.reservation
+            {
+                consumer.reservation = Reservation::None;
+            }
+        }
+    }
+
     fn record_request(&mut self, index: u32, now_ms: u64) {
         self.last_asked_ms = now_ms;
         self.unanswered.insert(index);
@@ -227,12 +304,12 @@ impl Consumers {
                 || next.options.priority < self.get(awaited).options.priority)
     }
 
-    fn grant_reservation(&mut self, index: u32, bytes: u32) {
+    fn grant_reservation(&mut self, index: u32, reservation: Reservation) {
         self.unanswered.remove(&index);
         let Some(consumer) = self.get_mut(index) else {
             return;
         };
-        consumer.reservation = Reservation::Granted(bytes);
+        consumer.reservation = reservation;
         if consumer.in_rotation || !consumer.takes_turns() {
             return self.join_rotation(index);
         }

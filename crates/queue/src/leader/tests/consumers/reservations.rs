@@ -2,7 +2,7 @@
 
 use super::links::TestLink;
 use crate::leader::tests::harness::Rig;
-use crate::protocol::ControlAction::{ReservationDelayed, Reserved};
+use crate::protocol::ControlAction::{self, ReservationDelayed, Reserved};
 use crate::protocol::{QueueOperation, QueueRequestKind, QueueResponse, ToSession};
 use crate::testing::plain;
 use warren_model::{Credit, QueueSettings};
@@ -227,5 +227,50 @@ fn message_beyond_the_credit_needs_a_reservation_and_keeps_the_turn() {
         rig.publish([plain(101)]);
         assert_eq!(rig.delivered(), [(1, 100), (2, 101)]);
         assert_eq!(take_requests(&mut rig), [(1, 3)]);
+    }
+}
+
+/// Returns a reservation for `count` of the messages from 100 to 999, in the format of odd numbers.
+fn room_for(count: u32) -> u32 {
+    count * Credit::cost(plain(101).record().len() as u32) as u32
+}
+
+#[test]
+fn only_consumer_gets_messages_for_its_whole_reservation_beyond_its_credit() {
+    for mut rig in Rig::unpaged(&QueueSettings::default()) {
+        rig.env.unreserved_bytes_max = Some(2);
+        let (consumer, credit) = (1, Credit { bytes: 2 });
+        rig.request(QueueRequestKind::InitialCredit { consumer, credit });
+        rig.consume(1, 0, 0);
+        rig.publish([101, 103, 105, 107, 109].map(plain));
+        rig.control(1, Reserved(room_for(3) + 2));
+        assert_eq!(rig.delivered(), [(1, 101), (1, 103), (1, 105)]);
+        // The consumer is asked again only when it has repaid the credit.
+        rig.control(1, ControlAction::Credit(room_for(2)));
+        assert_eq!(take_requests(&mut rig), [(1, 3)]);
+        rig.control(1, ControlAction::Credit(room_for(1)));
+        assert_eq!(take_requests(&mut rig), [(1, 3)]);
+    }
+}
+
+#[test]
+fn surplus_of_a_reservation_ends_with_its_dispatch() {
+    for mut rig in rigs(&QueueSettings::default(), 1) {
+        rig.publish([plain(101)]);
+        rig.control(1, Reserved(room_for(10)));
+        rig.publish([plain(103)]);
+        assert_eq!(rig.delivered(), [(1, 101)]);
+        assert_eq!(take_requests(&mut rig), [(1, 3), (1, 3)]);
+    }
+}
+
+#[test]
+fn surplus_takes_no_turn_of_another_consumer() {
+    for mut rig in rigs(&QueueSettings::default(), 2) {
+        rig.publish([101, 103].map(plain));
+        for consumer in [1, 2] {
+            rig.control(consumer, Reserved(room_for(10)));
+        }
+        assert_eq!(rig.delivered(), [(1, 101), (2, 103)]);
     }
 }
