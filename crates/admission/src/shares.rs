@@ -2,7 +2,7 @@
 //!
 //! A virtual host is a *large holder* if it has a quarter as much as the largest, or if it has grown by as
 //! much during the shortage as there is room left. A second greedy tenant therefore gets half of the room,
-//! and a third one a quarter.
+//! and a third one a quarter. Once no memory is left to grow into, only those that barely grow continue.
 //!
 //! Cost: a review takes a few passes over the virtual hosts that hold anything.
 
@@ -34,8 +34,8 @@ pub struct MemoryShortage {
     pub below_ceiling: u64,
     /// The bytes by which the pools exceed that ceiling.
     pub above_ceiling: u64,
-    /// The growth that the small holders get even if the large ones have passed the ceiling, until the pools
-    /// exceed it by twice as much.
+    /// The growth that the small holders get even if the large ones have passed the ceiling. All wait once the
+    /// pools exceed it by twice as much.
     pub reserve_min: u64,
 }
 
@@ -80,7 +80,7 @@ pub struct Shares {
 
 impl Shares {
     /// Returns the large holders of memory, and the room that the others have left. Returns `None` if the
-    /// alarm must block all virtual hosts, because nobody owns the memory or no room is left.
+    /// alarm must block all virtual hosts, because nobody owns the memory or it is far above the ceiling.
     pub fn review_memory(
         &mut self,
         held: &Holdings,
@@ -97,7 +97,9 @@ impl Shares {
         let reserve = memory.reserve_min.saturating_sub(grown).min(until_stop);
         let room = memory.below_ceiling.max(reserve);
         self.select(held, room, memory.threshold / MEMORY_SHARE_DIVISOR);
-        self.is_exhausted = room <= memory.reserve_min / 8 * u64::from(self.is_exhausted);
+        // Greedy tenants can use up the room together, which must not block one that only passes messages on.
+        let hysteresis = memory.reserve_min / 8 * u64::from(self.is_exhausted);
+        self.is_exhausted = memory.below_ceiling.max(until_stop) <= hysteresis;
         (!self.is_exhausted && !self.large.is_empty()).then(|| (self.large.clone(), room))
     }
 

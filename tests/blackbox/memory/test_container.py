@@ -108,8 +108,8 @@ def test_workload_alone_fits(tmp_path: Path, name: str) -> None:
 @pytest.mark.timeout(900)
 def test_workloads_together_fit(tmp_path: Path) -> None:
     with container(tmp_path) as (cluster, port):
-        # Twelve tenants use up the room under the ceiling, so a modest one could be blocked too.
-        run_together(cluster, port, STORING, STALLING, FLOODING)
+        with beside_modest_tenant(cluster):
+            run_together(cluster, port, STORING, STALLING, FLOODING)
         assert "memory alarm raised" in cluster.nodes[0].log
         cluster.kill(1)
         cluster.start(1)

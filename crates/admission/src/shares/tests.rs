@@ -57,15 +57,25 @@ fn each_further_greedy_tenant_gets_half_of_the_room() {
 }
 
 #[test]
-fn overshoot_of_the_cause_leaves_the_reserve_and_that_of_others_ends_it() {
+fn overshoot_blocks_all_at_twice_the_reserve() {
     let mut shares = Shares::default();
     assert_eq!(review(&mut shares, &[("a", 300)]), "a");
     for (cause, blocked) in [(383, "a"), (384, "all"), (340, "a")] {
         assert_eq!(review(&mut shares, &[("a", cause)]), blocked, "{cause} MiB");
     }
-    for (late, blocked) in [(32, "all"), (29, "all"), (27, "a b")] {
+    for (late, blocked) in [(44, "all"), (41, "all"), (39, "a b")] {
         let verdict = review(&mut shares, &[("a", 340), ("b", late)]);
         assert_eq!(verdict, blocked, "{late} MiB");
+    }
+}
+
+#[test]
+fn steady_tenant_continues_after_others_have_used_up_the_reserve() {
+    let mut shares = Shares::default();
+    assert_eq!(review(&mut shares, &[("a", 320), ("shop", 5)]), "a");
+    for (shop, blocked) in [(5, "a b c"), (6, "a b c"), (7, "a b c shop")] {
+        let held = [("a", 320), ("b", 20), ("c", 20), ("shop", shop)];
+        assert_eq!(review(&mut shares, &held), blocked, "{shop} MiB");
     }
 }
 
