@@ -146,11 +146,11 @@ pub(crate) struct SessionSlot {
 impl SessionSlot {
     pub(crate) fn take(bounds: &ResourceLimits, vhost: &str) -> Result<Self, Error> {
         let mut sessions = bounds.sessions.lock();
-        if sessions.get(vhost) >= Some(&VHOST_SESSIONS_MAX)
-            || sessions.values().sum::<usize>() >= SESSIONS_MAX
-        {
+        // Each takes no more than it leaves, so that a few slow virtual hosts cannot take all.
+        let free = SESSIONS_MAX - sessions.values().sum::<usize>();
+        if sessions.get(vhost).copied().unwrap_or(0) >= VHOST_SESSIONS_MAX.min(free) {
             return Err(Error::unavailable(format!(
-                "the HTTP API has reached its limit of {VHOST_SESSIONS_MAX} sessions per virtual host, or {SESSIONS_MAX} in total; retry later, or use AMQP"
+                "the HTTP API has reached its limit of {VHOST_SESSIONS_MAX} sessions per virtual host, or this one's share of {SESSIONS_MAX} in total; retry later, or use AMQP"
             )));
         }
         *sessions.entry(vhost.to_owned()).or_default() += 1;
@@ -216,6 +216,18 @@ mod tests {
         assert!(take("other").is_some());
         drop(slots);
         assert!(bounds.sessions.lock().is_empty());
+    }
+
+    #[test]
+    fn several_busy_virtual_hosts_leave_sessions_to_others() {
+        let bounds = ResourceLimits::new(Arc::default());
+        let take_all = |vhost| {
+            Vec::from_iter(std::iter::from_fn(|| {
+                SessionSlot::take(&bounds, vhost).ok()
+            }))
+        };
+        let slots = ["a", "b", "c", "d", "e", "f"].map(take_all);
+        assert_eq!(slots.each_ref().map(Vec::len), [64, 64, 64, 32, 16, 8]);
     }
 
     #[test]
