@@ -15,7 +15,7 @@ from launcher import TIMEOUT_S, Node, logged
 from programs import warrenctl
 from targets import HOST, ApiError, eventually
 
-MANUAL = Path(__file__).parents[3] / "crates/docs/operate/security.md"
+MANUAL = Path(__file__).parents[3] / "crates/docs/operate/sharing.md"
 PASSWORD = "a-long-secret"
 ALICE = ("--user", "alice", "--password", PASSWORD)
 TEAM = ("--vhost", "team")
@@ -24,7 +24,7 @@ TEAM = ("--vhost", "team")
 @pytest.fixture
 def node(tmp_path):
     """A node with the manual's tenant, whose queue `jobs` has three messages."""
-    block = re.search(r"(?s)### Set up a tenant\n.*?```sh\n(.*?)```", MANUAL.read_text())
+    block = re.search(r"(?s)## Set up a tenant\n.*?```sh\n(.*?)```", MANUAL.read_text())
     assert block
     with Node(tmp_path / "node") as node:
         for line in block[1].splitlines():
