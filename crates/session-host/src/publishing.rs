@@ -14,6 +14,10 @@ pub trait Publishing {
     fn can_begin_content(&mut self, _bytes: u64) -> bool {
         self.can_buffer_content(false)
     }
+    /// Like [`Self::can_buffer_content`] for a further message of a transaction that the session holds itself.
+    fn can_stage_content(&mut self, has_begun: bool) -> bool {
+        self.can_buffer_content(has_begun)
+    }
     /// Returns whether the user may publish messages with another user's name in `user_id`.
     fn may_impersonate(&self) -> bool;
     /// Routes a publish and sends it to its queues.
@@ -22,6 +26,10 @@ pub trait Publishing {
     /// [`crate::HostRequest::Commit`]. The commit fails if all queues of a mandatory message are
     /// deleted before it.
     fn stage(&mut self, publish: &Publish<'_>, is_mandatory: bool) -> PublishStatus;
+    /// Returns whether a channel's transaction may commit now. If not, the frame stays in the read buffer.
+    fn can_commit(&mut self, _channel: u16) -> bool {
+        true
+    }
     /// Drops a channel's staged publishes.
     fn roll_back(&mut self, channel: u16);
     /// Writes the value of `key` (1 to 255 bytes) to one of the virtual host's stores. An empty body

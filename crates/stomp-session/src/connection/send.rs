@@ -61,7 +61,7 @@ impl Connection {
         self.check_message(frame, host)?;
         if let Some(index) = self.find_transaction(frame, raw)? {
             let has_begun = self.transactions.has_frames(index) || raw.origin == Origin::Assembled;
-            return Ok(match host.can_buffer_content(has_begun) {
+            return Ok(match host.can_stage_content(has_begun) {
                 true => Handling::Stage(index),
                 false => Handling::Busy,
             });
