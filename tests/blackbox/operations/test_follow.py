@@ -3,6 +3,7 @@
 import re
 import shutil
 import stat
+import tarfile
 from datetime import UTC, datetime
 from types import SimpleNamespace
 
@@ -78,6 +79,18 @@ def test_increments_hold_every_kind_of_state(tmp_path, node, other):
     assert {stat.S_IMODE(path.stat().st_mode) for path in repository.directory.rglob("*")} == {0o700, 0o600}
 
 
+@pytest.mark.parametrize("name", ["plain", "encrypted"])
+def test_stored_repository_of_format_1_is_restored(tmp_path, name):
+    with tarfile.open(REPOSITORY / "tests/released/repository-format-1.tar.xz") as archive:
+        archive.extractall(tmp_path)
+    repository = Repository(tmp_path / name, environment={"WARREN_BACKUP_KEY_FILE": str(tmp_path / "key")} if name == "encrypted" else {})
+    repository.extract(tmp_path / "backup")
+    with single(tmp_path / "cluster") as cluster, confirming(cluster.nodes[0]) as channel:
+        restore(cluster.nodes[0], tmp_path / "backup")
+        assert channel.bodies("q") == [b"2", bytes(MIB) if name == "plain" else b"3"]
+        assert_every_state(cluster.nodes[0])
+
+
 def test_purge_is_undone(tmp_path, node, history):
     selection, environment = ["--vhost", "/", "--queue", "q"], history.repository.environment
     result = warrenctl(None, "backup", "extract", history.repository.address, tmp_path / "before", "--at", rfc3339(history.filled), *selection, environment=environment)
@@ -131,6 +144,8 @@ def test_damaged_file_is_named_with_the_newest_usable_instant(tmp_path, history,
     ("extract s3://acme/warren {out}", USAGE, "needs a key"),
     ("follow s3:/acme/warren --no-encryption", USAGE, "s3://BUCKET/PREFIX"),
     ("follow gs://acme/warren --no-encryption", USAGE, "s3://BUCKET/PREFIX"),
+    *((f"status {typo}", USAGE, "s3://BUCKET/PREFIX") for typo in ("s3:acme/warren", "s3//acme/warren", "user@host:backups", "-")),
+    ("status ./user@host:backups", CONFIG, "failed to list"),
     ("status s3://acme/warren --no-encryption", CONFIG, "AWS_ACCESS_KEY_ID is not set"),
     ("extract {copy} {out} --key-file {key} --at 2999-01-01T00:00:00Z", USAGE, "in the future"),
     ("extract {copy} {out} --key-file {key} --at yesterday", USAGE, "RFC 3339"),

@@ -153,6 +153,25 @@ def test_shard_without_a_quorum_keeps_its_queues_as_they_were(tmp_path, reposito
             assert repository.status()["incomplete"] is None
 
 
+def test_queue_that_a_later_follower_never_saw_comes_from_the_last_complete_instant(tmp_path, repository):
+    with Cluster(tmp_path / "cluster", 3, {"cluster.replicas": 1}, shards=3) as cluster:
+        cluster.settle(1)
+        publish(cluster.nodes[0], 1, 2, ["q0"])
+        dead = cluster.number_of(cluster.api(1).get("queues", "/", "q0")["leader"])
+        survivor = cluster.nodes[dead % 3]
+        with repository.followed([survivor]):
+            cluster.kill(dead)
+        with repository.followed([survivor]):
+            complete = repository.status()["newest"]
+    error = repository.run("extract", tmp_path / "rest", status=UNAVAILABLE).stderr
+    assert "'q0'" in error and f"--at {complete}" in error
+    repository.extract(tmp_path / "queue", "--at", complete, "--vhost", "/", "--queue", "q0")
+    with Node(tmp_path / "restored") as node, confirming(node) as channel:
+        restore(node, tmp_path / "rest")
+        restore(node, tmp_path / "queue")
+        assert channel.bodies("q0") == bodies(1, 2)
+
+
 @pytest.mark.parametrize("replacement", ["empty", "forced"])
 def test_other_cluster_at_the_address_changes_nothing(tmp_path, repository, replacement):
     with Cluster(tmp_path / "cluster", 1, shards=1) as cluster:

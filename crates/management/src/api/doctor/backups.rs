@@ -14,13 +14,13 @@ pub(super) fn check(cluster: &Availability, now_ms: u64, findings: &mut Findings
     let summary = match reports.max() {
         Some(0) => "The continuous backup has not stored a complete instant yet.".to_owned(),
         Some(stored_ms) if now_ms.saturating_sub(stored_ms) > AGE_MAX_MS => format!(
-            "The newest complete instant of the continuous backup is {} old. A loss of the site would lose everything since.",
+            "The newest complete instant of the continuous backup is {} old. A loss of the site could lose the messages that were confirmed since.",
             duration((now_ms - stored_ms) / 1000)
         ),
         Some(_) | None => return,
     };
-    let remedy = "Check that `warrenctl backup follow` is running, and read its log. A follower that was removed on purpose \
-                  is forgotten after 7 days, or when the nodes restart.";
+    let remedy = "Check that `warrenctl backup follow` is running, and read its log. An unavailable queue also keeps \
+                  instants incomplete. A follower that was removed on purpose is forgotten after 7 days, or when the nodes restart.";
     findings.add(Finding::warning(Check::BackupStale, summary, remedy));
 }
 

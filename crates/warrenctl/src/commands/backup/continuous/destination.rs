@@ -64,17 +64,19 @@ impl Destination {
     /// Returns `BUCKET/PREFIX`, or `None` for a directory.
     fn s3_location(&self) -> Result<Option<String>, Failure> {
         let text = self.to_string();
-        match text.split_once(":/") {
-            Some((scheme, rest)) if !scheme.contains('/') => rest
-                .strip_prefix('/')
-                .filter(|_| scheme.eq_ignore_ascii_case("s3"))
-                .map(|location| Some(location.to_owned()))
-                // Otherwise a typing error would keep the backup in a directory on this site.
-                .ok_or_else(|| Failure::Usage(
-                    "the destination must be a directory or s3://BUCKET/PREFIX; set the server's address in AWS_ENDPOINT_URL".to_owned(),
-                )),
-            Some(_) | None => Ok(None),
+        if let Some((scheme, location)) = text.split_once("://")
+            && scheme.eq_ignore_ascii_case("s3")
+        {
+            return Ok(Some(location.to_owned()));
         }
+        // A mistyped URL, an address for scp or rclone, or `-` would keep the backup on this site.
+        let first = text.split('/').next().unwrap_or_default();
+        if first.contains(':') || first == "-" || text.to_ascii_lowercase().starts_with("s3//") {
+            return Err(Failure::Usage(
+                "the destination must be a directory or s3://BUCKET/PREFIX; set the server's address in AWS_ENDPOINT_URL, or begin the path of such a directory with ./".to_owned(),
+            ));
+        }
+        Ok(None)
     }
 }
 

@@ -1,7 +1,7 @@
 //! `warrenctl backup extract`: writes one instant of a repository as an ordinary backup.
 //!
 //! The first pass folds the state of the chain's instants, and the second copies the live messages.
-//! A failure removes the output. The command never falls back to an older instant by itself.
+//! A failed pass removes the output. The command never falls back to an older instant by itself.
 
 use std::path::{Path, PathBuf};
 
@@ -80,7 +80,21 @@ pub fn run(options: &Options, format: Format, quiet: bool) -> Result<(), Failure
     })?;
     released?;
     warn_of_choice(&catalog, instant, &manifest);
-    describe(instant, &options.dir, &manifest, format)
+    describe(instant, &options.dir, &manifest, format)?;
+    require_every_queue(&manifest)
+}
+
+/// Like `create`, keeps a backup that lacks some queues' messages, but fails so that a script notices.
+/// Stale contents pass, because they are the last that the follower could get.
+fn require_every_queue(manifest: &Manifest) -> Result<(), Failure> {
+    let missing = manifest.missing_queues.iter();
+    match missing.filter(|queue| queue.as_of_ms.is_none()).count() {
+        0 => Ok(()),
+        queues => Err(Failure::Unavailable(format!(
+            "the backup was extracted without the messages of {}; restore it for the rest, and extract what it lacks from an earlier instant with --at, --vhost and --queue",
+            count(queues, "queue")
+        ))),
+    }
 }
 
 fn select<'a>(
