@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `node` | one node's resources |
 //! | `shares` | the virtual hosts that hold a large share of a node's memory or disk |
+//! | `keys` | the virtual hosts and queues that lose keys when those exceed their memory |
 //! | `majorities` | the shards that a set of full disks blocks |
 //! | `cluster` | the resources of all nodes, and the effects that follow from them |
 //! | `decide` | the rule for each writer |
@@ -17,6 +18,7 @@
 
 mod cluster;
 mod decide;
+mod keys;
 mod majorities;
 mod node;
 mod rate;
@@ -24,6 +26,7 @@ mod shares;
 
 pub use cluster::{Blocking, ClusterResources, Resource, ShareBlock};
 pub use decide::{Account, Excess, Reason, TableShortage, Verdict, Writer};
+pub use keys::{KeyLimits, KeySizes};
 pub use majorities::BlockedShards;
 pub use node::{DiskRoom, MemoryLevel, NodeResources};
 pub use rate::{Cost, PublishRate, REPORT_INTERVAL, RateQuota, UsageReport};

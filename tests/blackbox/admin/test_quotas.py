@@ -24,6 +24,7 @@ KIB = 1 << 10
 RATE, BYTE_RATE, DEFAULTS = "max-publish-rate", "max-publish-byte-rate", "default_vhost_limits"
 PROTOCOLS = ["amqp091", "amqp10", "mqtt", "stomp", "stream"]
 NUMBERS = itertools.count()
+DUPLICATE = {"x-deduplication-header": "same"}
 
 
 @pytest.fixture(scope="module")
@@ -134,6 +135,44 @@ def test_waiting_publishes_pass_when_their_connection_ends(team, protocol):
         team.post("q", "the debt remains")
     team.limit(RATE, 2)
     assert team.post("q", "a new rate clears it")
+
+
+def add_wide_fanout(team):
+    """Makes 100 KiB for the topic `q` exceed the allowance. Its queues drop a `DUPLICATE`, so they stay almost empty."""
+    with team.connect() as connection:
+        channel = connection.channel()
+        for number in range(200):
+            channel.queue_declare(f"copy{number}", durable=False, arguments={"x-message-deduplication": True})
+            channel.queue_bind(f"copy{number}", "amq.topic", "q")
+        channel.confirm_select()
+        channel.publish_confirmed("amq.topic", "q", b"first", headers=DUPLICATE)
+    team.limit("max-bytes", 10_000 * KIB)
+    eventually(lambda: "usage" in team.api.get("vhost-limits", team.name)[0], TIMEOUT_S, "the limit is in force")
+
+
+def test_fanout_beyond_the_allowance_waits_without_a_block(team):
+    add_wide_fanout(team)
+    with team.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        tags = [channel.publish("amq.topic", "q", bytes(100 * KIB), headers=DUPLICATE) for _ in range(20)]
+        assert set(channel.confirms(tags).values()) == {"ack"}
+        assert not any(event.name == "connection.blocked" for event in connection.inbox[0])
+        assert "flow" in team.states()
+    message = {"routing_key": "q", "payload": "x" * 100 * KIB, "payload_encoding": "string", "properties": {"headers": DUPLICATE}}
+    assert all(team.api.post("exchanges", team.name, "amq.topic", "publish", body=message)["routed"] for _ in range(20))
+
+
+@pytest.mark.parametrize("protocol", ["amqp091", "stomp"])
+def test_publishes_that_wait_for_a_count_outlast_their_connection(team, protocol):
+    add_wide_fanout(team)
+    client, payload = team.send(protocol, 0), bytes(30 * KIB)
+    if protocol == "amqp091":
+        client.send_raw(client.channel().publish_bytes("amq.topic", "q", payload, headers=DUPLICATE) * 20)
+    else:
+        client.socket.sendall(stomp_client.encode("SEND", {"destination": "/topic/q", **DUPLICATE}, b"x" * len(payload)) * 20)
+    client.drop()
+    eventually(lambda: team.stored() == 21, TIMEOUT_S, "all messages arrive")
 
 
 def test_waiting_publishes_pass_after_a_reset(team):
@@ -302,6 +341,22 @@ def test_block_admits_one_incomplete_publish_per_connection(team):
         team.limit("max-bytes", -1)
         connection.send_raw(first[-9:] + second[-9:])
         connection.wait(0, "connection.unblocked")
+
+
+def test_open_stomp_transaction_cannot_grow_during_a_block(team):
+    headers = {"destination": "/amq/queue/q", "transaction": "t"}
+    with stomp_client.Client(team.node.stomp) as stomp:
+        stomp.connect({"host": team.name}).call("BEGIN", {"transaction": "t"})
+        stomp.write("SEND", headers, b"before")
+        stomp.call("BEGIN", {"transaction": "other"})
+        team.block()
+        stomp.write("SEND", headers, b"during")
+        stomp.write("COMMIT", {"transaction": "t", "receipt": "end"})
+        eventually(lambda: "blocked" in team.states(), TIMEOUT_S, "the second SEND waits")
+        assert team.stored() == 1
+        team.limit("max-bytes", -1)
+        stomp.expect("RECEIPT")
+    assert team.stored() == 3
 
 
 def test_random_exchange_with_a_durable_queue_gets_no_reserve(team):

@@ -84,6 +84,7 @@ def await_block(cluster: Cluster, resource: str) -> str:
     """Waits until all nodes name `greedy`, and no other virtual host. Returns the doctor's summary."""
     expected = [f'{{vhost="greedy",reason="{resource}"}} 1']
     eventually(lambda: all(re.findall(r"^warren_vhost_blocked_reason(.*)$", node.metrics(), re.M) == expected for node in cluster.nodes), TIMEOUT_S, "greedy is blocked")
+    assert "\nwarren_publishers_blocked 1\n" in cluster.nodes[0].metrics()
     return str(await_finding(cluster, "vhost-blocked")["summary"])
 
 
@@ -106,6 +107,28 @@ def test_memory_alarm_blocks_only_the_large_holder_unless_it_is_forced(cluster: 
         assert shop.confirms([tag]) == {tag: "ack"} and shop.get("orders")
         cluster.api(1).delete("queues", "greedy", "forgotten", "contents")
         greedy.connection.wait(0, "connection.unblocked")
+
+
+def test_many_queues_with_keys_evict_none_of_a_smaller_virtual_host(cluster: Cluster) -> None:
+    def send_keys(channel: Channel, queue: str, keys: int) -> int:
+        """Returns the number of messages that were not duplicates."""
+        channel.queue_declare(queue, durable=False, arguments={"x-message-deduplication": True, "x-cache-ttl": 3_600_000})
+        tags = [channel.publish("", queue, b"", headers={"x-deduplication-header": f"{key:0200}"}) for key in range(keys)]
+        channel.confirms(tags)
+        count = int(channel.exists(queue).message_count)
+        channel.queue_purge(queue)
+        return count
+
+    with channel_in(cluster, "greedy") as greedy, channel_in(cluster, "shop") as shop:
+        assert send_keys(shop, "keyed", 4000) == 4000
+        for number in range(200):
+            send_keys(greedy, f"keyed{number}", 1000)
+            if "\nwarren_keys_evicted_total 0\n" not in cluster.nodes[0].metrics():
+                break
+        else:
+            raise AssertionError("no key was evicted")
+        assert send_keys(shop, "keyed", 4000) == 0
+    cluster.api(1).delete("queues", "shop", "keyed")
 
 
 def test_open_transaction_blocks_only_its_virtual_host(cluster: Cluster) -> None:

@@ -105,6 +105,9 @@ impl Channel {
         core: &mut SessionCore,
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
+        if !host.can_commit(self.number) {
+            return Ok(FrameOutcome::HostBusy);
+        }
         let ended = *self.next_transaction(core)?;
         core.out.extend_from_slice(&ended.returns);
         self.count(core, |counts| {

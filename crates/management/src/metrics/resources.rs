@@ -69,10 +69,9 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
         u8::from(node.has_delivery_alarm()),
     );
     let name = "warren_publishers_blocked";
-    let help = "1 if publishers are blocked by a resource alarm on any node";
-    out.gauge(name, help, u8::from(node.alarms().is_active()));
-    write_vhost_limits(out, node);
-    write_vhost_shares(out, node);
+    let help = "1 if any publishers are blocked because any node is low on memory or disk";
+    let is_blocked = node.alarms().is_active() || !node.alarms().share_blocks().is_empty();
+    out.gauge(name, help, u8::from(is_blocked));
     let name = "warren_queued_bytes";
     out.gauge(
         name,
@@ -132,6 +131,12 @@ fn start_time(process: &NodeInfo) -> f64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         now.map_or(0.0, |now| now.as_secs_f64()) - process.uptime_ms as f64 / 1e3
     })
+}
+
+/// Writes the metrics that name virtual hosts, which tenants must not see.
+pub(super) fn write_vhosts(out: &mut Exposition, node: &Node) {
+    write_vhost_limits(out, node);
+    write_vhost_shares(out, node);
 }
 
 /// Writes the state of each virtual host that has a byte limit.

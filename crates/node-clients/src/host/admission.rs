@@ -92,6 +92,24 @@ impl SessionHost {
         self.throttle.admit_to_reserve(vhost, bytes)
     }
 
+    /// Returns whether a transaction with publishes may commit. It passes an ordinary block, because its acks
+    /// may end that. It waits if other commits have taken the virtual host far beyond its limit.
+    pub(super) fn admit_commit(&mut self) -> bool {
+        let vhost = self.identity.vhost();
+        if self.throttle.awaits_count(vhost) {
+            return false;
+        }
+        let usage = self.handles.alarms.vhost_usage(vhost);
+        if usage.is_some_and(|usage| usage.is_far_beyond_limit())
+            && let Err(reason) = self.decide_publish(false, |_| None)
+        {
+            self.wait.wait_for_resources(reason);
+            return false;
+        }
+        self.vhost_block.applies &= self.wait.awaits_resources();
+        true
+    }
+
     /// See [`warren_session_host::Publishing::can_begin_content`].
     pub(super) fn admit_first_content(&mut self, bytes: u64) -> bool {
         let applied = self.vhost_block.applies;
@@ -129,6 +147,13 @@ impl SessionHost {
             self.wait.wait_for_turn();
         }
         may_continue
+    }
+
+    /// See [`warren_session_host::Publishing::can_stage_content`]. A transaction that began before a block may
+    /// commit, but not grow.
+    pub(super) fn admit_staged_content(&mut self, has_begun: bool) -> bool {
+        let verdict = self.decide_and_record(false, has_begun, Self::blocked_shard);
+        verdict.is_ok() && self.admit_content(has_begun)
     }
 
     /// Ends the exemption of begun publishes if a block finds none. A protocol needs this if its clients begin

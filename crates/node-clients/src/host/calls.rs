@@ -77,7 +77,9 @@ impl Host for SessionHost {
             HostRequest::Fence => self.fence(channel, id),
             HostRequest::AwaitSettlements => self.await_settlements(channel, id),
             HostRequest::Authorize => self.identity.authorize(channel, id),
-            HostRequest::Commit => self.transactions.commit(channel, id),
+            HostRequest::Commit => {
+                (self.transactions).commit(&self.publisher, self.identity.vhost(), channel, id)
+            }
             HostRequest::AwaitCleanup(object) => self.identity.await_cleanup(channel, id, object),
             HostRequest::DeleteTemporary(name) => self.delete_temporary(channel, id, name),
             HostRequest::FindReplyAddress(address) => self.find_reply_address(channel, id, address),

@@ -48,6 +48,10 @@ impl Publishing for SessionHost {
         self.admit_first_content(bytes)
     }
 
+    fn can_stage_content(&mut self, has_begun: bool) -> bool {
+        self.admit_staged_content(has_begun)
+    }
+
     fn may_impersonate(&self) -> bool {
         self.identity
             .principal()
@@ -61,6 +65,10 @@ impl Publishing for SessionHost {
 
     fn stage(&mut self, publish: &Publish<'_>, is_mandatory: bool) -> PublishStatus {
         self.submit_publish(publish, PublishTiming::AtCommit { is_mandatory })
+    }
+
+    fn can_commit(&mut self, channel: u16) -> bool {
+        !self.transactions.has_staged(channel) || self.admit_commit()
     }
 
     fn roll_back(&mut self, channel: u16) {

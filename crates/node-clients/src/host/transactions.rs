@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use warren_model::{Refusal, mutant};
 use warren_node_core::cluster::inbox::InboxMessage;
-use warren_node_core::publish::{PublishTag, Publisher, StagedMessage};
+use warren_node_core::publish::{MeteredPublishes, PublishTag, Publisher, StagedMessage};
 use warren_session_host::{CONNECTION_CHANNEL, HostReply, PendingPublishes, PublishOutcome};
 
 /// The tag series for the messages of commits. No channel has this number.
@@ -32,6 +32,7 @@ struct Commit {
     /// Number of messages in flight.
     outstanding: u64,
     all_accepted: bool,
+    _metered: MeteredPublishes,
 }
 
 impl Transactions {
@@ -50,19 +51,21 @@ impl Transactions {
         self.uncommitted.remove(&channel);
     }
 
-    pub(super) fn commit(&mut self, channel: u16, id: u64) {
-        let unsent = self
-            .uncommitted
-            .remove(&channel)
-            .unwrap_or_default()
-            .into_iter();
+    pub(super) fn has_staged(&self, channel: u16) -> bool {
+        self.uncommitted.contains_key(&channel)
+    }
+
+    pub(super) fn commit(&mut self, publisher: &Publisher, vhost: &str, channel: u16, id: u64) {
+        let staged = self.uncommitted.remove(&channel).unwrap_or_default();
+        let metered = publisher.meter_commit(vhost, staged.iter().map(|each| &each.message));
         self.commits.insert(
             id,
             Commit {
                 channel,
-                unsent,
+                unsent: staged.into_iter(),
                 outstanding: 0,
                 all_accepted: true,
+                _metered: metered,
             },
         );
     }

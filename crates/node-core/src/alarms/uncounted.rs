@@ -2,8 +2,9 @@
 //!
 //! A fanout multiplies its messages, so a second of them can exceed any limit. Each publish therefore
 //! adds its size, once for each queue, to a [`Meter`]. The node's *allowance* is the room under the limit,
-//! plus half of the limit. Half of the allowance starts a count, and all of it blocks the publishers until
-//! a count has found room again.
+//! plus half of the limit. Half of the allowance starts a count, and all of it makes publishes and commits
+//! wait in their sessions' throttles until a count has renewed it. That is no block, because consumers may
+//! have taken the messages already.
 //!
 //! Invariant: bytes leave the meter only with a count that began after their outcomes.
 //!
@@ -17,6 +18,11 @@ use tokio::sync::Notify;
 
 /// The least by which an allowance exceeds the room. A publisher's window fits into it.
 const SLACK_BYTES_MIN: u64 = 2 << 20;
+
+/// Returns the bytes by which an allowance exceeds the room under `limit`.
+pub(super) fn slack(limit: u64) -> u64 {
+    SLACK_BYTES_MIN.max(limit / 2)
+}
 
 /// The bytes that this node has published into one virtual host. All values are running totals.
 #[derive(Debug)]
@@ -55,7 +61,7 @@ impl Meter {
     }
 
     /// Returns whether the allowance is used up.
-    pub(super) fn is_exhausted(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         self.is_exhausted.load(SeqCst)
     }
 
@@ -69,8 +75,7 @@ impl Meter {
         let counted = {
             let mut marks = self.marks.lock();
             marks.counted = marks.counted.max(marks.began[usize::from(is_current)]);
-            let slack = SLACK_BYTES_MIN.max(limit / 2);
-            marks.allowance = limit.saturating_sub(bytes).saturating_add(slack);
+            marks.allowance = limit.saturating_sub(bytes).saturating_add(slack(limit));
             marks.counted
         };
         if self.review() && self.settled.load(SeqCst) > counted {
@@ -98,9 +103,9 @@ impl Meter {
     }
 }
 
-/// One publisher's part of a [`Meter`].
+/// The part of a virtual host's uncounted bytes that one publisher or commit has added.
 #[derive(Debug, Default)]
-pub(crate) struct MeteredPublishes {
+pub struct MeteredPublishes {
     /// The version of the node's meters in which `meter` was looked up.
     version: u64,
     meter: Option<Arc<Meter>>,
@@ -112,19 +117,30 @@ impl MeteredPublishes {
     /// Records a publish that adds `bytes` to the queues of `vhost`.
     #[inline]
     pub(crate) fn add(&mut self, alarms: &Alarms, vhost: &str, bytes: impl FnOnce() -> u64) {
-        let version = alarms.meters_version.load(Relaxed);
-        if version != self.version {
-            self.settle(0, 0);
-            (self.version, self.meter) = (version, alarms.meter(vhost));
-        }
+        self.follow_meters(alarms, vhost);
         if let Some(meter) = self.meter.as_ref().filter(|meter| meter.vhost == vhost) {
             let bytes = bytes();
             self.unsettled += bytes;
             let admitted = meter.admitted.fetch_add(bytes, SeqCst) + bytes;
             if admitted >= meter.review_at.load(SeqCst) && meter.review() {
                 meter.recount.notify_one();
-                alarms.update_blocked_vhosts();
             }
+        }
+    }
+
+    /// Returns whether the publishes into `vhost` must wait for a count.
+    #[inline]
+    pub(crate) fn is_exhausted(&mut self, alarms: &Alarms, vhost: &str) -> bool {
+        self.follow_meters(alarms, vhost);
+        self.meter.as_deref().is_some_and(Meter::is_exhausted)
+    }
+
+    #[inline]
+    fn follow_meters(&mut self, alarms: &Alarms, vhost: &str) {
+        let version = alarms.meters_version.load(Relaxed);
+        if version != self.version {
+            self.settle(0, 0);
+            (self.version, self.meter) = (version, alarms.meter(vhost));
         }
     }
 

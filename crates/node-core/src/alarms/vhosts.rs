@@ -1,10 +1,10 @@
 //! Blocks the publishers of a virtual host that has reached its `max-bytes`, and no others.
 //!
-//! Every node decides this by itself, from the counts that its `admin::vhost_bytes` collects, and from
-//! the publishes that are still [uncounted](super::uncounted).
+//! Every node decides this by itself, from the counts that its `admin::vhost_bytes` collects. The
+//! publishes that are still [uncounted](super::uncounted) block nobody, and only make later ones wait for a count.
 
 use super::Alarms;
-use super::uncounted::Meter;
+use super::uncounted::{Meter, slack};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +22,11 @@ pub struct VhostUsage {
 }
 
 impl VhostUsage {
+    /// Returns whether the usage exceeds the limit by all that one node may add between two counts.
+    pub fn is_far_beyond_limit(&self) -> bool {
+        self.bytes >= self.limit.saturating_add(slack(self.limit))
+    }
+
     /// A block lasts until the usage is down to 90 %, or the limit changes.
     fn new(bytes: u64, limit: u64, before: Option<&Self>) -> Self {
         let was_blocked = before.is_some_and(|before| before.is_blocked && before.limit == limit);
@@ -57,10 +62,8 @@ impl CountedVhosts {
         self.usage.get(vhost).is_some_and(|usage| usage.is_blocked)
     }
 
-    /// Returns the virtual hosts that have reached their limits, or may have done so since the count.
     fn blocked(&self) -> BTreeSet<String> {
-        let is_exhausted = |vhost: &str| self.meters.get(vhost).is_some_and(|m| m.is_exhausted());
-        let blocked = |vhost: &&String| self.is_blocked(vhost) || is_exhausted(vhost);
+        let blocked = |vhost: &&String| self.is_blocked(vhost);
         self.usage.keys().filter(blocked).cloned().collect()
     }
 
@@ -121,7 +124,6 @@ impl Alarms {
             if has_meters {
                 let new = || Meter::new(vhost, self.recount.clone()).into();
                 let meter = before.meters.get(vhost).cloned().unwrap_or_else(new);
-                meter.finish_count(count.bytes, limit, is_current);
                 after.meters.insert(vhost.clone(), meter);
             }
         }
@@ -130,17 +132,16 @@ impl Alarms {
             self.meters_version.fetch_add(1, Ordering::Relaxed);
         }
         self.set_blocked_vhosts(after.blocked());
+        // A publish that waits for this count must find the block before its new allowance.
+        for (vhost, meter) in &after.meters {
+            let VhostUsage { bytes, limit, .. } = after.usage[vhost];
+            meter.finish_count(bytes, limit, is_current);
+        }
         *before = after;
     }
 
     pub(super) fn meter(&self, vhost: &str) -> Option<Arc<Meter>> {
         self.vhosts.read().meters.get(vhost).cloned()
-    }
-
-    /// Blocks the virtual hosts whose allowances have run out since the last count.
-    pub(super) fn update_blocked_vhosts(&self) {
-        let counted = self.vhosts.write();
-        self.set_blocked_vhosts(counted.blocked());
     }
 
     fn set_blocked_vhosts(&self, blocked: BTreeSet<String>) {

@@ -43,7 +43,7 @@ pub use staged::StagedMessage;
 pub use batches::deadlines::outcome_timeout;
 
 use crate::alarms::Alarms;
-use crate::alarms::uncounted::MeteredPublishes;
+pub use crate::alarms::uncounted::MeteredPublishes;
 use crate::auth::AccessControl;
 use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::WorkerAddress;

@@ -41,9 +41,9 @@ pub enum PublishError {
     /// The virtual host stores too much, for the given reason.
     #[error("publishers are blocked: {}", .0.text())]
     VhostBlocked(Reason),
-    /// The message would have to wait for its virtual host's rates for longer than the timeout.
+    /// The message would have to wait for its virtual host's quotas for longer than the timeout.
     #[error(
-        "the message was not published: the virtual host's publish rate would delay it for too long; try again later"
+        "the message was not published: the virtual host's publish rate or max-bytes would delay it for too long; try again later"
     )]
     Throttled,
     /// The node has no lease and cannot route.

@@ -2,9 +2,9 @@
 
 use super::routing::routes::Hop;
 use super::routing::{HeaderRouting, reply_addresses};
-use super::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
+use super::{MeteredPublishes, OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use warren_model::Refusal;
-use warren_model::message::Native;
+use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordFlags;
 
 /// A routed message. It is valid only for the publisher that created it.
@@ -17,6 +17,18 @@ pub struct StagedMessage {
     cc_keys: Box<[u8]>,
     flags: RecordFlags,
     hops: Vec<Hop>,
+}
+
+impl StagedMessage {
+    fn outgoing(&self) -> OutgoingMessage<'_> {
+        OutgoingMessage {
+            exchange: &self.exchange,
+            routing_key: &self.routing_key,
+            properties: &self.properties,
+            body: &self.body,
+            native: Native::from_bytes(&self.native),
+        }
+    }
 }
 
 impl Publisher {
@@ -51,6 +63,21 @@ impl Publisher {
         )
     }
 
+    /// Takes a whole commit from its virtual host's allowance, until the result is dropped. A commit cannot
+    /// stop halfway, so others must not begin on the strength of its first messages alone.
+    pub fn meter_commit<'a>(
+        &self,
+        vhost: &str,
+        messages: impl Iterator<Item = &'a StagedMessage>,
+    ) -> MeteredPublishes {
+        let bytes = |staged: &StagedMessage| {
+            Message::from(staged.outgoing()).record_len() as u64 * staged.hops.len() as u64
+        };
+        let mut metered = MeteredPublishes::default();
+        metered.add(&self.handles.alarms, vhost, || messages.map(bytes).sum());
+        metered
+    }
+
     /// Publishes a staged message to those of its queues that still exist. Returns the number of
     /// outcomes to expect.
     pub fn publish_staged(
@@ -65,16 +92,9 @@ impl Publisher {
                 .hops
                 .retain(|hop| table.queue_by_id(hop.queue).is_some());
         }
-        let message = OutgoingMessage {
-            exchange: &staged.exchange,
-            routing_key: &staged.routing_key,
-            properties: &staged.properties,
-            body: &staged.body,
-            native: Native::from_bytes(&staged.native),
-        };
         self.dispatch(
             vhost,
-            &message,
+            &staged.outgoing(),
             &staged.hops,
             HeaderRouting {
                 cc_keys: &staged.cc_keys,

@@ -1,14 +1,19 @@
 //! The node's totals for deduplication and last-value keys.
 
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::Notify;
+use warren_admission::KeyLimits;
 
 /// Counts the evictions of keys on this node.
 #[derive(Debug, Default)]
 pub struct KeyCounters {
     evicted: AtomicU64,
     unretained: AtomicU64,
+    /// The limits from the last time that the keys exceeded their budget.
+    limits: Mutex<Arc<KeyLimits>>,
     /// Notified while the keys exceed their budget.
     pub over_budget: Notify,
 }
@@ -22,6 +27,16 @@ impl KeyCounters {
     /// Returns the number of this node's QoS 0 publishes that were routed, but could not be retained.
     pub fn unretained(&self) -> u64 {
         self.unretained.load(Relaxed)
+    }
+
+    pub fn set_limits(&self, limits: Arc<KeyLimits>) {
+        *self.limits.lock() = limits;
+    }
+
+    /// Returns whether the last excess of keys was due to other virtual hosts.
+    pub fn is_spared(&self, vhost: &str) -> bool {
+        let limits = self.limits.lock();
+        !limits.is_empty() && !limits.contains_key(vhost)
     }
 
     pub fn count_unretained(&self) {

@@ -65,8 +65,12 @@ impl LeaderEnv for WorkerEnvironment<'_> {
         self.handles.cluster.settings().unreserved_bytes_max
     }
 
-    fn keys_may_grow(&self) -> bool {
-        !self.handles.alarms.memory.is_full(Pool::Keys)
+    fn keys_may_grow(&self, queue: QueueId) -> bool {
+        !self.handles.alarms.memory.is_full(Pool::Keys) || {
+            let table = self.handles.cluster.metadata().table().read();
+            let keys = &self.handles.counters.keys;
+            (table.queue_by_id(queue)).is_some_and(|queue| keys.is_spared(queue.vhost))
+        }
     }
 
     fn streams_may_grow(&self) -> bool {

@@ -1,18 +1,20 @@
 //! Keeps the deduplication and last-value keys on a node within the limit of [`Pool::Keys`].
 //!
 //! Consumers cannot free most keys, so keys never raise the memory alarm. Instead, while they exceed
-//! the budget, the queues with the most keys evict their oldest ones. Only a queue's leader can
-//! decide that. The copies on followers count too, so a node that follows large queues leaves less
-//! to those that it leads. A store evicts nothing: it refuses new keys instead. Stored
-//! offsets count as keys, and a stream treats their names in the same way.
+//! the budget, the virtual hosts with the most keys evict the oldest ones of their largest queues.
+//! Only a queue's leader can decide that. The copies on followers count too, so a node that follows
+//! large queues leaves less to those that it leads. A store evicts nothing: it refuses new keys instead.
+//! Stored offsets count as keys, and a stream treats their names in the same way.
 //!
 //! Cost: a sum over the worker's shards per iteration, and nothing else within the budget.
 
 use super::{QueueGroup, Worker, WorkerHandles, WorkerMessage};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+use warren_admission::{KeyLimits, KeySizes};
 use warren_memory::Pool;
 use warren_model::QueueId;
 use warren_queue::shard::ShardState;
@@ -42,21 +44,23 @@ pub async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
             .workers
             .broadcast(|| WorkerMessage::KeySizes(sender.clone()));
         drop(sender);
-        let mut sizes = Vec::new();
+        let mut sizes = KeySizes::default();
         while let Ok(Some(report)) = timeout(REPORT_TIMEOUT, reports.recv()).await {
-            sizes.extend(report);
+            sizes.merge(report);
         }
         let (keys, budget) = (&handles.counters.keys, memory.limit(Pool::Keys));
-        let (limit, evicted) = (queue_limit(sizes, budget), keys.evicted());
-        if let Some(bytes_max) = limit {
+        let limits = Arc::new(sizes.limits(budget, budget / HEADROOM_DIVISOR));
+        let evicted = keys.evicted();
+        if !limits.is_empty() {
+            keys.set_limits(limits.clone());
             handles
                 .workers
-                .broadcast(|| WorkerMessage::LimitKeys(bytes_max));
+                .broadcast(|| WorkerMessage::LimitKeys(limits.clone()));
         }
         sleep(EVICTION_INTERVAL).await;
         // An excess that this node cannot evict must not keep its workers busy. Growth ends the wait.
         let (bytes, until) = (memory.used(Pool::Keys), Instant::now() + FUTILE_INTERVAL);
-        while limit.is_some()
+        while !limits.is_empty()
             && keys.evicted() == evicted
             && (budget + 1..=bytes + budget / HEADROOM_DIVISOR).contains(&memory.used(Pool::Keys))
         {
@@ -75,23 +79,6 @@ pub async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
             sleep(EVICTION_INTERVAL).await;
         }
     }
-}
-
-/// Returns the highest limit per queue under which queues with keys of these sizes fit into
-/// `budget`, with some headroom. Returns `None` if they fit already.
-fn queue_limit(mut sizes: Vec<u64>, budget: u64) -> Option<u64> {
-    if sizes.iter().sum::<u64>() <= budget {
-        return None;
-    }
-    sizes.sort_unstable();
-    let mut left = budget - budget / HEADROOM_DIVISOR;
-    for (queues, size) in (1..=sizes.len() as u64).rev().zip(sizes) {
-        if size > left / queues {
-            return Some(left / queues);
-        }
-        left -= size;
-    }
-    None
 }
 
 impl QueueGroup {
@@ -123,17 +110,31 @@ impl Worker {
     }
 
     /// Returns the memory of the keys of each queue that has any.
-    pub(super) fn key_sizes(&self) -> Vec<u64> {
-        let led = self.leaders.iter().flat_map(|(group, active)| {
-            active
-                .leader
-                .key_sizes()
-                .map(|(_, bytes)| group.key_copies() * bytes)
-        });
+    pub(super) fn key_sizes(&self) -> KeySizes {
+        let mut sizes = KeySizes::default();
+        for (group, active) in self.leaders.iter() {
+            for (_, vhost, bytes) in active.leader.key_sizes() {
+                sizes.add(vhost, group.key_copies() * bytes);
+            }
+        }
+        let table = self.handles.cluster.metadata().table().read();
+        // The keys of a queue that is being deleted belong to nobody.
+        let vhost_of = |id| table.queue_by_id(id).map_or("", |queue| queue.vhost);
         let followed = self.followed().flat_map(ShardState::queues);
-        let followed = followed.map(|(_, index)| index.key_bytes());
-        let others = followed.chain(self.offset_sizes());
-        led.chain(others.filter(|bytes| *bytes > 0)).collect()
+        for (id, index) in followed.filter(|(_, index)| index.key_bytes() > 0) {
+            sizes.add(vhost_of(id), index.key_bytes());
+        }
+        let states = self.replicas.values().map(|replica| &replica.state);
+        for state in states.filter(|state| state.offset_bytes() > 0) {
+            let mut offsets = BTreeMap::<&str, u64>::new();
+            for (id, index) in state.queues().filter(|(_, index)| index.offset_bytes() > 0) {
+                *offsets.entry(vhost_of(id)).or_default() += index.offset_bytes();
+            }
+            for (vhost, bytes) in offsets {
+                sizes.add(vhost, bytes);
+            }
+        }
+        sizes
     }
 
     /// Returns the memory of the stored offsets in each shard. A leader has no copy of them.
@@ -149,14 +150,16 @@ impl Worker {
             .map(|(_, replica)| &replica.state)
     }
 
-    /// Evicts keys from each queue that this worker leads whose keys take more than `bytes_max`.
-    pub(super) fn limit_keys(&mut self, bytes_max: u64) {
+    /// Evicts keys from each queue that this worker leads whose keys exceed their limit.
+    pub(super) fn limit_keys(&mut self, limits: &KeyLimits) {
         let mut evicted: Vec<(u64, QueueId)> = Vec::new();
         for group in self.groups() {
-            let bytes_max = bytes_max / group.key_copies();
             self.with_leader(group, |leader, context| {
-                let large = leader.key_sizes().filter(|(_, bytes)| *bytes > bytes_max);
-                for (id, _) in large.collect::<Vec<_>>() {
+                let large = leader.key_sizes().filter_map(|(id, vhost, bytes)| {
+                    let bytes_max = limits.get(vhost)? / group.key_copies();
+                    (bytes > bytes_max).then_some((id, bytes_max))
+                });
+                for (id, bytes_max) in large.collect::<Vec<_>>() {
                     evicted.push((leader.limit_keys(id, bytes_max, context), id));
                 }
             });
@@ -176,18 +179,5 @@ impl Worker {
                 "evicting the oldest deduplication or last-value keys, because keys fill half of the memory watermark; raise the watermark, or lower x-cache-size or x-cache-ttl"
             );
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_largest_queues_are_limited() {
-        assert_eq!(queue_limit(vec![1000, 100, 500], 1600), None);
-        assert_eq!(queue_limit(vec![1001, 100, 500], 1600), Some(900));
-        assert_eq!(queue_limit(vec![5000, 100, 800], 1600), Some(700));
-        assert_eq!(queue_limit(vec![5000; 3], 1600), Some(500));
     }
 }

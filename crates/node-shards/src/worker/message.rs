@@ -59,9 +59,9 @@ pub enum WorkerMessage {
     /// A write or a read of page files has completed.
     Paging(Box<super::paging::PagingMessage>),
     /// Requests the memory of the keys of each queue that has any.
-    KeySizes(mpsc::UnboundedSender<Vec<u64>>),
-    /// The keys of each queue may take at most this many bytes on this node.
-    LimitKeys(u64),
+    KeySizes(mpsc::UnboundedSender<warren_admission::KeySizes>),
+    /// The keys of some virtual hosts' queues must shrink to these limits on this node.
+    LimitKeys(std::sync::Arc<warren_admission::KeyLimits>),
     /// Requests statistics for the given queues.
     Counts(Vec<QueueId>, oneshot::Sender<QueueStatsReport>),
     /// Requests the number and the bytes of the values in the stores of one kind that the worker leads.

@@ -276,7 +276,7 @@ impl Worker {
             WorkerMessage::ReclaimMemory => self.reclaim_memory(),
             WorkerMessage::Paging(message) => self.handle_paging_message(*message),
             WorkerMessage::KeySizes(reply) => drop(reply.send(self.key_sizes())),
-            WorkerMessage::LimitKeys(bytes_max) => self.limit_keys(bytes_max),
+            WorkerMessage::LimitKeys(limits) => self.limit_keys(&limits),
             // The requester may have timed out.
             WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(&ids))),
             WorkerMessage::StoreSize(store, reply) => drop(reply.send(self.store_size(store))),

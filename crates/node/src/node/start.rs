@@ -343,7 +343,7 @@ impl Node {
             access: access.clone(),
             alarms: alarms.clone(),
             recipients: Recipients::default(),
-            quotas: PublishQuotas::new(cluster.clone(), messenger.clone()),
+            quotas: PublishQuotas::new(cluster.clone(), messenger.clone(), alarms.clone()),
             histories: Default::default(),
             wills: Default::default(),
             store_creations: Default::default(),

@@ -9,13 +9,13 @@ impl QueueLeader {
         self.key_bytes
     }
 
-    /// Returns each queue that has keys, with the memory of the leader's copy of them.
-    pub fn key_sizes(&self) -> impl Iterator<Item = (QueueId, u64)> {
+    /// Returns each queue that has keys, with its virtual host and the memory of the leader's copy of them.
+    pub fn key_sizes(&self) -> impl Iterator<Item = (QueueId, &str, u64)> {
         let sizes = self
             .queues
             .iter()
-            .map(|(id, served)| (*id, served.queue.key_bytes()));
-        sizes.filter(|(_, bytes)| *bytes > 0)
+            .map(|(id, served)| (*id, &*served.definition.vhost, served.queue.key_bytes()));
+        sizes.filter(|(_, _, bytes)| *bytes > 0)
     }
 
     /// Returns the number of a store's values and their record bytes, as its limits count them.

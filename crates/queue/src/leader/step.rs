@@ -79,8 +79,8 @@ pub trait LeaderEnv: RecentEntries {
         true
     }
 
-    /// Whether this node's memory budget has room for more keys, which include streams' stored offsets.
-    fn keys_may_grow(&self) -> bool {
+    /// Whether this node's memory budget has room for more keys of a queue, which include a stream's stored offsets.
+    fn keys_may_grow(&self, _queue: QueueId) -> bool {
         true
     }
 

@@ -171,7 +171,7 @@ impl QueueLeader {
                 return self.read_stream(queue, to, *read, entry_bytes_max, step);
             }
             StreamRequest::SetOffset { name, offset } => {
-                let change = match offset.filter(|_| step.env.keys_may_grow()) {
+                let change = match offset.filter(|_| step.env.keys_may_grow(queue)) {
                     Some(at) => StreamChange::store_offset(name.clone(), at, step.now.level),
                     None => StreamChange::Offset(name.clone(), offset),
                 };

@@ -23,10 +23,7 @@ const NODE: [&str; 6] = [
 const RESTRICTED: [(&str, &[&str]); 6] = [
     ("ClusterResources", &[]),
     ("NodeResources", &[]),
-    (
-        "alarms.is_active()",
-        &["api/messages/amqp.rs", "metrics/resources.rs"],
-    ),
+    ("alarms.is_active()", &["metrics/resources.rs"]),
     ("alarms.disk_alarm_scope()", &["admin/nodes/process.rs"]),
     ("alarms.peers_with_alarms()", &["admin/observe.rs"]),
     // The last two free this node's memory or disk space, and hold back no write.

@@ -35,7 +35,6 @@ const PIPE_BYTES: usize = 64 * 1024;
 
 /// An in-process AMQP session with one channel.
 pub(crate) struct LocalClient {
-    node: Arc<Node>,
     stream: DuplexStream,
     incoming: BytesMut,
     decoder: Decoder,
@@ -153,7 +152,6 @@ impl LocalClient {
                 .serve_api(server_end, login.peer, operator, kind),
         );
         let mut client = Self {
-            node: node.clone(),
             stream,
             incoming: BytesMut::new(),
             decoder: Decoder::strict(),
@@ -351,7 +349,7 @@ impl LocalClient {
         match timeout_at(self.deadline, self.stream.write_all(bytes)).await {
             // A write error means that the session has ended. The next read returns the reason.
             Ok(Ok(()) | Err(_)) => Ok(()),
-            Err(_) => Err(self.timeout_error("sending the request")),
+            Err(_) => Err(timeout_error("sending the request")),
         }
     }
 
@@ -385,22 +383,18 @@ impl LocalClient {
                     )));
                 }
                 Ok(Ok(_)) => {}
-                Err(_) => return Err(self.timeout_error("waiting for the reply")),
+                Err(_) => return Err(timeout_error("waiting for the reply")),
             }
         }
     }
+}
 
-    fn timeout_error(&self, activity: &str) -> Error {
-        let cause = if self.node.alarms().is_active() {
-            "publishers are blocked: a node is low on memory or disk"
-        } else {
-            "the queue leader may be unreachable or overloaded"
-        };
-        Error::unavailable(format!(
-            "timed out {activity} after {} s: {cause}; the operation may have been applied",
-            SESSION_TIMEOUT.as_secs()
-        ))
-    }
+/// No alarm can be the cause, because these sessions do not publish.
+fn timeout_error(activity: &str) -> Error {
+    Error::unavailable(format!(
+        "timed out {activity} after {} s: the queue leader may be unreachable or overloaded; the operation may have been applied",
+        SESSION_TIMEOUT.as_secs()
+    ))
 }
 
 fn unexpected_reply(expected: &str) -> Error {

@@ -6,13 +6,14 @@
 //! Invariant: a rate only delays the publishes of its own virtual host. It refuses none, unless the caller has
 //! a deadline.
 //!
-//! Cost: one atomic load per publish without a rate, and a lock with one. An unused rate causes no work.
+//! Cost: two atomic loads per publish without a rate, and a lock with one. An unused rate causes no work.
 
 pub mod reserve;
 mod throttle;
 
 pub use throttle::Throttle;
 
+use crate::alarms::Alarms;
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
@@ -38,6 +39,7 @@ type SharedQuota = Arc<Mutex<RateQuota>>;
 pub struct PublishQuotas {
     cluster: Arc<Cluster>,
     messenger: Arc<Messenger>,
+    alarms: Arc<Alarms>,
     /// Counts the changes of limits, from 1.
     version: AtomicU64,
     /// Each is created on first use. The routing table is read under this lock.
@@ -52,10 +54,11 @@ pub struct PublishQuotas {
 }
 
 impl PublishQuotas {
-    pub fn new(cluster: Arc<Cluster>, messenger: Arc<Messenger>) -> Arc<Self> {
+    pub fn new(cluster: Arc<Cluster>, messenger: Arc<Messenger>, alarms: Arc<Alarms>) -> Arc<Self> {
         Arc::new(Self {
             cluster,
             messenger,
+            alarms,
             version: AtomicU64::new(1),
             rates: Mutex::default(),
             unreported: Mutex::default(),

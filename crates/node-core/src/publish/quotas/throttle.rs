@@ -2,8 +2,11 @@
 //!
 //! A publish is charged when it first asks, and the session keeps that payment until it has published. A
 //! publish that is retried for any reason is therefore charged once.
+//!
+//! A publish also waits here while its virtual host has too many uncounted bytes for its `max-bytes`.
 
 use super::{PublishQuotas, SharedQuota, reserve};
+use crate::alarms::uncounted::MeteredPublishes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,6 +15,8 @@ use warren_admission::{Cost, PublishRate, RateQuota};
 
 /// How long after a wait a connection still shows the state `flow`, as in RabbitMQ.
 const FLOW_SHOWN_FOR: Duration = Duration::from_secs(1);
+/// How often a publish that waits for a count asks again. Counts are at least as far apart.
+const COUNT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// One session's use of its virtual host's quotas.
 pub struct Throttle {
@@ -22,6 +27,10 @@ pub struct Throttle {
     quota: Option<(SharedQuota, PublishRate)>,
     for_rate: Payment,
     for_reserve: Payment,
+    /// Only read. The session's publisher adds the bytes.
+    meter: MeteredPublishes,
+    /// The first and the last time at which a publish had to wait for a count.
+    count_waits: Option<(Instant, Instant)>,
     retry_at: Option<Instant>,
     wait_max: Duration,
     is_waived: bool,
@@ -40,17 +49,36 @@ impl Throttle {
             quota: None,
             for_rate: Payment::default(),
             for_reserve: Payment::default(),
+            meter: MeteredPublishes::default(),
+            count_waits: None,
             retry_at: None,
             wait_max,
             is_waived: false,
         }
     }
 
-    /// Returns whether the rates let a publish proceed. If not, it must ask again at [`Self::retry_at`].
+    /// Returns whether the quotas let a publish proceed. If not, it must ask again at [`Self::retry_at`].
     #[inline]
     pub fn admit(&mut self, vhost: &str, cost: Cost) -> bool {
+        if self.awaits_count(vhost) {
+            return false;
+        }
         let version = self.quotas.version.load(Ordering::Acquire);
         (self.version == version && self.quota.is_none()) || self.pay_rate(vhost, cost, version)
+    }
+
+    /// Returns whether the virtual host's bytes must be counted before it gets more. If so, the caller must
+    /// ask again at [`Self::retry_at`]. The wait is short, so the end of a connection does not waive it.
+    #[inline]
+    pub fn awaits_count(&mut self, vhost: &str) -> bool {
+        let is_exhausted = self.meter.is_exhausted(&self.quotas.alarms, vhost);
+        if is_exhausted {
+            let now = Instant::now();
+            let first = self.count_waits.map_or(now, |(first, _)| first);
+            self.count_waits = Some((first, now));
+            self.retry_at = (now - first < self.wait_max).then(|| now + COUNT_RETRY_DELAY);
+        }
+        is_exhausted
     }
 
     /// Like [`Self::admit`], for the bytes that a publish takes from a blocked virtual host's reserve.
@@ -96,14 +124,16 @@ impl Throttle {
         ends_wait
     }
 
-    /// Returns whether a rate has held back publishes that no longer wait for it.
+    /// Returns whether a quota has held back publishes that will pass shortly.
     pub fn is_releasing(&self) -> bool {
-        self.is_waived && self.for_rate.due.is_some() && self.for_reserve.due.is_none()
+        let has_waited = self.for_rate.due.is_some() || self.count_waits.is_some();
+        self.is_waived && has_waited && self.for_reserve.due.is_none()
     }
 
     /// Returns whether a publish waits, or has just waited.
     pub fn has_waited_recently(&self) -> bool {
         let last = self.for_rate.due.max(self.for_reserve.due);
+        let last = last.max(self.count_waits.map(|(_, last)| last));
         last.is_some_and(|due| due.elapsed() < FLOW_SHOWN_FOR)
     }
 

@@ -141,7 +141,7 @@ impl LeaderEnv for TestEnv {
         !self.is_short_of_space
     }
 
-    fn keys_may_grow(&self) -> bool {
+    fn keys_may_grow(&self, _queue: QueueId) -> bool {
         !self.is_key_budget_full
     }
 

@@ -12,7 +12,7 @@ impl QueueIndex {
     }
 
     /// Returns the approximate memory of a stream's stored offsets.
-    pub(crate) fn offset_bytes(&self) -> u64 {
+    pub fn offset_bytes(&self) -> u64 {
         self.stream().map_or(0, StreamIndex::offset_bytes)
     }
 
