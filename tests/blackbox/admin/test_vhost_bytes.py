@@ -194,6 +194,39 @@ def test_fanout_stops_close_to_the_limit(cluster):
         connection.drop()
 
 
+def test_parallel_commits_stop_close_to_the_limit(cluster):
+    workers = [connect(cluster, 1).channel() for _ in range(10)]
+    for number in range(40):
+        workers[0].queue_declare(f"copy{number}", durable=False)
+        workers[0].queue_bind(f"copy{number}", "amq.fanout")
+    for worker in workers:
+        worker.call("tx.select")
+        worker.publish("amq.fanout", "", BODY)
+        worker.call("basic.qos", prefetch_count=1)
+    for worker in workers:
+        worker.send("tx.commit")
+    await_state(cluster, is_blocked=True)
+    assert length(cluster, "copy0") <= 3
+    cluster.api(1).delete("vhost-limits", "team", "max-bytes")
+    for worker in workers:
+        worker.wait("tx.commit-ok")
+        worker.connection.drop()
+    assert length(cluster, "copy0") == 10
+
+
+def test_commit_of_earlier_publishes_passes_an_ordinary_block(cluster):
+    with connect(cluster, 1) as connection:
+        worker = connection.channel()
+        worker.queue_declare("results")
+        worker.call("tx.select")
+        worker.publish("", "results", b"m")
+        worker.call("basic.qos", prefetch_count=1)
+        fill(cluster, 1, "jobs", 10)
+        await_state(cluster, is_blocked=True)
+        worker.call("tx.commit")
+        assert length(cluster, "results") == 1
+
+
 def test_shovel_within_the_virtual_host_continues_and_one_into_it_waits(cluster):
     with connect(cluster, 1, "/") as connection:
         channel = connection.channel()

@@ -2,8 +2,9 @@
 //!
 //! A full stream frees nothing, so counting it could block its virtual host for good. Those that were bounded
 //! before [`FeatureLevel::RESOURCE_SHARES`] therefore keep an exemption, which the entry that raises the level
-//! records. A client cannot give a stream a later bound that alone would reach the limit. An import can, because a
-//! restore must succeed.
+//! records. A later bound that alone would reach the limit is refused in a stream's arguments and in a policy for streams.
+//! An import may set one, because a restore must succeed. A policy for all queues may too, because it suits those that
+//! consumers empty. The size of a history depends on its messages, so it is not checked.
 
 use crate::arguments::{as_text, parse};
 use crate::command::apply::{ApplyOutput, TableEvent};
