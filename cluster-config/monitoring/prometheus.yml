@@ -13,7 +13,8 @@ scrape_configs:
   - job_name: warren
     metrics_path: /metrics
     static_configs:
-      # HTTP addresses of all nodes. These match `cargo xtask cluster`.
+      # HTTP addresses of all nodes. These match `cargo xtask cluster`. From another host,
+      # scrape the metrics.listen addresses, which include the metrics of virtual hosts.
       - targets:
           - 127.0.0.1:15672
           - 127.0.0.1:15673

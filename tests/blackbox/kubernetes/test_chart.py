@@ -209,7 +209,7 @@ def test_packaged_chart_monitors_only_its_own_release(plane: ControlPlane, tmp_p
     selector = ",".join(map("=".join, monitor["selector"]["matchLabels"].items()))
     (service,) = plane.request("GET", f"services?labelSelector={selector}")["items"]
     ports = {port["name"]: port["port"] for port in service["spec"]["ports"]}
-    assert [(ports[endpoint["port"]], endpoint["path"]) for endpoint in monitor["endpoints"]] == [(15672, "/metrics"), (15692, "/metrics/detailed")]
+    assert [(ports[endpoint["port"]], endpoint["path"]) for endpoint in monitor["endpoints"]] == [(15692, "/metrics"), (15692, "/metrics/detailed")]
 
 
 def test_backup_follower_is_deployed_outside_the_services(plane: ControlPlane) -> None:

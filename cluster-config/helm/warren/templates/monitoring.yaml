@@ -15,14 +15,14 @@ spec:
       {{- include "warren.selector" . | nindent 6 }}
       app.kubernetes.io/component: nodes
   endpoints:
-    - port: http
+    # Without a login, the HTTP port shows no metrics that name virtual hosts or queues.
+    - port: {{ ternary "metrics" "http" .Values.serviceMonitor.queues }}
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
       # A pod keeps its name, but not its address, when it is replaced.
       relabelings:
         - &instance {action: replace, sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_name], separator: /, targetLabel: instance}
     {{- if .Values.serviceMonitor.queues }}
-    # The HTTP port requires a login for this route.
     - port: metrics
       path: /metrics/detailed
       params: {family: [queue_coarse_metrics, queue_metrics]}

@@ -53,6 +53,9 @@ pub(crate) async fn aggregated(State(node): NodeState, request: Request) -> Resp
     discards::write(&mut out, &node);
     streams::write_errors(&mut out, &node);
     resources::write(&mut out, &node, &process);
+    if may_see_names {
+        resources::write_vhosts(&mut out, &node);
+    }
     queues::write_totals(&mut out, &node.admin().local_queue_totals().await);
     stores::write(&mut out, &node).await;
     cluster::write(&mut out, &node);
