@@ -18,6 +18,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: queues,
     },
     Scenario {
+        name: "crowded-backups",
+        description: "backups retry beside the copies that crashed coordinators have left on the sources",
+        reaches: &[Subject::Case(Case::LeaderChange)],
+        seconds: 14,
+        script: crowded_backups,
+    },
+    Scenario {
         name: "stale-leader",
         description: "a queue grows, while one node at a time is isolated for seconds",
         reaches: &[Subject::Case(Case::NewIncarnation)],
@@ -141,6 +148,13 @@ pub(super) fn queues(options: &mut Options) {
         draws.within("consumers", 2..=5),
     );
     publish_and_consume(options, publishers, consumers);
+    replace_leaders(options);
+}
+
+fn crowded_backups(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 4);
+    options.workloads = vec![Workload::Publish, Workload::Follow];
+    options.workloads.extend([Workload::Backup; 2]);
     replace_leaders(options);
 }
 

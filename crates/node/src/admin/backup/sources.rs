@@ -112,10 +112,12 @@ impl Sources {
     ) -> Result<BTreeMap<ShardId, Response>, BackupError> {
         let (until, mut responses) = (Instant::now() + patience, BTreeMap::new());
         let ask = |shard| async move { (shard, self.ask_leader(shard, request, until).await) };
-        let mut results = stream::iter(shards)
+        // A failure waits for the other requests. The release could otherwise overtake a pin, whose copy
+        // would then stay for a lease and make the next attempt fail as well.
+        let results = stream::iter(shards)
             .map(ask)
             .buffer_unordered(CONCURRENT_SHARDS);
-        while let Some((shard, result)) = results.next().await {
+        for (shard, result) in results.collect::<Vec<_>>().await {
             let Some((node, outcome)) = result else {
                 self.silent
                     .lock()
