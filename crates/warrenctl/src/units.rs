@@ -22,6 +22,8 @@ pub enum UnitError {
     NotWholeSeconds,
     #[error("expected a number of bytes, or a size such as 500kB or 2MiB")]
     NotSize,
+    #[error("expected a whole number, or a size such as 20MiB for a limit on bytes")]
+    NotLimit,
     #[error("the size is too large for this option")]
     TooLarge,
 }

@@ -101,7 +101,10 @@ enum LimitValue {
 impl LimitValue {
     fn parse(text: &str) -> Result<Self, UnitError> {
         let number = text.parse().map(Self::Number);
-        number.or_else(|_| units::size(text).map(Self::Size))
+        number.or_else(|_| match units::size(text) {
+            Err(UnitError::NotSize) => Err(UnitError::NotLimit),
+            size => size.map(Self::Size),
+        })
     }
 
     fn for_limit(self, limit: Limit) -> Result<i64, Failure> {
