@@ -36,7 +36,7 @@ def test_client_that_claims_to_be_a_link_is_blocked(tmp_path):
         site.channel.connection.send_raw(site.channel.publish_bytes("amq.fanout", "", bytes(2 << 20))[:-1])
         eventually(lambda: has_alarm(site), TIMEOUT_S)
         connection = Connection((HOST, node.amqp), vhost=site.vhost, properties={"product": "Warren", "capabilities": {"connection.blocked": True}})
-        connection.channel().publish("amq.fanout", "")
+        connection.channel().publish("", "q")
         connection.wait(0, "connection.blocked")
         connection.drop()
         site.channel.connection.drop()
