@@ -227,6 +227,19 @@ def test_commit_of_earlier_publishes_passes_an_ordinary_block(cluster):
         assert length(cluster, "results") == 1
 
 
+def test_doctor_names_the_stream_and_the_history_behind_a_block(cluster):
+    with connect(cluster, 1) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.exchange_declare("recent", "x-recent-history")
+        for _ in range(6):
+            channel.publish_confirmed("recent", "", BODY)
+    fill(cluster, 1, "log", 4, arguments={"x-queue-type": "stream"})
+    await_state(cluster, is_blocked=True)
+    summary = await_finding(cluster, "vhost-blocked")["summary"]
+    assert re.search(r"exchange histories.*: 'recent'.*'log' [^)]*a stream", summary), summary
+
+
 def test_shovel_within_the_virtual_host_continues_and_one_into_it_waits(cluster):
     with connect(cluster, 1, "/") as connection:
         channel = connection.channel()

@@ -12,7 +12,7 @@ use warren_model::QueueId;
 use warren_model::command::QueueLocation;
 use warren_node::Node;
 use warren_queue::stats::QueueSelection;
-use warren_routing::{QueueView, Table};
+use warren_routing::{QueueView, STREAM, Table};
 
 const NAMED_MAX: usize = 3;
 
@@ -68,7 +68,11 @@ async fn largest_behind(
                 && contributes(&table, &queue, finding, is_paging)
             {
                 let (name, vhost, size) = (queue.name, queue.vhost, size(*bytes));
-                largest.push(format!("'{name}' in vhost '{vhost}' ({size})"));
+                let note = match finding.check == Check::VhostBlocked && queue.kind == STREAM {
+                    true => ", a stream that consumers do not free",
+                    false => "",
+                };
+                largest.push(format!("'{name}' in vhost '{vhost}' ({size}{note})"));
                 if largest.len() == NAMED_MAX {
                     return largest;
                 }

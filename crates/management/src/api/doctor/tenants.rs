@@ -9,7 +9,7 @@ use warren_model::QueueId;
 use warren_model::command::VhostLimit;
 use warren_node::{Node, Resource};
 
-/// The number of exempt streams and histories that a finding names.
+/// The number of streams and histories that a finding names.
 const NAMED_MAX: usize = 5;
 
 pub(super) fn check(
@@ -29,9 +29,10 @@ fn check_limits(node: &Node, vhosts: &BTreeSet<String>, findings: &mut Findings)
         if usage.is_blocked && vhosts.contains(&vhost) {
             let summary = format!(
                 "The publishers of vhost '{vhost}' are blocked: its messages take {}, and its \
-                 max-bytes is {}.",
+                 max-bytes is {}.{}",
                 size(usage.bytes),
-                size(usage.limit)
+                size(usage.limit),
+                describe_histories(node, &vhost)
             );
             let remedy = format!(
                 "Consume or purge its largest queues until 90 % of the limit is used, or raise the \
@@ -43,6 +44,23 @@ fn check_limits(node: &Node, vhosts: &BTreeSet<String>, findings: &mut Findings)
             let finding = Finding::error(Check::VhostBlocked, summary, remedy).on_vhost(&vhost);
             findings.add(finding.with_weight(usage.bytes));
         }
+    }
+}
+
+/// Names the histories that count towards a limit. They have no statistics, so no list of queues has them.
+fn describe_histories(node: &Node, vhost: &str) -> String {
+    let table = node.metadata().table().read();
+    let counted = table.history_queues().filter(|queue| {
+        queue.vhost == vhost && table.exempt_bytes(queue.id, &table.queue_settings(queue)) == 0
+    });
+    let mut names = counted.map(|queue| format!("'{}'", queue.name));
+    let named = Vec::from_iter(names.by_ref().take(NAMED_MAX)).join(", ");
+    let more = names.next().map_or("", |_| " and others");
+    match named.is_empty() {
+        true => named,
+        false => format!(
+            " That includes exchange histories, which consumers do not free: {named}{more}."
+        ),
     }
 }
 
