@@ -112,12 +112,11 @@ impl Sources {
     ) -> Result<BTreeMap<ShardId, Response>, BackupError> {
         let (until, mut responses) = (Instant::now() + patience, BTreeMap::new());
         let ask = |shard| async move { (shard, self.ask_leader(shard, request, until).await) };
-        // A failure waits for the other requests. The release could otherwise overtake a pin, whose copy
-        // would then stay for a lease and make the next attempt fail as well.
-        let results = stream::iter(shards)
+        let mut failure = None;
+        let mut results = stream::iter(shards)
             .map(ask)
             .buffer_unordered(CONCURRENT_SHARDS);
-        for (shard, result) in results.collect::<Vec<_>>().await {
+        while let Some((shard, result)) = results.next().await {
             let Some((node, outcome)) = result else {
                 self.silent
                     .lock()
@@ -125,7 +124,15 @@ impl Sources {
                 continue;
             };
             self.silent.lock().remove(&shard);
-            let response = outcome.map_err(|error| self.failure(shard, node, &error))?;
+            // A failure waits for the other requests. The release could otherwise overtake a pin, whose
+            // copy would then stay for a lease and make the next attempt fail as well.
+            let response = match outcome {
+                Ok(response) => response,
+                Err(error) => {
+                    failure.get_or_insert_with(|| self.failure(shard, node, &error));
+                    continue;
+                }
+            };
             if matches!(request, ShardRequest::Pin | ShardRequest::PinBriefly) {
                 self.add_copy_time(node, Duration::from_micros(response.copy_us.unwrap_or(0)));
                 self.pins
@@ -133,7 +140,7 @@ impl Sources {
             }
             responses.insert(shard, response);
         }
-        Ok(responses)
+        failure.map_or(Ok(responses), Err)
     }
 
     async fn ask_leader(
