@@ -66,7 +66,12 @@ impl LeaderEnv for WorkerEnvironment<'_> {
     }
 
     fn keys_may_grow(&self, queue: QueueId) -> bool {
-        !self.handles.alarms.memory.is_full(Pool::Keys) || {
+        let memory = &self.handles.alarms.memory;
+        // Stores and offsets evict nothing, so the shares of later virtual hosts add to a full pool.
+        if memory.used(Pool::Keys) >= memory.limit(Pool::Keys).saturating_mul(3) / 2 {
+            return false;
+        }
+        !memory.is_full(Pool::Keys) || {
             let table = self.handles.cluster.metadata().table().read();
             let keys = &self.handles.counters.keys;
             (table.queue_by_id(queue)).is_some_and(|queue| keys.is_spared(queue.vhost))
