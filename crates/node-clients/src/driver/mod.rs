@@ -170,7 +170,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
                     continue;
                 }
                 Err(error) => {
-                    if self.protocol.throttle().waive() {
+                    // A wait for a count of bytes outlasts the waiver.
+                    if self.protocol.throttle().waive()
+                        || (!self.socket.is_lost() && self.has_released_input())
+                    {
                         self.continue_without_socket(&mut messages);
                         // That input may have had the client's close.
                         if self.lifecycle.is_ending() || self.has_released_input() {
