@@ -63,7 +63,7 @@ def routes(api: Api) -> set[str]:
 def metrics(api: Api) -> set[str]:
     """Names of metrics."""
     connection = http.client.HTTPConnection(HOST, api.port, timeout=20)
-    connection.request("GET", "/metrics", headers={"Authorization": api.authorization})
+    connection.request("GET", "/metrics")
     text = connection.getresponse().read().decode()
     connection.close()
     return {f"metric {name}" for name in re.findall(r"^# TYPE (\S+)", text, re.MULTILINE)}
