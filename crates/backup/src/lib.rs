@@ -19,8 +19,8 @@ pub use directory::{
     StoredQueue, WriteError,
 };
 pub use follow::{
-    Extraction, Fold, FoldError, FollowError, FollowRequest, Follower, Increment, InstantHeader,
-    InstantSummary, Received, Witness,
+    ChainError, Extraction, Fold, FoldError, FollowError, FollowRequest, Follower, Holder, Holders,
+    Increment, InstantHeader, InstantSummary, Received, Witness, needed_holders,
 };
 pub use frame::*;
 

@@ -16,6 +16,8 @@ pub enum UnitError {
     NotDuration,
     #[error("M could mean minutes or months; use m for minutes or d for days")]
     AmbiguousUnit,
+    #[error("expected a duration with its unit, such as 90m, 24h or 7d")]
+    NoUnit,
     #[error("expected at least 100ms")]
     TooShort,
     #[error("expected a whole number of seconds, at least 1s")]
@@ -42,6 +44,14 @@ pub fn duration(text: &str) -> Result<Duration, UnitError> {
         return Err(UnitError::AmbiguousUnit);
     }
     Ok(parsed.min(DURATION_MAX))
+}
+
+/// Parses a duration for which a mistaken unit would lose data, and refuses a plain number.
+pub fn duration_with_unit(text: &str) -> Result<Duration, UnitError> {
+    match (Quantity::new(text).plain(), duration(text)) {
+        (Some(_), _) | (_, Err(UnitError::NotDuration)) => Err(UnitError::NoUnit),
+        (None, parsed) => parsed,
+    }
 }
 
 /// Parses a duration that must leave time for a request.

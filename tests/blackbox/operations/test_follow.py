@@ -132,7 +132,7 @@ def test_damaged_file_is_named_with_the_newest_usable_instant(tmp_path, history,
     usable = rfc3339(instants[instants.index(with_part) - 1])
     assert f"{file.parent.name}/{file.name[:8]}" in error and f"use --at {usable}" in error
     assert copy.extract(tmp_path / "out", "--at", usable)["created_ms"] < time_ms(with_part)
-    if damage == "missing":
+    if damage != "altered":
         assert (copy.status()["newest"], len(copy.status()["damage"])) == (usable, 1)
 
 
@@ -140,6 +140,8 @@ def test_damaged_file_is_named_with_the_newest_usable_instant(tmp_path, history,
     ("follow {copy} --interval 999ms", USAGE, "between 1s and 1h"),
     ("follow {copy} --interval 61m", USAGE, "between 1s and 1h"),
     ("follow {copy} --keep 59s", USAGE, "at least 1m"),
+    ("follow {copy} --keep 90", USAGE, "with its unit"),
+    ("extract {copy} {out} --key-file {key} --at 10", USAGE, "an age such as 10m"),
     ("follow s3://acme/warren", USAGE, "needs a key"),
     ("extract s3://acme/warren {out}", USAGE, "needs a key"),
     ("follow s3:/acme/warren --no-encryption", USAGE, "s3://BUCKET/PREFIX"),
@@ -215,7 +217,7 @@ def test_two_followers_and_a_crash_leave_valid_chains(tmp_path, node):
 def test_expiry_keeps_the_last_complete_instant_and_unknown_files(node, copy):
     (chain,) = copy.chains()
     expired, complete, incomplete = (copy.copy_with_age(chain, hours * 3600) for hours in (4, 3, 2))
-    for file in incomplete.iterdir():
+    for file in list(incomplete.glob("*.instant")):
         file.rename(file.with_suffix(".incomplete"))
     unknown = [expired / "notes.txt", copy.directory / "README"]
     for file in unknown:

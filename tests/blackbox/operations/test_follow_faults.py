@@ -1,5 +1,6 @@
 """A follower while nodes, shards, data directories and its own files fail."""
 
+import itertools
 import shutil
 import signal
 import time
@@ -153,23 +154,64 @@ def test_shard_without_a_quorum_keeps_its_queues_as_they_were(tmp_path, reposito
             assert repository.status()["incomplete"] is None
 
 
-def test_queue_that_a_later_follower_never_saw_comes_from_the_last_complete_instant(tmp_path, repository):
+def test_chains_expire_while_queues_are_missing(tmp_path, repository):
+    with Cluster(tmp_path / "cluster", 5, {"cluster.replicas": 1}, shards=5) as cluster:
+        cluster.settle(1)
+        eventually(lambda: all(member["voter"] for member in cluster.view(1)["members"]), TIMEOUT_S, "all nodes vote")
+        publish(cluster.nodes[0], 1, 2)
+        leaders = {queue: cluster.number_of(cluster.api(1).get("queues", "/", queue)["leader"]) for queue in QUEUES}
+        early, late = sorted(set(leaders.values()))[:2]
+        survivor = cluster.nodes[min(set(cluster.all()) - {early, late}) - 1]
+        # Each follower begins a chain. The first and the third hold the queues of the dead nodes.
+        for number, dead in (3, early), (4, None), (5, late):
+            with repository.followed([survivor]):
+                publish(survivor, number, number, [queue for queue in QUEUES if number == 3 or leaders[queue] != early])
+                repository.await_instant("in*")
+                if dead:
+                    cluster.kill(dead)
+        with repository.followed([survivor], "--keep", "1m") as follower:
+            first, _, third, fourth = repository.chains()
+            follower.await_output("started a chain", times=2, timeout=60 + TIMEOUT_S)
+            eventually(lambda: not fourth.exists(), 90 + TIMEOUT_S, "a chain without the missing queues expires")
+        assert [chain for chain in repository.chains() if chain < fourth] == [first, third]
+    assert restored(repository, tmp_path) == [bodies(1, 3 if leaders[queue] == early else 5) for queue in QUEUES]
+
+
+def test_queue_that_a_later_follower_never_saw_comes_from_an_earlier_chain(tmp_path, repository):
     with Cluster(tmp_path / "cluster", 3, {"cluster.replicas": 1}, shards=3) as cluster:
         cluster.settle(1)
-        publish(cluster.nodes[0], 1, 2, ["q0"])
-        dead = cluster.number_of(cluster.api(1).get("queues", "/", "q0")["leader"])
-        survivor = cluster.nodes[dead % 3]
+        publish(cluster.nodes[0], 1, 2)
+        leaders = {queue: cluster.number_of(cluster.api(1).get("queues", "/", queue)["leader"]) for queue in QUEUES}
+        dead, survivor = leaders["q0"], cluster.nodes[leaders["q0"] % 3]
         with repository.followed([survivor]):
+            publish(survivor, 3, 3)
+            repository.await_instant()
             cluster.kill(dead)
         with repository.followed([survivor]):
-            complete = repository.status()["newest"]
+            publish(survivor, 4, 4, [queue for queue in QUEUES if leaders[queue] != dead])
+            repository.await_instant("incomplete")
+    assert restored(repository, tmp_path) == [bodies(1, 3 + (leaders[queue] != dead)) for queue in QUEUES]
+    one = repository.extract(tmp_path / "one", "--vhost", "/", "--queue", "q0")
+    assert (one["messages"], [queue["name"] for queue in one["missing_queues"] if queue["as_of_ms"]]) == (3, ["q0"])
+    damaged = repository.instants()[0]
+    damaged.write_bytes(damaged.read_bytes()[:-1] + b"?")
     error = repository.run("extract", tmp_path / "rest", status=UNAVAILABLE).stderr
-    assert "'q0'" in error and f"--at {complete}" in error
-    repository.extract(tmp_path / "queue", "--at", complete, "--vhost", "/", "--queue", "q0")
-    with Node(tmp_path / "restored") as node, confirming(node) as channel:
-        restore(node, tmp_path / "rest")
-        restore(node, tmp_path / "queue")
-        assert channel.bodies("q0") == bodies(1, 2)
+    assert "'q0'" in error and damaged.name in error
+
+
+def test_follower_leaves_a_hung_node_within_seconds(tmp_path, repository):
+    with Cluster(tmp_path / "cluster", 3, shards=3) as cluster:
+        cluster.settle()
+        publish(cluster.nodes[0], 1, 2)
+        with repository.followed(cluster.nodes, deadline=None):
+            repository.await_instant()
+            cluster.nodes[0].process.send_signal(signal.SIGSTOP)
+            try:
+                repository.await_instant()
+            finally:
+                cluster.nodes[0].process.send_signal(signal.SIGCONT)
+    times = [time_ms(instant) for instant in repository.instants()]
+    assert max(later - earlier for earlier, later in itertools.pairwise(times)) < 10_000
 
 
 @pytest.mark.parametrize("replacement", ["empty", "forced"])

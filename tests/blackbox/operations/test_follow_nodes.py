@@ -80,5 +80,9 @@ def test_doctor_reports_a_stale_backup(tmp_path):
         report(610)
         (summary,) = findings()
         assert "10 minutes old" in summary
+        node.stop()
+        node.start()
+        node.wait_ready()
+        assert findings() == [summary]
         report(0)
         assert findings() == []

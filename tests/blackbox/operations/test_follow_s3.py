@@ -102,7 +102,7 @@ def test_long_chains_are_listed_and_expire_despite_refusals(server, node):
     (first,) = expired.iterdir()
     # More than one page of a listing.
     for sequence in range(1, 1100):
-        first.with_name(f"{sequence:08}{first.name[8:]}").touch()
+        first.with_name(f"{sequence:08}{first.name[8:]}").write_bytes(first.read_bytes())
     server.start()
     assert repository.status()["chains"] == 3
 

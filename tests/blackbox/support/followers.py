@@ -6,6 +6,7 @@ import base64
 import contextlib
 import json
 import os
+import shutil
 import subprocess
 import tempfile
 import time
@@ -45,10 +46,10 @@ class Repository:
         self.directory, self.address, self.environment = directory, address or str(directory), environment or {}
 
     @contextlib.contextmanager
-    def followed(self, nodes: list[HttpNode], *options: str, interval: str = "1s") -> Iterator[Follower]:
+    def followed(self, nodes: list[HttpNode], *options: str, interval: str = "1s", deadline: str | None = "30") -> Iterator[Follower]:
         """Yields a follower that has started its chain, and kills it afterwards."""
         urls = ",".join(f"http://{HOST}:{node.http}" for node in nodes)
-        command = [WARRENCTL, "--url", urls, "--deadline", "30", "backup", "follow", self.address, "--interval", interval, *options]
+        command = [WARRENCTL, "--url", urls, *(["--deadline", deadline] if deadline else []), "backup", "follow", self.address, "--interval", interval, *options]
         with tempfile.NamedTemporaryFile() as log, subprocess.Popen(command, env=isolated(self.environment), stdin=subprocess.DEVNULL, stdout=log, stderr=log) as process:
             try:
                 follower = Follower(process, Path(log.name))
@@ -90,6 +91,7 @@ class Repository:
         cluster, started, random = chain.name.split("-")
         copy = chain.with_name(f"{cluster}-{int(started) - age_s * 1000}-{random}")
         copy.mkdir()
-        for file in chain.glob("*.in*"):
-            (copy / file.name.replace(str(time_ms(file)), str(time_ms(file) - age_s * 1000))).write_bytes(b"")
+        for file in chain.glob("*-*"):
+            name = file.name.replace(str(time_ms(file)), str(time_ms(file) - age_s * 1000)) if file.suffix else file.name
+            shutil.copy(file, copy / name)
         return copy

@@ -1,4 +1,4 @@
-//! What a follower remembers about one queue: the positions that its chain holds, and witnesses for them.
+//! A follower's record of one queue: the positions that its chain holds, and witnesses for them.
 
 use super::live_ranges::{LiveRanges, remove_entries};
 use super::request::Witness;

@@ -19,7 +19,7 @@ pub enum FollowError {
     Failed {
         /// Whether asking again at once may succeed.
         is_retryable: bool,
-        /// What failed, the cause and the remedy.
+        /// The failed operation, the cause and the remedy.
         reason: String,
     },
     /// The next request will ask for the queues concerned.
@@ -93,11 +93,6 @@ impl Increment<'_> {
     /// Returns the number of messages so far.
     pub fn messages(&self) -> u64 {
         self.messages
-    }
-
-    /// Whether the instant is incomplete. That is known before its first message.
-    pub fn has_missing_queues(&self) -> bool {
-        !self.received.missing.is_empty()
     }
 
     /// Takes the next bytes of the response, and appends the bytes to store to `out`.

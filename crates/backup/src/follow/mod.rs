@@ -1,4 +1,4 @@
-//! A continuous backup's protocol and contents, without I/O.
+//! A continuous backup's protocol and contents. It does no I/O of its own.
 //!
 //! A *chain* is a full backup followed by increments, each of which ends in an *instant*. The
 //! [`Follower`] of a chain builds the requests, and turns each response into the bytes to store. A
@@ -22,6 +22,7 @@ mod extraction;
 mod fold;
 mod followed_queue;
 mod follower;
+mod holders;
 mod increment;
 mod live_ranges;
 mod request;
@@ -32,5 +33,6 @@ mod text_patch;
 pub use extraction::Extraction;
 pub use fold::{Fold, FoldError};
 pub use follower::{Follower, InstantSummary, Received};
+pub use holders::{ChainError, Holder, Holders, needed_holders};
 pub use increment::{FollowError, Increment, InstantHeader};
 pub use request::{FollowRequest, Witness};

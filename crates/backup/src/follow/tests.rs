@@ -5,6 +5,8 @@
 
 use super::*;
 use crate::frame::tests::{at, message, queue};
+use crate::repository::tests::{MemoryStore, chain_id};
+use crate::repository::{ChainReader, ChainWriter, FileKind, Store as _};
 use crate::{
     BackupHeader, Change, Checkpoint, Edit, Frame, InstantInfo, MissingQueue, QueueKind,
     QueueNumber, Scope, SelectedKind,
@@ -17,6 +19,8 @@ const DEFINITIONS: &str = r#"{"vhosts":[{"name":"/"}],"queues":[{"vhost":"/","na
 struct Chain {
     follower: Follower,
     instants: Vec<Vec<u8>>,
+    /// Added to the times of the instants.
+    start_ms: u64,
 }
 
 impl Chain {
@@ -35,7 +39,7 @@ impl Chain {
 
     fn response(&self, state: &[Frame], positions: &[u64]) -> Vec<u8> {
         let header = BackupHeader {
-            created_ms: 100 + self.instants.len() as u64,
+            created_ms: 100 + self.start_ms + self.instants.len() as u64,
             ..BackupHeader::default()
         };
         let info = InstantInfo {
@@ -224,6 +228,92 @@ fn missing_queue_does_not_inherit_the_messages_of_its_number() {
     assert_eq!(chain.positions(), []);
 }
 
+/// Stores a chain from `start_ms` on. Each instant has a bit for each of the queues 1 and 2 that it can read.
+fn write_chain(store: &MemoryStore, start_ms: u64, instants: &[u8]) {
+    let mut writer = ChainWriter::new(chain_id("a", start_ms));
+    let mut chain = Chain {
+        start_ms: start_ms - 100,
+        ..Chain::default()
+    };
+    for readable in instants {
+        let state = [(1, "q"), (2, "r")].map(|(number, name)| match readable & number {
+            0 => Frame::Missing(QueueNumber(number.into()), missing(name, None)),
+            _ => queue(number.into(), name, QueueKind::Queue),
+        });
+        let definitions = Frame::Definitions(DEFINITIONS.into());
+        let state = [&[listed(&[Q, QueueNumber(2)])], &state[..], &[definitions]].concat();
+        let summary = chain.store(&state, &[]).unwrap();
+        writer.write(store, chain.instants.last().unwrap()).unwrap();
+        let instant = writer.finish(store, summary.time_ms, summary.missing.is_empty());
+        writer.commit(store, &instant.unwrap()).unwrap();
+    }
+}
+
+/// Returns the time of each missing queue's contents in the newest instant, and the number of holders.
+fn stale_times(store: &MemoryStore) -> (Vec<Option<u64>>, usize) {
+    let catalog = store.catalog();
+    let newest = catalog.newest(|_| true).unwrap();
+    let mut fold = Fold::read(&mut ChainReader::new(store, newest), drop).unwrap();
+    let earlier = catalog.possible_holders(newest.chain.id(), newest.name.time_ms);
+    let holders = fold.find_holders(&Scope::default(), store, earlier);
+    let times = fold.missing.values().map(|queue| queue.as_of_ms);
+    (times.collect(), holders.unwrap().found.len())
+}
+
+/// Expires everything before the chain that began at `start_ms`, and returns the number of chains.
+fn expire_before(store: &MemoryStore, start_ms: u64) -> usize {
+    let (catalog, own) = (store.catalog(), chain_id("a", start_ms));
+    let needed = needed_holders(store, &catalog, &own, start_ms).unwrap();
+    for path in catalog.expired(&own, start_ms) {
+        if !needed.contains(&path.chain) {
+            store.delete(&path).unwrap();
+        }
+    }
+    store.catalog().chains().len()
+}
+
+#[test]
+fn expiry_keeps_only_the_holders_of_queues_that_went_missing_at_different_times() {
+    let store = MemoryStore::default();
+    write_chain(&store, 100, &[0b11, 0b11, 0b10]);
+    write_chain(&store, 200, &[0b10]);
+    write_chain(&store, 300, &[0b10, 0b10, 0b00]);
+    for start_ms in [400, 500, 600] {
+        write_chain(&store, start_ms, &[0b00, 0b00]);
+        assert_eq!(expire_before(&store, start_ms), 3);
+        assert_eq!(stale_times(&store), (vec![Some(101), Some(301)], 2));
+    }
+    write_chain(&store, 700, &[0b10]);
+    assert_eq!(expire_before(&store, 700), 2);
+    write_chain(&store, 800, &[0b11]);
+    assert_eq!(expire_before(&store, 800), 1);
+}
+
+#[test]
+fn holder_is_the_overlapping_chain_with_the_newest_contents() {
+    let store = MemoryStore::default();
+    write_chain(&store, 100, &[0b01, 0b00, 0b00, 0b00, 0b00]);
+    write_chain(&store, 101, &[0b01, 0b01]);
+    write_chain(&store, 200, &[0b00]);
+    assert_eq!(stale_times(&store), (vec![Some(102), None], 1));
+}
+
+#[test]
+fn damaged_holder_supplies_its_last_intact_instant() {
+    let (intact, store) = (MemoryStore::default(), MemoryStore::default());
+    write_chain(&intact, 100, &[0b01, 0b01, 0b01]);
+    for (path, _) in intact.list().unwrap() {
+        let mut bytes = intact.get(&path).unwrap();
+        if matches!(path.kind, FileKind::Instant(name) if name.sequence == 2) {
+            bytes[20] ^= 1;
+        }
+        store.put(&path, &bytes).unwrap();
+    }
+    write_chain(&store, 200, &[0b00]);
+    assert_eq!(expire_before(&store, 200), 2);
+    assert_eq!(stale_times(&store), (vec![Some(101), None], 1));
+}
+
 #[test]
 fn unlisted_queue_is_deleted() {
     let mut chain = Chain::new();
@@ -278,7 +368,7 @@ fn extraction_fails_without_all_messages() {
 fn other_cluster_and_ordinary_backup_are_refused() {
     let mut chain = Chain {
         follower: Follower::new(Some("c2".into())),
-        instants: Vec::new(),
+        ..Chain::default()
     };
     assert_eq!(
         chain.store(&[], &[]),

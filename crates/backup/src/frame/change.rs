@@ -22,10 +22,10 @@ pub enum Change {
     StateEnd,
 }
 
-/// What a follower learns about an instant besides its contents.
+/// The description of an instant that a follower gets besides its contents.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InstantInfo {
-    /// What the follower's next request must repeat.
+    /// The checkpoint that the follower's next request must repeat.
     pub checkpoint: Checkpoint,
     /// Whether the definitions and the list of queues follow. Otherwise they are unchanged.
     pub has_definitions: bool,
@@ -33,7 +33,7 @@ pub struct InstantInfo {
     pub copy_ms: u64,
 }
 
-/// What a coordinator needs to know about the previous instant. The follower keeps it, so that any node
+/// The facts about the previous instant that a coordinator needs. The follower keeps it, so that any node
 /// can coordinate. Field names are part of the HTTP API.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Checkpoint {

@@ -63,7 +63,7 @@ pub enum Frame {
     Failed {
         /// Whether starting over may succeed, as after the failure of a node.
         is_retryable: bool,
-        /// What failed, the cause and the remedy.
+        /// The failed operation, the cause and the remedy.
         reason: String,
     },
 }

@@ -1,4 +1,4 @@
-//! What a listing shows: which instants can be restored, which one a time selects, and which files
+//! Interprets a listing: which instants can be restored, which one a time selects, and which files
 //! have expired. This module does no I/O.
 
 use super::{ChainId, FileKind, FilePath, InstantName, RepositoryError};
@@ -20,11 +20,11 @@ pub struct Catalog {
 #[derive(Debug)]
 pub struct Chain {
     id: ChainId,
-    files: BTreeSet<FileKind>,
+    /// The length of each file.
+    files: BTreeMap<FileKind, u64>,
     instants: BTreeMap<usize, InstantName>,
-    /// The number of instants before the first one that lacks a file.
+    /// The number of instants before the first one with a missing or resized file.
     usable: usize,
-    bytes: u64,
 }
 
 /// An instant and its chain.
@@ -55,14 +55,17 @@ impl Catalog {
         self.instants().map(|at| at.chain.id.cluster()).collect()
     }
 
-    /// Returns all instants, including those that lack a file.
+    /// Returns all instants, including unusable ones.
     pub fn instants(&self) -> impl DoubleEndedIterator<Item = InstantRef<'_>> {
         self.chains.iter().flat_map(Chain::instants)
     }
 
     /// Returns the newest instant that `accepts`. The sequence decides within a chain, because the
     /// cluster's clock may have been corrected.
-    pub fn newest(&self, accepts: impl Fn(&InstantRef<'_>) -> bool) -> Option<InstantRef<'_>> {
+    pub fn newest<'a>(
+        &'a self,
+        accepts: impl Fn(&InstantRef<'a>) -> bool,
+    ) -> Option<InstantRef<'a>> {
         let chains = self.chains.iter();
         chains
             .filter_map(|chain| chain.instants().rfind(&accepts))
@@ -86,28 +89,68 @@ impl Catalog {
 
     /// Returns the files that the writer of `own` may delete, if everything from `cutoff_ms` on must
     /// stay restorable. After any prefix of these deletions, each remaining instant is still usable.
+    ///
+    /// A listing does not show the queues of a chain, so the caller must spare the
+    /// [`needed_holders`](crate::needed_holders).
     pub fn expired(&self, own: &ChainId, cutoff_ms: u64) -> Vec<FilePath> {
-        let is_of_cluster = |chain: &Chain| chain.id.cluster() == own.cluster();
-        // This instant is the cluster's state at the cutoff, so it supersedes all earlier ones.
-        let oldest_kept = self.newest(|at| {
-            is_of_cluster(at.chain) && at.is_restorable() && at.name.time_ms <= cutoff_ms
-        });
-        let Some(oldest_kept) = oldest_kept else {
-            return Vec::new();
-        };
-        let chains = self.chains.iter().filter(|chain| {
-            is_of_cluster(chain) && chain.id != *own && chain.end_ms() < oldest_kept.name.time_ms
-        });
-        chains
-            .flat_map(|chain| chain.files.iter().rev().map(|kind| chain.id.file(*kind)))
+        let complete = self.state_at(own, cutoff_ms, InstantRef::is_restorable);
+        let is_spared = |id: &ChainId| id == own || complete.is_some_and(|at| at.chain.id == *id);
+        let kept_from_ms = self.kept_from_ms(own, cutoff_ms);
+        self.chains_of(own)
+            .filter(|chain| chain.end_ms() < kept_from_ms && !is_spared(&chain.id))
+            .flat_map(|chain| chain.files.keys().rev().map(|kind| chain.id.file(*kind)))
             .collect()
+    }
+
+    /// Returns the incomplete first instants of the chains that reach `cutoff_ms` or a later time.
+    pub(crate) fn incomplete_starts(&self, own: &ChainId, cutoff_ms: u64) -> Vec<InstantRef<'_>> {
+        let kept_from_ms = self.kept_from_ms(own, cutoff_ms);
+        self.chains_of(own)
+            .filter(|chain| chain.end_ms() >= kept_from_ms)
+            .filter_map(|chain| chain.instants().next())
+            .filter(|at| at.is_usable() && !at.name.is_complete)
+            .collect()
+    }
+
+    /// Returns the last instant until `time_ms` of each chain of `own`'s cluster, oldest first. A
+    /// complete instant has all queues, so the chains that ended before it are omitted.
+    pub fn possible_holders(&self, own: &ChainId, time_ms: u64) -> Vec<InstantRef<'_>> {
+        let complete = self.state_at(own, time_ms, InstantRef::is_restorable);
+        let times = complete.map_or(0, |at| at.name.time_ms)..=time_ms;
+        let accepts = |at: &InstantRef<'_>| at.is_usable() && times.contains(&at.name.time_ms);
+        let chains = self.chains_of(own);
+        let mut last = Vec::from_iter(chains.filter_map(|chain| chain.instants().rfind(accepts)));
+        last.sort_by_key(|at| at.name.time_ms);
+        last
+    }
+
+    /// The instant that is the cluster's state at the cutoff supersedes all earlier ones.
+    fn kept_from_ms(&self, own: &ChainId, cutoff_ms: u64) -> u64 {
+        let state = self.state_at(own, cutoff_ms, InstantRef::is_usable);
+        state.map_or(0, |at| at.name.time_ms)
+    }
+
+    fn state_at<'a>(
+        &'a self,
+        own: &ChainId,
+        time_ms: u64,
+        accepts: fn(&InstantRef<'a>) -> bool,
+    ) -> Option<InstantRef<'a>> {
+        self.newest(|at| {
+            at.chain.id.cluster() == own.cluster() && at.name.time_ms <= time_ms && accepts(at)
+        })
+    }
+
+    fn chains_of<'a>(&'a self, own: &ChainId) -> impl Iterator<Item = &'a Chain> {
+        let chains = self.chains.iter();
+        chains.filter(|chain| chain.id.cluster() == own.cluster())
     }
 }
 
 impl Chain {
     fn new(listing: &[(FilePath, u64)]) -> Self {
-        let files: BTreeSet<FileKind> = listing.iter().map(|(path, _)| path.kind).collect();
-        let instants = files.iter().filter_map(|kind| match kind {
+        let files = BTreeMap::from_iter(listing.iter().map(|(path, bytes)| (path.kind, *bytes)));
+        let instants = files.keys().filter_map(|kind| match kind {
             FileKind::Instant(name) => Some((name.sequence, *name)),
             FileKind::Part(_) | FileKind::Temporary => None,
         });
@@ -116,7 +159,6 @@ impl Chain {
             instants: instants.collect(),
             files,
             usable: 0,
-            bytes: (listing.iter()).fold(0, |sum, (_, size)| sum.saturating_add(*size)),
         };
         while chain.check_files(chain.usable).is_ok() {
             chain.usable += 1;
@@ -131,15 +173,15 @@ impl Chain {
 
     /// Returns the size of its files.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.files.values().copied().fold(0, u64::saturating_add)
     }
 
-    /// Returns the number of instants that lack no file, neither their own nor a predecessor's.
+    /// Returns the number of instants whose files, and whose predecessors' files, are listed whole.
     pub fn usable(&self) -> usize {
         self.usable
     }
 
-    /// Names the first missing file, if a listed instant needs it.
+    /// Names the first missing or resized file, if a listed instant needs it.
     pub fn damage(&self) -> Option<RepositoryError> {
         let error = self.check_files(self.usable).err();
         error.filter(|_| self.usable < self.instants.len())
@@ -150,17 +192,31 @@ impl Chain {
         self.instants.get(&sequence).copied().ok_or_else(missing)
     }
 
+    pub(crate) fn instant_before(&self, sequence: usize) -> Option<InstantRef<'_>> {
+        let name = self.instant(sequence.checked_sub(1)?).ok()?;
+        Some(InstantRef { chain: self, name })
+    }
+
     fn instants(&self) -> impl DoubleEndedIterator<Item = InstantRef<'_>> {
         let names = self.instants.values();
         names.map(|&name| InstantRef { chain: self, name })
     }
 
     fn check_files(&self, sequence: usize) -> Result<(), RepositoryError> {
-        let mut parts = self.instant(sequence)?.parts().map(FileKind::Part);
-        match parts.find(|part| !self.files.contains(part)) {
-            Some(part) => Err(RepositoryError::Missing(self.id.file(part).to_string())),
-            None => Ok(()),
+        let name = self.instant(sequence)?;
+        let (own, mut listed) = (FileKind::Instant(name), 0_u64);
+        for kind in name.parts().map(FileKind::Part).chain([own]) {
+            let missing = || RepositoryError::Missing(self.id.file(kind).to_string());
+            listed = listed.saturating_add(*self.files.get(&kind).ok_or_else(missing)?);
         }
+        if listed != name.bytes {
+            let cause = format!(
+                "with its parts it has {listed} bytes instead of {}",
+                name.bytes
+            );
+            return Err(RepositoryError::Damaged(self.id.file(own), cause));
+        }
+        Ok(())
     }
 
     /// Returns the latest time at which the chain is known or assumed to have been in use.
@@ -171,7 +227,7 @@ impl Chain {
 }
 
 impl InstantRef<'_> {
-    /// Whether the listing has all files that the instant needs.
+    /// Whether the listing has all files that the instant needs, with their full lengths.
     pub fn is_usable(&self) -> bool {
         self.name.sequence < self.chain.usable
     }

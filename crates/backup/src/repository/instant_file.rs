@@ -24,6 +24,12 @@ pub(super) struct InstantFile {
 }
 
 impl InstantFile {
+    /// Returns the length that [`Self::encode`] produces.
+    pub(super) fn encoded_bytes(&self) -> u64 {
+        let hashes = (2 + self.part_hashes.len()) * size_of::<Hash>();
+        (MAGIC.len() + size_of_val(&VERSION) + hashes + self.head.len()) as u64
+    }
+
     /// Returns the file's checksum and its contents.
     pub(super) fn encode(&self, path: &FilePath) -> (Hash, Vec<u8>) {
         let hashes = self.part_hashes.as_flattened();

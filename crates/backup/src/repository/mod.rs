@@ -7,14 +7,15 @@
 //! Invariants:
 //! - Only the [`ChainWriter`] that began a chain adds to it, and no name ever gets different
 //!   contents. A store therefore needs no locks or conditional writes.
-//! - A chain is deleted only if a complete instant of another chain supersedes all of its own.
+//! - A chain is deleted only if an instant of another chain supersedes all of its own, and never while
+//!   it has the last complete instant.
 
 mod catalog;
 mod instant_file;
 mod names;
 mod reader;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod writer;
 
 pub use catalog::{Catalog, Chain, InstantRef};
@@ -31,7 +32,7 @@ pub trait Store: Sync {
     fn put(&self, path: &FilePath, bytes: &[u8]) -> Result<(), RepositoryError>;
     /// Reads a file of about [`FILE_BYTES_MAX`] at most.
     fn get(&self, path: &FilePath) -> Result<Vec<u8>, RepositoryError>;
-    /// Returns the files whose paths parse, with their sizes.
+    /// Returns the files whose paths parse, with the lengths that `get` would return.
     fn list(&self) -> Result<Vec<(FilePath, u64)>, RepositoryError>;
     /// Deletes a file if it exists.
     fn delete(&self, path: &FilePath) -> Result<(), RepositoryError>;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! CLUSTER-STARTED-RANDOM/
-//!   SEQUENCE-TIME-FIRSTPART-PARTS.instant     or .incomplete
+//!   SEQUENCE-TIME-BYTES-FIRSTPART-PARTS.instant     or .incomplete
 //!   part-NUMBER
 //! ```
 //!
@@ -30,6 +30,8 @@ pub struct InstantName {
     pub time_ms: u64,
     /// Whether it has the present contents of all queues.
     pub is_complete: bool,
+    /// The total length of the instant file and its parts, so that a listing shows a truncated file.
+    pub(super) bytes: u64,
     pub(super) first_part: u32,
     pub(super) part_count: u32,
 }
@@ -100,6 +102,7 @@ impl InstantName {
         Some(Self {
             sequence: numbers.next()?.parse().ok()?,
             time_ms: numbers.next()?.parse().ok()?,
+            bytes: numbers.next()?.parse().ok()?,
             first_part: numbers.next()?.parse().ok()?,
             part_count: numbers.next()?.parse().ok()?,
             is_complete: extension == "instant",
@@ -133,13 +136,16 @@ impl fmt::Display for FilePath {
             FileKind::Temporary => out.write_str("unfinished.tmp"),
             FileKind::Part(number) => write!(out, "part-{number:08}"),
             FileKind::Instant(name) => {
-                let (sequence, time) = (name.sequence, name.time_ms);
+                let (sequence, time, bytes) = (name.sequence, name.time_ms, name.bytes);
                 let extension = match name.is_complete {
                     true => "instant",
                     false => "incomplete",
                 };
                 let (first, count) = (name.first_part, name.part_count);
-                write!(out, "{sequence:08}-{time:013}-{first}-{count}.{extension}")
+                write!(
+                    out,
+                    "{sequence:08}-{time:013}-{bytes}-{first}-{count}.{extension}"
+                )
             }
         }
     }

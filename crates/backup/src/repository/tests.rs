@@ -12,7 +12,7 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 
 type Files = BTreeMap<FilePath, Vec<u8>>;
 
-/// What becomes of the write or deletion that reports a failure.
+/// The outcome of the write or deletion that reports a failure.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Lost,
@@ -22,7 +22,7 @@ enum Fate {
 }
 
 #[derive(Default)]
-struct MemoryStore(Mutex<State>);
+pub(crate) struct MemoryStore(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -68,7 +68,7 @@ impl MemoryStore {
         (state.files.clone(), state.changes)
     }
 
-    fn catalog(&self) -> Catalog {
+    pub(crate) fn catalog(&self) -> Catalog {
         Catalog::new(self.list().unwrap())
     }
 }
@@ -107,7 +107,7 @@ impl Store for MemoryStore {
     }
 }
 
-fn chain_id(cluster: &str, number: u64) -> ChainId {
+pub(crate) fn chain_id(cluster: &str, number: u64) -> ChainId {
     ChainId::new(cluster, number, number).unwrap()
 }
 
@@ -236,7 +236,7 @@ fn interrupted_expiry_keeps_every_time_from_the_cutoff_on() {
 }
 
 #[test]
-fn only_a_complete_and_usable_instant_expires_a_chain() {
+fn last_complete_instant_stays_until_a_usable_one_replaces_it() {
     let remaining = |later: &[(u64, bool)], cluster, is_damaged| {
         let store = MemoryStore::default();
         write_chain(&store, chain_id("a", 1), &[(10, true), (20, false)]);
@@ -254,6 +254,34 @@ fn only_a_complete_and_usable_instant_expires_a_chain() {
     assert_eq!(remaining(&[(30, false), (100, true)], "b", false), 2);
     assert_eq!(remaining(&[(30, false), (101, true)], "a", false), 2);
     assert_eq!(remaining(&[(30, false), (40, false)], "a", false), 2);
+}
+
+#[test]
+fn incomplete_chains_expire_after_the_last_complete_instant() {
+    let store = MemoryStore::default();
+    for number in 1..=5 {
+        write_chain(&store, chain_id("a", number), &[(number * 10, number < 3)]);
+    }
+    expire(&store, &chain_id("a", 5), 45);
+    assert_eq!(verified_times(&store), [20, 40, 50]);
+}
+
+#[test]
+fn listing_shows_every_missing_or_resized_file() {
+    let store = MemoryStore::default();
+    write_chain(&store, chain_id("a", 1), &[(1, true), (2, true), (3, true)]);
+    let listing = store.list().unwrap();
+    for (index, (path, bytes)) in listing.iter().enumerate() {
+        for resized in [None, Some(0), Some(bytes - 1), Some(bytes + 1)] {
+            let mut damaged = listing.clone();
+            damaged.remove(index);
+            damaged.extend(resized.map(|bytes| (path.clone(), bytes)));
+            let catalog = Catalog::new(damaged);
+            let newest = catalog.newest(InstantRef::is_restorable);
+            assert!(newest.is_none_or(|at| at.name.time_ms < 3), "{path}");
+            assert!(resized.is_none() || catalog.chains()[0].damage().is_some());
+        }
+    }
 }
 
 #[test]
@@ -364,7 +392,7 @@ fn unknown_paths_do_not_parse() {
 /// Every later release must read this file.
 #[test]
 fn released_format_is_unchanged() {
-    let path = "a-0000000000001-0000000000000001/00000000-0000000000007-0-1.instant";
+    let path = "a-0000000000001-0000000000000001/00000000-0000000000007-120-0-1.instant";
     let body = [&[0; 32][..], blake3::hash(b"rest").as_bytes(), b"the head"].concat();
     let checksum = blake3::hash(&[path.as_bytes(), b"\n", &body].concat());
     let expected = [b"WARRENIN\x01\0\0\0", &checksum.as_bytes()[..], &body].concat();

@@ -31,6 +31,7 @@ struct Draft {
     first_part: u32,
     file: InstantFile,
     part: Vec<u8>,
+    parts_bytes: u64,
     parts_weight: u64,
 }
 
@@ -100,6 +101,7 @@ impl ChainWriter {
             sequence: self.instants,
             time_ms,
             is_complete,
+            bytes: self.draft.file.encoded_bytes() + self.draft.parts_bytes,
             first_part: self.draft.first_part,
             part_count: self.next_part - self.draft.first_part,
         }));
@@ -156,6 +158,7 @@ impl ChainWriter {
             .file
             .part_hashes
             .push(blake3::hash(&draft.part).into());
+        draft.parts_bytes += draft.part.len() as u64;
         draft.parts_weight += weight(&draft.part);
         draft.part.clear();
         Ok(())

@@ -6,6 +6,7 @@ use super::wiring::{NodeCallbacks, follow_forbidden_routes};
 use super::withdrawal::follow_withdrawal;
 use super::{Node, NodeError};
 use crate::admin::Admin;
+use crate::admin::backup::Backups;
 use crate::admin::history::History;
 use crate::admin::vhost_bytes::{VhostBytes, watch_vhost_bytes};
 use crate::links::LinkHost;
@@ -383,7 +384,7 @@ impl Node {
             shards: shards.clone(),
             workers: workers.clone(),
             placement: placement.clone(),
-            backups: Default::default(),
+            backups: Backups::new(&*storage),
             history: History::default(),
             vhost_bytes: VhostBytes::default(),
             integrity: Default::default(),

@@ -61,6 +61,14 @@ impl Client {
         self.at(self.addresses.all.clone())
     }
 
+    /// Like [`Self::reselecting`], but tries the current node last, because it may hang.
+    pub fn preferring_another_node(&self) -> Self {
+        let mut all = self.addresses.all.clone();
+        let current = all.iter().position(|url| url == self.addresses.current());
+        all.rotate_left(current.map_or(0, |index| index + 1));
+        self.at(all)
+    }
+
     /// Refuses a list of addresses. A command about one node's state must not report on another.
     pub fn require_one_address(&self) -> Result<(), Failure> {
         match self.addresses.all.len() {

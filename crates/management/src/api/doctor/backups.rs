@@ -20,7 +20,7 @@ pub(super) fn check(cluster: &Availability, now_ms: u64, findings: &mut Findings
         Some(_) | None => return,
     };
     let remedy = "Check that `backup follow` is running, and read its log. An unavailable queue also keeps \
-                  instants incomplete. A follower that was removed on purpose is forgotten after 7 days, or when the nodes restart.";
+                  instants incomplete. A follower that was removed on purpose is forgotten after 7 days.";
     findings.add(Finding::warning(Check::BackupStale, summary, remedy));
 }
 

@@ -1,20 +1,14 @@
-//! What a coordinator knows about a follower: its request, and the time of its newest stored instant.
+//! A follower's request, from which the coordinator derives the requests to the sources.
 
 use super::protocol::Comparison;
 use super::{BackupError, BackupPlan};
 use crate::admin::Admin;
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::time::Duration;
-use tokio::time::Instant;
 use warren_backup::{Checkpoint, FollowRequest, Witness};
 use warren_memory::{Charge, Pool, round_down};
 use warren_model::{FeatureLevel, ShardId, mutant};
 use warren_routing::Table;
 use warren_shard_store::backup::SelectedQueue;
-
-/// A follower that has been silent for this long counts as removed on purpose.
-const FORGOTTEN_AFTER: Duration = Duration::from_hours(7 * 24);
 
 /// A follower's request, which this cluster can serve.
 pub(super) struct Following {
@@ -25,10 +19,6 @@ pub(super) struct Following {
     pub(super) is_checked: bool,
     _charge: Charge,
 }
-
-/// The newest stored instant that a follower has reported to this node, and when one last did.
-#[derive(Default)]
-pub(super) struct StoredTime(Mutex<Option<(u64, Instant)>>);
 
 impl Following {
     pub(super) fn accept(admin: &Admin, mut request: FollowRequest) -> Result<Self, BackupError> {
@@ -44,8 +34,7 @@ impl Following {
         if since.chain(&request.cluster_id).any(|id| *id != cluster_id) {
             return Err(BackupError::OtherCluster(cluster_id));
         }
-        let now_ms = admin.cluster.clock.now_ms();
-        admin.backups.stored.report(request.stored_ms, now_ms);
+        admin.report_backup_stored(request.stored_ms);
         request.witnesses.sort_unstable();
         let mut charge = admin.alarms.memory.charge(Pool::Backups);
         charge.set(round_down(size_of_val(&request.witnesses[..]) as u64));
@@ -104,23 +93,4 @@ impl Following {
 
 pub(super) fn shard_ids(numbers: &[u16]) -> BTreeSet<ShardId> {
     numbers.iter().copied().map(ShardId).collect()
-}
-
-impl StoredTime {
-    /// A new follower reports 0 beside one that is storing instants, so the newer time stays. It is
-    /// limited to the present, in case the clocks have been set back.
-    fn report(&self, stored_ms: u64, now_ms: u64) {
-        let mut last = self.0.lock();
-        let earlier_ms = last.map_or(0, |(earlier_ms, _)| earlier_ms);
-        *last = Some((earlier_ms.max(stored_ms).min(now_ms), Instant::now()));
-    }
-}
-
-impl Admin {
-    /// Returns the time of the newest complete instant that a follower has reported to this node as
-    /// stored, or 0 before its first one. Returns `None` if no follower uses this node.
-    pub fn backup_stored_ms(&self) -> Option<u64> {
-        let (stored_ms, reported) = (*self.backups.stored.0.lock())?;
-        (reported.elapsed() < FORGOTTEN_AFTER).then_some(stored_ms)
-    }
 }

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - A backup that ends with [`Frame::End`] holds every confirmed message that was unacknowledged at its
 //!   instant, except in the queues that a [`Frame::Missing`] names.
-//! - A backup stores nothing, so no failure leaves anything to clean up.
+//! - A node stores no part of a backup, so no failure leaves anything to clean up.
 
 mod error;
 mod following;
@@ -19,6 +19,7 @@ mod plan;
 mod protocol;
 mod source;
 mod sources;
+mod stored_time;
 mod table_copy;
 #[cfg(test)]
 mod tests;
@@ -33,11 +34,12 @@ pub use transfer::encode_frame;
 use crate::admin::Admin;
 use crate::admin::restore::Pacer;
 use bytes::Bytes;
-use following::{Following, StoredTime, shard_ids};
+use following::{Following, shard_ids};
 use instant::{Contents, Steps};
 use sources::Sources;
 use std::sync::Arc;
 use std::time::Duration;
+use stored_time::StoredTime;
 use table_copy::TableCopy;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
@@ -46,6 +48,7 @@ use warren_admission::Writer;
 use warren_backup::{FollowRequest, Frame, Scope};
 use warren_node_core::audit::{self, Actor};
 use warren_routing::Table;
+use warren_storage::Storage;
 
 /// The most backups that a node coordinates at a time, and the most increments. Each may have a copy of
 /// the routing table.
@@ -84,13 +87,13 @@ enum Mode {
     },
 }
 
-impl Default for Backups {
-    fn default() -> Self {
+impl Backups {
+    pub(crate) fn new(storage: &dyn Storage) -> Self {
         Self {
             permits: Arc::new(Semaphore::new(COORDINATED_MAX)),
             increment_permits: Arc::new(Semaphore::new(COORDINATED_MAX)),
             copies: source::Copies::default(),
-            stored: StoredTime::default(),
+            stored: StoredTime::load(storage),
             restore_pacer: Pacer::default(),
         }
     }
@@ -198,7 +201,7 @@ impl Backup {
         let [vhost, queue] = [names.0, names.1].map(|name| name.map(str::to_owned));
         let copy = contents.definitions;
         let definitions = run_blocking(self.sources.admin(), move || {
-            let Some(TableCopy { table, charge }) = copy else {
+            let Some(TableCopy { table, charge, .. }) = copy else {
                 return Ok(None);
             };
             let text = Scope { vhost, queue }.narrow(export(&table));

@@ -1,8 +1,9 @@
 //! Fetches the instants of one chain from the cluster, and stores them.
 
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -11,6 +12,7 @@ use warren_backup::{FollowError, Follower, InstantSummary, Received};
 
 use super::encryption::EncryptedStore;
 use super::time;
+use super::timeout::ResponseTimeout;
 use crate::cli::Format;
 use crate::client::{Client, Method, Request};
 use crate::commands::backup::TIMEOUT;
@@ -18,15 +20,13 @@ use crate::commands::backup::progress::Progress;
 use crate::failure::Failure;
 use crate::output::{self, count};
 
-/// The response timeout while instants succeed. It covers an election, and then leaves a silent node.
-const INCREMENT_TIMEOUT: Duration = Duration::from_secs(25);
 /// The most requests for one instant that the protocol may ask to repeat at once.
 const REQUESTS_MAX: u32 = 4;
 /// The nodes spend at most about one part in this many of their time on copying their indexes.
 const COPY_PAUSE_FACTOR: u64 = 10;
 const READ_BYTES: usize = 128 << 10;
 
-/// What all chains of a follower share.
+/// The options and the state that all chains of a follower share.
 pub(super) struct Settings {
     pub(super) client: Client,
     pub(super) store: EncryptedStore,
@@ -38,6 +38,8 @@ pub(super) struct Settings {
     pub(super) quiet: bool,
     /// The time of the last complete instant that any chain has stored, or 0.
     pub(super) stored_ms: AtomicU64,
+    /// The chains that the last expiry spared for the missing queues that they hold.
+    pub(super) holders: Mutex<BTreeSet<ChainId>>,
 }
 
 /// A chain that this process writes.
@@ -53,8 +55,7 @@ pub(super) struct LiveChain {
     stored: Option<(Instant, InstantSummary)>,
     /// The copying time of the instant before the last.
     earlier_copy_ms: u64,
-    is_successor: bool,
-    has_failed: bool,
+    timeout: ResponseTimeout,
 }
 
 /// Why a request has not produced an instant.
@@ -81,25 +82,7 @@ impl LiveChain {
             uncommitted: None,
             stored: None,
             earlier_copy_ms: 0,
-            is_successor: false,
-            has_failed: false,
-        }
-    }
-
-    /// Prepares a chain that replaces a working one. Until it takes over, it stores only complete
-    /// instants, because the old chain has the last contents of unavailable queues.
-    pub(super) fn successor(settings: &Arc<Settings>, old: &ChainId) -> Self {
-        Self {
-            is_successor: true,
-            ..Self::new(settings, Some(old.cluster()))
-        }
-    }
-
-    /// Lets a successor store incomplete instants too.
-    pub(super) fn take_over(self) -> Self {
-        Self {
-            is_successor: false,
-            ..self
+            timeout: ResponseTimeout::default(),
         }
     }
 
@@ -108,13 +91,12 @@ impl LiveChain {
         Some((self.writer.as_ref()?, &self.stored.as_ref()?.1))
     }
 
-    /// Whether the chain is too old or too long, and a successor could be complete.
+    /// Whether the chain is too old or too long.
     pub(super) fn needs_successor(&self) -> bool {
         let (Some(writer), Some((began, last))) = (&self.writer, &self.stored) else {
             return false;
         };
-        last.missing.is_empty()
-            && (began.elapsed() > self.settings.keep || writer.has_outgrown(last.live_bytes))
+        began.elapsed() > self.settings.keep || writer.has_outgrown(last.live_bytes)
     }
 
     /// Returns the shortest pause that the nodes need between two requests.
@@ -128,9 +110,9 @@ impl LiveChain {
     /// Stores one instant. After a failure, the next call covers the same changes.
     pub(super) fn advance(&mut self) -> Result<(), Failure> {
         let result = self.fetch().and_then(|()| self.commit());
-        self.has_failed = result.is_err();
-        if self.has_failed {
-            self.client = self.client.reselecting();
+        self.timeout.adapt(result.is_ok());
+        if result.is_err() {
+            self.client = self.client.preferring_another_node();
         }
         result
     }
@@ -158,20 +140,18 @@ impl LiveChain {
     }
 
     fn request(&mut self) -> Result<Box<dyn Read>, AttemptError> {
-        let is_routine = self.stored.is_some() && !self.has_failed;
         let request = Request {
             query: &[("follow", "true")],
-            timeout: Some(if is_routine {
-                INCREMENT_TIMEOUT
-            } else {
-                TIMEOUT
-            }),
+            timeout: Some(self.last().map_or(TIMEOUT, |_| self.timeout.get())),
             ..Request::new(Method::Post, "/api/backup")
         };
         let stored_ms = self.settings.stored_ms.load(Ordering::Relaxed);
         let body = self.follower.request(stored_ms);
         let body = Some(("application/json", body.as_slice()));
-        let refusal = match self.client.stream(&request, body)? {
+        let refusal = match self
+            .timeout
+            .measure(|| self.client.stream(&request, body))?
+        {
             Ok(frames) => return Ok(frames),
             Err(refusal) => refusal,
         };
@@ -202,13 +182,10 @@ impl LiveChain {
         }
         let (mut increment, mut progress) = (self.follower.receive(), None);
         let (mut piece, mut bytes) = (vec![0; READ_BYTES], Vec::new());
-        while let length @ 1.. = read(&mut body, &mut piece)? {
+        while let length @ 1.. = self.timeout.measure(|| read(&mut body, &mut piece))? {
             increment
                 .push(&piece[..length], &mut bytes)
                 .map_err(failed)?;
-            if self.is_successor && increment.has_missing_queues() {
-                return Err(Failure::Unavailable("some queues are unavailable".to_owned()).into());
-            }
             let Some(header) = increment.header() else {
                 continue;
             };

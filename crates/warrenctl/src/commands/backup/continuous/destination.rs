@@ -18,7 +18,7 @@ pub struct Destination {
     /// File with the encryption key, as from `openssl rand -base64 32`.
     #[arg(long, env = "WARREN_BACKUP_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Use S3 without a key. Whoever can write to the bucket can then alter the backups.
+    /// Use S3 without a key. Any user who can write to the bucket can then alter the backups.
     #[arg(long, conflicts_with = "key_file")]
     no_encryption: bool,
 }

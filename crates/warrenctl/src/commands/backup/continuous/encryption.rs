@@ -62,7 +62,12 @@ impl Store for EncryptedStore {
     }
 
     fn list(&self) -> Result<Vec<(FilePath, u64)>, RepositoryError> {
-        self.files.list()
+        let added = self.key.as_ref().map_or(0, |_| HEADER_BYTES + MAX_TAG_LEN);
+        let mut files = self.files.list()?;
+        for (_, bytes) in &mut files {
+            *bytes = bytes.saturating_sub(added as u64);
+        }
+        Ok(files)
     }
 
     fn delete(&self, path: &FilePath) -> Result<(), RepositoryError> {

@@ -1,16 +1,18 @@
 //! `warrenctl backup extract`: writes one instant of a repository as an ordinary backup.
 //!
 //! The first pass folds the state of the chain's instants, and the second copies the live messages.
-//! A failed pass removes the output. The command never falls back to an older instant by itself.
+//! Earlier chains supply the queues that the chain never had. A failed pass removes the output.
+//! The command never falls back to an older instant by itself.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use warren_backup::repository::{
-    Catalog, ChainReader, InstantRef, RepositoryError, Store, check_instant,
+    Catalog, ChainId, ChainReader, InstantRef, RepositoryError, Store, check_instant,
 };
 use warren_backup::{
-    BackupWriter, DirectoryClaim, Extraction, Fold, FoldError, Manifest, Scope, WriteError,
+    BackupWriter, ChainError, DirectoryClaim, Extraction, Fold, FoldError, Frame, Holder, Manifest,
+    Scope, WriteError,
 };
 
 use super::destination::Destination;
@@ -47,6 +49,8 @@ pub struct Options {
 enum ExtractError {
     /// The chain cannot be read from some instant on.
     Unusable(String),
+    /// An earlier chain cannot supply its queues.
+    UnusableHolder(ChainId, String),
     Other(Failure),
 }
 
@@ -63,21 +67,9 @@ pub fn run(options: &Options, format: Format, quiet: bool) -> Result<(), Failure
     let instant = select(&catalog, at_ms, &options.destination)?;
 
     let claim = DirectoryClaim::acquire(&options.dir)?;
-    let mut reader = ChainReader::new(&store, instant);
-    let extracted = extract(&mut reader, instant, options, quiet);
+    let extracted = extract(&store, &catalog, instant, options, quiet);
     let released = claim.release();
-    let manifest = extracted.map_err(|error| match error {
-        ExtractError::Unusable(cause) => {
-            Failure::Data(match alternative(&store, instant, reader.position()) {
-                Some(time_ms) => format!(
-                    "{cause}; for the newest usable instant, use --at {}",
-                    time::format(time_ms)
-                ),
-                None => cause,
-            })
-        }
-        ExtractError::Other(failure) => failure,
-    })?;
+    let manifest = extracted?;
     released?;
     warn_of_choice(&catalog, instant, &manifest);
     describe(instant, &options.dir, &manifest, format)?;
@@ -91,7 +83,7 @@ fn require_every_queue(manifest: &Manifest) -> Result<(), Failure> {
     match missing.filter(|queue| queue.as_of_ms.is_none()).count() {
         0 => Ok(()),
         queues => Err(Failure::Unavailable(format!(
-            "the backup was extracted without the messages of {}; restore it for the rest, and extract what it lacks from an earlier instant with --at, --vhost and --queue",
+            "the backup was extracted without the messages of {}; no readable instant has them, so restore it for the rest",
             count(queues, "queue")
         ))),
     }
@@ -116,28 +108,69 @@ fn select<'a>(
     })
 }
 
+/// Starts over without an earlier chain that is damaged, so that it costs only the queues that it holds.
 fn extract(
-    reader: &mut ChainReader<'_>,
+    store: &dyn Store,
+    catalog: &Catalog,
     instant: InstantRef<'_>,
     options: &Options,
     quiet: bool,
+) -> Result<Manifest, Failure> {
+    let own = instant.chain.id();
+    let mut earlier = catalog.possible_holders(own, instant.name.time_ms);
+    earlier.retain(|at| at.chain.id() != own);
+    loop {
+        let mut reader = ChainReader::new(store, instant);
+        match attempt(store, &mut reader, instant, earlier.clone(), options, quiet) {
+            Ok(manifest) => return Ok(manifest),
+            Err(ExtractError::Other(failure)) => return Err(failure),
+            Err(ExtractError::UnusableHolder(id, cause)) => {
+                warn_of_holder(&cause);
+                earlier.retain(|at| *at.chain.id() != id);
+            }
+            Err(ExtractError::Unusable(cause)) => {
+                let usable = alternative(store, instant, reader.position()).map(time::format);
+                return Err(Failure::Data(match usable {
+                    Some(time) => {
+                        format!("{cause}; for the newest usable instant, use --at {time}")
+                    }
+                    None => cause,
+                }));
+            }
+        }
+    }
+}
+
+fn attempt<'a>(
+    store: &'a dyn Store,
+    reader: &mut ChainReader<'_>,
+    instant: InstantRef<'_>,
+    earlier: Vec<InstantRef<'a>>,
+    options: &Options,
+    quiet: bool,
 ) -> Result<Manifest, ExtractError> {
-    let (mut fold, instants) = (Fold::default(), instant.name.sequence as u64 + 1);
+    let instants = instant.name.sequence as u64 + 1;
     let mut progress = Progress::new("reading", instants, quiet).of("instants");
     progress.update(0);
-    reader.read_starts::<ExtractError>(|sequence, bytes| {
-        progress.update(sequence as u64);
-        Ok(fold.push(bytes)?)
-    })?;
+    let mut fold = Fold::read(reader, |sequence| progress.update(sequence as u64))?;
     let scope = Scope {
         vhost: options.vhost.clone(),
         queue: options.queue.clone(),
     };
+    let search = || fold.find_holders(&scope, store, earlier);
+    let holders = with_progress("searching earlier chains for missing queues", quiet, search)?;
+    for (_, cause) in &holders.damaged {
+        warn_of_holder(cause);
+    }
     let extraction = fold.select(&scope)?;
     let header = extraction.header();
-    let progress = Progress::new("copying", header.expected_messages, quiet);
+    let mut progress = Progress::new("copying", header.expected_messages, quiet);
     let mut writer = BackupWriter::new(&options.dir, header, scope);
-    let verified = copy(reader, extraction, &mut writer, progress).and_then(|()| {
+    let verified = copy(reader, extraction, &mut writer, &mut progress).and_then(|()| {
+        for holder in holders.found {
+            copy_held(holder, &mut writer, &mut progress)?;
+        }
+        writer.finish()?;
         verify::open_verified(&options.dir, quiet).map_err(ExtractError::Other)?;
         Ok(writer.manifest().clone())
     });
@@ -147,11 +180,27 @@ fn extract(
     verified
 }
 
+fn copy_held(
+    mut holder: Holder<'_>,
+    writer: &mut BackupWriter<'_>,
+    progress: &mut Progress,
+) -> Result<(), ExtractError> {
+    let extraction = holder.fold.select(&Scope::default())?;
+    // A chain begins in this section without naming it.
+    writer.write(&Frame::Section(0))?;
+    copy(&mut holder.reader, extraction, writer, progress).map_err(|error| match error {
+        ExtractError::Unusable(cause) => {
+            ExtractError::UnusableHolder(holder.instant.chain.id().clone(), cause)
+        }
+        ExtractError::UnusableHolder(..) | ExtractError::Other(_) => error,
+    })
+}
+
 fn copy(
     reader: &mut ChainReader<'_>,
     mut extraction: Extraction,
     writer: &mut BackupWriter<'_>,
-    mut progress: Progress,
+    progress: &mut Progress,
 ) -> Result<(), ExtractError> {
     for frame in extraction.state_frames() {
         writer.write(&frame)?;
@@ -165,8 +214,13 @@ fn copy(
         let frames = extraction.push(bytes)?;
         Ok(frames.iter().try_for_each(|frame| writer.write(frame))?)
     })?;
-    extraction.finish()?;
-    Ok(writer.finish()?)
+    Ok(extraction.finish()?)
+}
+
+fn warn_of_holder(cause: &str) {
+    output::write_status(&format!(
+        "warning: an earlier chain may have newer contents of the missing queues, but {cause}"
+    ));
 }
 
 /// Returns the time of the best instant that remains if `wanted`'s chain is unusable from the sequence
@@ -218,16 +272,18 @@ fn describe(
     })
 }
 
+impl From<ChainError> for ExtractError {
+    fn from(error: ChainError) -> Self {
+        match error {
+            ChainError::Unusable(cause) => Self::Unusable(cause),
+            ChainError::Store(error) => Self::Other(error.into()),
+        }
+    }
+}
+
 impl From<RepositoryError> for ExtractError {
     fn from(error: RepositoryError) -> Self {
-        match error {
-            RepositoryError::Missing(_)
-            | RepositoryError::Damaged(..)
-            | RepositoryError::Incompatible(..) => Self::Unusable(error.to_string()),
-            RepositoryError::Unavailable(_)
-            | RepositoryError::Refused(_)
-            | RepositoryError::Misconfigured(_) => Self::Other(error.into()),
-        }
+        ChainError::from(error).into()
     }
 }
 

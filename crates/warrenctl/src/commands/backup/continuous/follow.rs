@@ -3,8 +3,8 @@
 //! A wrong setting ends the command before its first instant. Every later failure is retried.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -36,8 +36,8 @@ pub struct Options {
     /// Time between two instants, from 1s to 1h.
     #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = units::duration)]
     interval: Duration,
-    /// How far back instants stay restorable, at least 1m.
-    #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = units::duration)]
+    /// How far back instants stay restorable, at least 1m. The unit is required.
+    #[arg(long, default_value = "24h", value_name = "AGE", value_parser = units::duration_with_unit)]
     keep: Duration,
 }
 
@@ -68,6 +68,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         format: context.format,
         quiet: context.quiet,
         stored_ms: AtomicU64::new(0),
+        holders: Mutex::default(),
     });
     let chain = LiveChain::new(&settings, catalog.clusters().first().copied());
     drop(catalog);
@@ -117,7 +118,7 @@ fn follow(settings: &Arc<Settings>, mut chain: LiveChain) -> Result<(), Failure>
             Err(failure) if is_running || matches!(failure, Failure::Unavailable(_)) => {
                 problems.update(Some(format!("no instant was stored; retrying: {failure}")));
                 let next = settings.interval.min(retry_pause * 2);
-                std::mem::replace(&mut retry_pause, next)
+                std::mem::replace(&mut retry_pause, next).saturating_sub(began.elapsed())
             }
             Err(failure) => return Err(failure),
         };

@@ -1,9 +1,11 @@
 //! The follower's slow work, which runs on a second thread so that it delays no instant: checking
 //! the current chain, deleting expired ones, and beginning the next.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
+use warren_backup::needed_holders;
 use warren_backup::repository::{Catalog, ChainId, Store as _};
 
 use super::chain::{LiveChain, Settings};
@@ -72,10 +74,25 @@ impl Maintenance {
     }
 
     fn expire(&self, catalog: &Catalog) {
-        let expired = catalog.expired(&self.chain, self.cutoff_ms);
+        let store = &self.settings.store;
+        let mut expired = catalog.expired(&self.chain, self.cutoff_ms);
+        let holders = self.settings.holders.lock();
+        let mut holders = holders.unwrap_or_else(PoisonError::into_inner);
+        // The search reads whole chains, so it is repeated only when another chain has expired.
+        if expired.iter().any(|path| !holders.contains(&path.chain)) {
+            match needed_holders(store, catalog, &self.chain, self.cutoff_ms) {
+                Ok(needed) => *holders = needed,
+                Err(error) => {
+                    return output::write_status(&format!("warning: no chain expires: {error}"));
+                }
+            }
+            // A holder that expires later must cause a search.
+            let chains = BTreeSet::from_iter(expired.iter().map(|path| &path.chain));
+            holders.retain(|holder| chains.contains(holder));
+        }
+        expired.retain(|path| !holders.contains(&path.chain));
         for files in expired.chunk_by(|a, b| a.chain == b.chain) {
             // Stopping at the first failure leaves a valid prefix of the chain.
-            let store = &self.settings.store;
             if let Err(error) = files.iter().try_for_each(|path| store.delete(path)) {
                 output::write_status(&format!("warning: an expired chain remains: {error}"));
             }
@@ -84,7 +101,7 @@ impl Maintenance {
 
     /// Stores a full backup, and then the changes that have accumulated meanwhile.
     fn begin_successor(&self) -> Result<LiveChain, Failure> {
-        let mut successor = LiveChain::successor(&self.settings, &self.chain);
+        let mut successor = LiveChain::new(&self.settings, Some(self.chain.cluster()));
         let (interval, mut began) = (self.settings.interval, Instant::now());
         successor.advance()?;
         let mut last_round = Ok(());
@@ -98,6 +115,6 @@ impl Maintenance {
             last_round = successor.advance();
         }
         // A large increment may keep failing where the current chain's small ones succeed.
-        last_round.map(|()| successor.take_over())
+        last_round.map(|()| successor)
     }
 }

@@ -14,6 +14,7 @@ mod maintenance;
 mod s3;
 pub mod status;
 mod time;
+mod timeout;
 
 use warren_backup::repository::RepositoryError;
 

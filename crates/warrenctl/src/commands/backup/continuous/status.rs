@@ -38,7 +38,7 @@ struct Report {
     chains: usize,
     bytes: u64,
     gaps: Vec<Gap>,
-    /// The missing files that make later instants of their chains unusable.
+    /// The missing or resized files that make later instants of their chains unusable.
     damage: Vec<String>,
 }
 
@@ -63,7 +63,8 @@ pub fn run(options: &Options, format: Format, quiet: bool) -> Result<(), Failure
             None => Failure::Data(reason),
         });
     };
-    let complete = catalog.newest(|at| at.is_restorable());
+    let newest = catalog.newest(InstantRef::is_usable).unwrap_or(newest);
+    let complete = catalog.newest(InstantRef::is_restorable);
     check_instant(&store, complete.unwrap_or(newest))?;
     let complete_ms = complete.map(|at| at.name.time_ms);
     let report = Report::new(&catalog, newest, complete_ms, now_ms);

@@ -25,7 +25,7 @@ pub(super) fn format(time_ms: u64) -> String {
 
 /// Parses the value of `--at`: an RFC 3339 time, or an age.
 pub(super) fn parse_past(text: &str, now_ms: u64) -> Result<u64, Failure> {
-    let time_ms = match (text.trim().parse(), units::duration(text)) {
+    let time_ms = match (text.trim().parse(), units::duration_with_unit(text)) {
         (Ok(time), _) => to_ms(time),
         (Err(_), Ok(age)) => before(now_ms, age),
         (Err(_), Err(_)) => {
@@ -67,7 +67,13 @@ mod tests {
 
     #[test]
     fn future_or_ambiguous_time_is_refused() {
-        for text in ["2027-01-05T14:20:06Z", "2027-01-05T14:20:05", "1M", ""] {
+        for text in [
+            "2027-01-05T14:20:06Z",
+            "2027-01-05T14:20:05",
+            "1M",
+            "10",
+            "",
+        ] {
             let parsed = parse_past(text, NOW_MS);
             assert!(matches!(parsed, Err(Failure::Usage(_))), "{text}");
         }
