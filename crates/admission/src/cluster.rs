@@ -45,7 +45,7 @@ pub struct ShareBlock {
     pub resource: Resource,
     /// The node on which it is short.
     pub node: NodeId,
-    /// What the virtual host held there when it became a large holder.
+    /// The bytes that the virtual host held there when it became a large holder.
     pub bytes: u64,
 }
 
@@ -189,7 +189,7 @@ impl ClusterResources {
     }
 
     fn find_share_blocks(&self) -> Vec<ShareBlock> {
-        // Like an alarm, the reserve of a disk blocks nobody while the shards can do without that disk.
+        // Like an alarm, the reserve of a disk blocks no publisher while the shards can do without that disk.
         let needs_reserves = self.nodes.values().any(|node| node.is_within_reserve)
             && self.shards_blocked_by(|node| node.is_within_reserve || node.room.is_full)
                 != BlockedShards::None;

@@ -10,6 +10,28 @@ use std::collections::BTreeMap;
 /// The virtual hosts that have too many keys, each with the bytes that one of its queues may keep.
 pub type KeyLimits = BTreeMap<String, u64>;
 
+/// The virtual hosts that may add keys which cannot be evicted: those of stores, and stored offsets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyRoom {
+    /// All of them, because the keys are within their budget.
+    Free,
+    /// Those that the [`KeyLimits`] do not name.
+    Shared,
+    /// None. The shares of later virtual hosts add to a full budget, so their sum needs a bound too.
+    Exhausted,
+}
+
+impl KeyRoom {
+    /// Returns the room on a node whose keys take `used` bytes.
+    pub fn new(used: u64, budget: u64) -> Self {
+        match used.checked_sub(budget) {
+            None => Self::Free,
+            Some(excess) if excess < budget / 2 => Self::Shared,
+            Some(_) => Self::Exhausted,
+        }
+    }
+}
+
 /// The memory of the keys of each queue, by virtual host.
 #[derive(Debug, Default)]
 pub struct KeySizes(BTreeMap<String, Vec<u64>>);
@@ -65,6 +87,13 @@ mod tests {
         sizes.merge(other);
         let limits = sizes.limits(1600, 100);
         ["greedy", "shop"].map(|vhost| limits.get(vhost).copied())
+    }
+
+    #[test]
+    fn room_ends_at_one_and_a_half_budgets() {
+        use KeyRoom::{Exhausted, Free, Shared};
+        let rooms = [99, 100, 149, 150].map(|used| KeyRoom::new(used, 100));
+        assert_eq!(rooms, [Free, Shared, Shared, Exhausted]);
     }
 
     #[test]

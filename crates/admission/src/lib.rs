@@ -26,7 +26,7 @@ mod shares;
 
 pub use cluster::{Blocking, ClusterResources, Resource, ShareBlock};
 pub use decide::{Account, Excess, Reason, TableShortage, Verdict, Writer};
-pub use keys::{KeyLimits, KeySizes};
+pub use keys::{KeyLimits, KeyRoom, KeySizes};
 pub use majorities::BlockedShards;
 pub use node::{DiskRoom, MemoryLevel, NodeResources};
 pub use rate::{Cost, PublishRate, REPORT_INTERVAL, RateQuota, UsageReport};

@@ -19,6 +19,8 @@ pub const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 const BURST: Duration = Duration::from_millis(250);
 /// Publishes that do not wait add no debt beyond this time, or short connections could stop all others for hours.
 const FORCED_DEBT_MAX: Duration = Duration::from_secs(60);
+/// The longest wait for the reply to a handshake. Consumers wait too, and Celery gives up after 4 s.
+const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Usage that was reported this long ago is assumed to have reached all nodes.
 const SPREAD_TIME: Duration = REPORT_INTERVAL.saturating_mul(4);
 /// Balances are in billionths of a token, so that each nanosecond adds a whole number.
@@ -68,12 +70,12 @@ pub struct PublishRate {
     pub bytes: Option<NonZeroU64>,
 }
 
-/// What a node tells its peers about one virtual host.
+/// A node's report to its peers about one virtual host.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UsageReport {
     /// Its publishes since its last report.
     pub used: Cost,
-    /// What its buckets owe.
+    /// The debt of its buckets.
     pub debt: Cost,
 }
 
@@ -143,6 +145,14 @@ impl RateQuota {
             bytes: cost.bytes.min(self.bytes.forced_max()),
         };
         self.record(affordable, now);
+    }
+
+    /// Returns how long a new connection waits for the reply to its handshake. That is the only reply which a
+    /// client awaits if it sends and disconnects. The small debt of steady publishers causes no wait.
+    pub fn handshake_wait(&mut self, now: Duration) -> Duration {
+        self.refill(now);
+        let debt = self.messages.wait_for(0).max(self.bytes.wait_for(0));
+        debt.saturating_sub(BURST).min(HANDSHAKE_WAIT_MAX)
     }
 
     fn record(&mut self, cost: Cost, now: Duration) {

@@ -80,7 +80,7 @@ pub struct Shares {
 
 impl Shares {
     /// Returns the large holders of memory, and the room that the others have left. Returns `None` if the
-    /// alarm must block all virtual hosts, because nobody owns the memory or it is far above the ceiling.
+    /// alarm must block all virtual hosts, because none of them owns the memory or it is far above the ceiling.
     pub fn review_memory(
         &mut self,
         held: &Holdings,

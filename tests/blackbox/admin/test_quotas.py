@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import re
 import socket
 import struct
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -36,6 +38,10 @@ def cluster(tmp_path_factory):
         yield cluster
 
 
+def count_stored(channel):
+    return channel.exists("q").message_count + channel.exists("s").message_count
+
+
 class Team:
     """A virtual host with the queue `q`, which also gets the MQTT topic `q`, and the stream `s`."""
 
@@ -60,8 +66,7 @@ class Team:
 
     def stored(self):
         with self.connect() as connection:
-            channel = connection.channel()
-            return channel.exists("q").message_count + channel.exists("s").message_count
+            return count_stored(connection.channel())
 
     def post(self, key, payload):
         message = {"routing_key": key, "payload": payload, "payload_encoding": "string", "properties": {}}
@@ -106,6 +111,13 @@ def team(cluster):
     team.api.delete("vhosts", team.name)
 
 
+@pytest.fixture
+def stored(team):
+    """Like `Team.stored`, through a connection that is open before any debt could delay it."""
+    with team.connect() as connection:
+        yield functools.partial(count_stored, connection.channel())
+
+
 @contextlib.contextmanager
 def taking_at_least(seconds):
     started = time.monotonic()
@@ -124,20 +136,39 @@ def test_rate_paces_every_protocol(team, protocol):
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_waiting_publishes_pass_when_their_connection_ends(team, protocol):
+def test_waiting_publishes_pass_when_their_connection_ends(team, stored, protocol):
     team.limit(RATE, 1)
     client = team.send(protocol, 100)
     eventually(lambda: "flow" in team.states(), TIMEOUT_S, "the connection shows its wait")
-    assert team.stored() < 100
+    assert stored() < 100
     client.drop()
-    eventually(lambda: team.stored() == 100, TIMEOUT_S, "all messages arrive")
+    eventually(lambda: stored() == 100, TIMEOUT_S, "all messages arrive")
     with pytest.raises(ApiError, match="503.*publish rate"):
         team.post("q", "the debt remains")
     team.limit(RATE, 2)
     assert team.post("q", "a new rate clears it")
 
 
-def add_wide_fanout(team):
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_clients_that_send_and_disconnect_keep_to_the_rate(team, stored, protocol):
+    team.limit(RATE, 40)
+    # The last client waits for 60 messages, less the burst and a debt of 10 each.
+    with taking_at_least(1):
+        for total in range(20, 81, 20):
+            team.send(protocol, 20).drop()
+            eventually(lambda total=total: stored() == total, TIMEOUT_S, "all messages arrive")
+
+
+def test_consumer_connects_despite_a_deep_debt(team, stored):
+    team.limit(RATE, 1)
+    team.send("mqtt", 100).drop()
+    eventually(lambda: stored() == 100, TIMEOUT_S, "all messages arrive")
+    # The debt of 60 s exceeds this timeout, and the wait exceeds two heartbeats.
+    with taking_at_least(2.5), Connection(team.cluster.amqp(1), vhost=team.name, timeout=20, heartbeat=1) as consumer:
+        assert consumer.channel().get("q")
+
+
+def add_wide_fanout(team, limit=10_000 * KIB):
     """Makes 100 KiB for the topic `q` exceed the allowance. Its queues drop a `DUPLICATE`, so they stay almost empty."""
     with team.connect() as connection:
         channel = connection.channel()
@@ -146,7 +177,7 @@ def add_wide_fanout(team):
             channel.queue_bind(f"copy{number}", "amq.topic", "q")
         channel.confirm_select()
         channel.publish_confirmed("amq.topic", "q", b"first", headers=DUPLICATE)
-    team.limit("max-bytes", 10_000 * KIB)
+    team.limit("max-bytes", limit)
     eventually(lambda: "usage" in team.api.get("vhost-limits", team.name)[0], TIMEOUT_S, "the limit is in force")
 
 
@@ -175,13 +206,45 @@ def test_publishes_that_wait_for_a_count_outlast_their_connection(team, protocol
     eventually(lambda: team.stored() == 21, TIMEOUT_S, "all messages arrive")
 
 
-def test_waiting_publishes_pass_after_a_reset(team):
+def test_publishes_that_wait_for_a_count_outlast_a_failed_confirm(team, stored):
+    # Each count admits 15 of these messages.
+    add_wide_fanout(team, 1000 * KIB)
+    client = team.connect()
+    channel = client.channel()
+    channel.confirm_select()
+    client.send_raw(channel.publish_bytes("amq.topic", "q", bytes(KIB), headers=DUPLICATE) * 55)
+    client.drop()
+    eventually(lambda: stored() == 56, TIMEOUT_S, "all messages arrive")
+
+
+def test_stream_publisher_stops_close_to_max_bytes(team):
+    team.limit("max-bytes", 1000 * KIB)
+    eventually(lambda: "usage" in team.api.get("vhost-limits", team.name)[0], TIMEOUT_S, "the limit is in force")
+    client, entry = team.send("stream", 0), sized(data_section(bytes(100 * KIB)))
+
+    def flood():
+        with contextlib.suppress(OSError):
+            for _ in range(400):
+                client.send_entries([entry])
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(flood)
+        try:
+            eventually(lambda: team.api.get("vhost-limits", team.name)[0]["usage"]["blocked"], TIMEOUT_S, "the limit blocks")
+            # The allowance is the limit and 2 MiB, and the count that finds the block may lag by as much.
+            assert 10 <= team.stored() <= 64
+        finally:
+            client.socket.shutdown(socket.SHUT_RDWR)
+    client.drop()
+
+
+def test_waiting_publishes_pass_after_a_reset(team, stored):
     team.limit(RATE, 1)
     client = team.send("amqp091", 100)
     eventually(lambda: "flow" in team.states(), TIMEOUT_S, "the connection shows its wait")
     client.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     client.drop()
-    eventually(lambda: team.stored() == 100, TIMEOUT_S, "all messages arrive")
+    eventually(lambda: stored() == 100, TIMEOUT_S, "all messages arrive")
 
 
 def test_nodes_share_the_rate_and_count_unroutable_publishes(team):
@@ -198,7 +261,7 @@ def test_nodes_share_the_rate_and_count_unroutable_publishes(team):
     assert float(seconds[1]) > 0.5
 
 
-def test_large_message_waits_unblocked_until_the_rate_is_lifted(team, cluster):
+def test_large_message_waits_unblocked_until_the_rate_is_lifted(team, stored, cluster):
     warrenctl(team.node, "limit", "set", BYTE_RATE, "1KiB", "--vhost", team.name)
     assert "1.0 KiB/s" in warrenctl(team.node, "limit", "list", "--vhost", team.name).stdout
     with pytest.raises(ApiError, match="503.*publish rate"):
@@ -210,7 +273,7 @@ def test_large_message_waits_unblocked_until_the_rate_is_lifted(team, cluster):
         tag = channel.publish("", "q", bytes(200 * KIB))
         eventually(lambda: "flow" in team.states(), TIMEOUT_S, "the connection shows its wait")
         assert elsewhere.routed("", elsewhere.queue_declare(exclusive=True).queue, bytes(200 * KIB))
-        assert team.stored() == 1
+        assert stored() == 1
         team.limit(BYTE_RATE, -1)
         assert channel.confirms([tag]) == {tag: "ack"}
 

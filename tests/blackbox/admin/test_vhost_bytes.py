@@ -75,6 +75,14 @@ def fill(cluster, node, queue, messages, **options):
             assert channel.routed("", queue, BODY)
 
 
+def declare_history(cluster, name, limit=LIMIT):
+    """Declares a recent history, and then sets a limit under which that would be refused."""
+    api = cluster.api(1)
+    api.delete("vhost-limits", "team", "max-bytes")
+    api.put("exchanges", "team", name, body={"type": "x-recent-history", "durable": True})
+    api.put("vhost-limits", "team", "max-bytes", body={"value": limit})
+
+
 def length(cluster, queue):
     with connect(cluster, 1) as connection:
         return connection.channel().exists(queue).message_count
@@ -163,6 +171,19 @@ def test_streams_count_and_a_bound_beyond_the_limit_is_refused(cluster):
         cluster.api(1).put("queues", "team", "huge", body={"durable": True, "arguments": {"x-queue-type": "stream", "x-max-length-bytes": LIMIT}})
 
 
+def test_bounds_of_a_new_history_and_of_a_policy_for_all_queues_are_refused(cluster):
+    api, history = cluster.api(1), {"type": "x-recent-history", "durable": True}
+    declare_history(cluster, "old")
+    api.put("exchanges", "team", "old", body=history)
+    with pytest.raises(ApiError, match="400.*would keep vhost .* blocked.*72 MiB"):
+        api.put("exchanges", "team", "new", body=history)
+    api.put("queues", "team", "log", body={"durable": True, "arguments": {"x-queue-type": "stream"}})
+    with pytest.raises(ApiError, match="400.*would keep vhost .* blocked"):
+        api.put("policies", "team", "cap", body={"pattern": ".*", "apply-to": "all", "definition": {"max-length-bytes": LIMIT}})
+    api.put("vhost-limits", "team", "max-bytes", body={"value": 72 * KIB * KIB})
+    api.put("exchanges", "team", "new", body=history)
+
+
 def test_full_stream_with_default_segments_stays_under_the_limit(cluster):
     fill(cluster, 1, "log", 15, arguments={"x-queue-type": "stream", "x-max-length-bytes": 3 * len(BODY)})
     eventually(lambda: 2 <= usage(cluster, 1)["bytes"] // len(BODY) <= 6, TIMEOUT_S, "the stream has dropped its oldest segments")
@@ -228,10 +249,10 @@ def test_commit_of_earlier_publishes_passes_an_ordinary_block(cluster):
 
 
 def test_doctor_names_the_stream_and_the_history_behind_a_block(cluster):
+    declare_history(cluster, "recent")
     with connect(cluster, 1) as connection:
         channel = connection.channel()
         channel.confirm_select()
-        channel.exchange_declare("recent", "x-recent-history")
         for _ in range(6):
             channel.publish_confirmed("recent", "", BODY)
     fill(cluster, 1, "log", 4, arguments={"x-queue-type": "stream"})
@@ -295,11 +316,12 @@ def test_block_outlasts_a_restart(tmp_path):
 
 
 def test_histories_count(cluster):
+    declare_history(cluster, "recent")
     with connect(cluster, 1) as connection:
         channel = connection.channel()
         channel.confirm_select()
-        for exchange, kind, messages in ("recent", "x-recent-history", 4), ("last", "x-lvc", 3):
-            channel.exchange_declare(exchange, kind)
+        channel.exchange_declare("last", "x-lvc")
+        for exchange, messages in ("recent", 4), ("last", 3):
             for key in range(messages):
                 channel.publish_confirmed(exchange, str(key), BODY)
         await_state(cluster, is_blocked=False, messages=7)
@@ -312,12 +334,11 @@ def test_replay_of_a_history_waits_for_the_limit(cluster, messages):
     def deferrals():
         return sum(node.log.count("bindings wait for room") for node in cluster.nodes)
 
-    cluster.api(1).put("vhost-limits", "team", "max-bytes", body={"value": LIMIT + messages * len(BODY)})
+    declare_history(cluster, "history", LIMIT + messages * len(BODY))
     before = deferrals()
     with connect(cluster, 1) as connection, connect(cluster, 1) as binder:
         channel = connection.channel()
         channel.confirm_select()
-        channel.exchange_declare("history", "x-recent-history")
         for _ in range(messages):
             channel.publish_confirmed("history", "", BODY)
         channel.queue_declare("copy")

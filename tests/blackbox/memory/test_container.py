@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from launcher import Cluster, Node
-from memory_workloads import KIB, MIB, TIMEOUT_S, WORKLOADS, Driver, names, peak_rss
+from memory_workloads import KIB, MIB, TIMEOUT_S, WORKLOADS, Driver, driver_beside_tenant, names, peak_rss
 from modest_tenant import beside_modest_tenant
 from ports import free_ports
 from programs import warrenctl
@@ -125,11 +125,10 @@ def test_workloads_together_fit(tmp_path: Path) -> None:
 @pytest.mark.timeout(900)
 def test_many_publishers_of_large_messages_fit(tmp_path: Path) -> None:
     queues, body = names(60), bytes(8 * MIB)
-    with container(tmp_path) as (cluster, port), contextlib.closing(Driver(cluster, port)) as driver, ThreadPoolExecutor(len(queues)) as threads:
+    with container(tmp_path) as (cluster, port), driver_beside_tenant(cluster, port) as driver, ThreadPoolExecutor(len(queues)) as threads:
         driver.declare(*queues)
         channels = [driver.channel() for _ in queues]
-        with beside_modest_tenant(cluster):
-            assert all(threads.map(lambda channel, queue: all(channel.routed("", queue, body, timeout=TIMEOUT_S) for _ in range(2)), channels, queues))
+        assert all(threads.map(lambda channel, queue: all(channel.routed("", queue, body, timeout=TIMEOUT_S) for _ in range(2)), channels, queues))
         peak = peak_size(cluster.pid(1))
         print(f"peak: {peak // MIB} MiB")
         assert peak < LIMIT
@@ -140,7 +139,7 @@ def test_many_publishers_of_large_messages_fit(tmp_path: Path) -> None:
 @pytest.mark.parametrize("reader", ["consumers", "gets", "statistics"])
 def test_large_messages_of_many_queues_are_read_within_the_limit(tmp_path: Path, reader: str) -> None:
     queues = names(200)
-    with container(tmp_path) as (cluster, port), contextlib.closing(Driver(cluster, port)) as driver:
+    with container(tmp_path) as (cluster, port), driver_beside_tenant(cluster, port) as driver:
         driver.declare(*queues, bound_to="amq.fanout")
         assert driver.flood("amq.fanout", "", 8 * MIB, 8 * MIB, properties={"timestamp": 1})
 
@@ -152,7 +151,7 @@ def test_large_messages_of_many_queues_are_read_within_the_limit(tmp_path: Path,
             return len(channel.deliveries(1, timeout=TIMEOUT_S)[0].body)
 
         if reader == "statistics":
-            eventually(lambda: all(queue.get("head_message_timestamp") for queue in cluster.api(1).get("queues")), TIMEOUT_S)
+            eventually(lambda: all(queue.get("head_message_timestamp") for queue in cluster.api(1).get("queues", "/")), TIMEOUT_S)
         else:
             with ThreadPoolExecutor(len(queues)) as threads:
                 assert set(threads.map(receive, queues)) == {8 * MIB}
@@ -164,7 +163,7 @@ def test_large_messages_of_many_queues_are_read_within_the_limit(tmp_path: Path,
 @pytest.mark.suite("scenarios")
 @pytest.mark.parametrize(("count", "size"), [(200, MIB), (400, 500 * KIB)])
 def test_frozen_consumers_of_a_fanout_block_no_publisher(tmp_path: Path, count: int, size: int) -> None:
-    with container(tmp_path, shards=3) as (cluster, port), contextlib.closing(Driver(cluster, port)) as driver:
+    with container(tmp_path, shards=3) as (cluster, port), driver_beside_tenant(cluster, port) as driver:
         driver.declare(*names(count), bound_to="amq.fanout")
         for queue in names(count):
             driver.stall(queue, 1, prefetch=100)

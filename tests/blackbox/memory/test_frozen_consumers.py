@@ -7,7 +7,7 @@ import time
 import pytest
 from amqp import Connection
 from launcher import Cluster
-from memory_workloads import KIB, MIB, STREAM, WATERMARK, Driver
+from memory_workloads import KIB, MIB, STREAM, WATERMARK, driver_beside_tenant
 from ports import free_ports
 from stream_client import OK
 from targets import HOST, eventually
@@ -47,7 +47,7 @@ def start(directory, nodes=1):
     with Cluster(directory, nodes, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB", **listener}, shards=nodes) as cluster:
         cluster.settle(nodes)
         cluster.api(nodes).put("queues", "/", "q", body={"durable": True, "arguments": {"x-queue-leader-locator": "client-local"}})
-        with contextlib.closing(Driver(cluster, port)) as driver:
+        with driver_beside_tenant(cluster, port) as driver:
             yield driver
 
 

@@ -17,6 +17,7 @@ FRAME_END = b"\xce"
 
 @contextlib.contextmanager
 def start(directory, nodes, **config):
+    """These tests lack the modest tenant: one raises an alarm by hand, which blocks all, and the other stops a node."""
     with Cluster(directory, nodes, {"limits.memory_watermark": "32MiB", **config}, shards=1) as cluster:
         cluster.settle(nodes)
         with contextlib.closing(Driver(cluster, 0)) as driver:

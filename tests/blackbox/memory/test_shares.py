@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+import mqtt_client
 from amqp import Channel, ChannelClosed, Connection, Deadline
 from incidents import await_finding, findings
 from launcher import TIMEOUT_S, Cluster
@@ -180,6 +181,26 @@ def test_leaked_consumers_are_reported_and_then_refused(cluster: Cluster) -> Non
         assert other.consume("unread")
         shop.queue_declare("workers", durable=False)
         assert shop.consume("workers") != shop.consume("workers")
+
+
+@pytest.mark.suite("scenarios")
+def test_stores_that_fill_the_key_memory_in_turn_stop_together(tmp_path: Path) -> None:
+    budget = 8 * MIB
+    with Cluster(tmp_path, 1, {"limits.memory_watermark": "16MiB"}, shards=1, protocols=True) as cluster:
+        cluster.settle(1)
+        node = cluster.nodes[0]
+        for vhost in "abcdef":
+            add_vhost(cluster, vhost)
+            device = mqtt_client.Client(node.mqtt, f"{vhost}:guest")
+            for first in range(0, 100_000, 50):
+                ids = [device.start_publish(f"{key:0200}", b"m", retain=True) for key in range(first, first + 50)]
+                if max(device.acknowledgement(mqtt_client.PUBACK, id) for id in ids) >= 0x80:
+                    break
+            else:
+                raise AssertionError("no retained message was refused")
+            device.drop()
+        # Equal shares would add up to more than twice the budget.
+        assert budget * 1.25 < int(re.findall(r"^warren_key_bytes (\d+)", node.metrics(), re.MULTILINE)[0]) < budget * 1.8
 
 
 @pytest.mark.suite("scenarios")

@@ -13,7 +13,7 @@ import itertools
 import select
 import socket
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -173,6 +173,13 @@ def workload(*covers: str, may_block: bool = False, nodes: int = 1) -> Callable[
         WORKLOADS[run.__name__] = Workload(run, covers, may_block, nodes)
 
     return register
+
+
+@contextlib.contextmanager
+def driver_beside_tenant(cluster: Cluster, stream_port: int) -> Iterator[Driver]:
+    """Yields a driver for a test's own workload, which must not disturb the modest tenant."""
+    with contextlib.closing(Driver(cluster, stream_port)) as driver, modest_tenant.beside_modest_tenant(cluster):
+        yield driver
 
 
 def peak_rss(pid: int) -> int:

@@ -96,3 +96,25 @@ fn publishes_that_do_not_wait_cause_bounded_debt() {
     (0..10_000).for_each(|_| quota.charge(ONE, ms(0)));
     assert_eq!(wait(quota, ONE, 0).as_secs(), FORCED_DEBT_MAX.as_secs());
 }
+
+#[test]
+fn short_connections_stay_within_the_rate() {
+    for publishes in [1, 10, 100] {
+        let (quota, mut now) = (&mut RateQuota::new(rate(50, 0), ms(0)), ms(0));
+        for _ in 0..3000 / publishes {
+            now += ms(1) + quota.handshake_wait(now);
+            (0..publishes).for_each(|_| quota.charge(ONE, now));
+        }
+        assert!((57..60).contains(&now.as_secs()), "{publishes}: {now:?}");
+    }
+}
+
+#[test]
+fn handshake_waits_only_for_deep_debt_and_not_for_long() {
+    let quota = &mut RateQuota::new(rate(0, 1000), ms(0));
+    let waits = [500, 1000, 50_000].map(|bytes| {
+        quota.charge(Cost::of_message(bytes), ms(0));
+        quota.handshake_wait(ms(0))
+    });
+    assert_eq!(waits, [ms(0), ms(1000), HANDSHAKE_WAIT_MAX]);
+}

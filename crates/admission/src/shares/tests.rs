@@ -35,7 +35,7 @@ fn only_large_holders_wait_for_memory() {
     assert_eq!(blocked(&[("a", 250), ("shop", 50)]), "a");
     let three = [("a", 200), ("b", 90), ("shop", 10)];
     assert_eq!(blocked(&three), "a b");
-    assert_eq!(blocked(&[("shop", 70)]), "all", "nobody owns the rest");
+    assert_eq!(blocked(&[("shop", 70)]), "all", "the rest has no owner");
 }
 
 #[test]

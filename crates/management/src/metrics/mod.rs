@@ -29,6 +29,7 @@ mod storage;
 mod stores;
 mod streams;
 mod telemetry;
+mod vhosts;
 
 use crate::auth::access::Access;
 use crate::auth::scrapes::is_open_scrape;
@@ -54,7 +55,7 @@ pub(crate) async fn aggregated(State(node): NodeState, request: Request) -> Resp
     streams::write_errors(&mut out, &node);
     resources::write(&mut out, &node, &process);
     if may_see_names {
-        resources::write_vhosts(&mut out, &node);
+        vhosts::write(&mut out, &node);
     }
     queues::write_totals(&mut out, &node.admin().local_queue_totals().await);
     stores::write(&mut out, &node).await;

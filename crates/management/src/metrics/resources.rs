@@ -1,11 +1,10 @@
 //! The metrics of this node's memory, disk and file descriptors, with their limits and alarms.
 
 use crate::exposition::Exposition;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 use warren_memory::Pool;
-use warren_node::{Node, NodeInfo, Resource, SocketKind, VhostUsage};
+use warren_node::{Node, NodeInfo, SocketKind};
 
 pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     out.gauge(
@@ -131,87 +130,4 @@ fn start_time(process: &NodeInfo) -> f64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         now.map_or(0.0, |now| now.as_secs_f64()) - process.uptime_ms as f64 / 1e3
     })
-}
-
-/// Writes the metrics that name virtual hosts, which tenants must not see.
-pub(super) fn write_vhosts(out: &mut Exposition, node: &Node) {
-    write_vhost_limits(out, node);
-    write_vhost_shares(out, node);
-}
-
-/// Writes the state of each virtual host that has a byte limit.
-fn write_vhost_limits(out: &mut Exposition, node: &Node) {
-    let all = node.alarms().all_vhost_usage();
-    let mut write = |name: &str, help: &str, value: fn(&VhostUsage) -> u64| {
-        out.family(name, "gauge", help);
-        for (vhost, usage) in &all {
-            out.sample(name, &[("vhost", vhost)], value(usage));
-        }
-    };
-    let help = "Bytes of the virtual host's messages that count towards its max-bytes";
-    write("warren_vhost_bytes", help, |usage| usage.bytes);
-    let help = "The virtual host's max-bytes";
-    write("warren_vhost_bytes_limit", help, |usage| usage.limit);
-    let name = "warren_vhost_throttled_seconds_total";
-    let help =
-        "Time during which publishes on this node waited for the virtual host's publish rates";
-    out.family(name, "counter", help);
-    for (vhost, time) in node.throttled_times() {
-        out.sample(name, &[("vhost", &vhost)], time.as_secs_f64());
-    }
-}
-
-/// Writes what each virtual host holds on this node, and which ones are blocked on their own account.
-fn write_vhost_shares(out: &mut Exposition, node: &Node) {
-    let (alarms, held) = (node.alarms(), node.alarms().holdings());
-    let name = "warren_vhost_held_bytes";
-    out.family(
-        name,
-        "gauge",
-        "Approximate bytes that the virtual host holds on this node",
-    );
-    for (resource, holdings) in [(Resource::Memory, held.memory), (Resource::Disk, held.disk)] {
-        for (vhost, bytes) in holdings {
-            out.sample(
-                name,
-                &[("vhost", &vhost), ("resource", resource.name())],
-                bytes,
-            );
-        }
-    }
-    let mut reasons = BTreeMap::<String, BTreeSet<&str>>::new();
-    for (vhost, usage) in alarms.all_vhost_usage() {
-        reasons.insert(
-            vhost,
-            usage
-                .is_blocked
-                .then_some("max-bytes")
-                .into_iter()
-                .collect(),
-        );
-    }
-    for block in alarms.share_blocks() {
-        let of_vhost = reasons.entry(block.vhost.to_string()).or_default();
-        of_vhost.insert(block.resource.name());
-    }
-    let name = "warren_vhost_blocked";
-    out.family(
-        name,
-        "gauge",
-        "1 if the virtual host's publishers are blocked for what it holds",
-    );
-    for (vhost, of_vhost) in &reasons {
-        out.sample(name, &[("vhost", vhost)], u8::from(!of_vhost.is_empty()));
-    }
-    let name = "warren_vhost_blocked_reason";
-    out.family(
-        name,
-        "gauge",
-        "1 for each reason for which the virtual host is blocked",
-    );
-    for (vhost, of_vhost) in &reasons {
-        for reason in of_vhost {
-            out.sample(name, &[("vhost", vhost), ("reason", reason)], 1_u8);
-        }
-    }
 }

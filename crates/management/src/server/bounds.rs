@@ -20,6 +20,8 @@ use warren_memory::{Charge, Ledger, Pool, round_down};
 /// saturated shard holds publishes for a long time, which must not lock out other tenants.
 const VHOST_SESSIONS_MAX: usize = 64;
 const SESSIONS_MAX: usize = 4 * VHOST_SESSIONS_MAX;
+/// Each virtual host gets this many even beyond the total. The listener's connections bound their sum.
+const VHOST_SESSIONS_MIN: usize = 4;
 /// Maximum size of one request body, well below the total so that several fit at once.
 pub(crate) const BODY_BYTES_MAX: usize = 32 << 20;
 /// Parsed JSON may take this many times the size of its text. Compact definitions need about 12.
@@ -146,9 +148,10 @@ pub(crate) struct SessionSlot {
 impl SessionSlot {
     pub(crate) fn take(bounds: &ResourceLimits, vhost: &str) -> Result<Self, Error> {
         let mut sessions = bounds.sessions.lock();
-        // Each takes no more than it leaves, so that a few slow virtual hosts cannot take all.
-        let free = SESSIONS_MAX - sessions.values().sum::<usize>();
-        if sessions.get(vhost).copied().unwrap_or(0) >= VHOST_SESSIONS_MAX.min(free) {
+        // Each takes no more than it leaves, so that a few slow virtual hosts leave plenty.
+        let free = SESSIONS_MAX.saturating_sub(sessions.values().sum());
+        let share = free.clamp(VHOST_SESSIONS_MIN, VHOST_SESSIONS_MAX);
+        if sessions.get(vhost).copied().unwrap_or(0) >= share {
             return Err(Error::unavailable(format!(
                 "the HTTP API has reached its limit of {VHOST_SESSIONS_MAX} sessions per virtual host, or this one's share of {SESSIONS_MAX} in total; retry later, or use AMQP"
             )));
@@ -226,8 +229,11 @@ mod tests {
                 SessionSlot::take(&bounds, vhost).ok()
             }))
         };
-        let slots = ["a", "b", "c", "d", "e", "f"].map(take_all);
-        assert_eq!(slots.each_ref().map(Vec::len), [64, 64, 64, 32, 16, 8]);
+        let slots = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"].map(take_all);
+        assert_eq!(
+            slots.each_ref().map(Vec::len),
+            [64, 64, 64, 32, 16, 8, 4, 4, 4, 4]
+        );
     }
 
     #[test]

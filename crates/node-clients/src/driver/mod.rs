@@ -15,6 +15,7 @@
 //!   it does not wait for the response. A protocol may [treat a lost socket](Protocol::handle_socket_loss)
 //!   in the same way.
 //! - The publishes that were read when a connection ends no longer wait for their virtual host's rates.
+//!   The handshakes of later connections wait for that debt instead.
 //! - A client that does not read holds [bounded memory](super::unread).
 //! - The connection ends when its credentials expire, or its user or virtual host is deleted.
 //! - A change of permissions applies to the running consumers before the next message in the inbox.
@@ -171,9 +172,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
                 }
                 Err(error) => {
                     // A wait for a count of bytes outlasts the waiver.
-                    if self.protocol.throttle().waive()
-                        || (!self.socket.is_lost() && self.has_released_input())
-                    {
+                    if self.protocol.throttle().waive() || self.has_released_input() {
                         self.continue_without_socket(&mut messages);
                         // That input may have had the client's close.
                         if self.lifecycle.is_ending() || self.has_released_input() {
@@ -481,8 +480,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             let vhost = self.protocol.session().view().vhost;
             let owner = self.handles.alarms.memory.owner(vhost);
             self.lifecycle.memory.assign(&owner);
+            let wait = self.handles.publish.quotas.handshake_wait(vhost);
             self.protocol.unread().assign(&owner);
             self.protocol.opened();
+            // Links and the sessions of the HTTP API await the outcomes of their publishes.
+            if !wait.is_zero() && self.lifecycle.origin.local.is_some() {
+                self.socket.hold_output(wait);
+            }
+        }
+        if self.socket.holds_output()
+            && matches!(self.stage(), Stage::Ending | Stage::Closing | Stage::Closed)
+        {
+            self.socket.release_output();
         }
     }
 

@@ -33,9 +33,11 @@ pub struct ClientSocket<S> {
     /// Whether the socket refused part of the output at the last poll.
     is_full: bool,
     output: Output,
-    /// Whether the client has closed its side of the socket.
+    /// Whether the client has closed its side of the socket, or a read has failed.
     eof: bool,
     is_lost: bool,
+    /// Nothing is written until this timer fires.
+    hold: Option<Pin<Box<Sleep>>>,
     last_read: Instant,
     last_write: Instant,
     deadline: Instant,
@@ -112,6 +114,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         wants_input: bool,
         cx: &mut Context<'_>,
     ) -> io::Result<Readiness> {
+        if let Some(hold) = &mut self.hold {
+            if hold.as_mut().poll(cx).is_pending() {
+                return Ok(Readiness {
+                    input: wants_input && self.poll_read(cx)?.is_ready(),
+                    drained: false,
+                    caught_up: false,
+                    timer: self.poll_deadline(cx).is_ready(),
+                });
+            }
+            self.release_output();
+        }
         let wrote = match self.is_lost {
             true => self.output.poll_write(&mut tokio::io::sink(), out, cx)?,
             false => self.output.poll_write(&mut self.stream, out, cx)?,
@@ -146,8 +159,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
             self.read.reserve(self.read_size);
             self.read_allocated = self.read_allocated.max(self.read.capacity());
         }
-        let read = std::task::ready!(pin!(self.stream.read_buf(&mut self.read)).poll(cx))?;
-        self.eof = read == 0;
+        let read = std::task::ready!(pin!(self.stream.read_buf(&mut self.read)).poll(cx));
+        // TLS would repeat its error, and end a connection that still has publishes to finish.
+        self.eof = !matches!(read, Ok(1..));
+        let read = read?;
         self.traffic.total.received += read as u64;
         self.traffic.total.reads += u64::from(read > 0);
         self.last_read = Instant::now();
@@ -167,6 +182,7 @@ impl<S> ClientSocket<S> {
             output: Output::default(),
             eof: false,
             is_lost: false,
+            hold: None,
             last_read: now,
             last_write: now,
             deadline: now,
@@ -178,6 +194,20 @@ impl<S> ClientSocket<S> {
 
     pub(crate) fn into_stream(self) -> S {
         self.stream
+    }
+
+    /// Writes nothing for this long.
+    pub(crate) fn hold_output(&mut self, wait: Duration) {
+        self.hold = Some(Box::pin(tokio::time::sleep(wait)));
+    }
+
+    pub(crate) fn holds_output(&self) -> bool {
+        self.hold.is_some()
+    }
+
+    /// Ends the hold. The client had no reason to send heartbeats during it.
+    pub(crate) fn release_output(&mut self) {
+        (self.hold, self.last_read) = (None, Instant::now());
     }
 
     /// Discards all pending and future output, after the socket is lost.
@@ -309,7 +339,7 @@ impl<S> ClientSocket<S> {
             .silence_max
             .is_some_and(|max| now >= self.last_read + max)
         {
-            if wants_input {
+            if wants_input && !self.holds_output() {
                 return Err(Timeout::Heartbeats(heartbeats.interval_s));
             }
             self.last_read = now;

@@ -424,7 +424,8 @@ impl Host for StreamHost {
         let sizes = entries
             .iter()
             .map(|entry| entry.data.len() + entry.filter_value.len() + reference.len());
-        let mut append = StreamAppend::with_capacity(entries.len(), sizes.sum());
+        let bytes: usize = sizes.sum();
+        let mut append = StreamAppend::with_capacity(entries.len(), bytes);
         for entry in entries {
             append.push(&Amqp10Entry {
                 data: entry.data,
@@ -439,6 +440,8 @@ impl Host for StreamHost {
             });
         }
         self.throttle.record_publish(cost_of(entries));
+        self.appends
+            .meter(&self.handles.alarms, self.identity.vhost(), bytes as u64);
         let outcome = self.streams().append(stream, append);
         self.appends.push(stream.id, ticket, outcome);
     }

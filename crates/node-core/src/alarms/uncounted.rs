@@ -116,7 +116,7 @@ pub struct MeteredPublishes {
 impl MeteredPublishes {
     /// Records a publish that adds `bytes` to the queues of `vhost`.
     #[inline]
-    pub(crate) fn add(&mut self, alarms: &Alarms, vhost: &str, bytes: impl FnOnce() -> u64) {
+    pub fn add(&mut self, alarms: &Alarms, vhost: &str, bytes: impl FnOnce() -> u64) {
         self.follow_meters(alarms, vhost);
         if let Some(meter) = self.meter.as_ref().filter(|meter| meter.vhost == vhost) {
             let bytes = bytes();
@@ -146,7 +146,7 @@ impl MeteredPublishes {
 
     /// Records that `finished` of the publisher's `items` in flight have outcomes.
     #[inline]
-    pub(crate) fn settle(&mut self, finished: usize, items: usize) {
+    pub fn settle(&mut self, finished: usize, items: usize) {
         if let Some(meter) = self.meter.as_ref().filter(|_| self.unsettled > 0) {
             let bytes = match finished < items {
                 true => self.unsettled / items as u64 * finished as u64,

@@ -7,8 +7,7 @@ use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use warren_admission::Writer;
-use warren_memory::Pool;
+use warren_admission::{KeyRoom, Writer};
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId, QueueSettings};
 use warren_queue::leader::{LeaderEnv, QueueDefinition};
@@ -66,15 +65,14 @@ impl LeaderEnv for WorkerEnvironment<'_> {
     }
 
     fn keys_may_grow(&self, queue: QueueId) -> bool {
-        let memory = &self.handles.alarms.memory;
-        // Stores and offsets evict nothing, so the shares of later virtual hosts add to a full pool.
-        if memory.used(Pool::Keys) >= memory.limit(Pool::Keys).saturating_mul(3) / 2 {
-            return false;
-        }
-        !memory.is_full(Pool::Keys) || {
-            let table = self.handles.cluster.metadata().table().read();
-            let keys = &self.handles.counters.keys;
-            (table.queue_by_id(queue)).is_some_and(|queue| keys.is_spared(queue.vhost))
+        match self.handles.key_room() {
+            KeyRoom::Free => true,
+            KeyRoom::Shared => {
+                let table = self.handles.cluster.metadata().table().read();
+                let keys = &self.handles.counters.keys;
+                (table.queue_by_id(queue)).is_some_and(|queue| keys.is_spared(queue.vhost))
+            }
+            KeyRoom::Exhausted => false,
         }
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-use warren_admission::{KeyLimits, KeySizes};
+use warren_admission::{KeyLimits, KeyRoom, KeySizes};
 use warren_memory::Pool;
 use warren_model::QueueId;
 use warren_queue::shard::ShardState;
@@ -81,6 +81,13 @@ pub async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
     }
 }
 
+impl WorkerHandles {
+    pub(super) fn key_room(&self) -> KeyRoom {
+        let memory = &self.alarms.memory;
+        KeyRoom::new(memory.used(Pool::Keys), memory.limit(Pool::Keys))
+    }
+}
+
 impl QueueGroup {
     /// Returns how many copies of a queue's keys its leader's node holds.
     fn key_copies(self) -> u64 {
@@ -118,7 +125,7 @@ impl Worker {
             }
         }
         let table = self.handles.cluster.metadata().table().read();
-        // The keys of a queue that is being deleted belong to nobody.
+        // The keys of a queue that is being deleted belong to no virtual host.
         let vhost_of = |id| table.queue_by_id(id).map_or("", |queue| queue.vhost);
         let followed = self.followed().flat_map(ShardState::queues);
         for (id, index) in followed.filter(|(_, index)| index.key_bytes() > 0) {
@@ -153,10 +160,14 @@ impl Worker {
     /// Evicts keys from each queue that this worker leads whose keys exceed their limit.
     pub(super) fn limit_keys(&mut self, limits: &KeyLimits) {
         let mut evicted: Vec<(u64, QueueId)> = Vec::new();
+        let pauses_all_stores = self.handles.key_room() == KeyRoom::Exhausted;
         for group in self.groups() {
             self.with_leader(group, |leader, context| {
                 let large = leader.key_sizes().filter_map(|(id, vhost, bytes)| {
-                    let bytes_max = limits.get(vhost)? / group.key_copies();
+                    let bytes_max = match pauses_all_stores && leader.store_size(id).is_some() {
+                        true => 0,
+                        false => limits.get(vhost)? / group.key_copies(),
+                    };
                     (bytes > bytes_max).then_some((id, bytes_max))
                 });
                 for (id, bytes_max) in large.collect::<Vec<_>>() {

@@ -332,7 +332,8 @@ impl Table {
             Command::SetPermission(permission) => self.set_permission(permission, applied),
             Command::ClearPermission { user, vhost } => self.clear_permission(user, vhost, applied),
             Command::DeclareExchange(declare) => self
-                .declare_exchange(declare, applied)
+                .check_history_bound(declare)
+                .and_then(|()| self.declare_exchange(declare, applied))
                 .map(|()| self.create_history(id, declare, applied)),
             Command::DeleteExchange {
                 vhost,

@@ -29,7 +29,7 @@ use warren_model::{QueueId, QueueSettings, Refusal, ShardId};
 /// The header that keeps a message out of a recent history.
 const NO_STORE: &[u8] = b"x-recent-history-no-store";
 /// Maximum body bytes of a recent history, which a replay holds in memory.
-const RECENT_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const RECENT_BYTES_MAX: u64 = 64 << 20;
 
 /// The messages that an exchange remembers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

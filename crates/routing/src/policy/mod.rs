@@ -31,6 +31,7 @@ pub(crate) mod restored_copy;
 mod session_queues;
 pub(crate) mod skipped;
 pub(crate) mod stream_arguments;
+mod stream_bounds;
 
 use crate::command::apply::ApplyOutput;
 use crate::exchange::Exchange;

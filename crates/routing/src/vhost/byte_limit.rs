@@ -2,29 +2,34 @@
 //!
 //! A full stream frees nothing, so counting it could block its virtual host for good. Those that were bounded
 //! before [`FeatureLevel::RESOURCE_SHARES`] therefore keep an exemption, which the entry that raises the level
-//! records. A later bound that alone would reach the limit is refused in a stream's arguments and in a policy for streams.
-//! An import may set one, because a restore must succeed. A policy for all queues may too, because it suits those that
-//! consumers empty. The size of a history depends on its messages, so it is not checked.
+//! records. A later bound that alone would reach the limit is refused, whether it comes from a stream's arguments,
+//! from a policy or from a recent history. An import may set one, because a restore must succeed. An operator policy
+//! may too, because it can only lower a bound.
 
-use crate::arguments::{as_text, parse};
+use crate::arguments::parse;
 use crate::command::apply::{ApplyOutput, TableEvent};
-use crate::policy::queue_arguments::{STREAM, TYPE};
+use crate::exchange::Exchange;
+use crate::history::{RECENT_BYTES_MAX, Retention};
+use crate::policy::queue_arguments::STREAM;
 use crate::record::{self, restore::reject_duplicate};
 use crate::table::Table;
-use warren_model::command::{ApplyTo, DeclareQueue, Policy, VhostLimit};
+use warren_model::command::{ApplyTo, DeclareExchange, DeclareQueue, Policy, VhostLimit};
 use warren_model::{FeatureLevel, QueueId, QueueSettings, Refusal};
 
 /// A limit shrinks no segment below this size.
 const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 
-/// Returns the size limit in raw arguments or a policy's definition, unless an age limit frees the stream.
-fn lasting_bound(raw: &[u8], prefix: &str) -> Option<u64> {
-    let fields = parse(raw).ok()?;
-    let bound = fields.get(&format!("{prefix}max-length-bytes"))?;
-    let has_age_limit = fields.get(&format!("{prefix}max-age")).is_some();
-    u64::try_from(bound.as_integer()?)
+/// Returns the size limit in a policy's definition, unless it also has an age limit.
+fn defined_bound(policy: &Policy) -> Option<u64> {
+    let fields = parse(&policy.definition).ok()?;
+    u64::try_from(fields.get("max-length-bytes")?.as_integer()?)
         .ok()
-        .filter(|_| !has_age_limit)
+        .filter(|_| fields.get("max-age").is_none())
+}
+
+/// Returns the usage at which the block of a virtual host ends.
+fn unblocking_bytes(limit: u64) -> u64 {
+    limit - limit / 10
 }
 
 impl Table {
@@ -47,7 +52,7 @@ impl Table {
             .filter(|_| settings.exempt_bytes == 0)
             && let Some((bound, limit)) = stream.bytes_max.zip(self.byte_limit(vhost))
         {
-            let room = (limit - limit / 10).saturating_sub(bound);
+            let room = unblocking_bytes(limit).saturating_sub(bound);
             let fitting = (room / 2).max(limit / 100).max(SEGMENT_BYTES_MIN);
             stream.segment_bytes = stream.segment_bytes.min(fitting);
         }
@@ -76,40 +81,72 @@ impl Table {
         {
             return Ok(());
         }
-        let arguments = &self.with_default_type(declare).arguments;
-        let kind = parse(arguments).ok().and_then(|fields| fields.get(TYPE));
-        let is_stream = kind.as_ref().and_then(as_text) == Some(STREAM.as_bytes());
-        let bound = lasting_bound(arguments, "x-").filter(|_| is_stream);
+        let bound = self.lasting_bound(declare, &self.with_default_type(declare).arguments);
         self.check_bound(&declare.vhost, bound, 0)
     }
 
     /// Like [`Self::check_declared_bound`], for the new arguments of a queue.
     pub(crate) fn check_updated_bound(&self, after: &DeclareQueue) -> Result<(), Refusal> {
-        let queue = self.queue(&after.vhost, &after.name);
-        let Some(stream) = queue.filter(|queue| queue.kind == STREAM) else {
+        let Some(queue) = self.queue(&after.vhost, &after.name) else {
             return Ok(());
         };
-        let exempt = self.exemptions.get(&stream.id).copied().unwrap_or(0);
-        let before = lasting_bound(stream.arguments, "x-").unwrap_or(0);
-        let bound = lasting_bound(&after.arguments, "x-");
-        self.check_bound(&after.vhost, bound, exempt.max(before))
+        let bounds = [queue.arguments, &after.arguments].map(|raw| self.lasting_bound(after, raw));
+        self.check_changed_bound(&after.vhost, queue.id, bounds)
     }
 
-    /// Like [`Self::check_declared_bound`], for a policy that applies only to streams.
+    /// Like [`Self::check_declared_bound`], for a policy. One that also applies to other queues suits those
+    /// that consumers empty, so it is refused only if it reaches a stream.
     pub(crate) fn check_policy_bound(&self, policy: &Policy) -> Result<(), Refusal> {
-        if policy.operator || policy.apply_to != ApplyTo::Streams {
+        let (vhost, bound) = (&policy.vhost, defined_bound(policy));
+        if policy.operator || self.byte_limit(vhost).is_none() {
             return Ok(());
         }
-        let before = self.policy(&policy.vhost, false, &policy.name);
-        let before = before.and_then(|before| lasting_bound(&before.definition, ""));
-        let bound = lasting_bound(&policy.definition, "");
-        self.check_bound(&policy.vhost, bound, before.unwrap_or(0))
+        if policy.apply_to == ApplyTo::Streams {
+            let before = self
+                .policy(vhost, false, &policy.name)
+                .and_then(defined_bound);
+            self.check_bound(vhost, bound, before.unwrap_or(0))?;
+        }
+        let mut streams = self.bounds_around(policy).into_iter();
+        streams.try_for_each(|(id, bounds)| self.check_changed_bound(vhost, id, bounds))
+    }
+
+    /// Like [`Self::check_declared_bound`], for a new exchange with a recent history.
+    pub(crate) fn check_history_bound(&self, declare: &DeclareExchange) -> Result<(), Refusal> {
+        let DeclareExchange { vhost, name, .. } = declare;
+        if let Some(limit) = self.byte_limit(vhost)
+            && RECENT_BYTES_MAX > unblocking_bytes(limit)
+            && let Some(number) = self.find_vhost(vhost)
+            && self.find_exchange(number, name.as_bytes()).is_none()
+            && let Ok(exchange) = Exchange::declared(number, declare)
+            && let Some(Retention::Recent(_)) = exchange.matcher.retention()
+        {
+            let (held_mib, needed_mib) = (
+                RECENT_BYTES_MAX >> 20,
+                (RECENT_BYTES_MAX >> 20) * 10 / 9 + 1,
+            );
+            return Err(Refusal::precondition_failed(format!(
+                "the history of exchange '{name}' can hold {held_mib} MiB, which would keep vhost '{vhost}' blocked at its max-bytes of {limit}; raise that to {needed_mib} MiB, or use a stream with a max-length-bytes"
+            )));
+        }
+        Ok(())
+    }
+
+    /// A stream may keep its present bound, and return to the one of its exemption.
+    fn check_changed_bound(
+        &self,
+        vhost: &str,
+        stream: QueueId,
+        [before, after]: [Option<u64>; 2],
+    ) -> Result<(), Refusal> {
+        let exempt = self.exemptions.get(&stream).copied();
+        self.check_bound(vhost, after, exempt.max(before).unwrap_or(0))
     }
 
     /// A bound of up to `allowed` bytes is not new.
     fn check_bound(&self, vhost: &str, bound: Option<u64>, allowed: u64) -> Result<(), Refusal> {
         match bound.zip(self.byte_limit(vhost)) {
-            Some((bound, limit)) if bound > allowed.max(limit - limit / 10) => {
+            Some((bound, limit)) if bound > allowed.max(unblocking_bytes(limit)) => {
                 Err(Refusal::precondition_failed(format!(
                     "a full stream with a max-length-bytes of {bound} would keep vhost '{vhost}' blocked at its max-bytes of {limit}; choose less than 90 % of that, or set a max-age"
                 )))

@@ -38,13 +38,17 @@ fn is_accepted(world: &mut TableFixture, command: Command) -> bool {
 fn world_before_upgrade() -> TableFixture {
     let mut world = TableFixture::new();
     world.run_ok(Command::RaiseLevel { level: 11 });
+    set_limit(&mut world, 1000);
+    world.run(Command::DeclareQueue(stream("old", 5000)));
+    world
+}
+
+fn set_limit(world: &mut TableFixture, bytes: i64) {
     world.run_ok(Command::SetVhostLimit {
         vhost: "/".into(),
         limit: VhostLimit::MaxBytes,
-        value: Some(1000),
+        value: Some(bytes),
     });
-    world.run(Command::DeclareQueue(stream("old", 5000)));
-    world
 }
 
 fn upgrade(world: &mut TableFixture) {
@@ -63,6 +67,7 @@ fn only_bounds_from_before_the_upgrade_are_exempt() {
     };
     assert_eq!(exempt(&world, "old"), [Some(u64::MAX); 2]);
     upgrade(&mut world);
+    set_limit(&mut world, 72 << 20);
     world.exchange("new", "x-recent-history");
     world.run(Command::DeclareQueue(stream("new", 500)));
     assert_eq!(exempt(&world, "old"), [Some(5007), Some(u64::MAX)]);
@@ -123,4 +128,42 @@ fn new_bound_that_would_keep_the_vhost_blocked_is_refused() {
         );
     }
     assert!(world.table.queue("/", "restored").is_some());
+}
+
+#[test]
+fn policy_for_all_queues_is_refused_where_it_bounds_a_stream() {
+    let mut world = world_before_upgrade();
+    upgrade(&mut world);
+    let unbounded = |name| {
+        let arguments = args([("x-queue-type", text("stream"))]);
+        Command::DeclareQueue(DeclareQueue {
+            arguments,
+            ..stream(name, 0)
+        })
+    };
+    let policy = |apply_to, pattern: &str, bound| {
+        Command::PutPolicy(Policy {
+            vhost: "/".into(),
+            operator: false,
+            name: "cap".into(),
+            pattern: pattern.into(),
+            apply_to,
+            priority: 0,
+            definition: args([("max-length-bytes", OwnedValue::I64(bound))]),
+        })
+    };
+    for (command, expected) in [
+        (unbounded("log"), true),
+        (Command::DeclareQueue(stream("small", 500)), true),
+        (policy(ApplyTo::Queues, "^log", 901), false),
+        (policy(ApplyTo::All, "", 901), false),
+        (policy(ApplyTo::All, "^log", 900), true),
+        (policy(ApplyTo::ClassicQueues, "", 901), true),
+        (policy(ApplyTo::All, "^(old|small|later)", 4000), true),
+        (unbounded("later"), false),
+        (Command::DeclareQueue(queue("later")), true),
+    ] {
+        let is_accepted = is_accepted(&mut world, command.clone());
+        assert_eq!(is_accepted, expected, "{command:?}");
+    }
 }

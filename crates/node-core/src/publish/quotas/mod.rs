@@ -3,8 +3,8 @@
 //! [`PublishQuotas`] has the node's [`RateQuota`] for each virtual host with a rate, and [`share_usage`]
 //! reports their use to the peers. Each session asks its [`Throttle`] before it publishes.
 //!
-//! Invariant: a rate only delays the publishes of its own virtual host. It refuses none, unless the caller has
-//! a deadline.
+//! Invariant: a rate only delays the publishes and handshakes of its own virtual host. It refuses none, unless
+//! the caller has a deadline.
 //!
 //! Cost: two atomic loads per publish without a rate, and a lock with one. An unused rate causes no work.
 
@@ -96,6 +96,14 @@ impl PublishQuotas {
             .filter(|vhost| rate_of(&table, vhost).is_some())
             .map(|vhost| (vhost.to_owned(), time(vhost).unwrap_or_default()))
             .collect()
+    }
+
+    /// See [`RateQuota::handshake_wait`].
+    pub fn handshake_wait(&self, vhost: &str) -> Duration {
+        let quota = self.rates.lock().get(vhost).cloned();
+        quota.map_or(Duration::ZERO, |quota| {
+            quota.lock().handshake_wait(self.now())
+        })
     }
 
     /// Returns whether another publish of a virtual host may [sleep](Self::sleep_until).
