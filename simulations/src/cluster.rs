@@ -66,6 +66,8 @@ struct Inner {
     disks: RefCell<Vec<Disk>>,
     /// Disk backups waiting to be restored, by node.
     backups: RefCell<Vec<Option<Disk>>>,
+    /// How often all disks have been rolled back.
+    site_rollbacks: Cell<usize>,
     networks: Vec<HostNetwork>,
     /// Pending commands, by node.
     commands: RefCell<Vec<VecDeque<NodeCommand>>>,
@@ -147,6 +149,7 @@ impl Cluster {
                 certificates: certificates.clone(),
                 disks: RefCell::new((0..hosts).map(|_| new_disk(options)).collect()),
                 backups: RefCell::new(vec![None; hosts]),
+                site_rollbacks: Cell::new(0),
                 networks: (0..hosts).map(|_| HostNetwork::default()).collect(),
                 commands: RefCell::new(vec![VecDeque::new(); hosts]),
                 roster: RefCell::new(Roster::new(options)),
@@ -312,6 +315,16 @@ impl Cluster {
             self.inner.disks.borrow_mut()[node] = copy;
             self.inner.damage.borrow_mut()[node].rolled_back = true;
         }
+    }
+
+    /// Replaces all disks with copies from one moment. They agree, so no node may detect a rollback.
+    pub(crate) fn roll_back_site(&self, copies: Vec<Disk>) {
+        *self.inner.disks.borrow_mut() = copies;
+        self.inner.site_rollbacks.update(|count| count + 1);
+    }
+
+    pub(crate) fn site_rollbacks(&self) -> usize {
+        self.inner.site_rollbacks.get()
     }
 
     /// Corrupts `entries` of a node's log entries.

@@ -112,11 +112,21 @@ pub enum Case {
     SlowLeader,
     /// The deletion of an expired queue waited for a slow entry of the metadata log.
     SlowExpiry,
+    /// A source refused a pin, because it held too many copies of the shard.
+    CrowdedSource,
+    /// An instant has another message than its predecessor at the same position.
+    ReusedPosition,
+    /// An instant has another queue than its predecessor under the same id.
+    ReusedQueueId,
+    /// An election lost the entry of an early delivery, and its message was stored again.
+    LostEarlyDelivery,
+    /// One get fetched several messages.
+    BatchedGet,
 }
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 41] = [
+    const ALL: [(Self, &'static str, &'static str); 46] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -218,6 +228,19 @@ impl Case {
         ),
         (Self::SlowLeader, "slow-leader", "path to a slow leader"),
         (Self::SlowExpiry, "slow-expiry", "waits for a slow entry"),
+        (
+            Self::CrowdedSource,
+            "crowded-source",
+            "too many backups are",
+        ),
+        (Self::ReusedPosition, "reused-position", "reuses a position"),
+        (Self::ReusedQueueId, "reused-queue-id", "reuses a queue id"),
+        (
+            Self::LostEarlyDelivery,
+            "lost-early-delivery",
+            "lost the early delivery",
+        ),
+        (Self::BatchedGet, "batched-get", "several messages at once"),
     ];
 
     /// Returns the case that a timeline event shows, if any.

@@ -15,6 +15,7 @@ mod page_files;
 pub(crate) mod panics;
 pub(crate) mod probe;
 pub(crate) mod shard_probe;
+mod site_rollback;
 
 use crate::certificates::Certificates;
 use crate::cluster::{Cluster, NodeCommand};
@@ -268,6 +269,7 @@ impl<'a> Run<'a> {
             self.oracle.state().overload.begin();
         }
         self.oracle.enter(Phase::Working);
+        self.roll_back_site()?;
         let begins = self.sim.elapsed();
         let mut driver = FaultDriver::new(self.options, begins);
         let (end, mut done) = (begins + self.options.work, false);

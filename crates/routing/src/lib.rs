@@ -77,7 +77,7 @@ pub use record::RoutingRecordError;
 pub use record::describe::{RecordDescription, describe_record};
 pub use record::events::{ChangeEvent, user_limit_name, vhost_limit_name};
 pub use record::restore::TableLoader;
-pub use record_scope::{is_binding_record, is_record_in_scope};
+pub use record_scope::{is_binding_record, is_record_in_scope, is_record_of_queue};
 pub use route::cc_keys;
 pub use route::explain::{BindingExplanation, ReachedVia, RouteExplanation, RouteStep};
 pub use route::origin::Locality;

@@ -40,3 +40,18 @@ pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&
         Ok(_) | Err(_) => true,
     }
 }
+
+/// Whether a record is that of a queue with this name in any virtual host, or cannot exist without one.
+pub fn is_record_of_queue(key: &[u8], value: &[u8], queue: &str) -> bool {
+    match Record::decode(key, value) {
+        Ok(Record::Queue { name, .. }) => name == queue,
+        Ok(
+            Record::PreviousArguments(_, Destination::Queue(name), _)
+            | Record::Hidden(_, Some(Destination::Queue(name))),
+        ) => name == queue,
+        Ok(
+            Record::Binding(binding) | Record::Replay(binding, _) | Record::Declarer(binding, _),
+        ) => !binding.to_exchange && binding.destination == queue,
+        Ok(_) | Err(_) => false,
+    }
+}

@@ -34,6 +34,7 @@ pub mod backup;
 pub mod checkpoint;
 mod checksums;
 mod chunk;
+mod failed_reads;
 mod index_memory;
 mod keyed;
 mod limits;

@@ -64,6 +64,8 @@ pub struct Options {
     pub(crate) placement: Option<PlacementChecks>,
     /// Whether the run is a forced recovery, which has its own phases and clients.
     pub(crate) is_disaster: bool,
+    /// How often the whole site is rolled back, before the scheduled faults.
+    pub(crate) site_rollbacks: usize,
     /// Whether the disks are so busy that one election may outlast the time in which all must end.
     pub(crate) has_slow_elections: bool,
     /// Duration of the load and fault phase, measured from when the cluster has formed.
@@ -227,6 +229,7 @@ impl Options {
             operator: None,
             placement: None,
             is_disaster: false,
+            site_rollbacks: 0,
             has_slow_elections: false,
             work,
             time_after_recovery: Duration::MAX,
@@ -347,6 +350,7 @@ impl fmt::Display for Options {
                 "small disks",
             ),
             (self.operator.is_some(), "an operator"),
+            (self.site_rollbacks > 0, "rollbacks of the site"),
         ];
         for (_, name) in traits.iter().filter(|(is_present, _)| *is_present) {
             write!(f, ", with {name}")?;

@@ -9,6 +9,7 @@
 
 mod deletions;
 mod nodes;
+mod positions;
 mod shards;
 mod tables;
 
@@ -16,7 +17,7 @@ use crate::coverage::Subject;
 use crate::faults::Conditions;
 use crate::invariants::{
     Availability, BareMessages, Breach, CommittedEntries, Declares, Deletions, Digests, Exclusives,
-    ForcedRecovery, HashRing, Homes, Inspections, Messages, Moves, Overload, RetryLoops,
+    ForcedRecovery, HashRing, Homes, Inspections, Messages, Moves, Overload, Positions, RetryLoops,
     SettingsChecker, SlowEntries, SteadyState, UnackedTracker,
 };
 use crate::timeline::Timeline;
@@ -89,6 +90,7 @@ pub(crate) struct OracleState {
     pub(crate) forced_recovery: ForcedRecovery,
     pub(crate) consumer_groups: crate::invariants::ConsumerGroups,
     pub(crate) holds: UnackedTracker,
+    pub(crate) positions: Positions,
     pub(crate) inspections: Inspections,
     pub(crate) steady_state: SteadyState,
     pub(crate) slow_entries: SlowEntries,
@@ -99,6 +101,8 @@ pub(crate) struct OracleState {
     served: BTreeSet<usize>,
     /// Whether the shared queues have been drained.
     drained: bool,
+    /// The private queues that are drained with them.
+    pub(crate) private_queues: BTreeSet<String>,
     /// Bytes published to queues that are never drained.
     pub(crate) kept_bytes: u64,
     /// The size of the entries that `lag` faults have proposed. A retry appends one to the log again.
@@ -173,6 +177,7 @@ impl Oracle {
             forced_recovery: ForcedRecovery::default(),
             consumer_groups: Default::default(),
             holds: UnackedTracker::default(),
+            positions: Positions::default(),
             inspections: Inspections::default(),
             steady_state: SteadyState::default(),
             slow_entries: SlowEntries::default(),
@@ -181,6 +186,7 @@ impl Oracle {
             retry_loops: RetryLoops::default(),
             served: BTreeSet::new(),
             drained: false,
+            private_queues: BTreeSet::new(),
             kept_bytes: 0,
             large_entry_bytes: 0,
         };
@@ -302,6 +308,17 @@ impl Oracle {
         self.state().last_disturbance = now;
     }
 
+    /// Forgets what was observed at each log index and term, because the whole site has been rolled back.
+    pub(crate) fn forget_history(&self) {
+        let mut state = self.state();
+        state.committed_entries = CommittedEntries::default();
+        state.digests = Digests::default();
+        state.positions = Positions::default();
+        state.deletions.table = Default::default();
+        state.moves = Moves::default();
+        state.overload.end();
+    }
+
     /// Returns the time of the last disturbance.
     #[must_use]
     pub fn last_disturbance(&self) -> Duration {
@@ -385,6 +402,7 @@ impl Oracle {
 
     /// Evaluates the suspected violations whose waiting period has ended.
     pub(crate) fn check_suspicions(&self) {
+        self.observe_positions();
         let now = self.now();
         let verdict = {
             let mut state = self.state();

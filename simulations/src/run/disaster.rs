@@ -132,7 +132,7 @@ impl Run<'_> {
     }
 
     /// Lets time pass, and restarts the nodes that exit to be restarted.
-    fn pass(&mut self, duration: Duration) -> Option<()> {
+    pub(super) fn pass(&mut self, duration: Duration) -> Option<()> {
         let end = self.sim.elapsed() + duration;
         while self.sim.elapsed() < end {
             self.step()?;
@@ -143,7 +143,7 @@ impl Run<'_> {
         Some(())
     }
 
-    fn kill(&mut self, node: usize) {
+    pub(super) fn kill(&mut self, node: usize) {
         self.oracle.node_killed(node);
         self.sim.crash(node_name(node));
     }

@@ -41,7 +41,7 @@ pub struct Manifest {
     /// The number of queues that may be incomplete, because a restore was loading them.
     #[serde(default)]
     pub restoring_queues: u64,
-    /// The queues whose present contents are missing, because their shard had no leader.
+    /// The queues that lack some or all of their present contents, because of damage or a lost quorum.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_queues: Vec<MissingQueue>,
     pub(super) files: BTreeMap<FileName, FileSummary>,

@@ -15,13 +15,8 @@ const DELETED_PER_FRAME: usize = 65_536;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FollowError {
     /// The node has aborted the backup.
-    #[error("{reason}")]
-    Failed {
-        /// Whether asking again at once may succeed.
-        is_retryable: bool,
-        /// The failed operation, the cause and the remedy.
-        reason: String,
-    },
+    #[error("{0}")]
+    Failed(String),
     /// The next request will ask for the queues concerned.
     #[error("removed messages have returned, as after a recovery; their queues are copied again")]
     Diverged,
@@ -95,6 +90,11 @@ impl Increment<'_> {
         self.messages
     }
 
+    /// Returns the queues that could not be read. All are known before the first message.
+    pub fn missing(&self) -> impl Iterator<Item = &MissingQueue> {
+        self.received.missing.values()
+    }
+
     /// Takes the next bytes of the response, and appends the bytes to store to `out`.
     pub fn push(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), FollowError> {
         self.decoder.push(bytes);
@@ -130,18 +130,7 @@ impl Increment<'_> {
     fn handle(&mut self, frame: Frame, out: &mut Vec<u8>) -> Result<(), FollowError> {
         match (&self.stage, frame) {
             (_, Frame::Heartbeat) => {}
-            (
-                _,
-                Frame::Failed {
-                    is_retryable,
-                    reason,
-                },
-            ) => {
-                return Err(FollowError::Failed {
-                    is_retryable,
-                    reason,
-                });
-            }
+            (_, Frame::Failed { reason, .. }) => return Err(FollowError::Failed(reason)),
             (Stage::Begin, Frame::Begin(header)) => self.stage = Stage::Instant(header),
             (Stage::Instant(header), Frame::Change(Change::Instant(info))) => {
                 self.begin(header.clone(), info, out)?;

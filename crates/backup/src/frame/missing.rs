@@ -1,4 +1,5 @@
-//! The queues whose present contents an incomplete backup lacks, because their shard had no leader.
+//! The queues whose present contents an incomplete backup lacks, because their shard had no leader or
+//! their data is damaged.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -20,7 +21,7 @@ pub enum SelectedKind {
     Retained,
 }
 
-/// A queue that could not be read. The backup still defines it.
+/// A queue that could not be read in full. The backup still defines it, and may have some of its messages.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MissingQueue {
     /// The virtual host.
@@ -37,6 +38,12 @@ impl fmt::Display for MissingQueue {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { vhost, name, .. } = self;
         match self.kind {
+            SelectedKind::Queue if name.is_empty() => {
+                write!(
+                    out,
+                    "the queue with an empty name (delete it; it cannot be restored) in"
+                )?;
+            }
             SelectedKind::Queue | SelectedKind::Stream => write!(out, "'{name}' in")?,
             SelectedKind::Retained => write!(out, "the retained messages of")?,
             SelectedKind::History => write!(out, "the history of exchange '{name}' in")?,

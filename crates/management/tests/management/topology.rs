@@ -518,9 +518,7 @@ async fn queue_without_a_name_is_listed_and_deleted_but_not_imported() {
     let declared = metadata.propose(Command::DeclareQueue(queue), 30 * SECOND);
     declared.await.unwrap();
     assert_eq!(names(&api.get("queues/%2F").await), [""]);
-    let (status, _, refusal) = api.post("backup", json!({})).await;
-    assert_eq!(status, 400);
-    assert!(refusal.to_string().contains("queue with an empty name"));
+    assert_eq!(api.post("backup", json!({})).await.0, 200);
     assert_eq!(api.delete("queues/%2F/amq.default").await, 204);
     assert!(metadata.table().read().queue("/", "").is_none());
 }

@@ -90,11 +90,12 @@ impl QueueIndex {
         self.annotations().range(0..u64::MAX)
     }
 
-    /// Returns all keys, in the order of their expiry times and positions.
-    pub fn exported_keys(&self) -> impl Iterator<Item = ExportedKey> {
+    /// Returns the keys, in the order of their expiry times and positions. It skips those whose memory is
+    /// shared with `other`, so comparing two copies costs little more than their difference.
+    pub fn unshared_keys(&self, other: &Self) -> impl Iterator<Item = ExportedKey> {
         self.keys()
             .into_iter()
-            .flat_map(|keys| keys.export_after(None))
+            .flat_map(|keys| keys.export_unshared(other.keys()))
     }
 
     /// Returns the key of the message at `position`, if it has one.

@@ -11,17 +11,17 @@
 //! ```
 //!
 //! Cost: O(log keys) per operation, and about 110 bytes per key, however long the original is. A key
-//! with a TTL takes 30 more.
+//! with a TTL takes 30 more. A clone shares that memory until it changes.
 
+use super::paged_map::PagedMap;
 use crate::codec::{ByteReader, put_u32, put_u64};
-use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::Range;
 
 /// The expiry time of a key that lasts until its message is removed.
 pub(crate) const WITH_MESSAGE: u64 = u64::MAX;
 /// The lowest position of a key that was restored without its message. No message reaches it.
 pub(crate) const DETACHED_POSITION_MIN: u64 = 1 << 63;
-/// The approximate memory of one key in both maps, including node slack.
+/// The approximate memory of one key in both maps, including unused capacity.
 const KEY_BYTES: u64 = 112;
 /// The approximate memory of one entry of `KeyIndex::expiries`.
 const EXPIRY_BYTES: u64 = 32;
@@ -48,7 +48,7 @@ impl MessageKey {
 }
 
 /// The message that has a key. Holders sort in the order of their eviction.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct KeyHolder {
     /// The Unix time in milliseconds at which the key expires, or [`WITH_MESSAGE`].
     pub(crate) expires_ms: u64,
@@ -67,7 +67,7 @@ pub struct ExportedKey {
 }
 
 impl ExportedKey {
-    fn new((holder, key): (&KeyHolder, &MessageKey)) -> Self {
+    fn new((holder, key): (KeyHolder, MessageKey)) -> Self {
         Self {
             hash: key.0,
             expires_ms: holder.expires_ms,
@@ -90,7 +90,7 @@ impl KeyUpdate {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, self.now_ms);
         put_u32(out, self.capacity);
-        encode_entries(self.added.iter().copied(), out);
+        encode_entries(self.added.len(), self.added.iter().copied(), out);
     }
 
     pub(crate) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
@@ -105,11 +105,11 @@ impl KeyUpdate {
 /// The keys of one queue.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct KeyIndex {
-    holders: BTreeMap<MessageKey, KeyHolder>,
+    holders: PagedMap<MessageKey, KeyHolder>,
     /// The inverse of `holders`.
-    keys: BTreeMap<KeyHolder, MessageKey>,
+    keys: PagedMap<KeyHolder, MessageKey>,
     /// The expiry times other than [`WITH_MESSAGE`], by position.
-    expiries: BTreeMap<u64, u64>,
+    expiries: PagedMap<u64, u64>,
 }
 
 impl KeyIndex {
@@ -133,33 +133,32 @@ impl KeyIndex {
 
     /// Returns the positions of the messages that have keys, in the order of eviction.
     pub(crate) fn positions(&self) -> impl Iterator<Item = u64> {
-        self.keys.keys().map(|holder| holder.position)
+        self.keys.iter().map(|(holder, _)| holder.position)
     }
 
     /// Returns the update that evicts all but `capacity` keys, or all but one if that is 0. It adds
     /// the newest key again, so every release that supports keys applies it alike.
     pub(crate) fn eviction_to(&self, capacity: u32) -> Option<KeyUpdate> {
-        let (holder, key) = self.keys.last_key_value()?;
+        let (holder, key) = self.keys.last()?;
         Some(KeyUpdate {
             now_ms: 0,
             capacity,
-            added: vec![(*key, *holder)],
+            added: vec![(key, holder)],
         })
     }
 
     /// Returns the keys with a TTL whose bytes are in a range.
     pub(crate) fn expiring_in(&self, range: Range<[u8; 16]>) -> impl Iterator<Item = [u8; 16]> {
-        let found = self
-            .holders
-            .range(MessageKey(range.start)..MessageKey(range.end));
+        let found = self.holders.iter_from(MessageKey(range.start));
         found
+            .take_while(move |(key, _)| key.0 < range.end)
             .filter(|(_, holder)| holder.expires_ms != WITH_MESSAGE)
             .map(|(key, _)| key.0)
     }
 
     /// Returns the position of the message that has `key`, unless the key has expired.
     pub(crate) fn find(&self, key: MessageKey, now_ms: u64) -> Option<u64> {
-        let holder = self.holders.get(&key)?;
+        let holder = self.holders.get(key)?;
         (holder.expires_ms > now_ms).then_some(holder.position)
     }
 
@@ -170,28 +169,28 @@ impl KeyIndex {
             expires_ms,
             position,
         };
-        let expires_ms = self.expiries.get(&position).copied();
-        let key = self.keys.get(&holder(expires_ms.unwrap_or(WITH_MESSAGE)))?;
+        let expires_ms = self.expiries.get(position);
+        let key = self.keys.get(holder(expires_ms.unwrap_or(WITH_MESSAGE)))?;
         Some(KeyUpdate {
             now_ms: 0,
             capacity: u32::MAX,
-            added: vec![(*key, holder(RELEASED))],
+            added: vec![(key, holder(RELEASED))],
         })
     }
 
     /// Returns an unused position for an expiring key that has no message. Holders must be unique.
     pub(crate) fn next_detached_position(&self) -> u64 {
-        let last = self.expiries.range(DETACHED_POSITION_MIN..).next_back();
-        last.map_or(DETACHED_POSITION_MIN, |(position, _)| position + 1)
+        let next = self.expiries.last().map_or(0, |(position, _)| position + 1);
+        next.max(DETACHED_POSITION_MIN)
     }
 
     /// Returns the key of the message at `position`.
     pub(crate) fn export_at(&self, position: u64) -> Option<ExportedKey> {
         let holder = KeyHolder {
-            expires_ms: *self.expiries.get(&position).unwrap_or(&WITH_MESSAGE),
+            expires_ms: self.expiries.get(position).unwrap_or(WITH_MESSAGE),
             position,
         };
-        self.keys.get_key_value(&holder).map(ExportedKey::new)
+        Some(ExportedKey::new((holder, self.keys.get(holder)?)))
     }
 
     /// Returns the keys that follow `after` in the order of eviction.
@@ -203,15 +202,23 @@ impl KeyIndex {
             expires_ms: key.expires_ms,
             position: key.position,
         });
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.keys
-            .range((start, Bound::Unbounded))
+        let keys = self.keys.iter_from(after.unwrap_or_default());
+        keys.skip_while(move |(holder, _)| Some(*holder) == after)
             .map(ExportedKey::new)
+    }
+
+    /// Returns the keys in the order of eviction, except for some that `other` has too.
+    pub(crate) fn export_unshared(
+        &self,
+        other: Option<&Self>,
+    ) -> impl Iterator<Item = ExportedKey> {
+        let keys = self.keys.iter_unshared(other.map(|other| &other.keys));
+        keys.map(ExportedKey::new)
     }
 
     /// Returns the earliest time at which a key expires.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
-        let (first, _) = self.keys.first_key_value()?;
+        let (first, _) = self.keys.first()?;
         Some(first.expires_ms).filter(|ms| *ms != WITH_MESSAGE)
     }
 
@@ -220,9 +227,9 @@ impl KeyIndex {
             self.evict_first();
         }
         for &(key, holder) in &update.added {
-            if let Some(replaced) = self.holders.remove(&key) {
-                self.keys.remove(&replaced);
-                self.expiries.remove(&replaced.position);
+            if let Some(replaced) = self.holders.remove(key) {
+                self.keys.remove(replaced);
+                self.expiries.remove(replaced.position);
             }
             while self.len() >= update.capacity.max(1).into() {
                 self.evict_first();
@@ -236,9 +243,10 @@ impl KeyIndex {
     }
 
     fn evict_first(&mut self) {
-        if let Some((holder, key)) = self.keys.pop_first() {
-            self.expiries.remove(&holder.position);
-            self.holders.remove(&key);
+        if let Some((holder, key)) = self.keys.first() {
+            self.keys.remove(holder);
+            self.expiries.remove(holder.position);
+            self.holders.remove(key);
         }
     }
 
@@ -248,17 +256,16 @@ impl KeyIndex {
             expires_ms: WITH_MESSAGE,
             position,
         };
-        let holders = holder(positions.start)..holder(positions.end);
-        for (_, key) in self.keys.extract_if(holders, |_, _| true) {
-            self.holders.remove(&key);
+        let (start, end) = (holder(positions.start), holder(positions.end));
+        let first = |keys: &PagedMap<KeyHolder, MessageKey>| keys.iter_from(start).next();
+        while let Some((holder, key)) = first(&self.keys).filter(|(holder, _)| *holder < end) {
+            self.keys.remove(holder);
+            self.holders.remove(key);
         }
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        encode_entries(
-            self.holders.iter().map(|(key, holder)| (*key, *holder)),
-            out,
-        );
+        encode_entries(self.holders.len(), self.holders.iter(), out);
     }
 
     pub(crate) fn decode(read: &mut ByteReader<'_>) -> Option<Self> {
@@ -280,10 +287,11 @@ impl KeyIndex {
 }
 
 fn encode_entries(
-    entries: impl ExactSizeIterator<Item = (MessageKey, KeyHolder)>,
+    count: usize,
+    entries: impl Iterator<Item = (MessageKey, KeyHolder)>,
     out: &mut Vec<u8>,
 ) {
-    put_u32(out, entries.len() as u32);
+    put_u32(out, count as u32);
     for (key, holder) in entries {
         out.extend_from_slice(&key.0);
         put_u64(out, holder.expires_ms);
@@ -303,4 +311,38 @@ fn decode_entries(read: &mut ByteReader<'_>) -> Option<Vec<(MessageKey, KeyHolde
         ))
     });
     entries.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(index: &mut KeyIndex, positions: Range<u64>) {
+        let entry = |position: u64| {
+            let holder = KeyHolder {
+                expires_ms: 1000 + position,
+                position,
+            };
+            (MessageKey::new(0, &position.to_le_bytes()), holder)
+        };
+        index.apply(&KeyUpdate {
+            now_ms: 0,
+            capacity: 50_000,
+            added: positions.map(entry).collect(),
+        });
+    }
+
+    #[test]
+    fn copying_and_comparing_cost_a_fraction_of_the_keys() {
+        let mut index = KeyIndex::default();
+        add(&mut index, 0..50_000);
+        let mut copy = KeyIndex::default();
+        let allocated = allocation_counter::measure(|| {
+            copy = index.clone();
+            add(&mut index, 50_000..50_001);
+        });
+        assert!(allocated.bytes_total < index.memory_bytes() / 50);
+        assert!(index.export_unshared(Some(&copy)).count() < 300);
+        assert_eq!(copy.export_unshared(None).count(), 50_000);
+    }
 }

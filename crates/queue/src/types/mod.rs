@@ -8,6 +8,7 @@ pub mod discard;
 pub(crate) mod horizon;
 pub(crate) mod keys;
 pub(crate) mod load;
+mod paged_map;
 pub(crate) mod refused_items;
 pub(crate) mod ttl_history;
 

@@ -3,7 +3,8 @@
 //! Each queue gets a *cut*: the position from which its messages are sent. A queue of the kept copy is cut
 //! where it ended there. Any other is cut above its highest witness, and its whole state is sent.
 //!
-//! Cost: a visit to the extents, delivery states and keys of both copies, and a read for each witness.
+//! Cost: a visit to the extents, delivery states and changed keys of both copies, and a read for each
+//! witness.
 
 use super::frames::{exported_record, queue_frame, state};
 use super::lookup::Lookup;
@@ -14,7 +15,6 @@ use warren_backup::{Change, Edit, Frame, QueueNumber, Witness};
 use warren_model::{QueueId, mutant};
 use warren_queue::index::QueueIndex;
 use warren_queue::shard::ShardState;
-use warren_storage::StorageError;
 
 const EDITS_PER_FRAME: usize = 16_384;
 
@@ -73,18 +73,20 @@ impl KeptCopy {
 }
 
 impl Changes {
+    /// Leaves out the `damaged` queues, and adds to them those that have an unreadable message to send.
     pub(super) fn between(
         baseline: &Baseline<'_>,
         copy: &ShardCopy,
         offsets: &GapOffsets,
         queues: &[SelectedQueue],
-    ) -> Result<Self, StorageError> {
-        let (mut changes, mut lookup) = (Self::default(), Lookup::default());
+        damaged: &mut BTreeSet<QueueId>,
+    ) -> Self {
+        let (mut all, mut lookup) = (Self::default(), Lookup::default());
         let (unused, no_offsets) = (QueueIndex::default(), GapOffsets::new());
         let kept_queues = baseline.kept.iter().flat_map(|kept| &kept.queues);
         let kept_ids = BTreeSet::from_iter(kept_queues.map(|queue| queue.id));
         for queue in queues {
-            let id = QueueId(queue.id);
+            let (id, mut changes) = (QueueId(queue.id), Self::default());
             let index = copy.state.queue(id).unwrap_or(&unused);
             let new = Side { id, index, offsets };
             let kept = baseline.kept.filter(|_| kept_ids.contains(&queue.id));
@@ -104,14 +106,34 @@ impl Changes {
                 }
                 None => {
                     changes.frames.push(describe(new));
-                    let witnessed = highest_witness(baseline, copy, &mut lookup, new)?;
+                    let witnessed = highest_witness(baseline, copy, &mut lookup, new);
                     let cut = witnessed.map_or(unused.next(), |position| position + 1);
                     let (index, offsets) = (&unused, &no_offsets);
                     changes.add(Side { id, index, offsets }, new, cut, true);
                 }
             }
+            let is_sent = |position: &u64| changes.sends((id, *position));
+            if lookup.still_unreadable(copy, id, is_sent).next().is_some() {
+                damaged.insert(id);
+            }
+            if !damaged.contains(&id) {
+                all.append(changes);
+            }
         }
-        Ok(changes)
+        all
+    }
+
+    /// Whether the changes of one queue include a message or its annotations.
+    fn sends(&self, key: MessageKey) -> bool {
+        passes_cut(&self.cuts, key) || self.annotated.binary_search(&key).is_ok()
+    }
+
+    fn append(&mut self, other: Self) {
+        self.frames.extend(other.frames);
+        self.annotated.extend(other.annotated);
+        self.cuts.extend(other.cuts);
+        self.messages += other.messages;
+        self.memory_bytes += other.memory_bytes;
     }
 
     fn add(&mut self, old: Side<'_>, new: Side<'_>, cut: u64, is_reset: bool) {
@@ -155,9 +177,13 @@ fn add_details(old: Side<'_>, new: Side<'_>, edits: &mut Vec<Edit>) {
             }
         });
     }
-    diff(old.keys(), new.keys(), |(expires_ms, position), hash| {
-        edits.push(Edit::Key(expires_ms, position, hash));
-    });
+    diff(
+        old.keys(new),
+        new.keys(old),
+        |(expires_ms, position), hash| {
+            edits.push(Edit::Key(expires_ms, position, hash));
+        },
+    );
     diff(old.gap_offsets(), new.gap_offsets(), |position, offset| {
         edits.push(Edit::Offset(position, offset));
     });
@@ -173,29 +199,27 @@ fn add_details(old: Side<'_>, new: Side<'_>, edits: &mut Vec<Edit>) {
     });
 }
 
-/// Returns the highest position at which the queue has the same message as the follower.
+/// Returns the highest position at which the queue is known to have the same message as the follower.
 fn highest_witness(
     baseline: &Baseline<'_>,
     copy: &ShardCopy,
     lookup: &mut Lookup,
     queue: Side<'_>,
-) -> Result<Option<u64>, StorageError> {
-    for &Witness(_, position, hash) in Witness::of_queue(baseline.witnesses, queue.id.0)
-        .iter()
-        .rev()
-    {
-        if queue.index.find(position).is_some() {
-            let timed = lookup.read(copy, (queue.id, position))?;
-            let (arrived_ms, record) = (
-                (baseline.shift)(timed.arrived_ms),
-                exported_record(timed.record),
-            );
-            if Witness::hash(arrived_ms, &record) == hash || mutant!(BackupTrustsPositions) {
-                return Ok(Some(position));
-            }
-        }
-    }
-    Ok(None)
+) -> Option<u64> {
+    let is_equal = |&&Witness(_, position, hash): &&Witness| {
+        queue.index.find(position).is_some()
+            && lookup.read(copy, (queue.id, position)).is_ok_and(|timed| {
+                let arrived_ms = (baseline.shift)(timed.arrived_ms);
+                Witness::hash(arrived_ms, &exported_record(timed.record)) == hash
+                    || mutant!(BackupTrustsPositions)
+            })
+    };
+    let witnesses = Witness::of_queue(baseline.witnesses, queue.id.0);
+    witnesses.iter().rfind(is_equal).map(|witness| witness.1)
+}
+
+pub(super) fn passes_cut(cuts: &BTreeMap<QueueId, u64>, (queue, position): MessageKey) -> bool {
+    cuts.get(&queue).is_some_and(|cut| *cut <= position)
 }
 
 pub(super) fn edits_frame(queue: QueueId, edits: Vec<Edit>) -> Frame {
@@ -227,8 +251,9 @@ impl<'a> Side<'a> {
         ranges.map(|range| (range.start, range.end))
     }
 
-    fn keys(self) -> impl Iterator<Item = ((u64, u64), [u8; 16])> {
-        let keys = self.index.exported_keys();
+    /// Omits keys that `other` is known to have too.
+    fn keys(self, other: Self) -> impl Iterator<Item = ((u64, u64), [u8; 16])> {
+        let keys = self.index.unshared_keys(other.index);
         keys.map(|key| ((key.expires_ms, key.position), key.hash))
     }
 

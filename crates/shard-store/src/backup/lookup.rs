@@ -9,6 +9,7 @@ use crate::repair::MessageKey;
 use crate::{MessageReader, corrupt_messages};
 use bytes::Bytes;
 use std::sync::Arc;
+use warren_model::QueueId;
 use warren_queue::entry::record_at;
 use warren_queue::index::ExtentLocation;
 use warren_storage::StorageError;
@@ -22,8 +23,36 @@ pub(super) struct Lookup {
 }
 
 impl Lookup {
-    /// Reads a live message.
+    /// Returns those of a queue's needed messages that have failed to read before, and still do.
+    pub(super) fn still_unreadable(
+        &mut self,
+        copy: &ShardCopy,
+        queue: QueueId,
+        is_needed: impl Fn(&u64) -> bool,
+    ) -> impl Iterator<Item = u64> {
+        let index = copy.state.queue(queue);
+        let suspected = copy.failed_reads.of_queue(queue).into_iter().flatten();
+        suspected.filter(is_needed).filter(move |&position| {
+            index.is_some_and(|index| index.find(position).is_some())
+                && self.read(copy, (queue, position)).is_err()
+        })
+    }
+
+    /// Reads a live message. A failure is remembered for the next backup.
     pub(super) fn read(
+        &mut self,
+        copy: &ShardCopy,
+        key: MessageKey,
+    ) -> Result<TimedRecord, StorageError> {
+        self.read_record(copy, key).inspect_err(|error| {
+            copy.failed_reads.add(key.0, key.1);
+            if let StorageError::UnreadableChunk { chunk, .. } = error {
+                copy.failed_reads.add_chunk(*chunk);
+            }
+        })
+    }
+
+    fn read_record(
         &mut self,
         copy: &ShardCopy,
         key: MessageKey,

@@ -6,7 +6,7 @@
 //!
 //! For a continuous backup, the reader yields only the `changes` since a [`KeptCopy`].
 //!
-//! Cost: a copy of the queue indexes, and one chunk or log entry at a time.
+//! Cost: a copy of the queue indexes, which shares their keys, and one chunk or log entry at a time.
 
 mod changes;
 mod frames;
@@ -20,16 +20,17 @@ pub use reader::{BackupReader, Pass};
 pub use warren_backup::SelectedKind;
 
 use crate::chunk::ChunkSummary;
+use crate::failed_reads::FailedReads;
 use crate::reclaim::jobs::read_entry;
 use crate::snapshot::pins::{PinnedData, SnapshotPin};
 use crate::{Generation, LogReader, ShardReplica, corrupt_messages};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use warren_model::{QueueId, mutant};
 use warren_queue::index::QueueIndex;
 use warren_queue::shard::ShardState;
-use warren_storage::StorageError;
+use warren_storage::{ChunkId, StorageError};
 
 /// A queue that a backup includes. Its field names are part of the peer protocol.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -65,6 +66,7 @@ pub struct ShardCopy {
     keyed: Vec<(QueueId, u64)>,
     pin: SnapshotPin,
     replica: ReplicaIdentity,
+    failed_reads: Arc<FailedReads>,
 }
 
 impl ShardCopy {
@@ -97,6 +99,7 @@ impl ShardCopy {
             keyed: keyed.collect(),
             pin: Arc::new(pinned.into()),
             replica: ReplicaIdentity(Arc::downgrade(&replica.pins.identity)),
+            failed_reads: replica.pins.failed_reads.clone(),
         }
     }
 
@@ -114,6 +117,11 @@ impl ShardCopy {
     /// a read is valid only if this is true afterwards.
     pub fn is_pinned(&self) -> bool {
         Arc::strong_count(&self.pin) > 1
+    }
+
+    /// Returns the chunks that have failed to read since the last call. They need a repair.
+    pub fn take_unreadable_chunks(&self) -> BTreeSet<ChunkId> {
+        self.failed_reads.take_chunks()
     }
 
     /// Returns the number of messages, counting each once per queue.
@@ -144,8 +152,21 @@ impl ShardCopy {
         Ok(())
     }
 
+    /// Removes unreadable messages from the copy. The positions are by queue.
+    fn remove(&mut self, mut lost: BTreeMap<QueueId, Vec<u64>>) {
+        for (id, index) in self.state.queues_mut() {
+            for position in lost.remove(&id).unwrap_or_default() {
+                index.remove(position, 1);
+            }
+        }
+    }
+
     /// Drops the indexes of all other queues, and releases the data that only they need.
     fn retain(&mut self, queues: &[SelectedQueue]) {
+        self.failed_reads.retain(|queue, positions| {
+            let index = self.state.queue(queue);
+            index.is_some_and(|index| index.live_in(positions) > 0)
+        });
         let (ids, applied) = (
             BTreeSet::from_iter(queues.iter().map(|queue| queue.id)),
             self.applied(),

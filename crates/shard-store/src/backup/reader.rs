@@ -3,7 +3,7 @@
 //! Invariant: after the last pass, every message to send has been returned or counted as
 //! unreadable. Otherwise that pass fails.
 
-use super::changes::{Baseline, Changes, GapOffsets, KeptCopy, edits_frame};
+use super::changes::{Baseline, Changes, GapOffsets, KeptCopy, edits_frame, passes_cut};
 use super::frames::{exported_record, keys_frame, placement, queue_frame, tracking_frame};
 use super::lookup::Lookup;
 use super::shared_records::{SharedRecords, TimedRecord};
@@ -14,7 +14,7 @@ use crate::reclaim::jobs::{extents_by_entry, read_entry, records_of};
 use crate::reclaim::rewrite::LiveChunk;
 use crate::repair::MessageKey;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use warren_backup::{Amendment, Edit, Frame, KEYS_PER_FRAME, MessageFrame, Placement, QueueNumber};
@@ -49,7 +49,10 @@ pub struct BackupReader {
     offsets: GapOffsets,
     /// Set if the reader returns changes.
     increment: Option<Increment>,
-    returned: u64,
+    /// The number of returned messages, by queue.
+    returned: BTreeMap<QueueId, u64>,
+    /// The queues that were found to be damaged before the first pass.
+    damaged: BTreeSet<QueueId>,
     /// The number of skipped messages, or `None` if an unreadable message is an error.
     unreadable: Option<u64>,
 }
@@ -90,18 +93,23 @@ impl Pass {
 
 impl BackupReader {
     /// Creates a reader for the messages of `queues`.
-    pub fn new(copy: ShardCopy, queues: Vec<SelectedQueue>) -> Result<Self, StorageError> {
+    pub fn new(mut copy: ShardCopy, queues: Vec<SelectedQueue>) -> Result<Self, StorageError> {
+        copy.retain(&queues);
         Self::open(copy, queues, None)
     }
 
-    /// Creates a reader for what a follower lacks of `queues`. Its message frames have no state.
+    /// Creates a reader for what a follower lacks of `queues`. Its message frames have no state. It
+    /// leaves out the [damaged](Self::damaged) queues, and skips other unreadable messages.
     pub fn of_changes(
-        copy: ShardCopy,
-        queues: Vec<SelectedQueue>,
+        mut copy: ShardCopy,
+        mut queues: Vec<SelectedQueue>,
         baseline: &Baseline<'_>,
     ) -> Result<Self, StorageError> {
-        let mut reader = Self::new(copy, queues.clone())?;
-        let changes = Changes::between(baseline, &reader.copy, &reader.offsets, &queues)?;
+        copy.retain(&queues);
+        let mut reader = Self::open(copy, queues.clone(), Some(0))?;
+        let (copy, damaged) = (&reader.copy, &mut reader.damaged);
+        let changes = Changes::between(baseline, copy, &reader.offsets, &queues, damaged);
+        queues.retain(|queue| !damaged.contains(&QueueId(queue.id)));
         let [state, log, stored] = &mut reader.steps;
         let frames = changes.frames.into_iter().map(Box::new).map(Step::Change);
         let amendments = changes.annotated.into_iter().map(Step::Amendment);
@@ -144,18 +152,32 @@ impl BackupReader {
         })
     }
 
-    /// Returns a reader that skips unreadable messages. [`Pass::Stored`] must precede [`Pass::Log`],
-    /// because a gap changes the frame of the stream entry after it.
-    pub fn salvaging(copy: ShardCopy, queues: Vec<SelectedQueue>) -> Result<Self, StorageError> {
-        Self::open(copy, queues, Some(0))
+    /// Returns a reader that skips unreadable messages. Those that an earlier reader has met make their
+    /// queues [damaged](Self::damaged). If it meets [others](Self::unreadable), its frames are valid only
+    /// if [`Pass::Stored`] precedes [`Pass::Log`], because a gap changes the stream entry after it.
+    pub fn salvaging(
+        mut copy: ShardCopy,
+        queues: Vec<SelectedQueue>,
+    ) -> Result<Self, StorageError> {
+        copy.retain(&queues);
+        let (mut lookup, mut lost) = (Lookup::default(), BTreeMap::<_, Vec<_>>::new());
+        for (queue, _) in copy.state.queues() {
+            for position in lookup.still_unreadable(&copy, queue, |_| true) {
+                lost.entry(queue).or_default().push(position);
+            }
+        }
+        let damaged = Vec::from_iter(lost.keys().copied());
+        copy.remove(lost);
+        let mut reader = Self::open(copy, queues, Some(0))?;
+        reader.damaged.extend(damaged);
+        Ok(reader)
     }
 
     fn open(
-        mut copy: ShardCopy,
+        copy: ShardCopy,
         queues: Vec<SelectedQueue>,
         unreadable: Option<u64>,
     ) -> Result<Self, StorageError> {
-        copy.retain(&queues);
         let entries = extents_by_entry(&copy.state, u64::MAX).into_iter();
         let mut reader = Self {
             steps: [
@@ -171,7 +193,8 @@ impl BackupReader {
             lookup: Lookup::default(),
             offsets: BTreeMap::new(),
             increment: None,
-            returned: 0,
+            returned: BTreeMap::new(),
+            damaged: BTreeSet::new(),
             unreadable,
         };
         reader.resolve_gaps()?;
@@ -195,7 +218,12 @@ impl BackupReader {
         self.copy.memory_bytes() + changes.map_or(0, |increment| increment.memory_bytes)
     }
 
-    /// Returns the number of messages that could not be read.
+    /// Returns the queues whose damage was known before the first pass. [`Self::messages`] allows for it.
+    pub fn damaged(&self) -> &BTreeSet<QueueId> {
+        &self.damaged
+    }
+
+    /// Returns the number of messages that the passes have failed to read.
     pub fn unreadable(&self) -> u64 {
         self.unreadable.unwrap_or(0)
     }
@@ -220,7 +248,7 @@ impl BackupReader {
     fn next_record(&mut self) -> Option<(TimedRecord, Vec<MessageKey>)> {
         if let Some(Increment { cuts, .. }) = &self.increment {
             return self.records.find_map(|(timed, mut keys)| {
-                keys.retain(|(queue, position)| cuts.get(queue).is_some_and(|cut| cut <= position));
+                keys.retain(|key| passes_cut(cuts, *key));
                 (!keys.is_empty()).then_some((timed, keys))
             });
         }
@@ -251,7 +279,7 @@ impl BackupReader {
                 return Ok(Some(queue_frame(queue, index)));
             }
             Step::Change(frame) => return Ok(Some(*frame)),
-            Step::Amendment(key) => return self.read_amendment(key),
+            Step::Amendment(key) => return Ok(self.read_amendment(key)),
             Step::Tracking(id) => {
                 return Ok(state
                     .stream(id)
@@ -265,12 +293,15 @@ impl BackupReader {
         Ok(None)
     }
 
-    fn read_amendment(&mut self, key: MessageKey) -> Result<Option<Frame>, StorageError> {
-        let record = self.lookup.read(&self.copy, key)?.record;
+    fn read_amendment(&mut self, key: MessageKey) -> Option<Frame> {
+        let Ok(TimedRecord { record, .. }) = self.lookup.read(&self.copy, key) else {
+            self.unreadable = Some(self.unreadable() + 1);
+            return None;
+        };
         let index = self.copy.state.queue(key.0);
         let annotated = index.and_then(|index| index.annotations_of(key.1)?.apply_to(&record));
         let amendment = Amendment::of(&exported_record(annotated.unwrap_or(record)));
-        Ok(amendment.map(|found| edits_frame(key.0, vec![Edit::Amended(key.1, Box::new(found))])))
+        amendment.map(|found| edits_frame(key.0, vec![Edit::Amended(key.1, Box::new(found))]))
     }
 
     fn next_keys(&mut self, queue: QueueId, after: Option<ExportedKey>) -> Option<Frame> {
@@ -343,7 +374,9 @@ impl BackupReader {
         let (mut intact, mut lost) = (Vec::new(), BTreeMap::<QueueId, Vec<u64>>::new());
         // Each lookup has its own buffer, which would multiply a record that many queues share.
         let mut distinct = BTreeMap::new();
-        for key in keys {
+        let cuts = self.increment.as_ref().map(|increment| &increment.cuts);
+        let is_wanted = |key: &MessageKey| cuts.is_none_or(|cuts| passes_cut(cuts, *key));
+        for key in keys.into_iter().filter(is_wanted) {
             match (self.lookup.read(&self.copy, key), &mut self.unreadable) {
                 (Ok(timed), _) => {
                     let identity = (timed.record.clone(), timed.arrived_ms);
@@ -360,11 +393,7 @@ impl BackupReader {
         if lost.is_empty() {
             return Ok(());
         }
-        for (id, index) in self.copy.state.queues_mut() {
-            for position in lost.remove(&id).unwrap_or_default() {
-                index.remove(position, 1);
-            }
-        }
+        self.copy.remove(lost);
         self.resolve_gaps()
     }
 
@@ -381,10 +410,15 @@ impl BackupReader {
                 }
                 let (end, mut later) = (stream.end_of_block_at(first - 1), 0);
                 for position in first..end.position {
-                    later += match self.lookup.read(&self.copy, (queue, position)) {
-                        Ok(timed) => StreamPayload::of(&timed.record).records(),
-                        Err(_) if self.unreadable.is_some() || index.find(position).is_none() => 1,
-                        Err(error) => return Err(error),
+                    let read = |_| self.lookup.read(&self.copy, (queue, position));
+                    later += match index.find(position).map(read) {
+                        None => 1,
+                        Some(Ok(timed)) => StreamPayload::of(&timed.record).records(),
+                        Some(Err(error)) if self.unreadable.is_none() => return Err(error),
+                        Some(Err(_)) => {
+                            self.damaged.insert(queue);
+                            1
+                        }
                     };
                 }
                 self.offsets
@@ -404,7 +438,9 @@ impl BackupReader {
                 ..placement(queue, self.copy.state.queue(queue)?, position)
             })
         }));
-        self.returned += placements.len() as u64;
+        for placement in &placements {
+            *self.returned.entry(QueueId(placement.queue.0)).or_default() += 1;
+        }
         Frame::Message(MessageFrame {
             arrived_ms: timed.arrived_ms,
             placements,
@@ -412,18 +448,32 @@ impl BackupReader {
         })
     }
 
+    /// After the last pass, looks for live messages that no chunk or entry has.
     fn check_count(&mut self) -> Result<(), StorageError> {
-        let (returned, live) = (self.returned, self.messages());
-        if returned == live || self.steps.iter().any(|steps| !steps.is_empty()) {
+        if self.steps.iter().any(|steps| !steps.is_empty()) {
             return Ok(());
         }
-        let Some(unreadable) = &mut self.unreadable else {
-            let shard = self.copy.generation.shard.0;
-            let detail = format!("found {returned} of the {live} messages of shard {shard}");
-            return Err(corrupt_messages(detail));
-        };
-        *unreadable += live.saturating_sub(returned);
-        self.returned = live;
+        let cuts = self.increment.as_ref().map(|increment| &increment.cuts);
+        for (queue, index) in self.copy.state.queues() {
+            let Some(cut) = cuts.map_or(Some(0), |cuts| cuts.get(&queue).copied()) else {
+                continue;
+            };
+            let live = index.live_in(cut..index.next());
+            let returned = self.returned.insert(queue, live).unwrap_or(0);
+            if returned == live {
+                continue;
+            }
+            for extent in index.extents_from(cut) {
+                live_from(extent, cut).for_each(|at| self.copy.failed_reads.add(queue, at));
+            }
+            let Some(unreadable) = &mut self.unreadable else {
+                let (queue, shard) = (queue.0, self.copy.generation.shard.0);
+                return Err(corrupt_messages(format!(
+                    "found {returned} of the {live} messages of queue {queue} of shard {shard}"
+                )));
+            };
+            *unreadable += live.abs_diff(returned);
+        }
         Ok(())
     }
 }
@@ -431,10 +481,11 @@ impl BackupReader {
 impl Step {
     /// Restricts a step to the messages from the cuts on. Returns whether it has any.
     fn narrow_to(&mut self, cuts: &BTreeMap<QueueId, u64>) -> bool {
-        let passes_cut = |queue: &QueueId, end: u64| cuts.get(queue).is_some_and(|cut| *cut < end);
+        let ends_above_cut =
+            |queue: &QueueId, end: u64| cuts.get(queue).is_some_and(|cut| *cut < end);
         match self {
             Self::Entry(_, extents) => {
-                extents.retain(|(queue, extent)| passes_cut(queue, extent.end()));
+                extents.retain(|(queue, extent)| ends_above_cut(queue, extent.end()));
                 !extents.is_empty()
             }
             Self::Keyed(queue, positions) => {
@@ -443,7 +494,7 @@ impl Step {
             }
             Self::Chunk(summary) => {
                 let mut sections = summary.sections.iter();
-                sections.any(|section| passes_cut(&section.queue, section.positions.end))
+                sections.any(|section| ends_above_cut(&section.queue, section.positions.end))
             }
             Self::Queue(_)
             | Self::Change(_)

@@ -7,6 +7,7 @@
 //! *resumable* snapshot therefore loses its entries if the log grows too much. Its reader fails once
 //! it has read all chunks, and the next snapshot builds on those.
 
+use crate::failed_reads::FailedReads;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,6 +44,8 @@ pub struct SnapshotPins {
     backups: Vec<SnapshotPin>,
     /// Tells this replica from its successors.
     pub(crate) identity: Arc<()>,
+    /// Shared by all backups of this replica.
+    pub(crate) failed_reads: Arc<FailedReads>,
     /// The chunks that have left the catalog while they were pinned.
     deferred_chunks: Vec<u64>,
     /// The applied index of the last snapshot that was read completely, while it is recent.

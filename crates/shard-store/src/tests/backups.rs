@@ -38,6 +38,12 @@ impl Harness {
         }
     }
 
+    fn lose_first_chunk(&self) {
+        let store = self.storage.state();
+        let first = list_chunks(&*store, SHARD).unwrap().pop_first();
+        crate::chunk::chunk_io::remove_chunks(&*store, first).unwrap();
+    }
+
     /// Adds and removes messages, and reclaims whatever is not pinned.
     fn churn(&mut self) {
         self.fill_for_backup();
@@ -272,20 +278,24 @@ fn offsets_after_gaps(frames: &[Frame]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn missing_chunk_fails_a_backup_and_leaves_a_gap_in_an_export() {
+fn missing_chunk_leaves_a_gap_that_the_next_reader_knows_in_advance() {
     let mut harness = Harness::for_backups(1, 1, 1);
     harness.fill_for_backup();
-    let store = harness.storage.state();
-    let first = list_chunks(&*store, SHARD).unwrap().pop_first();
-    crate::chunk::chunk_io::remove_chunks(&*store, first).unwrap();
+    harness.lose_first_chunk();
     let queues = select(&[FIRST], SelectedKind::Stream);
-    let mut strict = BackupReader::new(harness.copy(), queues.clone()).unwrap();
-    assert!(strict.next(Pass::Stored).is_err());
-
-    let mut reader = BackupReader::salvaging(harness.copy(), queues).unwrap();
+    let mut reader = BackupReader::salvaging(harness.copy(), queues.clone()).unwrap();
     let (frames, lost) = (read_frames(&mut reader), reader.unreadable());
     assert_eq!(offsets_after_gaps(&frames), [(lost + 1, lost)]);
     assert!(messages(&frames) == harness.expected.split_off(&(FIRST, lost + 1)));
+    assert_eq!(reader.copy().take_unreadable_chunks().len(), 1);
+
+    let mut strict = BackupReader::new(harness.copy(), queues.clone()).unwrap();
+    assert!(strict.next(Pass::Stored).is_err());
+
+    let mut again = BackupReader::salvaging(harness.copy(), queues).unwrap();
+    assert_eq!(*again.damaged(), [FIRST].into());
+    assert_eq!(again.messages(), 200 - lost);
+    assert!(read_frames(&mut again) == frames && again.unreadable() == 0);
 }
 
 #[test]
@@ -392,6 +402,38 @@ fn queue_is_cut_above_its_highest_live_and_equal_witness() {
     ];
     let (rest, _) = harness.changes(None, &witnesses);
     assert!(messages(&rest) == harness.expected.split_off(&(FIRST, 151)));
+}
+
+#[test]
+fn damage_leaves_a_queue_out_only_if_the_follower_needs_the_message() {
+    let mut harness = Harness::for_backups(1, 2, 0);
+    harness.fill_for_backup();
+    let (all, kept) = harness.changes(None, &[]);
+    let witness = |queue: u64, position: u64| {
+        let message = records(&all).nth(position as usize - 1).unwrap();
+        let hash = Witness::hash(message.arrived_ms, &message.record);
+        Witness(queue, position, hash)
+    };
+    harness.lose_first_chunk();
+    harness.publish(&harness.queues.clone(), &[10]);
+
+    let (frames, without_first) = harness.changes(None, &[witness(1, 1), witness(2, 200)]);
+    assert_eq!(
+        Vec::from_iter(messages(&frames).into_keys()),
+        [(QueueId(2), 201)]
+    );
+    assert_eq!(
+        without_first.queues(),
+        select(&[QueueId(2)], SelectedKind::Queue)
+    );
+    assert_eq!(messages(&harness.changes(Some(&kept), &[]).0).len(), 2);
+
+    harness.remove_where(|_, position| position <= 200);
+    let (frames, _) = harness.changes(Some(&without_first), &[witness(1, 1)]);
+    assert_eq!(
+        Vec::from_iter(messages(&frames).into_keys()),
+        [(FIRST, 201)]
+    );
 }
 
 #[test]

@@ -20,6 +20,17 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         script: power_loss,
     },
     Scenario {
+        name: "site-rollback",
+        description: "all disks return to an earlier state, while two continuous backups go on",
+        reaches: &[Subject::Case(Case::ReusedPosition)],
+        seconds: 4,
+        script: |options| {
+            (options.nodes, options.site_rollbacks) = (3, 3);
+            options.workloads = vec![Workload::Follow; 2];
+            options.habits.think = Duration::from_millis(100);
+        },
+    },
+    Scenario {
         name: "hung-disk",
         description: "one node's disk hangs, and its shards must stay available",
         reaches: &[Subject::Case(Case::LeaderChange)],

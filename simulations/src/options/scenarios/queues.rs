@@ -20,8 +20,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "crowded-backups",
         description: "backups retry beside the copies that crashed coordinators have left on the sources",
-        reaches: &[Subject::Case(Case::LeaderChange)],
-        seconds: 14,
+        reaches: &[Subject::Case(Case::CrowdedSource)],
+        seconds: 10,
         script: crowded_backups,
     },
     Scenario {
@@ -34,7 +34,10 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "isolated-leader",
         description: "clients poll a queue, while each node is isolated beyond its leader lease",
-        reaches: &[Subject::Case(Case::LeaderChange)],
+        reaches: &[
+            Subject::Case(Case::LeaderChange),
+            Subject::Case(Case::BatchedGet),
+        ],
         seconds: 12,
         script: isolated_leader,
     },
@@ -153,9 +156,13 @@ pub(super) fn queues(options: &mut Options) {
 
 fn crowded_backups(options: &mut Options) {
     (options.nodes, options.shards) = (3, 4);
-    options.workloads = vec![Workload::Publish, Workload::Follow];
-    options.workloads.extend([Workload::Backup; 2]);
-    replace_leaders(options);
+    options.workloads = vec![Workload::Follow; 4];
+    options.workloads.push(Workload::Backup);
+    // Backups then overlap, and most kills hit a coordinator that has pins.
+    options.habits.think = Duration::from_millis(50);
+    for (node, seconds) in [2..3, 5..6, 8..9].into_iter().enumerate() {
+        add_fault(options, FaultKind::Kill, node, seconds);
+    }
 }
 
 fn stale_leader(options: &mut Options) {

@@ -1,10 +1,7 @@
 //! [`Chain`], a continuous backup through random nodes. Each instant is folded, and must equal an ordinary
 //! read of the same sealed copies. A missing queue must be as it was in the previous instant.
-//!
-//! Real faults rarely put another message at a position that a follower has. Some instants therefore play
-//! a history that is then rolled back: the follower gets their messages with other arrival times.
 
-use super::create::{self, SavedBackup, SavedQueue};
+use super::create::{self, SavedBackup, SavedQueue, id_of};
 use crate::cluster::node_task::run_on_within;
 use crate::invariants::Backups;
 use crate::workloads::WorkloadContext;
@@ -14,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_backup::{
-    Fold, FoldError, FollowError, FollowRequest, Follower, Frame, QueueNumber, Scope,
+    Fold, FoldError, FollowError, FollowRequest, Follower, Frame, Placement, QueueNumber, Scope,
 };
 use warren_node::Node;
 use warren_node::audit::Actor;
@@ -29,8 +26,6 @@ pub(super) struct Chain {
     instants: Vec<Vec<u8>>,
     fold: Fold,
     previous: BTreeMap<QueueNumber, SavedQueue>,
-    /// Whether the last instant is from a lost history, of which no node has a copy.
-    is_rolled_back: bool,
 }
 
 /// Why no instant was stored.
@@ -57,16 +52,9 @@ impl Chain {
             response = self.request(ctx).await?;
         }
         let (bytes, whole) = response.map_err(|error| self.on_refusal(&error))?;
-        let is_lost = !ctx.oracle.is_stopping() && ctx.chance(0.1);
-        let bytes = if is_lost {
-            with_other_messages(bytes)?
-        } else {
-            bytes
-        };
         self.store(ctx, &bytes)?;
-        self.is_rolled_back = is_lost;
         let checked = self.extract().map_err(|error| error.to_string());
-        let checked = checked.and_then(|frames| self.check(frames, whole));
+        let checked = checked.and_then(|frames| self.check(ctx, frames, whole));
         let instant =
             checked.inspect_err(|violation| ctx.oracle.report_violation(Backups::NAME, violation));
         instant.map_err(other)
@@ -77,10 +65,7 @@ impl Chain {
         &self,
         ctx: &mut WorkloadContext,
     ) -> Result<Result<(Vec<u8>, Bytes), BackupError>, Setback> {
-        let mut request = FollowRequest::parse(&self.follower.request(0)).map_err(other)?;
-        if let Some(since) = request.since.as_mut().filter(|_| self.is_rolled_back) {
-            since.backup.clear();
-        }
+        let request = FollowRequest::parse(&self.follower.request(0)).map_err(other)?;
         let (node, pause) = (
             running_node(ctx),
             Duration::from_millis(*ctx.pick(&[0, 0, 0, 50])),
@@ -150,7 +135,12 @@ impl Chain {
         extraction.finish().map(|()| frames)
     }
 
-    fn check(&mut self, frames: Vec<Frame>, whole: Bytes) -> Result<SavedBackup, String> {
+    fn check(
+        &mut self,
+        ctx: &WorkloadContext,
+        frames: Vec<Frame>,
+        whole: Bytes,
+    ) -> Result<SavedBackup, String> {
         let folded = save(frames)?;
         let mut expected =
             save(Frame::decode_all(whole).map_err(|error| error.to_string())?)?.contents();
@@ -164,9 +154,10 @@ impl Chain {
             }
             expected.extend(stale.map(|stale| (*number, stale)));
         }
-        self.previous = folded.contents();
-        if self.is_rolled_back {
-            return Ok(folded);
+        for (number, earlier) in std::mem::replace(&mut self.previous, folded.contents()) {
+            if let Some(queue) = self.previous.get(&number) {
+                record_reuse(ctx, &earlier, queue);
+            }
         }
         let mut numbers = expected.keys().chain(self.previous.keys());
         match numbers.find(|number| expected.get(number) != self.previous.get(number)) {
@@ -176,15 +167,20 @@ impl Chain {
     }
 }
 
-fn with_other_messages(response: Vec<u8>) -> Result<Vec<u8>, Setback> {
-    let mut changed = Vec::new();
-    for mut frame in Frame::decode_all(response.into()).map_err(other)? {
-        if let Frame::Message(message) = &mut frame {
-            message.arrived_ms += 1;
-        }
-        frame.encode(&mut changed);
+/// Records the cases in which a lost history has left other contents under the same numbers.
+fn record_reuse(ctx: &WorkloadContext, earlier: &SavedQueue, queue: &SavedQueue) {
+    let records = earlier.messages.iter();
+    let records = BTreeMap::from_iter(records.map(|(at, _, record)| (at.position, id_of(record))));
+    let is_replaced = |(at, _, record): &(Placement, u64, Bytes)| {
+        records
+            .get(&at.position)
+            .is_some_and(|id| *id != id_of(record))
+    };
+    if earlier.info.name != queue.info.name {
+        ctx.oracle.record(&ctx.host, "an instant reuses a queue id");
+    } else if queue.messages.iter().any(is_replaced) {
+        ctx.oracle.record(&ctx.host, "an instant reuses a position");
     }
-    Ok(changed)
 }
 
 fn save(mut frames: Vec<Frame>) -> Result<SavedBackup, String> {

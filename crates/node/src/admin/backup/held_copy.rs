@@ -4,6 +4,7 @@
 use super::protocol::{Comparison, Response, SourceError};
 use bytes::Bytes;
 use warren_backup::Frame;
+use warren_model::QueueId;
 use warren_node_core::cluster::clock::backups::shift_times;
 use warren_node_core::cluster::clock::steps::shifted;
 use warren_shard_store::backup::{
@@ -20,6 +21,7 @@ pub(super) enum HeldCopy {
         reader: Box<BackupReader>,
         /// The last part and its number, in case the response is lost. Part 0 is that of the seal.
         last: (u64, Bytes),
+        damaged: Vec<SelectedQueue>,
     },
     /// The pin has been released.
     Failed(SourceError),
@@ -41,10 +43,14 @@ impl HeldCopy {
         &mut self,
         through: u64,
         queues: Vec<SelectedQueue>,
+        salvages: bool,
     ) -> Result<(), StorageError> {
-        self.seal_with(|mut copy| {
-            copy.catch_up(through, &queues)?;
-            Ok((BackupReader::new(copy, queues)?, Vec::new()))
+        self.seal_with(through, queues, |copy, queues| {
+            let reader = match salvages {
+                true => BackupReader::salvaging(copy, queues)?,
+                false => BackupReader::new(copy, queues)?,
+            };
+            Ok((reader, Vec::new()))
         })
     }
 
@@ -56,10 +62,9 @@ impl HeldCopy {
         kept: Option<&KeptCopy>,
         stepped_ms: i64,
     ) -> Result<(), StorageError> {
-        self.seal_with(|mut copy| {
-            let kept_queues = || Some(kept?.queues().to_vec());
-            let queues = comparison.queues.or_else(kept_queues).unwrap_or_default();
-            copy.catch_up(through, &queues)?;
+        let kept_queues = || Some(kept?.queues().to_vec());
+        let queues = comparison.queues.or_else(kept_queues).unwrap_or_default();
+        self.seal_with(through, queues, |mut copy, queues| {
             let mut whole = Vec::new();
             if comparison.is_checked {
                 let frames;
@@ -79,14 +84,23 @@ impl HeldCopy {
 
     fn seal_with(
         &mut self,
-        open: impl FnOnce(ShardCopy) -> Result<(BackupReader, Vec<u8>), StorageError>,
+        through: u64,
+        mut queues: Vec<SelectedQueue>,
+        open: impl FnOnce(
+            ShardCopy,
+            Vec<SelectedQueue>,
+        ) -> Result<(BackupReader, Vec<u8>), StorageError>,
     ) -> Result<(), StorageError> {
         *self = match std::mem::replace(self, Self::Failed(SourceError::Lost)) {
-            Self::Pinned(copy) => {
-                let (reader, frames) = open(*copy)?;
+            Self::Pinned(mut copy) => {
+                copy.catch_up(through, &queues)?;
+                let (reader, frames) = open(*copy, queues.clone())?;
+                queues.retain(|queue| reader.damaged().contains(&QueueId(queue.id)));
+                queues.shrink_to_fit();
                 Self::Sealed {
                     reader: Box::new(reader),
                     last: (0, frames.into()),
+                    damaged: queues,
                 }
             }
             unchanged @ (Self::Sealed { .. } | Self::Failed(_)) => unchanged,
@@ -99,12 +113,14 @@ impl HeldCopy {
         let Self::Sealed {
             reader,
             last: (0, frames),
+            damaged,
         } = self
         else {
             return None;
         };
         let response = Response {
             count: reader.messages(),
+            damaged: damaged.clone(),
             frames: frames.clone(),
             ..Response::default()
         };
@@ -119,15 +135,15 @@ impl HeldCopy {
         }
     }
 
-    /// Returns the frames of a part, or `None` if it is neither the next nor the last one.
+    /// Returns a part, or `None` if it is neither the next nor the last one.
     pub(super) fn read(
         &mut self,
         pass: Pass,
         part: u64,
         bytes: usize,
         stepped_ms: i64,
-    ) -> Result<Option<Bytes>, StorageError> {
-        let Self::Sealed { reader, last } = self else {
+    ) -> Result<Option<Response>, StorageError> {
+        let Self::Sealed { reader, last, .. } = self else {
             return Ok(None);
         };
         if part == last.0 + 1 {
@@ -139,7 +155,11 @@ impl HeldCopy {
             }
             *last = (part, frames.into());
         }
-        Ok((part == last.0).then(|| last.1.clone()))
+        Ok((part == last.0).then(|| Response {
+            count: reader.unreadable(),
+            frames: last.1.clone(),
+            ..Response::default()
+        }))
     }
 }
 

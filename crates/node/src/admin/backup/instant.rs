@@ -5,7 +5,8 @@
 //! 3. Each copy catches up with its shard's current position, but omits removals.
 //!
 //! A message that is live at the instant was either live in step 1, or has arrived by step 3. A shard
-//! that has no leader in one of the steps is left out, and its queues are *missing*.
+//! that has no leader in one of the steps is left out, and its queues are *missing*. So is a queue in
+//! which an earlier attempt has found damage that is still there.
 
 use super::following::{Following, shard_ids};
 use super::protocol::{ShardRequest, SourceError};
@@ -65,9 +66,6 @@ impl Steps<'_> {
         let deleted_queues = self.await_dead_letters(&mut moment).await?;
         let listed = moment.plan.numbers();
         let (messages, whole) = self.seal(&mut moment.plan).await?;
-        if let (BackupScope::Queue { .. }, [(_, queue)]) = (self.scope, &moment.plan.missing[..]) {
-            return Err(BackupError::NoQuorum(queue.to_string()));
-        }
         let header = BackupHeader {
             created_ms: moment.time_ms,
             cluster: self.sources.admin().cluster.cluster_name(),
@@ -169,7 +167,8 @@ impl Steps<'_> {
         let started = Instant::now();
         let copy = TableCopy::new(admin, &scope).await?;
         let moment = run_blocking(admin, move || {
-            let plan = BackupPlan::new(&copy.table, &scope)?;
+            let mut plan = BackupPlan::new(&copy.table, &scope)?;
+            plan.add_missing(copy.nameless.clone())?;
             let moment = Moment::new(time_ms, &copy.table, plan);
             let copy = Some(copy);
             Ok(Moment { copy, ..moment })
@@ -239,6 +238,9 @@ impl Steps<'_> {
             .ask_leaders(shards, &ShardRequest::Position, self.patience())
             .await?;
         plan.omit_silent(&positions)?;
+        if let (BackupScope::Queue { .. }, [(_, queue)]) = (self.scope, &plan.missing[..]) {
+            return Err(BackupError::NoQuorum(queue.to_string()));
+        }
         sources.retain(|shard| positions.contains_key(shard));
         let mut requests = Vec::new();
         for (shard, (node, pinned)) in sources.pins() {
@@ -256,6 +258,7 @@ impl Steps<'_> {
                     pinned,
                     through,
                     queues,
+                    salvages: true,
                 },
                 Some(following) => ShardRequest::Compare {
                     pinned,
@@ -269,6 +272,9 @@ impl Steps<'_> {
         let (mut messages, mut whole) = (BTreeMap::new(), Vec::new());
         while let Some((shard, response)) = responses.next().await {
             let response = response?;
+            if !response.damaged.is_empty() {
+                plan.add_missing(response.damaged)?;
+            }
             messages.insert(shard, response.count);
             whole.push(response.frames);
         }

@@ -34,7 +34,7 @@ pub(crate) struct BackupPlan {
     pub(crate) shards: BTreeMap<ShardId, Vec<SelectedQueue>>,
     pub(crate) non_durable_queues: u64,
     pub(crate) exclusive_queues: u64,
-    /// The queues whose shard has no leader.
+    /// The queues whose shard has no leader, or that have unreadable messages.
     pub(super) missing: Vec<(QueueNumber, MissingQueue)>,
     /// Whether the queues are those of a follower's previous instant. Only the sources list them then.
     pub(super) is_reused: bool,
@@ -135,20 +135,26 @@ impl BackupPlan {
         responses: &BTreeMap<ShardId, T>,
     ) -> Result<(), BackupError> {
         let is_silent = |shard: &ShardId, _: &mut _| !responses.contains_key(shard);
-        for (_, queues) in self.shards.extract_if(.., is_silent) {
-            if self.is_reused {
-                return Err(BackupError::NeedsWitnesses);
-            }
-            self.missing.extend(queues.into_iter().map(|queue| {
-                let missing = MissingQueue {
-                    vhost: queue.vhost,
-                    name: queue.name,
-                    kind: queue.kind,
-                    as_of_ms: None,
-                };
-                (QueueNumber(queue.id), missing)
-            }));
+        let silent = Vec::from_iter(self.shards.extract_if(.., is_silent));
+        silent
+            .into_iter()
+            .try_for_each(|(_, queues)| self.add_missing(queues))
+    }
+
+    /// Only an instant that lists its queues can name missing ones, so a reused plan must start over.
+    pub(super) fn add_missing(&mut self, queues: Vec<SelectedQueue>) -> Result<(), BackupError> {
+        if self.is_reused {
+            return Err(BackupError::NeedsWitnesses);
         }
+        self.missing.extend(queues.into_iter().map(|queue| {
+            let missing = MissingQueue {
+                vhost: queue.vhost,
+                name: queue.name,
+                kind: queue.kind,
+                as_of_ms: None,
+            };
+            (QueueNumber(queue.id), missing)
+        }));
         Ok(())
     }
 

@@ -33,11 +33,15 @@ pub(super) enum ShardRequest {
         table_index: u64,
         vhost: Option<String>,
     },
-    /// Makes the copy from `pinned` catch up, and selects its queues. Returns the `count` of messages.
+    /// Makes the copy from `pinned` catch up, and selects its queues. Returns the `count` of messages,
+    /// and the `damaged` queues.
     Seal {
         pinned: Position,
         through: u64,
         queues: Vec<SelectedQueue>,
+        /// Whether to skip unreadable messages instead of failing. Release 1.1.0 neither sets nor reads it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        salvages: bool,
     },
     /// Like `Seal`, for a follower. The `count` is that of the messages which it lacks. Needs level 12.
     Compare {
@@ -49,6 +53,7 @@ pub(super) enum ShardRequest {
     /// `replaces`. Needs level 12.
     Keep { replaces: Option<String> },
     /// Returns about `bytes` of `frames`, or none at the end of the pass. Parts are numbered from 1.
+    /// The `count` is that of the unreadable messages so far, apart from those that the seal knew of.
     Read { pass: Pass, part: u64, bytes: usize },
 }
 
@@ -80,6 +85,9 @@ pub(super) struct Response {
     pub(super) count: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) copy_us: Option<u64>,
+    /// The queues that have unreadable messages. A follower gets nothing of them, and others the rest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) damaged: Vec<SelectedQueue>,
     #[serde(skip)]
     pub(super) frames: Bytes,
 }
@@ -132,6 +140,7 @@ mod tests {
             r#"{"shard":[3,{"deleted_queues":{"table_index":7,"vhost":"/"}}]}"#,
             r#"{"shard":[3,{"seal":{"pinned":{"term":1,"index":2},"through":5,"queues":[{"id":9,"vhost":"/","name":"q","kind":"stream"}]}}]}"#,
             r#"{"shard":[3,{"read":{"pass":"log","part":1,"bytes":100}}]}"#,
+            r#"{"shard":[3,{"seal":{"pinned":{"term":1,"index":2},"through":5,"queues":[],"salvages":true}}]}"#,
             r#"{"shard":[3,"pin_briefly"]}"#,
             r#"{"shard":[3,{"compare":{"pinned":{"term":1,"index":2},"through":5,"comparison":{"queues":null,"since":"b","witnesses":[[9,4,7]],"needs_kept_copy":true,"is_checked":false}}}]}"#,
             r#"{"shard":[3,{"keep":{"replaces":"b"}}]}"#,
@@ -148,6 +157,7 @@ mod tests {
         for golden in [
             "{\"Ok\":{\"position\":{\"term\":1,\"index\":2},\"count\":3}}\nfra\nmes",
             "{\"Ok\":{\"position\":{\"term\":1,\"index\":2},\"count\":0,\"copy_us\":4}}\n",
+            "{\"Ok\":{\"position\":{\"term\":0,\"index\":0},\"count\":3,\"damaged\":[{\"id\":9,\"vhost\":\"/\",\"name\":\"q\",\"kind\":\"queue\"}]}}\n",
             "{\"Err\":\"not_kept\"}\n",
             "{\"Err\":\"lost\"}\n",
             "{\"Err\":{\"unreadable\":\"two\\nlines\"}}\n",

@@ -20,6 +20,7 @@ use warren_model::{QueueId, ShardId};
 use warren_node_core::tasks::SpawnBoxed as _;
 use warren_node_shards::worker::BackupQuery;
 use warren_shard_store::backup::{KeptCopy, ReplicaIdentity};
+use warren_shard_store::repair::DamagedSource;
 use warren_storage::StorageError;
 
 /// How long a copy outlasts its last renewal.
@@ -124,9 +125,13 @@ async fn serve_shard(admin: &Arc<Admin>, key: CopyKey, request: ShardRequest) ->
             pinned,
             through,
             queues,
+            salvages,
         } => {
             check_sealable(admin, &key, pinned, through)?;
-            return seal(admin, &key, move |held| held.seal(through, queues)).await;
+            return seal(admin, &key, move |held| {
+                held.seal(through, queues, salvages)
+            })
+            .await;
         }
         ShardRequest::Compare {
             pinned,
@@ -148,10 +153,8 @@ async fn serve_shard(admin: &Arc<Admin>, key: CopyKey, request: ShardRequest) ->
         ShardRequest::Read { pass, part, bytes } => {
             let copies = &admin.backups.copies;
             let stepped_ms = copies.with_slot(&key, |slot| slot.lineage.stepped_ms)?;
-            response.frames = with_copy(admin, &key, move |held| {
-                held.read(pass, part, bytes, stepped_ms)
-            })
-            .await?;
+            let read = move |held: &mut HeldCopy| held.read(pass, part, bytes, stepped_ms);
+            return with_copy(admin, &key, read).await;
         }
     }
     Ok(response)
@@ -352,7 +355,9 @@ async fn with_copy<T: Send + 'static>(
             *held = HeldCopy::Failed(SourceError::Unreadable(error.to_string()));
             None
         });
-        held.valid()?;
+        for chunk in held.valid()?.take_unreadable_chunks() {
+            workers.report_damage(shard, DamagedSource::Chunk(chunk));
+        }
         result.ok_or(SourceError::Lost)
     };
     run_blocking(admin, checked).await

@@ -6,6 +6,8 @@ use crate::Node;
 use crate::testing::{self, TestClient};
 use std::time::Duration;
 use warren_backup::Follower;
+use warren_model::command::{Binding, DeclareQueue, Destination, QueueLocation};
+use warren_model::{Command, SessionId, ShardId};
 use warren_shard_store::backup::Pass;
 
 async fn node_with_messages() -> Arc<Node> {
@@ -37,6 +39,7 @@ async fn pin_and_seal(node: &Node) {
         pinned,
         through: pinned.index,
         queues,
+        salvages: true,
     };
     for _ in 0..2 {
         assert_eq!(request(node, "b", seal.clone()).await.unwrap().count, 3);
@@ -119,6 +122,78 @@ async fn copy_expires_unless_its_coordinator_lives() {
     );
 }
 
+/// Pins shard 0, and a shard that never gets a leader.
+async fn pin_beside_a_silent_shard(
+    sources: &Sources,
+    patience: Duration,
+) -> Result<(), BackupError> {
+    let shards = vec![ShardId(0), ShardId(999)];
+    let pinned = sources.ask_leaders(shards, &ShardRequest::Pin, patience);
+    pinned.await.map(drop)
+}
+
+#[tokio::test]
+async fn pin_is_renewed_while_its_round_waits_for_another_shard() {
+    let node = node_with_messages().await;
+    let sources = Sources::new(node.admin(), [].into());
+    let mut round = std::pin::pin!(pin_beside_a_silent_shard(&sources, source::COPY_LEASE * 2));
+    let key = (ShardId(0), sources.backup().to_owned());
+    // The pin needs a lease, which a paused clock could outrun.
+    while !source::review(node.admin(), &key) {
+        let waited = tokio::time::timeout(Duration::from_millis(10), &mut round).await;
+        assert!(waited.is_err());
+    }
+    tokio::time::pause();
+    assert_eq!(round.await, Ok(()));
+    assert!(source::review(node.admin(), &key));
+}
+
+#[tokio::test]
+async fn refused_pin_waits_for_the_rest_of_its_round() {
+    let node = node_with_messages().await;
+    for backup in ["a", "b", "c", "d"] {
+        request(&node, backup, ShardRequest::Pin).await.unwrap();
+    }
+    let sources = Sources::new(node.admin(), [].into());
+    let refused = pin_beside_a_silent_shard(&sources, Duration::from_millis(500)).await;
+    assert!(matches!(refused, Err(BackupError::Source { shard: 0, .. })));
+    assert_eq!(sources.silent(), [ShardId(999)].into());
+}
+
+#[tokio::test]
+async fn queue_without_a_name_is_missing_and_the_rest_is_saved() {
+    let (node, session) = (node_with_messages().await, SessionId::default());
+    let declare = Command::DeclareQueue(DeclareQueue {
+        vhost: "/".into(),
+        name: String::new(),
+        durable: true,
+        exclusive: false,
+        auto_delete: false,
+        server_named: false,
+        arguments: Vec::new(),
+        session,
+        location: QueueLocation::Shard(ShardId(0)),
+    });
+    let bind = Command::Bind(Binding {
+        vhost: "/".into(),
+        source: "amq.direct".into(),
+        destination: Destination::Queue(String::new()),
+        key: "k".into(),
+        arguments: Vec::new(),
+        session,
+    });
+    for command in [declare, bind] {
+        let proposed = node.metadata().propose(command, Duration::from_secs(30));
+        proposed.await.unwrap();
+    }
+    assert_eq!(node.metadata().table().read().binding_count(), 1);
+    let contents = &begin(&node).await.unwrap().contents;
+    assert!(matches!(&contents.opening[1..], [Frame::Missing(_, queue)] if queue.name.is_empty()));
+    assert_eq!(contents.messages.values().sum::<u64>(), 3);
+    let table = &contents.definitions.as_ref().unwrap().table;
+    assert!(table.queue("/", "").is_none() && table.binding_count() == 0);
+}
+
 #[tokio::test]
 async fn stalled_client_aborts_the_backup() {
     let node = node_with_messages().await;
@@ -136,7 +211,7 @@ async fn disk_alarm_releases_copies_and_ends_backups() {
     // Nothing yields before the last line, so the periodic check cannot clear this alarm.
     node.alarms()
         .update_own(|own| (own.has_disk_alarm, own.room.is_full) = (true, true));
-    source::review(node.admin(), &(warren_model::ShardId(0), "b".into()));
+    source::review(node.admin(), &(ShardId(0), "b".into()));
     assert_eq!(begin(&node).await.err(), Some(BackupError::DiskAlarm));
     assert_eq!(
         backup.send(|_| Vec::new(), &client).await,

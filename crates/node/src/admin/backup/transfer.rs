@@ -1,7 +1,10 @@
 //! Relays a backup's frames from the sources to the client, one part at a time.
+//!
+//! An unreadable message fails the attempt, because a repair may still fetch it from another replica. The
+//! rest is read all the same, so that the next attempt knows of all damage.
 
 use super::held_copy::PART_BYTES_MAX;
-use super::protocol::ShardRequest;
+use super::protocol::{ShardRequest, SourceError};
 use super::sources::Sources;
 use super::{BackupError, Mode};
 use bytes::Bytes;
@@ -15,6 +18,8 @@ use warren_shard_store::backup::Pass;
 
 /// A backup is aborted if its client takes no part for this long.
 const STALL_MAX: Duration = Duration::from_secs(60);
+const UNREADABLE: &str =
+    "some messages are unreadable; the next attempt omits those that cannot be repaired";
 
 pub(super) struct Transfer<'a> {
     sources: &'a Sources,
@@ -25,6 +30,8 @@ pub(super) struct Transfer<'a> {
     /// The number of each shard's last part.
     parts: BTreeMap<ShardId, u64>,
     part_bytes: usize,
+    /// Set by the first unreadable message. The client gets no more frames then.
+    damage: Option<BackupError>,
 }
 
 impl<'a> Transfer<'a> {
@@ -42,6 +49,7 @@ impl<'a> Transfer<'a> {
             messages,
             parts: BTreeMap::new(),
             part_bytes,
+            damage: None,
         }
     }
 
@@ -61,7 +69,8 @@ impl<'a> Transfer<'a> {
             Mode::Ordinary => {
                 self.send_pass(Pass::Log).await?;
                 self.send_definitions(definitions.await?).await?;
-                return self.send_pass(Pass::Stored).await;
+                self.send_pass(Pass::Stored).await?;
+                return self.damage.map_or(Ok(()), Err);
             }
             Mode::FirstInstant => ([Pass::Log, Pass::Stored], None),
             Mode::Increment { since, .. } => ([Pass::Stored, Pass::Log], Some(since.clone())),
@@ -71,6 +80,7 @@ impl<'a> Transfer<'a> {
         for pass in passes {
             self.send_pass(pass).await?;
         }
+        self.damage.map_or(Ok(()), Err)?;
         self.sources.keep_copies(replaces).await;
         Ok(())
     }
@@ -117,6 +127,10 @@ impl<'a> Transfer<'a> {
             bytes: self.part_bytes,
         };
         let response = self.sources.ask_holder(shard, node, request).await?;
+        if response.count > 0 && self.damage.is_none() {
+            let error = SourceError::Unreadable(UNREADABLE.to_owned());
+            self.damage = Some(self.sources.failure(shard, node, &error));
+        }
         Ok(Some(response.frames).filter(|frames| !frames.is_empty()))
     }
 
@@ -128,6 +142,9 @@ impl<'a> Transfer<'a> {
         let admin = self.sources.admin();
         self.mode.check_disks(admin)?;
         admin.shards.throttle_snapshot(frames.len()).await;
+        if self.damage.is_some() {
+            return Ok(());
+        }
         let sent = tokio::time::timeout(STALL_MAX, self.client.send(frames)).await;
         let sent = sent.map_err(|_| BackupError::Stalled(STALL_MAX))?;
         sent.map_err(|_| BackupError::Disconnected)

@@ -62,7 +62,7 @@ fn require_complete(manifest: &Manifest) -> Result<(), Failure> {
     match manifest.missing_queues.len() {
         0 => Ok(()),
         queues => Err(Failure::Unavailable(format!(
-            "the backup was saved without the messages of {}; start the nodes that are down, and create another",
+            "the backup was saved, but it lacks messages of {}; run `warrenctl doctor` to find stopped nodes or damaged data, and create another",
             count(queues, "queue")
         ))),
     }

@@ -64,14 +64,14 @@ fn warn_of_missing_queues(manifest: &Manifest) {
     let (stale, absent): (Vec<_>, Vec<_>) = missing.partition(|queue| queue.as_of_ms.is_some());
     if !absent.is_empty() {
         output::write_status(&format!(
-            "warning: the backup is incomplete: it lacks the messages of {} whose shard had no quorum: {}",
+            "warning: the backup is incomplete: it lacks some or all messages of {} with no quorum or with damaged data: {}",
             count(absent.len(), "queue"),
             describe_missing(&absent)
         ));
     }
     if let Some(oldest_ms) = stale.iter().filter_map(|queue| queue.as_of_ms).min() {
         output::write_status(&format!(
-            "warning: the backup is incomplete: it has stale contents, up to {} older than the rest, for {} whose shard had no quorum: {}",
+            "warning: the backup is incomplete: it has stale contents, up to {} older than the rest, for {} with no quorum or with damaged data: {}",
             output::format_duration(manifest.created_ms.saturating_sub(oldest_ms)),
             count(stale.len(), "queue"),
             describe_missing(&stale)
