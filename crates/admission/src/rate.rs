@@ -91,6 +91,8 @@ pub struct RateQuota {
     /// The end of the longest wait, and the time for which publishes will have waited by then.
     waits_until: Duration,
     waited: Duration,
+    /// The time by which the debt of this node's last publish that did not wait must have been repaid.
+    forced_until: Duration,
 }
 
 impl RateQuota {
@@ -104,6 +106,7 @@ impl RateQuota {
             recent: VecDeque::new(),
             waits_until: now,
             waited: Duration::ZERO,
+            forced_until: Duration::ZERO,
         }
     }
 
@@ -145,11 +148,15 @@ impl RateQuota {
             bytes: cost.bytes.min(self.bytes.forced_max()),
         };
         self.record(affordable, now);
+        self.forced_until = now.saturating_add(FORCED_DEBT_MAX);
     }
 
     /// Returns how long a new connection waits for the reply to its handshake. That is the only reply which a
-    /// client awaits if it sends and disconnects. The small debt of steady publishers causes no wait.
+    /// client awaits if it sends and disconnects. Without such clients here, publishers pace themselves.
     pub fn handshake_wait(&mut self, now: Duration) -> Duration {
+        if now >= self.forced_until {
+            return Duration::ZERO;
+        }
         self.refill(now);
         let debt = self.messages.wait_for(0).max(self.bytes.wait_for(0));
         debt.saturating_sub(BURST).min(HANDSHAKE_WAIT_MAX)

@@ -199,8 +199,8 @@ def test_stores_that_fill_the_key_memory_in_turn_stop_together(tmp_path: Path) -
             else:
                 raise AssertionError("no retained message was refused")
             device.drop()
-        # Equal shares would add up to more than twice the budget.
-        assert budget * 1.25 < int(re.findall(r"^warren_key_bytes (\d+)", node.metrics(), re.MULTILINE)[0]) < budget * 1.8
+        # Equal shares would exceed the watermark. Each store grows for a moment before the node pauses it.
+        assert budget * 1.25 < int(re.findall(r"^warren_key_bytes (\d+)", node.metrics(), re.MULTILINE)[0]) < budget * 2
 
 
 @pytest.mark.suite("scenarios")

@@ -118,3 +118,11 @@ fn handshake_waits_only_for_deep_debt_and_not_for_long() {
     });
     assert_eq!(waits, [ms(0), ms(1000), HANDSHAKE_WAIT_MAX]);
 }
+
+#[test]
+fn publishes_that_wait_delay_no_handshake() {
+    let quota = &mut RateQuota::new(rate(0, 1000), ms(0));
+    quota.charge(ONE, ms(0));
+    assert!(wait(quota, Cost::of_message(50_000), 60_000) > HANDSHAKE_WAIT_MAX);
+    assert_eq!(quota.handshake_wait(ms(60_000)), ms(0));
+}

@@ -393,7 +393,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         let now = Instant::now();
         self.protocol.tick(now, self.socket.tick(now));
         let (mut status, period) = self.socket.status(self.protocol.session().out(), now);
-        let is_throttled = self.protocol.throttle().has_waited_recently();
+        let is_throttled =
+            self.protocol.throttle().has_waited_recently() || self.socket.holds_output();
         let state = match self.stage() {
             Stage::Ending | Stage::Closing | Stage::Closed => "closing",
             _ if self.protocol.is_blocked() => "blocked",

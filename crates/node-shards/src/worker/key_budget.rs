@@ -60,9 +60,13 @@ pub async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
         sleep(EVICTION_INTERVAL).await;
         // An excess that this node cannot evict must not keep its workers busy. Growth ends the wait.
         let (bytes, until) = (memory.used(Pool::Keys), Instant::now() + FUTILE_INTERVAL);
+        let growth = match handles.key_room() {
+            KeyRoom::Free | KeyRoom::Shared => budget / HEADROOM_DIVISOR,
+            KeyRoom::Exhausted => 0,
+        };
         while !limits.is_empty()
             && keys.evicted() == evicted
-            && (budget + 1..=bytes + budget / HEADROOM_DIVISOR).contains(&memory.used(Pool::Keys))
+            && (budget + 1..=bytes + growth).contains(&memory.used(Pool::Keys))
         {
             let now = Instant::now();
             if now >= until {

@@ -4,7 +4,7 @@
 //! before [`FeatureLevel::RESOURCE_SHARES`] therefore keep an exemption, which the entry that raises the level
 //! records. A later bound that alone would reach the limit is refused, whether it comes from a stream's arguments,
 //! from a policy or from a recent history. An import may set one, because a restore must succeed. An operator policy
-//! may too, because it can only lower a bound.
+//! may too, because it is the operator's own choice.
 
 use crate::arguments::parse;
 use crate::command::apply::{ApplyOutput, TableEvent};
@@ -148,7 +148,7 @@ impl Table {
         match bound.zip(self.byte_limit(vhost)) {
             Some((bound, limit)) if bound > allowed.max(unblocking_bytes(limit)) => {
                 Err(Refusal::precondition_failed(format!(
-                    "a full stream with a max-length-bytes of {bound} would keep vhost '{vhost}' blocked at its max-bytes of {limit}; choose less than 90 % of that, or set a max-age"
+                    "a full stream with a max-length-bytes of {bound}, from its arguments or a policy, would keep vhost '{vhost}' blocked at its max-bytes of {limit}; choose less than 90 % of that, or set a max-age"
                 )))
             }
             Some(_) | None => Ok(()),

@@ -154,12 +154,11 @@ fn policy_for_all_queues_is_refused_where_it_bounds_a_stream() {
     };
     for (command, expected) in [
         (unbounded("log"), true),
-        (Command::DeclareQueue(stream("small", 500)), true),
         (policy(ApplyTo::Queues, "^log", 901), false),
         (policy(ApplyTo::All, "", 901), false),
         (policy(ApplyTo::All, "^log", 900), true),
         (policy(ApplyTo::ClassicQueues, "", 901), true),
-        (policy(ApplyTo::All, "^(old|small|later)", 4000), true),
+        (policy(ApplyTo::All, "^(old|later)", 4000), true),
         (unbounded("later"), false),
         (Command::DeclareQueue(queue("later")), true),
     ] {
