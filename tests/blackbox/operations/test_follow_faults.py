@@ -7,12 +7,13 @@ import time
 
 import pytest
 
+import chunks
 from backups import confirming, intercepted, restore
 from followers import Repository, time_ms
 from launcher import TIMEOUT_S, Cluster, Node
 from programs import warrenctl
 from replicated import bodies, fill
-from small_disks import MIB, publish_confirmed, small_disk
+from small_disks import MIB, cluster_on_small_disks, publish_confirmed, small_disk
 from targets import eventually
 
 DATA, UNAVAILABLE = 65, 69
@@ -194,9 +195,26 @@ def test_queue_that_a_later_follower_never_saw_comes_from_an_earlier_chain(tmp_p
     one = repository.extract(tmp_path / "one", "--vhost", "/", "--queue", "q0")
     assert (one["messages"], [queue["name"] for queue in one["missing_queues"] if queue["as_of_ms"]]) == (3, ["q0"])
     damaged = repository.instants()[0]
-    damaged.write_bytes(damaged.read_bytes()[:-1] + b"?")
+    damaged.write_bytes(damaged.read_bytes()[:-1])
     error = repository.run("extract", tmp_path / "rest", status=UNAVAILABLE).stderr
     assert "'q0'" in error and damaged.name in error
+
+
+def test_chain_continues_while_a_new_one_would_lack_a_damaged_queue(tmp_path, repository):
+    with cluster_on_small_disks(tmp_path / "cluster", 3, chunks.DISK_BYTES, chunks.NO_SCRUB) as cluster:
+        cluster.settle()
+        chunks.fill(cluster, "q")
+        places = [chunks.locate(cluster, number, chunks.SECOND) for number in (1, 2)]
+        # The nodes keep the damaged message, because this one may have an intact copy.
+        cluster.kill(3)
+        with repository.followed(cluster.nodes[:2], "--keep", "1m") as follower:
+            for place in places:
+                chunks.flip(*place)
+            follower.await_output("it would lack 'q'", timeout=60 + TIMEOUT_S)
+            with confirming(cluster.nodes[0]) as channel:
+                assert channel.routed("", "q", b"new")
+            repository.await_instant()
+    assert (repository.extract(tmp_path / "backup")["messages"], len(repository.chains())) == (chunks.COUNT + 1, 1)
 
 
 def test_follower_leaves_a_hung_node_within_seconds(tmp_path, repository):

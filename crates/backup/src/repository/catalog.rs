@@ -113,11 +113,12 @@ impl Catalog {
     }
 
     /// Returns the last instant until `time_ms` of each chain of `own`'s cluster, oldest first. A
-    /// complete instant has all queues, so the chains that ended before it are omitted.
+    /// complete instant has all queues, so the chains that ended before it are omitted. Unusable
+    /// instants are included, so that their damage is reported.
     pub fn possible_holders(&self, own: &ChainId, time_ms: u64) -> Vec<InstantRef<'_>> {
         let complete = self.state_at(own, time_ms, InstantRef::is_restorable);
         let times = complete.map_or(0, |at| at.name.time_ms)..=time_ms;
-        let accepts = |at: &InstantRef<'_>| at.is_usable() && times.contains(&at.name.time_ms);
+        let accepts = |at: &InstantRef<'_>| times.contains(&at.name.time_ms);
         let chains = self.chains_of(own);
         let mut last = Vec::from_iter(chains.filter_map(|chain| chain.instants().rfind(accepts)));
         last.sort_by_key(|at| at.name.time_ms);
@@ -192,7 +193,8 @@ impl Chain {
         self.instants.get(&sequence).copied().ok_or_else(missing)
     }
 
-    pub(crate) fn instant_before(&self, sequence: usize) -> Option<InstantRef<'_>> {
+    /// Returns the last instant that remains if the one with this sequence number is unusable.
+    pub fn instant_before(&self, sequence: usize) -> Option<InstantRef<'_>> {
         let name = self.instant(sequence.checked_sub(1)?).ok()?;
         Some(InstantRef { chain: self, name })
     }

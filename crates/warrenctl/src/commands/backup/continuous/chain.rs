@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use warren_backup::repository::{ChainId, ChainWriter, FinishedInstant};
-use warren_backup::{FollowError, Follower, InstantSummary, Received};
+use warren_backup::{FollowError, Follower, Increment, InstantSummary, MissingQueue, Received};
 
 use super::encryption::EncryptedStore;
 use super::time;
@@ -56,6 +56,8 @@ pub(super) struct LiveChain {
     /// The copying time of the instant before the last.
     earlier_copy_ms: u64,
     timeout: ResponseTimeout,
+    /// For a successor's first instant, the only queues that it may lack.
+    may_lack: Option<BTreeSet<String>>,
 }
 
 /// Why a request has not produced an instant.
@@ -83,6 +85,22 @@ impl LiveChain {
             stored: None,
             earlier_copy_ms: 0,
             timeout: ResponseTimeout::default(),
+            may_lack: None,
+        }
+    }
+
+    /// Prepares a chain that replaces `old`, whose last instant lacks the queues `missing`.
+    ///
+    /// It must read all other queues. A damaged message keeps a queue out of a full backup, while the
+    /// old chain still gets the queue's new messages.
+    pub(super) fn successor(
+        settings: &Arc<Settings>,
+        old: &ChainId,
+        missing: &[MissingQueue],
+    ) -> Self {
+        Self {
+            may_lack: Some(missing.iter().map(MissingQueue::to_string).collect()),
+            ..Self::new(settings, Some(old.cluster()))
         }
     }
 
@@ -181,11 +199,15 @@ impl LiveChain {
             self.writer = None;
         }
         let (mut increment, mut progress) = (self.follower.receive(), None);
+        let mut may_lack = self.may_lack.as_ref().filter(|_| is_full);
         let (mut piece, mut bytes) = (vec![0; READ_BYTES], Vec::new());
         while let length @ 1.. = self.timeout.measure(|| read(&mut body, &mut piece))? {
             increment
                 .push(&piece[..length], &mut bytes)
                 .map_err(failed)?;
+            if increment.messages() > 0 {
+                check_missing(&increment, may_lack.take())?;
+            }
             let Some(header) = increment.header() else {
                 continue;
             };
@@ -200,6 +222,7 @@ impl LiveChain {
                 .get_or_insert_with(|| Progress::new("copying", total, settings.quiet).if_slow())
                 .update(increment.messages());
         }
+        check_missing(&increment, may_lack)?;
         let received = increment.finish().map_err(failed)?;
         let (summary, writer) = (received.summary(), self.writer.as_mut());
         let writer = writer.ok_or_else(|| broken_transfer("the response is empty"))?;
@@ -227,6 +250,19 @@ impl LiveChain {
             self.stored = Some((began.unwrap_or_else(Instant::now), summary));
         }
         Ok(())
+    }
+}
+
+fn check_missing(
+    increment: &Increment<'_>,
+    may_lack: Option<&BTreeSet<String>>,
+) -> Result<(), Failure> {
+    let mut missing = increment.missing().map(MissingQueue::to_string);
+    match may_lack.and_then(|may_lack| missing.find(|queue| !may_lack.contains(queue))) {
+        Some(queue) => Err(Failure::Unavailable(format!(
+            "it would lack {queue}, which is unavailable or damaged; see `warrenctl doctor`"
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -271,7 +307,7 @@ fn attempt_error(error: FollowError, settings: &Settings) -> AttemptError {
         FollowError::OtherCluster(_) => other_cluster(settings).into(),
         FollowError::Unsupported => unsupported().into(),
         FollowError::Invalid(cause) => broken_transfer(&cause).into(),
-        FollowError::Failed { reason, .. } => Failure::Unavailable(reason).into(),
+        FollowError::Failed(reason) => Failure::Unavailable(reason).into(),
     }
 }
 

@@ -26,6 +26,8 @@ use crate::output::{self, count};
 
 /// Clocks may differ by this much without a warning.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
+/// An instant that precedes `--at` by this much causes a warning.
+const EARLY_MS_MIN: u64 = 60_000;
 
 /// Options of `warrenctl backup extract`.
 #[derive(Debug, clap::Args)]
@@ -49,8 +51,8 @@ pub struct Options {
 enum ExtractError {
     /// The chain cannot be read from some instant on.
     Unusable(String),
-    /// An earlier chain cannot supply its queues.
-    UnusableHolder(ChainId, String),
+    /// An earlier chain cannot be read from the instant with this sequence number on.
+    UnusableHolder(ChainId, usize, String),
     Other(Failure),
 }
 
@@ -71,7 +73,7 @@ pub fn run(options: &Options, format: Format, quiet: bool) -> Result<(), Failure
     let released = claim.release();
     let manifest = extracted?;
     released?;
-    warn_of_choice(&catalog, instant, &manifest);
+    warn_of_choice(&catalog, instant, at_ms, &manifest);
     describe(instant, &options.dir, &manifest, format)?;
     require_every_queue(&manifest)
 }
@@ -108,7 +110,7 @@ fn select<'a>(
     })
 }
 
-/// Starts over without an earlier chain that is damaged, so that it costs only the queues that it holds.
+/// Starts over without the damaged end of an earlier chain, so that it affects only that chain's queues.
 fn extract(
     store: &dyn Store,
     catalog: &Catalog,
@@ -124,9 +126,14 @@ fn extract(
         match attempt(store, &mut reader, instant, earlier.clone(), options, quiet) {
             Ok(manifest) => return Ok(manifest),
             Err(ExtractError::Other(failure)) => return Err(failure),
-            Err(ExtractError::UnusableHolder(id, cause)) => {
+            Err(ExtractError::UnusableHolder(id, failed, cause)) => {
                 warn_of_holder(&cause);
-                earlier.retain(|at| *at.chain.id() != id);
+                earlier = Vec::from_iter(earlier.into_iter().filter_map(|at| {
+                    match *at.chain.id() == id {
+                        true => at.chain.instant_before(failed),
+                        false => Some(at),
+                    }
+                }));
             }
             Err(ExtractError::Unusable(cause)) => {
                 let usable = alternative(store, instant, reader.position()).map(time::format);
@@ -190,7 +197,8 @@ fn copy_held(
     writer.write(&Frame::Section(0))?;
     copy(&mut holder.reader, extraction, writer, progress).map_err(|error| match error {
         ExtractError::Unusable(cause) => {
-            ExtractError::UnusableHolder(holder.instant.chain.id().clone(), cause)
+            let id = holder.instant.chain.id().clone();
+            ExtractError::UnusableHolder(id, holder.reader.position(), cause)
         }
         ExtractError::UnusableHolder(..) | ExtractError::Other(_) => error,
     })
@@ -237,8 +245,19 @@ fn alternative(store: &dyn Store, wanted: InstantRef<'_>, failed: usize) -> Opti
 }
 
 /// Points to a better instant, if there may be one.
-fn warn_of_choice(catalog: &Catalog, chosen: InstantRef<'_>, manifest: &Manifest) {
+fn warn_of_choice(
+    catalog: &Catalog,
+    chosen: InstantRef<'_>,
+    at_ms: Option<u64>,
+    manifest: &Manifest,
+) {
     let time_ms = chosen.name.time_ms;
+    if let Some(early_ms @ EARLY_MS_MIN..) = at_ms.map(|at_ms| at_ms - time_ms) {
+        output::write_status(&format!(
+            "warning: the instant is {} older than --at asks for, because the repository has none between",
+            output::format_duration(early_ms)
+        ));
+    }
     if !manifest.missing_queues.is_empty()
         && let Some(complete) = catalog.newest(|at| at.is_restorable() && at.name.time_ms < time_ms)
     {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use warren_backup::needed_holders;
 use warren_backup::repository::{Catalog, ChainId, Store as _};
+use warren_backup::{MissingQueue, needed_holders};
 
 use super::chain::{LiveChain, Settings};
 use super::time;
@@ -22,6 +22,7 @@ pub(super) struct Maintenance {
     settings: Arc<Settings>,
     chain: ChainId,
     instants: usize,
+    missing: Vec<MissingQueue>,
     /// Everything from this time on must stay restorable.
     cutoff_ms: u64,
     needs_successor: bool,
@@ -40,6 +41,7 @@ impl Maintenance {
             settings: settings.clone(),
             chain: writer.id().clone(),
             instants: writer.instants(),
+            missing: last.missing.clone(),
             // One clock that runs ahead must not expire anything.
             cutoff_ms: time::before(last.time_ms.min(time::now_ms()), settings.keep),
             needs_successor: current.needs_successor(),
@@ -101,7 +103,7 @@ impl Maintenance {
 
     /// Stores a full backup, and then the changes that have accumulated meanwhile.
     fn begin_successor(&self) -> Result<LiveChain, Failure> {
-        let mut successor = LiveChain::new(&self.settings, Some(self.chain.cluster()));
+        let mut successor = LiveChain::successor(&self.settings, &self.chain, &self.missing);
         let (interval, mut began) = (self.settings.interval, Instant::now());
         successor.advance()?;
         let mut last_round = Ok(());

@@ -212,10 +212,12 @@ impl Store for S3Store {
             };
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body))
                 .map_err(|_| invalid())?;
-            files.extend(page.contents.iter().filter_map(|object| {
-                let path = FilePath::parse(object.key.strip_prefix(&self.prefix)?)?;
-                Some((path, object.size.unwrap_or(0)))
-            }));
+            for object in &page.contents {
+                let name = object.key.strip_prefix(&self.prefix);
+                if let Some(path) = name.and_then(FilePath::parse) {
+                    files.push((path, object.size.ok_or_else(invalid)?));
+                }
+            }
             match page.next_continuation_token {
                 None => return Ok(files),
                 next if next == token => return Err(invalid()),
