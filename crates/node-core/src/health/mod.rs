@@ -77,6 +77,8 @@ pub struct Health {
     pub shared: Arc<NodeHealth>,
     /// The last report of each linked peer.
     peers: Mutex<BTreeMap<NodeId, NodeCondition>>,
+    /// When the link to each linked peer came up.
+    linked_at: Mutex<BTreeMap<NodeId, Instant>>,
     findings: Mutex<LinkFindings>,
     lost_elections: Mutex<LostElections>,
     broadcaster: StateBroadcaster<NodeCondition>,
@@ -116,6 +118,7 @@ impl Health {
             disk,
             shared,
             peers: Mutex::default(),
+            linked_at: Mutex::default(),
             findings: Mutex::default(),
             lost_elections: Mutex::default(),
             broadcaster: StateBroadcaster::default(),
@@ -230,7 +233,10 @@ impl Health {
                 let accepts = condition.accepts_leadership && condition.disk != DiskState::Hung;
                 self.cluster.queue_hosts.record_report(peer, accepts);
             }
-            None => drop(self.loss_reports.lock().remove(&peer)),
+            None => {
+                self.loss_reports.lock().remove(&peer);
+                self.linked_at.lock().remove(&peer);
+            }
         }
         let mut peers = self.peers.lock();
         let disk = condition.as_ref().map(|condition| condition.disk);
@@ -255,8 +261,9 @@ impl Health {
         self.loss_reports.lock().insert(from, to);
     }
 
-    /// Sends this node's last reports to a peer that has just been linked.
+    /// Records that a peer has just been linked, and sends it this node's last reports.
     pub fn send_condition_to(&self, peer: NodeId) {
+        self.linked_at.lock().insert(peer, Instant::now());
         self.broadcaster.resend(|condition| {
             let message = NodeMessage::Condition(Box::new(condition.clone()));
             self.cluster.send_to_node(peer, message);
@@ -304,7 +311,7 @@ impl Health {
         let stance = self.stance();
         let mut condition = NodeCondition {
             disk: self.disk.state(),
-            linked: self.cluster.linked_peers(),
+            linked: self.reportable_links(),
             has_broken_link: stance.shard_transfer(TransferReason::BrokenLink).is_some(),
             led_shards: self.led_shards(),
             accepts_leadership: stance.accepts_leadership(),
@@ -321,6 +328,17 @@ impl Health {
                 self.cluster.send_to_linked(&message);
             },
         );
+    }
+
+    fn reportable_links(&self) -> Vec<NodeId> {
+        let mut linked = self.cluster.linked_peers();
+        let linked_at = self.linked_at.lock();
+        linked.retain(|peer| {
+            let age = linked_at.get(peer).map_or(Duration::MAX, Instant::elapsed);
+            let silence = self.cluster.silent_for(*peer).unwrap_or_default();
+            detect::links::is_reportable(age, silence, self.cluster.timing())
+        });
+        linked
     }
 
     /// Starts a transfer of the metadata leadership if a fault calls for one, and returns whether it

@@ -2,10 +2,12 @@
 //!
 //! A link is broken if this node lacks it, while a linked peer keeps reporting a link to the same
 //! member. A link that fails in one direction times out on both sides, so it needs no special case.
+//! A peer withdraws its report early if the member fell silent as soon as they were [linked](is_reportable).
 //! The module does no I/O and reads no clock.
 
 use crate::cluster::wire::NodeCondition;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::DiskState;
 use warren_model::NodeId;
@@ -76,10 +78,18 @@ impl LinkMonitor {
     }
 }
 
+/// Whether a link of this age and silence shows other nodes that its peer is running.
+///
+/// The links of a node that dies time out together, so an older link may be reported until then. A new
+/// one may belong to a restarted process that failed before it had dialled the others. It would outlast
+/// their links to the previous process by more than `lost_link_grace`.
+pub(in crate::health) fn is_reportable(age: Duration, silence: Duration, timing: &Timing) -> bool {
+    silence < timing.keep_alive_overdue || age.saturating_sub(silence) >= timing.link_timeout
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     /// Node 1's monitor in a cluster of five.
     struct Fixture(LinkMonitor, Instant);
@@ -119,6 +129,26 @@ mod tests {
         let cut: [(u64, &[u64]); 2] = [(2, &[1, 3, 4]), (3, &[1, 2])];
         assert_eq!(fixture.after(250, &cut), (vec![], vec![2]));
         assert_eq!(fixture.after(1000, &cut), (vec![4], vec![2]));
+    }
+
+    /// Node 4 restarts, and has a new link to node 2 for 350 ms when this node's old link times out.
+    #[test]
+    fn restarted_node_breaks_a_link_only_if_it_keeps_running() {
+        let breaks_link = |runs_for_ms: u64| {
+            let mut fixture = linked_to_2_3_and_4();
+            let mut ages_ms = (350..runs_for_ms + 1500).step_by(250);
+            ages_ms.any(|age_ms| {
+                let [age, silence] =
+                    [age_ms, age_ms.saturating_sub(runs_for_ms)].map(Duration::from_millis);
+                let links: &[u64] = match is_reportable(age, silence, &Timing::default()) {
+                    true => &[1, 3, 4],
+                    false => &[1, 3],
+                };
+                fixture.after(250, &[(2, links), (3, &[1, 2])]).0 == [4]
+            })
+        };
+        assert!(!breaks_link(30) && !breaks_link(700));
+        assert!(breaks_link(5000));
     }
 
     #[test]
