@@ -27,7 +27,7 @@ ENVIRONMENT = {
 #: The pages with examples for a running cluster, in the order in which a new user reads them.
 PAGES = [
     REPOSITORY / "README.md",
-    *(DOCS / f"{page}.md" for page in ("use/routing", "use/updates", "use/streams", "use/stream-protocol", "use/amqp-1.0", "use/mqtt", "use/stomp", "operate/routing-history", "operate/previews", "examples/README")),
+    *(DOCS / f"{page}.md" for page in ("use/routing", "use/queues", "use/streams", "use/stream-protocol", "use/amqp-1.0", "use/mqtt", "use/stomp", "examples/README")),
     # This page changes the directory.
     DOCS / "operate/routing-as-code.md",
 ]

@@ -190,7 +190,7 @@ def names(count: int) -> list[str]:
     return [f"q{number}" for number in range(count)]
 
 
-@workload("Queue types", "Default exchange", "Publisher confirms", "x-queue-type")
+@workload("Queue types", "A hot queue", "Publisher confirms", "x-queue-type")
 def backlog_in_memory(driver: Driver) -> None:
     driver.declare("q", durable=False)
     driver.flood("", "q")
@@ -209,7 +209,7 @@ def short_queues_in_memory(driver: Driver) -> None:
     driver.send(channel, ([channel.publish_bytes("", name, bytes(16 * KIB))] * 8 for name in queues))
 
 
-@workload("Memory", "x-queue-mode", "x-queue-version", "x-max-in-memory-bytes", "x-max-in-memory-length")
+@workload("x-queue-mode", "x-queue-version", "x-max-in-memory-bytes", "x-max-in-memory-length")
 def backlogs_on_disk(driver: Driver) -> None:
     driver.declare(*names(24))
     for name in names(24):
@@ -217,7 +217,7 @@ def backlogs_on_disk(driver: Driver) -> None:
         driver.flood("", name, total=LOAD // 24)
 
 
-@workload("Fanout exchange", "CC and BCC")
+@workload("Standard exchanges", "CC and BCC")
 def fanout_in_batches(driver: Driver) -> None:
     driver.declare(*names(1000), bound_to="amq.fanout")
     driver.flood("amq.fanout", "", size=10, total=20_000)
@@ -276,7 +276,7 @@ def priorities_with_deadlines(driver: Driver) -> None:
     driver.send(channel, itertools.repeat(block, LOAD // 100 // len(block)))
 
 
-@workload("Effects", "Conditions", "Long queues", may_block=True)
+@workload("Change arguments in place", "Effects", "Conditions", may_block=True)
 def reordered_and_searched_backlog(driver: Driver) -> None:
     driver.declare("q")
     channel, api, queue = driver.channel(), driver.cluster.api(1), ("queues", driver.vhost, "q")
@@ -365,7 +365,7 @@ def uncommitted_transactions(driver: Driver) -> None:
             return
 
 
-@workload("Connect", "Topic exchange", "Direct exchange")
+@workload("Connect", "Standard exchanges")
 def idle_connections_after_bursts(driver: Driver) -> None:
     driver.declare("q")
     for _ in range(LOAD // (2 * MIB)):
@@ -595,7 +595,7 @@ def distinct_keys_of_watched_exchanges(driver: Driver) -> None:
     assert api.get("exchanges", driver.vhost, exchanges[0], "traffic")["more_keys"]
 
 
-@workload("Sessions", "Publish", "Shared subscriptions", "Order", "List and delete them", "x-mqtt-publish-id")
+@workload("Sessions", "Publish", "Shared subscriptions", "Retained messages", "x-mqtt-publish-id")
 def mqtt_subscribers_that_read_nothing(driver: Driver) -> None:
     """Retains messages that two persistent sessions and a group also get. Further clients then ask for all of them."""
     for client_id, topic_filter in (("first", "load/#"), ("second", "load/+"), ("member", "$share/group/load/#")):
@@ -630,7 +630,7 @@ def stomp_uncommitted_transactions(driver: Driver) -> None:
     eventually(lambda: "memory alarm raised" in driver.cluster.nodes[0].log, TIMEOUT_S, "the transactions count towards the watermark")
 
 
-@workload("Messages", may_block=True)
+@workload("WebSockets", may_block=True)
 def websocket_subscribers_that_read_nothing(driver: Driver) -> None:
     """Each subscriber is offered more than its socket takes, which fills the buffer of its WebSocket too."""
     for section in ("web_mqtt", "web_stomp") * 40:
@@ -651,21 +651,21 @@ def routing_history(driver: Driver) -> None:
 #: The features that need no workload, by the reason why.
 BOUNDED = {
     "It only selects a message's queues. Its definitions are part of the routing table, which the manual lists as not counted.": (
-        *("Headers exchange", "Consistent-hash exchange", "Modulus-hash exchange", "Random exchanges", "Exchange-to-exchange bindings", "Alternate exchange"),
+        *("Consistent-hash exchange", "Modulus-hash exchange", "Random exchanges", "Exchange-to-exchange bindings", "Alternate exchange"),
         *("x-match", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-hash-on", "x-alternate-exchange", "Topics", "x-mqtt-filter"),
     ),
     "It is one setting of an exchange, queue, consumer or connection.": (
         *("Arguments and policies", "Durable exchanges", "Leader placement", "Update a secret", "URIs", "x-expires", "x-consumer-*", "x-cancel-on-ha-failover"),
-        *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size", "x-super-stream", "Deploy applications afterwards"),
+        *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size", "x-super-stream"),
         *("x-expires-requested", "x-mqtt-ends-with-members"),
     ),
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages", "The management link"),
     "It is a header that stands for a property, and counts with its message.": ("x-message-id", "x-correlation-id", "x-group-id"),
-    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Find out why a message did not arrive", "Check a change against traffic", "Operating streams", "Find blocked groups", "HTTP", "Losses", "Full targets"),
-    "It is one packet or request of limited size, which precedes the login.": ("Connect", "Handshake"),
+    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Find out why a message did not arrive", "Check a change against traffic", "Operating streams", "Find blocked groups", "Full targets"),
+    "It is one packet or request of limited size, which precedes the login.": ("Connect",),
     "It is a fixed set of counters for each queue, and a log of bounded length.": ("Discarded messages",),
     "The section describes no state of a node.": (
         *("Example", "Limits", "Required permissions", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
-        *("What clients see during a failure", "Addresses", "Addresses and load balancers", "What cannot change", "Differences from *"),
+        *("What clients see during a failure", "Addresses", "Addresses and load balancers", "Differences from *"),
     ),
 }
