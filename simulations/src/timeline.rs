@@ -9,6 +9,7 @@
 //! level disables are not formatted.
 
 use crate::coverage::{Case, Coverage, Subject};
+use crate::invariants::Assignment;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write as _};
@@ -28,6 +29,9 @@ const ROUTINE_EVENTS: [&str; 2] = ["connection opened", "connection closed"];
 
 /// The module whose debug events show a [`Case`]. They are therefore enabled at every detail level.
 const SNAPSHOT_TARGET: &str = "warren_consensus::raft::network";
+
+/// The target of the events by which nodes report an [`Assignment`]. They are collected instead of shown.
+const POSITIONS_TARGET: &str = "warren::positions";
 
 /// How much a timeline records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,6 +68,7 @@ struct State {
     last: BTreeMap<String, VecDeque<(Duration, String)>>,
     packets: u64,
     coverage: Coverage,
+    assignments: Vec<Assignment>,
 }
 
 impl Timeline {
@@ -98,6 +103,11 @@ impl Timeline {
     #[must_use]
     pub fn coverage(&self) -> Coverage {
         self.inner.state.lock().coverage.clone()
+    }
+
+    /// Returns the positions that nodes have reported since the last call.
+    pub(crate) fn take_assignments(&self) -> Vec<Assignment> {
+        std::mem::take(&mut self.inner.state.lock().assignments)
     }
 
     /// Returns whether all events are recorded.
@@ -165,6 +175,9 @@ impl Inner {
 impl Subscriber for Timeline {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let target = metadata.target();
+        if target == POSITIONS_TARGET {
+            return true;
+        }
         if target.starts_with("turmoil") {
             return (metadata.is_span() && metadata.name() == "node")
                 || (metadata.is_event() && self.inner.wants_packets());
@@ -205,6 +218,11 @@ impl Subscriber for Timeline {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
+        if event.metadata().target() == POSITIONS_TARGET {
+            let mut assignment = Assignment::default();
+            event.record(&mut assignment);
+            return self.inner.state.lock().assignments.push(assignment);
+        }
         let at = Duration::from_millis(self.inner.clock_ms.load(Ordering::Relaxed));
         let mut text = TextVisitor::default();
         if event.metadata().target() == "turmoil" {
@@ -284,6 +302,24 @@ impl Visit for HostVisitor<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.record_str(field, &format!("{value:?}"));
     }
+}
+
+impl Visit for Assignment {
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        match field.name() {
+            "queue" => self.queue = value,
+            "position" => self.position = value,
+            "term" => self.term = value,
+            "digest" => self.digest = value,
+            _ => {}
+        }
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.is_early |= field.name() == "early" && value;
+    }
+
+    fn record_debug(&mut self, _: &Field, _: &dyn fmt::Debug) {}
 }
 
 /// Formats an event's message and fields.

@@ -252,11 +252,18 @@ impl Client {
                     if got.redelivered { ", redelivered" } else { "" }
                 ),
             );
+            self.oracle.observe_positions();
+            if self.oracle.state().holds.is_stored_again(*id) {
+                // The settlement of a lost early delivery has no effect.
+                self.unacked.retain(|_, (_, held)| held != id);
+            }
             self.unacked.insert(got.tag, (queue.to_owned(), *id));
             if durable {
                 let now = self.oracle.now();
                 let mut state = self.oracle.state();
-                state.holds.delivered(queue, *id, self.publisher, now);
+                state
+                    .holds
+                    .delivered(queue, (*id, got.redelivered), self.publisher, now);
             }
         }
         self.oracle

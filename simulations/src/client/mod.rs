@@ -15,6 +15,7 @@
 //! The clients in `mqtt` and `stomp` check the same invariants.
 
 mod amqp10;
+mod batched_gets;
 mod consume;
 mod half_open;
 mod incoming;
@@ -193,6 +194,19 @@ impl Client {
         heartbeat_s: u16,
         disconnects: Option<DisconnectInjector>,
     ) -> ClientResult<Self> {
+        let login = (vhost, "consumer_cancel_notify");
+        Self::connect_with(login, oracle, host, node, heartbeat_s, disconnects).await
+    }
+
+    /// `login` has the virtual host, and the capability that the client announces.
+    async fn connect_with(
+        login: (&str, &'static str),
+        oracle: &Oracle,
+        host: &str,
+        node: usize,
+        heartbeat_s: u16,
+        disconnects: Option<DisconnectInjector>,
+    ) -> ClientResult<Self> {
         let since = oracle.now();
         let until = Instant::now() + CONNECT_TIMEOUT;
         let opened = match dial(node, until).await {
@@ -201,7 +215,7 @@ impl Client {
                     Self::new(stream, oracle.clone(), host.to_owned(), node, heartbeat_s);
                 client.disconnects = disconnects;
                 client
-                    .open(vhost, heartbeat_s, until)
+                    .open(login, heartbeat_s, until)
                     .await
                     .map(|()| client)
             }
@@ -236,10 +250,16 @@ impl Client {
         }
     }
 
-    async fn open(&mut self, vhost: &str, heartbeat_s: u16, until: Instant) -> ClientResult<()> {
+    async fn open(
+        &mut self,
+        (vhost, capability): (&str, &'static str),
+        heartbeat_s: u16,
+        until: Instant,
+    ) -> ClientResult<()> {
+        let capabilities = [capability];
         let mut handshake = Handshake::new(Login {
             vhost: short(vhost),
-            capabilities: &["consumer_cancel_notify"],
+            capabilities: &capabilities,
             channel_max: Limit::Exactly(10),
             // The client does not negotiate: every node must accept frames of this size.
             frame_max: Limit::Exactly(FRAME_MAX),

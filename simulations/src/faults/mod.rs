@@ -346,6 +346,9 @@ pub struct Fault {
 }
 
 impl Fault {
+    /// As the affected node, stands for the one that leads shard 0 when the fault starts.
+    pub(crate) const SHARD_LEADER: usize = usize::MAX;
+
     /// Returns whether the fault affects `node` or one of its links.
     fn affects(&self, node: usize) -> bool {
         match self.kind {

@@ -1,13 +1,22 @@
 //! Chooses the two sides of a [`FaultKind::Split`], which depend on the shard's leader when the
-//! fault starts.
+//! fault starts. Other faults can be aimed at that leader too.
 
 use super::{Fault, FaultKind};
 use crate::oracle::Oracle;
 use warren_model::ShardId;
 
-/// Retargets a split at the current leader of shard 0. Other faults, and splits without a leader,
-/// are returned unchanged.
+/// Retargets a split, or a fault of [`Fault::SHARD_LEADER`], at the current leader of shard 0. Other
+/// faults, and splits without a leader, are returned unchanged.
 pub(super) fn target_leader(fault: Fault, nodes: usize, oracle: &Oracle) -> Fault {
+    if fault.node == Fault::SHARD_LEADER {
+        let node = latest_leader(oracle).unwrap_or(fault.other);
+        let other = (node + 1) % nodes;
+        return Fault {
+            node,
+            other,
+            ..fault
+        };
+    }
     match (fault.kind == FaultKind::Split)
         .then(|| latest_leader(oracle))
         .flatten()

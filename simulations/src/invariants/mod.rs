@@ -21,6 +21,7 @@ mod message_groups;
 mod messages;
 pub(crate) mod mqtt;
 mod no_ack_losses;
+mod positions;
 mod retry_loops;
 mod routing;
 mod rules;
@@ -59,6 +60,7 @@ pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, 
 pub(crate) use message_groups::MessageGroups;
 pub use messages::{Delivery, Messages};
 pub use no_ack_losses::NoAckRisk;
+pub(crate) use positions::{Assignment, Positions};
 pub(crate) use retry_loops::RetryLoops;
 pub(crate) use routing::binding_counts::BindingCounts;
 pub use routing::declares::{Declares, Fact};
@@ -87,7 +89,7 @@ pub(crate) const PAGE_FILES: &str = "page-files";
 pub(crate) const UPDATE: &str = "update";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 61] = [
+pub const ALL: [(&str, &str); 62] = [
     (
         BindingCounts::NAME,
         "a confirmed message counts for the bindings that it matched, and a watch shows or skips it, unless a node is reported as not observed",
@@ -182,7 +184,11 @@ pub const ALL: [(&str, &str); 61] = [
     ),
     (
         UnackedTracker::NAME,
-        "an unacked or acked message is not redelivered while its consumer's node is up and fault-free",
+        "an unacked or acked message is not redelivered while its consumer's node is up and fault-free, except once, flagged, after an election has lost its early delivery",
+    ),
+    (
+        Positions::NAME,
+        "a position of a replicated queue never names two messages, even if the first was not committed",
     ),
     (
         Inspections::NAME,

@@ -8,7 +8,13 @@
 //! its node to have been faulted. For a no-ack delivery the node settles the message itself, so the
 //! end of the connection is not a valid explanation. A duplicate is also tolerated if the second
 //! delivery arrived late through a faulted node and that consumer's connection then ended.
+//!
+//! One repeat is allowed regardless of faults. A classic queue may deliver a message that was published
+//! without confirms before its commit. If an election then loses that entry, the message is stored
+//! again and arrives flagged. That may happen to [`EARLY_MAX`] messages per queue and election. Any
+//! other message must not be delivered early, because a failover could then repeat it.
 
+use super::positions::{Assignment, EARLY_MAX, body_digest};
 use crate::message::MessageId;
 use crate::options::node_name;
 use std::collections::BTreeMap;
@@ -34,6 +40,8 @@ enum Settlement {
 struct Holder {
     connection: u32,
     since: Duration,
+    /// Whether the delivery was marked as redelivered.
+    is_flagged: bool,
     settlement: Settlement,
 }
 
@@ -63,6 +71,14 @@ pub struct UnackedTracker {
     connections: BTreeMap<u32, Connection>,
     suspicions: Vec<Suspicion>,
     repeated_deliveries: u64,
+    /// The messages that may be delivered early, by digest.
+    unawaited: BTreeMap<u64, MessageId>,
+    /// The messages that must not be, by digest.
+    awaited: BTreeMap<u64, MessageId>,
+    /// The number of lost early deliveries, by queue and term.
+    lost_counts: BTreeMap<(u64, u64), u32>,
+    /// The messages of those deliveries, and whether each may still be repeated.
+    stored_again: BTreeMap<MessageId, bool>,
 }
 
 impl UnackedTracker {
@@ -83,22 +99,80 @@ impl UnackedTracker {
         }
     }
 
+    /// Records that a message is published without confirms, to one classic queue.
+    pub(crate) fn allow_early_delivery(&mut self, id: MessageId) {
+        self.unawaited.insert(body_digest(&id.body()), id);
+    }
+
+    /// Records that a message is published with confirms or to a quorum queue, and is never republished.
+    pub(crate) fn forbid_early_delivery(&mut self, id: MessageId) {
+        self.awaited.insert(body_digest(&id.body()), id);
+    }
+
+    /// Checks that an assignment is no forbidden early delivery.
+    pub(crate) fn check_assignment(&self, assignment: &Assignment) -> Result<(), String> {
+        match self.awaited.get(&assignment.digest) {
+            Some(id) if assignment.is_early => Err(format!(
+                "message {id} was delivered before its commit, although it was published with confirms or to a quorum queue"
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Records that an election has lost an early delivery, whose message is now stored again. Returns the
+    /// message if that allows a repeat.
+    pub(crate) fn early_delivery_lost(&mut self, early: &Assignment) -> Option<MessageId> {
+        let id = self.unawaited.remove(&early.digest)?;
+        let count = self
+            .lost_counts
+            .entry((early.queue, early.term))
+            .or_default();
+        *count += 1;
+        (*count <= EARLY_MAX).then(|| {
+            self.stored_again.insert(id, true);
+            id
+        })
+    }
+
+    /// Returns whether a message was stored again after an election had lost its early delivery.
+    pub(crate) fn is_stored_again(&self, id: MessageId) -> bool {
+        self.stored_again.contains_key(&id)
+    }
+
     /// Records a delivery from a replicated queue, and raises a suspicion if the message still
     /// belongs to an earlier consumer.
-    pub(crate) fn delivered(&mut self, queue: &str, id: MessageId, connection: u32, now: Duration) {
+    pub(crate) fn delivered(
+        &mut self,
+        queue: &str,
+        (id, is_flagged): (MessageId, bool),
+        connection: u32,
+        now: Duration,
+    ) {
         let holder = Holder {
             connection,
             since: now,
+            is_flagged,
             settlement: Settlement::Unacked,
         };
         let of_queue = match self.holders.get_mut(queue) {
             Some(of_queue) => of_queue,
             None => self.holders.entry(queue.to_owned()).or_default(),
         };
+        let may_repeat = self.stored_again.get_mut(&id);
+        let is_stored_again = may_repeat.is_some();
+        let is_allowed_repeat = is_flagged && may_repeat.is_some_and(std::mem::take);
         let Some(before) = of_queue.insert(id, holder) else {
             return;
         };
         self.repeated_deliveries += 1;
+        if is_allowed_repeat {
+            return;
+        }
+        if is_stored_again && !is_flagged && before.is_flagged && before.connection != connection {
+            // The repeat has overtaken the early delivery, and its consumer is the real holder.
+            of_queue.insert(id, before);
+            return;
+        }
         let Some(held_on) = self.connections.get(&before.connection) else {
             return;
         };
@@ -232,32 +306,91 @@ mod tests {
         let mut holds = UnackedTracker::default();
         holds.opened(1, 0);
         holds.opened(2, 1);
-        holds.delivered("q", ID, 1, at(1));
+        holds.delivered("q", (ID, false), 1, at(1));
         holds
     }
 
     #[test]
     fn redelivery_of_unacked_message_is_detected() {
         let mut holds = with_unacked_message();
-        holds.delivered("q", ID, 2, at(2));
+        holds.delivered("q", (ID, true), 2, at(2));
         holds.check(at(4), |_, _| false).unwrap();
         assert!(holds.check(at(5), |_, _| false).is_err());
         let mut holds = with_unacked_message();
-        holds.delivered("q", ID, 2, at(2));
+        holds.delivered("q", (ID, true), 2, at(2));
         holds
             .check(at(5), |node, since| node == 0 && since == at(1))
             .unwrap();
         let mut holds = with_unacked_message();
-        holds.delivered("q", ID, 2, at(2));
+        holds.delivered("q", (ID, true), 2, at(2));
         holds.ended(1, at(4));
         holds.check(at(5), |_, _| false).unwrap();
+    }
+
+    /// Reports the early delivery of `id` as lost in `term`.
+    fn lose(holds: &mut UnackedTracker, id: MessageId, term: u64) -> Option<MessageId> {
+        holds.early_delivery_lost(&Assignment {
+            term,
+            digest: body_digest(&id.body()),
+            ..Assignment::default()
+        })
+    }
+
+    #[test]
+    fn lost_early_delivery_allows_one_flagged_repeat_of_an_unawaited_publish() {
+        let is_allowed = |is_unawaited, is_lost, flags: &[bool]| {
+            let mut holds = with_unacked_message();
+            if is_unawaited {
+                holds.allow_early_delivery(ID);
+            }
+            if is_lost {
+                lose(&mut holds, ID, 1);
+            }
+            for flag in flags {
+                holds.delivered("q", (ID, *flag), 2, at(2));
+            }
+            holds.check(at(5), |_, _| false).is_ok()
+        };
+        assert!(is_allowed(true, true, &[true]));
+        assert!(!is_allowed(true, true, &[false]));
+        assert!(!is_allowed(true, true, &[true, true]));
+        assert!(!is_allowed(true, false, &[true]));
+        assert!(!is_allowed(false, true, &[true]));
+    }
+
+    #[test]
+    fn only_the_early_delivery_to_another_connection_may_follow_its_repeat() {
+        let is_allowed = |is_flagged, connection| {
+            let mut holds = UnackedTracker::default();
+            holds.opened(1, 0);
+            holds.allow_early_delivery(ID);
+            lose(&mut holds, ID, 1);
+            holds.delivered("q", (ID, true), 1, at(1));
+            holds.delivered("q", (ID, is_flagged), connection, at(2));
+            holds.check(at(5), |_, _| false).is_ok()
+        };
+        assert!(is_allowed(false, 2));
+        assert!(!is_allowed(false, 1) && !is_allowed(true, 2));
+    }
+
+    #[test]
+    fn repeats_are_limited_per_election() {
+        let mut holds = UnackedTracker::default();
+        let mut allows_repeat = |number, term| {
+            let id = MessageId { number, ..ID };
+            holds.allow_early_delivery(id);
+            lose(&mut holds, id, term).is_some()
+        };
+        assert!((0..EARLY_MAX).all(|number| allows_repeat(number, 1)));
+        assert!(!allows_repeat(1000, 1));
+        assert!(allows_repeat(1001, 2));
     }
 
     #[test]
     fn late_delivery_through_faulted_node_is_tolerated() {
         let late = |ended: Option<Duration>, faulted: Option<usize>| {
             let mut holds = with_unacked_message();
-            holds.delivered("q", ID, 2, at(2));
+            holds.delivered("q", (ID, true), 2, at(2));
             if let Some(ended) = ended {
                 holds.ended(2, ended);
             }
@@ -273,20 +406,20 @@ mod tests {
         let mut holds = with_unacked_message();
         holds.settled("q", ID, 1, false, at(2));
         holds.ended(1, at(20));
-        holds.delivered("q", ID, 2, at(30));
+        holds.delivered("q", (ID, true), 2, at(30));
         holds.check(at(40), |_, _| false).unwrap();
         let mut holds = with_unacked_message();
         holds.settled("q", ID, 1, false, at(2));
-        holds.delivered("q", ID, 2, at(30));
+        holds.delivered("q", (ID, true), 2, at(30));
         assert!(holds.check(at(40), |_, _| false).is_err());
         let mut holds = with_unacked_message();
         holds.settled_no_ack("q", ID, 1);
         holds.ended(1, at(2));
-        holds.delivered("q", ID, 2, at(3));
+        holds.delivered("q", (ID, true), 2, at(3));
         assert!(holds.check(at(40), |_, _| false).is_err());
         let mut holds = with_unacked_message();
         holds.settled("q", ID, 1, true, at(2));
-        holds.delivered("q", ID, 1, at(3));
+        holds.delivered("q", (ID, true), 1, at(3));
         holds.check(at(40), |_, _| false).unwrap();
         assert_eq!(holds.repeated_deliveries(), 1);
     }

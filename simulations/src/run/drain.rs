@@ -1,10 +1,10 @@
-//! Drains the shared queues at the end of a run, then checks that every confirmed message was
+//! Drains the shared queues and some private ones at the end of a run, then checks that every confirmed message was
 //! delivered and acknowledged.
 
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::Messages;
 use crate::oracle::{Oracle, Phase};
-use crate::workloads::traffic::{MEMORY_QUEUE, QUEUES};
+use crate::workloads::traffic::{DRAINED_PREFIX, MEMORY_QUEUE, QUEUES};
 use std::time::Duration;
 
 /// This client's name in the timeline.
@@ -19,7 +19,9 @@ pub(crate) async fn run(oracle: Oracle) {
     while oracle.phase() < Phase::Checking {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    for queue in QUEUES.into_iter().chain([MEMORY_QUEUE]) {
+    let private = oracle.state().private_queues.clone();
+    let durable = Vec::from_iter(QUEUES.into_iter().chain(private.iter().map(String::as_str)));
+    for queue in durable.iter().copied().chain([MEMORY_QUEUE]) {
         let begun = oracle.now();
         while let Err(failure) = drain(&oracle, queue).await {
             // Retry, because the last faults may still break a connection.
@@ -35,7 +37,7 @@ pub(crate) async fn run(oracle: Oracle) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
-    let verdict = oracle.state().messages.check_drained(&QUEUES);
+    let verdict = oracle.state().messages.check_drained(&durable);
     oracle.report_if_failed(Messages::NAME, verdict);
     let last_end = oracle.state().deletions.incarnations.last_end;
     let verdict = oracle
@@ -49,9 +51,11 @@ pub(crate) async fn run(oracle: Oracle) {
 async fn drain(oracle: &Oracle, queue: &str) -> Result<(), ClientError> {
     let node = oracle.running().first().map_or(0, |(node, _)| *node);
     let mut client = Client::connect(oracle, HOST, node, 0, None).await?;
-    client
-        .declare_queue(queue, queue != MEMORY_QUEUE, false)
-        .await?;
+    if !queue.starts_with(DRAINED_PREFIX) {
+        client
+            .declare_queue(queue, queue != MEMORY_QUEUE, false)
+            .await?;
+    }
     client.consume(queue, 100).await?;
     loop {
         match client.next_event(IDLE_TIMEOUT).await? {

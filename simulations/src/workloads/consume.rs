@@ -177,6 +177,11 @@ async fn consume_no_ack(
     if ctx.chance(0.1) {
         return Ok(());
     }
+    finish_no_ack(client, queue).await
+}
+
+/// Ends a no-ack consumer and its connection without losing a delivery.
+pub(super) async fn finish_no_ack(mut client: Client, queue: &str) -> Result<(), ClientError> {
     client.cancel().await?;
     while let Some(event) = client.next_event(Duration::ZERO).await? {
         if let Event::Delivered(got) = event {
@@ -186,8 +191,8 @@ async fn consume_no_ack(
     client.close().await
 }
 
-/// Polls with `basic.get`, partly in no-ack mode. Other messages are acked later, requeued, or left
-/// unacked until the connection ends.
+/// Polls with `basic.get`, partly in no-ack mode, or for several messages at once. Messages that need an
+/// ack are acked later, requeued, or left unacked until the connection ends.
 async fn get(
     ctx: &mut WorkloadContext,
     mut client: Client,
@@ -195,18 +200,31 @@ async fn get(
 ) -> Result<(), ClientError> {
     let (until, no_ack) = (pick_disconnect_time(ctx), *ctx.pick(&[0.0, 0.5, 1.0]));
     let kept = *ctx.pick(&[0, 0, 3, 20]);
-    let mut waiting = VecDeque::new();
+    let is_batched = !client.is_amqp10() && ctx.chance(0.4);
+    if is_batched {
+        client = client.switch_to_batched_gets().await?;
+    }
+    let (mut waiting, mut has_got_several) = (VecDeque::new(), false);
     while ctx.oracle.now() < until && !ctx.oracle.is_stopping() {
-        let no_ack = ctx.chance(no_ack);
-        match client.get(queue, no_ack).await? {
-            None => tokio::time::sleep(EMPTY_POLL_INTERVAL).await,
-            Some(got) if no_ack => client.check_no_ack_delivery(queue, &got),
-            Some(got) => {
-                client.check_delivery(queue, &got);
+        let no_ack = !is_batched && ctx.chance(no_ack);
+        let messages = match is_batched {
+            true => client.get_many(queue, *ctx.pick(&[2, 5, 100])).await?,
+            false => Vec::from_iter(client.get(queue, no_ack).await?),
+        };
+        for got in &messages {
+            if no_ack {
+                client.check_no_ack_delivery(queue, got);
+            } else {
+                client.check_delivery(queue, got);
                 waiting.push_back(got.tag);
             }
         }
-        if waiting.len() > kept
+        if messages.is_empty() {
+            tokio::time::sleep(EMPTY_POLL_INTERVAL).await;
+        } else if messages.len() > 1 && !std::mem::replace(&mut has_got_several, true) {
+            ctx.oracle.record(&ctx.host, "got several messages at once");
+        }
+        while waiting.len() > kept
             && let Some(tag) = waiting.pop_front()
         {
             if ctx.chance(0.05) {

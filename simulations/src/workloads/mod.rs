@@ -25,6 +25,7 @@ mod stream;
 pub(crate) mod tenants;
 mod topology;
 pub(crate) mod traffic;
+mod unconfirmed;
 pub(crate) mod undo;
 mod vhost;
 
@@ -108,6 +109,8 @@ pub enum Workload {
     StompClient,
     /// Keeps messages circling between two private queues as dead letters, and counts their copies.
     RetryLoop,
+    /// Publishes to a private queue with and without confirms, and acknowledges its messages late.
+    Unconfirmed,
     /// Saturates the publish rate of a private virtual host from all nodes.
     Quota,
     /// Exhausts the memory or disks of small nodes with one feature after another.
@@ -118,7 +121,7 @@ pub enum Workload {
 
 impl Workload {
     /// All workloads that can run beside any other, and under faults.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -151,6 +154,7 @@ impl Workload {
         Self::MqttFleet,
         Self::StompClient,
         Self::RetryLoop,
+        Self::Unconfirmed,
     ];
 
     /// Returns the name used in output.
@@ -189,6 +193,7 @@ impl Workload {
             Self::MqttFleet => "mqtt",
             Self::StompClient => "stomp",
             Self::RetryLoop => "retry-loop",
+            Self::Unconfirmed => "unconfirmed",
             Self::Quota => "quota",
             Self::Hoarder => "hoarder",
             Self::Modest(_) => "modest",
@@ -306,6 +311,7 @@ impl WorkloadContext {
             Workload::Apply => apply::run(&mut self).await,
             Workload::DeadLetter => queues::dead_letter::run(&mut self).await,
             Workload::RetryLoop => queues::retry_loop::run(&mut self).await,
+            Workload::Unconfirmed => unconfirmed::run(&mut self).await,
             Workload::Detach => queues::detach::run(&mut self).await,
             Workload::DynamicQueue => queues::dynamic_queue::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,

@@ -46,7 +46,7 @@ async fn publish(
 }
 
 /// Waits until at most `max_unconfirmed` publishes are unconfirmed.
-async fn await_confirms(
+pub(super) async fn await_confirms(
     ctx: &WorkloadContext,
     client: &mut Client,
     max_unconfirmed: usize,

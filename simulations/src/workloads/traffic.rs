@@ -10,6 +10,8 @@ use warren_model::command::QueueLocation;
 pub(crate) const QUEUES: [&str; 3] = ["w.a", "w.b", "w.c"];
 /// An in-memory queue, which is lost with its node.
 pub(crate) const MEMORY_QUEUE: &str = "w.memory";
+/// The prefix of the private queues that are drained and checked like the shared ones.
+pub(crate) const DRAINED_PREFIX: &str = "drained.";
 const EXCHANGES: [(&str, &str); 3] = [
     ("x.direct", "direct"),
     ("x.topic", "topic"),
@@ -46,7 +48,7 @@ pub(crate) const TO_ONE_QUEUE: (&str, &str) = ("x.direct", "b");
 /// end.
 pub(crate) fn is_drained(exchange: &str, key: &str) -> bool {
     let shared = EXCHANGES.iter().any(|(name, _)| *name == exchange);
-    shared || (exchange.is_empty() && QUEUES.contains(&key))
+    shared || (exchange.is_empty() && (QUEUES.contains(&key) || key.starts_with(DRAINED_PREFIX)))
 }
 
 /// Declares all shared objects. This is idempotent.

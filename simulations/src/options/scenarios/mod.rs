@@ -5,6 +5,7 @@
 //! Warren or to the simulator makes it miss its case.
 
 mod disks;
+mod early_delivery;
 mod load;
 mod membership;
 mod mqtt;
@@ -51,6 +52,7 @@ impl Scenario {
     pub fn all() -> impl Iterator<Item = &'static Self> + Clone + Send {
         [
             queues::SCENARIOS,
+            early_delivery::SCENARIOS,
             outages::SCENARIOS,
             membership::SCENARIOS,
             disks::SCENARIOS,
