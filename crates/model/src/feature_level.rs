@@ -42,6 +42,8 @@ impl FeatureLevel {
     pub const CLIENT_SHARDS: FeatureLevel = FeatureLevel(12);
     /// One get may ask a queue's leader for several messages.
     pub const BATCHED_GETS: FeatureLevel = FeatureLevel(12);
+    /// A classic queue may deliver a message that was published without confirms before its commit.
+    pub const EARLY_DELIVERY: FeatureLevel = FeatureLevel(12);
 }
 
 impl Default for FeatureLevel {

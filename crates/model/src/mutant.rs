@@ -159,6 +159,14 @@ mutants! {
     RetainedBeforeBacklog "retained-before-backlog" "a retained value overtakes the older messages in its subscriber's queue",
     FailedCommitSettles "failed-commit-settles" "a commit applies its acknowledgements although a queue has refused its message",
     AbortCommits "abort-commits" "STOMP's ABORT commits the transaction",
+
+    PositionsNotSkipped "positions-not-skipped" "a new leader reuses the positions that its predecessor may have delivered early",
+    EarlyUnlimited "early-unlimited" "a queue delivers early beyond the positions that the next leader skips",
+    ResendUnflagged "resend-unflagged" "a message that an earlier leader may have delivered early is not flagged when it is resent",
+    ResendFlagNotLogged "resend-flag-not-logged" "only the leader that accepts a resent message knows that it may have been delivered",
+    EarlyOvertakes "early-overtakes" "an early delivery overtakes the ready messages of its queue",
+    ConfirmedDeliveredEarly "confirmed-delivered-early" "a publish in confirm mode is delivered before its commit",
+    QuorumDeliveredEarly "quorum-delivered-early" "a quorum queue delivers a message before its commit",
 }
 
 #[cfg(feature = "mutants")]

@@ -40,6 +40,7 @@ pub mod stream_read;
 mod testing;
 mod types;
 
+pub use format::entry::EARLY_MAX;
 pub use format::{entry, stored};
 pub use message::{death, headers};
 pub use queue::{

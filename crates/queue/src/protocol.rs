@@ -44,6 +44,8 @@ pub enum ToQueueLeader {
     SessionGone(SessionId),
     /// Replaces `Publish` between nodes.
     Retained(Box<RetainedBatch>),
+    /// Replaces `Shard` if no client awaits the batch's commit. Requires feature level 12.
+    Unawaited(Box<UnawaitedBatch>),
 }
 
 impl ToQueueLeader {
@@ -57,6 +59,7 @@ impl ToQueueLeader {
             | Self::SessionGone(session) => *session,
             Self::Consumer(control) => control.consumer.session,
             Self::Retained(retained) => retained.batch.session,
+            Self::Unawaited(unawaited) => unawaited.batch.session,
         }
     }
 
@@ -64,12 +67,14 @@ impl ToQueueLeader {
     /// table must have caught up with it before the message is handled.
     pub fn newest_queue(&self) -> Option<QueueId> {
         let of_items = |items: &[PublishItem]| items.iter().map(|item| item.queue).max();
+        let of_shard_batch = |batch: &ShardBatch| {
+            of_items(&batch.items).max(batch.settled.iter().map(|s| s.queue).max())
+        };
         match self {
             Self::Publish(batch) => of_items(&batch.items),
             Self::Retained(retained) => of_items(&retained.batch.items),
-            Self::Shard(batch) => {
-                of_items(&batch.items).max(batch.settled.iter().map(|s| s.queue).max())
-            }
+            Self::Shard(batch) => of_shard_batch(batch),
+            Self::Unawaited(unawaited) => of_shard_batch(&unawaited.batch),
             Self::Request(request) => Some(request.queue),
             Self::Consumer(control) => Some(control.queue),
             Self::Settle(_) | Self::SessionGone(_) => None,
@@ -120,7 +125,7 @@ pub struct ShardBatch {
 
 impl ShardBatch {
     /// Whether the leader logs the batch without delay, together with all earlier changes. A session
-    /// sends an empty batch for just that effect.
+    /// sends an empty batch for just that effect. An [`UnawaitedBatch`] may wait briefly all the same.
     pub fn is_urgent(&self) -> bool {
         !self.items.is_empty()
             || self.settled.is_empty()
@@ -129,6 +134,14 @@ impl ShardBatch {
                 .iter()
                 .any(|item| item.settlement == Settlement::AutoAckGet)
     }
+}
+
+/// A batch of publishes without confirms. Classic queues may deliver them before their commit.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct UnawaitedBatch {
+    /// The term of the leader to which the batch was first sent. No other leader delivers it early.
+    pub first_term: u64,
+    pub batch: ShardBatch,
 }
 
 /// One publish to one queue: the location of its record in the batch's block.

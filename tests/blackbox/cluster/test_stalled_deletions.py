@@ -4,31 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import json
-import subprocess
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
 from amqp import Channel, Connection, ConnectionClosed
 from amqp10_client import Client
+from faulty_disks import cluster_with_faulty_disks
 from launcher import Cluster, logged
 from programs import warrenctl
 from targets import Api, ApiError, eventually
 
 pytestmark = [pytest.mark.suite("scenarios"), pytest.mark.timeout(300)]
 
-#: No sync completes while the file `stalled` exists, and each takes 1.5 s while `slow` does.
-INTERPOSER = r"""
-#define _GNU_SOURCE
-#include <sys/syscall.h>
-#include <unistd.h>
-
-int fdatasync(int fd) {
-    while (access("stalled", F_OK) == 0) usleep(10000);
-    if (access("slow", F_OK) == 0) usleep(1500000);
-    return syscall(SYS_fdatasync, fd);
-}
-"""
 #: Long enough for a node to answer a redeclare that it takes for unchanged.
 ANSWER_TIME_S = 2
 
@@ -43,15 +31,6 @@ def declare(on: Channel, name: str) -> None:
     on.exchange_declare(name, "fanout")
     on.queue_declare(name)
     on.queue_bind(name, name)
-
-
-def cluster_with_faulty_disks(tmp_path: Path, config: dict[str, int] | None = None) -> Cluster:
-    library = tmp_path / "disk.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=INTERPOSER, text=True, check=True, timeout=60)
-    cluster = Cluster(tmp_path, config=config, shards=3)
-    for node in cluster.nodes:
-        node.environment["LD_PRELOAD"] = str(library)
-    return cluster
 
 
 def test_http_declare_outlives_a_delete_on_slow_disks(tmp_path: Path) -> None:

@@ -194,6 +194,7 @@ pub(crate) fn encode_to_worker(
         ToQueueLeader::Publish(batch) => batch.block.clone(),
         ToQueueLeader::Shard(batch) => batch.block.clone(),
         ToQueueLeader::Retained(retained) => retained.batch.block.clone(),
+        ToQueueLeader::Unawaited(unawaited) => unawaited.batch.block.clone(),
         ToQueueLeader::Settle(_)
         | ToQueueLeader::Consumer(_)
         | ToQueueLeader::Request(_)
@@ -241,6 +242,7 @@ pub fn decode_from_peer(frame: Frame) -> Result<PeerMessage, MalformedFrame> {
         ToQueueLeader::Publish(batch) => (&batch.items, &mut batch.block),
         ToQueueLeader::Shard(batch) => (&batch.items, &mut batch.block),
         ToQueueLeader::Retained(retained) => (&retained.batch.items, &mut retained.batch.block),
+        ToQueueLeader::Unawaited(unawaited) => (&unawaited.batch.items, &mut unawaited.batch.block),
         ToQueueLeader::Settle(_)
         | ToQueueLeader::Consumer(_)
         | ToQueueLeader::Request(_)

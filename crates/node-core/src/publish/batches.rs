@@ -15,12 +15,12 @@ use super::routing::routes::Hop;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
 use crate::cluster::held_publishes::HeldBatch;
 use crate::cluster::wire::{
-    DELETED_QUEUE_FLAG, PublishItem, SettlementItem, ShardBatch, ToQueueLeader,
+    DELETED_QUEUE_FLAG, PublishItem, SettlementItem, ShardBatch, ToQueueLeader, UnawaitedBatch,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{QueueId, ShardId, mutant};
+use warren_model::{FeatureLevel, QueueId, Settlement, ShardId, mutant};
 use worker_batches::FanoutItem;
 
 /// A publisher whose batch a leader has held for this long gets a small window, until one is fast again.
@@ -148,6 +148,24 @@ struct ShardInFlight {
     /// Whether the batch was sent to a leader. If so, only the shard's log can determine its
     /// outcome.
     sent: bool,
+    /// Set if the batch was first sent as an [`UnawaitedBatch`], to the leader of this term.
+    first_term: Option<u64>,
+}
+
+impl ShardInFlight {
+    /// Whether the batch has publishes, and no client awaits its commit.
+    fn is_unawaited(&self) -> bool {
+        let is_get = |item: &SettlementItem| item.settlement == Settlement::AutoAckGet;
+        !self.batch.items.is_empty()
+            && (self.tagged.len() == 0 || mutant!(ConfirmedDeliveredEarly))
+            && self.receipts.is_empty()
+            && !self.batch.settled.iter().any(is_get)
+    }
+
+    /// Whether the leader may wait for other changes before it logs the batch.
+    fn may_be_delayed(&self) -> bool {
+        !self.batch.is_urgent() || self.first_term.is_some()
+    }
 }
 
 /// The in-flight batches for one shard, numbered without gaps.
@@ -265,13 +283,14 @@ impl Publisher {
             held_at: since,
             held: None,
             sent: false,
+            first_term: None,
         };
         let number = to.last;
         to.in_flight.insert(number, in_flight);
         number
     }
 
-    /// Makes the leaders log the flushed settlements without their usual delay.
+    /// Makes the leaders log the flushed settlements and publishes without their usual delay.
     pub fn hurry_settlements(&mut self) {
         for index in 0..self.outgoing.len() {
             if let BatchTarget::Shard(shard) = self.outgoing[index].target
@@ -279,7 +298,7 @@ impl Publisher {
                 && to
                     .in_flight
                     .last_key_value()
-                    .is_some_and(|(_, last)| !last.batch.is_urgent())
+                    .is_some_and(|(_, last)| last.may_be_delayed())
             {
                 let number = self.seal(index, shard);
                 self.send_batch(shard, number);
@@ -307,7 +326,8 @@ impl Publisher {
     /// Sends a batch to the shard's leader. If there is none, the batch waits for the next
     /// announcement.
     pub(super) fn send_batch(&mut self, shard: ShardId, number: u64) {
-        let Some(address) = self.handles.cluster.worker_for_shard(shard) else {
+        let cluster = &self.handles.cluster;
+        let Some((address, term)) = cluster.worker_and_term(shard) else {
             return;
         };
         let Some(in_flight) = self
@@ -323,16 +343,25 @@ impl Publisher {
         if mutant!(SettlesNotSentAgain) && in_flight.sent {
             batch.settled.clear();
         }
-        let message = ToQueueLeader::Shard(batch);
-        if mutant!(RefusedButSent) {
-            let _ = self.handles.messenger.send_to_worker(address, message);
-            return;
-        }
-        in_flight.sent |= self
+        // A batch keeps its first form, because only that tells later leaders to flag its messages.
+        let may_be_early = !in_flight.sent
+            && in_flight.is_unawaited()
+            && cluster.metadata().table().level() >= FeatureLevel::EARLY_DELIVERY;
+        let first_term = in_flight.first_term.or(may_be_early.then_some(term));
+        let message = match first_term {
+            Some(first_term) => {
+                ToQueueLeader::Unawaited(Box::new(UnawaitedBatch { first_term, batch }))
+            }
+            None => ToQueueLeader::Shard(batch),
+        };
+        if self
             .handles
             .messenger
             .send_to_worker(address, message)
-            .is_ok();
+            .is_ok()
+        {
+            (in_flight.sent, in_flight.first_term) = (!mutant!(RefusedButSent), first_term);
+        }
     }
 
     /// Resends a shard's in-flight batches, in order, after its leader was elected or reconnected.

@@ -89,6 +89,9 @@ impl LocalWorkers for WorkerInboxes {
                 return send(slot % self.count(), message);
             }
             ToQueueLeader::Shard(batch) => return send(self.index_of_shard(batch.shard), message),
+            ToQueueLeader::Unawaited(unawaited) => {
+                return send(self.index_of_shard(unawaited.batch.shard), message);
+            }
             ToQueueLeader::SessionGone(_) => {
                 let notify = |index| send(index, ToQueueLeader::SessionGone(session));
                 return self.indexes_of_slot(slot).try_for_each(notify);

@@ -32,6 +32,7 @@ mod memory;
 mod message;
 mod ordered;
 mod paging;
+mod position_trace;
 mod queue_changes;
 pub mod queue_reports;
 mod reconcile;
@@ -312,6 +313,12 @@ impl Worker {
                     leader.handle_shard_batch(batch, context)
                 });
             }
+            ToQueueLeader::Unawaited(unawaited) => {
+                self.with_leader(
+                    QueueGroup::Shard(unawaited.batch.shard),
+                    |leader, context| leader.handle_unawaited_batch(*unawaited, context),
+                );
+            }
             ToQueueLeader::Consumer(call) => {
                 if let Ok(group) = self.group_of(call.queue) {
                     self.with_leader(group, |leader, context| {
@@ -434,6 +441,9 @@ impl Worker {
                 // The requester may have timed out.
                 let _ = done.send(());
             }
+        }
+        for (queue, position, record) in self.out.early_deliveries.drain(..) {
+            position_trace::delivered_early(term, (queue, position), &record);
         }
         for letters in self.out.dead_letters.drain(..) {
             if letters.definition.settings.store.is_some() {

@@ -88,7 +88,7 @@ impl StoredShard {
             .state
             .queues()
             .filter(|(id, _)| is_selected(*id));
-        selected.fold(0, |sum, (_, index)| sum.saturating_add(index.next()))
+        selected.fold(0, |sum, (_, index)| sum.saturating_add(index.received()))
     }
 
     pub(super) fn messages(

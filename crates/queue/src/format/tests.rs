@@ -654,6 +654,38 @@ fn dead_letter_source_formats() -> [(&'static str, Vec<u8>); 2] {
     ]
 }
 
+fn early_delivery_formats() -> [(&'static str, Vec<u8>); 3] {
+    let (mut entry, mut shard) = (EntryBuilder::default(), ShardState::default());
+    entry.early(QUEUE);
+    entry.skipped(QUEUE, 1 + crate::EARLY_MAX);
+    let entry = entry.take();
+    shard.apply(1, &entry, &mut |_| ()).unwrap();
+    let batch = ShardBatch {
+        shard: ShardId(6),
+        session: SESSION,
+        number: 5,
+        items: vec![PublishItem {
+            queue: QUEUE,
+            offset: 8,
+            len: 9,
+        }],
+        settled: Vec::new(),
+        block: Bytes::new(),
+    };
+    let unawaited = UnawaitedBatch {
+        first_term: 2,
+        batch,
+    };
+    [
+        ("entry-early-12", entry.to_vec()),
+        ("index-early-12", shard.queue(QUEUE).unwrap().encode()),
+        (
+            "unawaited-12",
+            to_leader(ToQueueLeader::Unawaited(unawaited.into())),
+        ),
+    ]
+}
+
 #[test]
 fn formats_match_golden_bytes() {
     let hex = |bytes: Vec<u8>| {
@@ -679,7 +711,8 @@ fn formats_match_golden_bytes() {
             ("get-many-12", get_many_request()),
         ])
         .chain(store_messages())
-        .chain(ordered_publish_messages());
+        .chain(ordered_publish_messages())
+        .chain(early_delivery_formats());
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

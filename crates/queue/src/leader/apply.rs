@@ -90,6 +90,7 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
     ) {
         self.with_queue(run.queue, step, |served, context| {
+            served.queue.arrivals_applied(first + u64::from(run.count));
             let records =
                 (0..run.count).map_while(|n| record_at(block, run.items_at, run.block_at, n));
             for (position, (offset, len)) in (first..).zip(records) {

@@ -5,6 +5,7 @@
 //! accepted after the session's incarnation has ended. Applying the log must accept exactly the
 //! same batches, or a queue would wait for admitted messages that never arrive.
 
+mod early;
 mod intake;
 mod waiting;
 mod window;
@@ -19,13 +20,14 @@ use crate::types::refused_items::RefusedItems;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use waiting::WaitingBatches;
+use waiting::{OfferedBatch, WaitingBatches};
 use warren_model::message::preload;
 use warren_model::stream::StreamPayload;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId, mutant};
 use window::CommitWindow;
 
-/// See [`QueueLeader::expect_burst`]. Without it, such a client causes at least twice as many syncs.
+/// How long a batch that nobody awaits may wait for others to share its entry. See
+/// [`QueueLeader::expect_burst`] and [`early`].
 const BURST_DELAY: Duration = Duration::from_millis(5);
 
 /// A shard leader's bookkeeping for the batches of its sessions.
@@ -214,7 +216,8 @@ impl QueueLeader {
         }
     }
 
-    fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
+    fn accept_batch(&mut self, offered: &OfferedBatch, step: &mut StepContext<'_>) {
+        let batch = &offered.batch;
         let ignored = self.settle_batch(batch.session, (&batch.settled, &batch.block), step);
         let is_quiet = self.is_quiet(batch);
         let mut admitted = self.admit(batch, step);
@@ -232,11 +235,7 @@ impl QueueLeader {
         if !batch.items.is_empty() {
             accepted.last_publish_entry = term.proposals.pending_entry();
         }
-        let entry = if batch.is_urgent() {
-            term.proposals.due_by(due)
-        } else {
-            term.proposals.lazily()
-        };
+        let entry = term.proposals.lazily();
         if !batch.items.is_empty() {
             entry.time(step.now.wall_ms);
         }
@@ -252,6 +251,15 @@ impl QueueLeader {
         entry.shared_batch(session, number, items, &batch.block);
         for (queue, change) in admitted.state_changes {
             term.proposals.add_change(queue, change);
+        }
+        let may_wait = offered.first_term.is_some_and(|first_term| {
+            self.handle_unawaited((&logged, &batch.block), first_term, step)
+        });
+        let Some(term) = &mut self.term else { return };
+        if may_wait {
+            term.proposals.due_by(step.now.monotonic + BURST_DELAY);
+        } else if batch.is_urgent() {
+            term.proposals.due_by(due);
         }
         let entry = term.proposals.last_entry();
         term.intake.window.admit(batch, entry, step.now.monotonic);

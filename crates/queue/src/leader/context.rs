@@ -15,6 +15,7 @@ use crate::queue::{
 };
 use crate::replica::index::{Extent, ExtentLocation, QueueIndex};
 use crate::replica::shard::ShardState;
+use crate::types::FIRST_POSITION;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::metadata::RecordMetadata;
@@ -198,6 +199,12 @@ impl QueueEnv for QueueContext<'_> {
             && self.env.is_missing(queue)
     }
 
+    fn applied_end(&self) -> (u64, bool) {
+        self.index().map_or((FIRST_POSITION, false), |index| {
+            (index.next(), index.delivers_early())
+        })
+    }
+
     fn read(&mut self, want: &WantedRecords) -> RecordBuffer {
         let (mut records, mut unfinished) = (RecordBuffer::default(), None);
         let index = self.state.queue(self.queue);
@@ -277,6 +284,13 @@ impl EventSink for QueueContext<'_> {
             None => self.out.outbox.deliver(self.term, to, delivery),
             Some(got) => got.push(to.number, delivery),
         }
+    }
+
+    fn delivered_early(&mut self, position: u64, record: &Record<'_>) {
+        let record = record.block.slice_ref(record.bytes());
+        self.out
+            .early_deliveries
+            .push((self.queue, position, record));
     }
 
     fn request_permits(&mut self, to: ConsumerId) {

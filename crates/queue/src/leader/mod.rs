@@ -11,7 +11,8 @@
 //! - the delay until it must be called again ([`QueueLeader::end_iteration`])
 //!
 //! A publish to a shard is admitted and added to the pending log entry. When that entry has been
-//! committed and applied, the leader passes the message to its queue and confirms the publish.
+//! committed and applied, the leader passes the message to its queue and confirms the publish. A
+//! classic queue may deliver a publish without confirms before that.
 //!
 //! A queue is opened on its first use in a term. One that has nothing to do is closed again, into a
 //! compact form that any use reopens, and its statistics join the totals of the idle queues

@@ -129,6 +129,8 @@ impl EntryPipeline {
             QueueChange::Active(consumer) => self.urgently().active(queue, consumer),
             QueueChange::Horizon(horizon) => self.urgently().horizon(queue, &horizon),
             QueueChange::Ttls(ttls) => self.lazily().ttls(queue, &ttls),
+            QueueChange::Early => self.lazily().early(queue),
+            QueueChange::Skipped(next) => self.lazily().skipped(queue, next),
             QueueChange::Keys(update) => self.lazily().keys(queue, &update),
         }
     }

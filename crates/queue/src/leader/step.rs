@@ -8,6 +8,7 @@ use crate::queue::DeadLetter;
 use crate::replica::shard::ShardState;
 use crate::stream_read::{RecentEntries, StreamRead};
 use crate::types::discard::RemovalCounts;
+use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::mqtt::Store;
@@ -145,6 +146,9 @@ pub struct LeaderOutput {
     pub unexpected_discards: Vec<UnexpectedDiscards>,
     /// The last queue with a message whose headers had no room for its annotations.
     pub omitted_annotations: Option<QueueId>,
+    /// The queue, position and record of each message that was delivered before its commit. The
+    /// worker only traces them.
+    pub early_deliveries: Vec<(QueueId, u64, Bytes)>,
     /// Reads of streams to perform and respond to.
     pub stream_reads: Vec<StreamRead>,
 }

@@ -35,6 +35,9 @@ pub(super) struct ShardTerm {
     /// For each queue, the position before which an earlier leader may have delivered messages.
     /// Sorted by id.
     inherited: Vec<(QueueId, u64)>,
+    /// The queues from which an earlier leader may have delivered early, each with whether the last
+    /// leader that delivered from it has handed over. Sorted by id.
+    early_queues: Vec<(QueueId, bool)>,
     /// The queues that had pending dead letters at the election, until their deletion is handled.
     pub(super) with_dead_letters: BTreeSet<QueueId>,
     /// Queues that have had consumers and may have none now. They are checked for auto-delete once
@@ -53,6 +56,15 @@ impl ShardTerm {
     pub(super) fn inherited(&self, queue: QueueId) -> u64 {
         let found = self.inherited.binary_search_by_key(&queue, |(id, _)| *id);
         found.map_or(0, |at| self.inherited[at].1)
+    }
+
+    /// Whether the leader of `first_term` may have delivered a message that its log then lost. A
+    /// handover commits all deliveries of its own term, but proves nothing about earlier ones.
+    pub(super) fn may_have_lost_deliveries(&self, queue: QueueId, first_term: u64) -> bool {
+        let found = self
+            .early_queues
+            .binary_search_by_key(&queue, |(id, _)| *id);
+        found.is_ok_and(|at| !(self.early_queues[at].1 && first_term == self.number - 1))
     }
 
     pub(super) fn next_deadline(&mut self, now: Duration) -> Option<Duration> {
@@ -76,9 +88,10 @@ impl QueueLeader {
         recovery: ConsumerRecovery,
     ) -> Self {
         let (mut inherited, mut candidates) = (Vec::new(), Vec::new());
-        let mut with_dead_letters = BTreeSet::new();
+        let (mut with_dead_letters, mut early_queues) = (BTreeSet::new(), Vec::new());
         for (id, index) in state.queues() {
             with_dead_letters.extend(index.states().has_dead_letters().then_some(id));
+            early_queues.extend(index.delivers_early().then_some((id, !index.is_in_use())));
             let position = index.delivered_to().min(index.next());
             inherited.extend((position > 0).then_some((id, position)));
             candidates.extend((index.delivered_to() == USED_BY_CONSUMERS).then_some(id));
@@ -94,6 +107,7 @@ impl QueueLeader {
             group_releases: GroupReleases::default(),
             recovery,
             inherited,
+            early_queues,
             with_dead_letters,
             auto_delete_candidates: candidates.into_iter().collect(),
             has_lease: false,

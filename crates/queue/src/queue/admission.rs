@@ -1,7 +1,8 @@
 //! Admits published messages to a queue and enforces its length limits.
 //!
 //! A replicated queue admits a message before it is written to the log, and receives it once the
-//! entry has been applied. In between the message is *in flight* and counts towards the limits.
+//! entry has been applied. In between the message is *in flight* and counts towards the limits,
+//! unless it is [delivered early](super::delivery::early).
 
 use super::records::lookup::LookupMiss;
 use super::{MessageInfo, Queue, QueueEnv, Record, ServiceMode, SharedBlock};
@@ -44,6 +45,14 @@ impl Admission {
     #[inline]
     pub(crate) fn is_confirmed(self) -> bool {
         !matches!(self, Self::Refused | Self::RefusedAndDeadLettered)
+    }
+}
+
+impl MessageInfo {
+    /// Before feature level 3, replicas do not track TTLs or delays, so the leader ignores them too.
+    #[inline]
+    fn is_timed(&self) -> bool {
+        self.arrived_ms > 0
     }
 }
 
@@ -304,28 +313,22 @@ impl Queue {
         context: &mut impl QueueEnv,
     ) {
         if position < self.next {
-            // The queue was restored from an index that already contained the message.
+            // The message was delivered early, or was in the index that the queue was restored from.
             return;
         }
         let info = MessageInfo::from_record(position, record);
         let stays_in_memory = self.arrival_stays_in_memory();
-        self.next = position + 1;
-        if !self.release_reservation(&info) {
+        if !self.record_arrival(&info) {
             return;
         }
-        // A restore must not look like the traffic of publishers.
-        self.flow.publish += u64::from(!self.is_restored(position));
-        // Before feature level 3, replicas do not track TTLs or delays, so the leader ignores them
-        // too.
-        let is_timed = record.arrived_ms > 0;
-        if info.metadata.ttl_ms.is_some() && is_timed {
-            self.expiry.message_ttl_end = self.next;
-        }
         let priority = self.priority(info.metadata.priority);
-        if let Some(state) = self.take_loaded_state(position) {
+        if let Some(state) = self
+            .take_loaded_state(position)
+            .or_else(|| self.take_resent_state(position))
+        {
             return self.enqueue_with_state(&info, priority, state);
         }
-        if info.metadata.delay_ms > 0 && is_timed {
+        if info.metadata.delay_ms > 0 && info.is_timed() {
             self.records.push(position, record);
             self.delay(
                 position,
@@ -373,6 +376,21 @@ impl Queue {
             // batch.
             self.drop_heads(context);
         }
+    }
+
+    /// Counts a message as no longer in flight. Returns false if it is already being dead-lettered.
+    #[inline(always)]
+    pub(super) fn record_arrival(&mut self, info: &MessageInfo) -> bool {
+        self.next = info.position + 1;
+        if !self.release_reservation(info) {
+            return false;
+        }
+        // A restore must not look like the traffic of publishers.
+        self.flow.publish += u64::from(!self.is_restored(info.position));
+        if info.metadata.ttl_ms.is_some() && info.is_timed() {
+            self.expiry.message_ttl_end = self.next;
+        }
+        true
     }
 
     /// Releases the reservation of an in-flight message that has arrived. Returns false if the

@@ -1,7 +1,7 @@
 //! The traits through which a queue emits events and obtains the time and its records. The leader
 //! implements them, which keeps the queue free of I/O.
 
-use super::{DeadLetter, RecordBuffer, WantedRecords};
+use super::{DeadLetter, Record, RecordBuffer, WantedRecords};
 use crate::protocol::link::LinkEvent;
 use crate::types::annotations::Annotations;
 use crate::types::cause::ChangeCause;
@@ -18,6 +18,8 @@ use warren_model::metadata::RecordMetadata;
 pub(crate) trait EventSink {
     /// Delivers a message to a consumer, or in response to a get.
     fn deliver(&mut self, to: ConsumerId, delivery: &Delivery<'_>);
+    /// Reports that the last delivery preceded the message's commit.
+    fn delivered_early(&mut self, _position: u64, _record: &Record<'_>) {}
     /// Requests permits for a consumer whose channel has a shared prefetch limit, because messages
     /// are ready. They are granted through [`super::Queue::grant_permits`].
     fn request_permits(&mut self, to: ConsumerId);
@@ -55,6 +57,11 @@ pub(crate) trait QueueEnv: EventSink {
     /// Whether another queue is known to be deleted. A stale routing table proves nothing.
     fn is_deleted(&self, _queue: warren_model::QueueId) -> bool {
         false
+    }
+    /// Returns the position that the applied log gives to the next message, and whether it allows the
+    /// queue to deliver early.
+    fn applied_end(&self) -> (u64, bool) {
+        (0, false)
     }
     /// Returns those of the wanted records that are available without disk access.
     fn read(&mut self, want: &WantedRecords) -> RecordBuffer;
@@ -94,4 +101,6 @@ pub(crate) enum QueueChange {
     Horizon(DeliveryHorizon),
     Keys(Box<KeyUpdate>),
     Ttls(TtlHistory),
+    Early,
+    Skipped(u64),
 }

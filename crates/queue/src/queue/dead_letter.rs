@@ -542,6 +542,7 @@ impl Queue {
     /// deliver them any more, so they need not wait until their state is in the log.
     pub(crate) fn release_unlogged(&mut self, next: u64) {
         self.next = next;
+        self.arrivals_applied(next);
         let Some(dead) = &mut self.dead_letters else {
             return;
         };

@@ -1,6 +1,7 @@
 //! Attaches and cancels consumers, dispatches ready messages to them, and serves `basic.get`.
 
 pub(super) mod claims;
+pub(super) mod early;
 pub(super) mod horizon;
 pub(super) mod links;
 pub(super) mod settlement;
@@ -19,7 +20,7 @@ use crate::types::delivery_state::{DeathReason, DeliveryState};
 use bytes::Bytes;
 use unacked::UnackedMessage;
 use warren_model::message::extension;
-use warren_model::{ConsumerId, ConsumerOptions, Credit, Subscription};
+use warren_model::{ConsumerId, ConsumerOptions, Credit, Subscription, mutant};
 
 /// Returns the record to deliver, or `None` if this one needs no change.
 #[inline]
@@ -180,6 +181,9 @@ impl Queue {
 
     /// Delivers ready messages round-robin until no message or no consumer capacity is left.
     pub(super) fn dispatch(&mut self, context: &mut impl QueueEnv) {
+        if mutant!(EarlyOvertakes) {
+            self.deliver_early(context);
+        }
         if self.settings.single_active_consumer
             && self.mode != ServiceMode::Suspended
             && let Some(active) = self.consumers.elect(self.settings.quorum, context)

@@ -254,6 +254,7 @@ impl Queue {
             None => self.catch_up(true, context),
             Some(_) => self.tick_store(context),
         };
+        self.deliver_early(context);
         self.report_to_links(context);
         let len = self.ready.len();
         self.min_len_while_behind = match self.min_len_while_behind {

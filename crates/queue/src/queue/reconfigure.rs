@@ -81,7 +81,9 @@ impl Queue {
         positions: Range<u64>,
         context: &impl QueueEnv,
     ) -> (i16, u64) {
-        let (property, end) = if self.replicated.is_some() {
+        let (property, end) = if let Some(info) = self.lookup_early(positions.start) {
+            (info.metadata.priority, positions.start + 1)
+        } else if self.replicated.is_some() {
             context.priority_run(positions)
         } else if let Some(paged) = self
             .pages

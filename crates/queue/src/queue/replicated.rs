@@ -2,6 +2,7 @@
 //! opens it, and collecting the changes to write to the shard's log.
 
 use super::admin::load::QueueLoad;
+use super::delivery::early::EarlyState;
 use super::delivery::horizon::HorizonState;
 use super::keyed::KeyedState;
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
@@ -32,13 +33,17 @@ pub(super) struct ReplicatedState {
     /// Positions of the in-flight messages that are dead-lettered on arrival.
     pub(super) rejected: BTreeSet<u64>,
     pub(super) load: Option<Box<QueueLoad>>,
+    pub(super) early: Option<Box<EarlyState>>,
     changes: Vec<QueueChange>,
 }
 
 impl ReplicatedState {
     /// Whether no publish or change is in progress.
     pub(super) fn is_settled(&self) -> bool {
-        self.in_flight == 0 && self.rejected.is_empty() && self.changes.is_empty()
+        self.in_flight == 0
+            && self.rejected.is_empty()
+            && self.changes.is_empty()
+            && self.early.as_deref().is_none_or(EarlyState::is_empty)
     }
 }
 
@@ -114,6 +119,9 @@ impl Queue {
         queue.delayed = delayed.into_iter().collect();
         queue.reset_deadlines();
         queue.schedule_recount();
+        if index.delivers_early() {
+            queue.skip_early_positions();
+        }
         queue
     }
 

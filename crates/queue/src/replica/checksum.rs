@@ -39,6 +39,9 @@ pub(super) fn queue_checksum(id: QueueId, index: &QueueIndex) -> u64 {
     if index.is_sealed() {
         checksum.add([id.0]);
     }
+    if index.delivers_early() {
+        checksum.add([id.0, index.received()]);
+    }
     if let Some(progress) = index.load_progress() {
         checksum.add([id.0, progress.phase as u64, progress.next_position]);
     }

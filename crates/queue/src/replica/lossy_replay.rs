@@ -196,6 +196,8 @@ impl ExactEnds {
             | EntryOp::Time(_)
             | EntryOp::Paused(..)
             | EntryOp::Sealed(_)
+            | EntryOp::Early(_)
+            | EntryOp::Skipped(..)
             | EntryOp::Active(..)
             | EntryOp::Load(..)
             | EntryOp::Cause(_)

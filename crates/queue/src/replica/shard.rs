@@ -361,6 +361,12 @@ impl ShardState {
                     }
                 }
                 EntryOp::Sealed(queue) => self.queues.get_or_create(queue).seal(),
+                EntryOp::Early(queue) => self.queues.get_or_create(queue).allow_early_delivery(),
+                EntryOp::Skipped(queue, next) => {
+                    if let Some(index) = self.queues.get_mut(queue) {
+                        index.skip_to(next);
+                    }
+                }
                 EntryOp::Paused(queue, paused) => {
                     self.queues.get_or_create(queue).set_paused(paused)
                 }

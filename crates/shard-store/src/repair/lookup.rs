@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use warren_model::QueueId;
-use warren_queue::entry::{EntryOp, EntryReader};
+use warren_queue::entry::{EARLY_MAX, EntryOp, EntryReader};
 use warren_queue::index::{ExtentLocation, QueueIndex};
 use warren_storage::Space;
 
@@ -56,7 +56,7 @@ pub struct MessageLookup {
     sources: BTreeMap<DamagedSource, SourceLookup>,
     /// The indexes in `keys` of the messages that may have keys of their own in the state store.
     keyed: Vec<usize>,
-    /// Those of the messages that are not applied yet, and how many of their queue precede each.
+    /// Those of the messages that are not applied yet, and how many unused positions precede each.
     unapplied: Vec<(usize, u64)>,
     applied: u64,
 }
@@ -193,7 +193,7 @@ impl MessageLookup {
             }
         }
         if !self.unapplied.is_empty()
-            && let Some(counts) = count_messages(log, self.applied + 1..=last_log)
+            && let Some(counts) = count_positions(log, self.applied + 1..=last_log)
         {
             for &(slot, ahead) in &self.unapplied {
                 if counts
@@ -241,18 +241,24 @@ impl Answers {
     }
 }
 
-/// Returns the most messages that log entries can add to each queue, or `None` if that is unknown.
-fn count_messages(log: &LogReader, entries: RangeInclusive<u64>) -> Option<BTreeMap<QueueId, u64>> {
+/// Returns the most positions that log entries can use in each queue, or `None` if that is unknown.
+fn count_positions(
+    log: &LogReader,
+    entries: RangeInclusive<u64>,
+) -> Option<BTreeMap<QueueId, u64>> {
     if entries.clone().nth(ENTRIES_MAX).is_some() {
         return None;
     }
     let mut counts = BTreeMap::new();
     for index in entries {
         for op in EntryReader::new(&log(index).ok()??) {
-            if let EntryOp::Batch(batch) = op.ok()? {
+            let op = op.ok()?;
+            if let EntryOp::Batch(batch) = op {
                 for run in batch.runs() {
                     *counts.entry(run.queue).or_default() += u64::from(run.count);
                 }
+            } else if let EntryOp::Skipped(queue, _) = op {
+                *counts.entry(queue).or_default() += EARLY_MAX;
             }
         }
     }

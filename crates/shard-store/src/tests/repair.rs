@@ -347,6 +347,27 @@ fn message_that_may_be_in_unapplied_entries_is_not_declared_missing() {
 }
 
 #[test]
+fn message_behind_an_unapplied_skip_is_not_declared_missing() {
+    let position = 1 + warren_queue::EARLY_MAX;
+    let mut leader = Harness::new(1, Format::Chunks, 1);
+    leader.publish(&[QUEUE], &[10]);
+    let mut skip = EntryBuilder::default();
+    skip.early(QUEUE);
+    skip.skipped(QUEUE, position);
+    let mut peer = Harness::new(2, Format::Chunks, 1);
+    peer.append(EntryBuilder::default().take());
+    let unapplied = (2..).zip([skip.take(), leader.history[0].clone()]);
+    let unapplied = unapplied.map(|(index, bytes)| LogEntry { index, bytes });
+    peer.storage.log().append(
+        log_group(SHARD),
+        unapplied.collect(),
+        Box::new(Result::unwrap),
+    );
+    let response = peer.answer(&[(QUEUE, position), (QUEUE, position + 1)]);
+    assert_eq!(response.answers, [Answer::Unknown, Answer::NotReceived]);
+}
+
+#[test]
 fn snapshot_that_is_not_installed_yet_supplies_messages() {
     let (mut leader, mut peer) = (
         Harness::filled(2, &[1000; 20]),

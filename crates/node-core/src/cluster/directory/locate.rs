@@ -36,10 +36,17 @@ impl Cluster {
 
     /// Returns the worker that leads a shard.
     pub fn worker_for_shard(&self, shard: ShardId) -> Option<WorkerAddress> {
-        Some(WorkerAddress {
-            node: self.leaders.get(shard)?.node,
+        self.worker_and_term(shard).map(|(address, _)| address)
+    }
+
+    /// Like [`Self::worker_for_shard`], together with that leader's term.
+    pub(crate) fn worker_and_term(&self, shard: ShardId) -> Option<(WorkerAddress, u64)> {
+        let leader = self.leaders.get(shard)?;
+        let address = WorkerAddress {
+            node: leader.node,
             worker: slot_of_shard(shard),
-        })
+        };
+        Some((address, leader.term))
     }
 
     /// Returns whether a shard has lost its leader and cannot elect another until a node returns,

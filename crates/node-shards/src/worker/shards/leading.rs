@@ -1,7 +1,9 @@
 //! The shard side of a queue worker: applies committed entries, and creates or drops a shard's
 //! leader when Raft leadership changes.
 
-use crate::worker::{ActiveLeader, QueueGroup, ShardMessage, Worker, WorkerHandles};
+use crate::worker::{
+    ActiveLeader, QueueGroup, ShardMessage, Worker, WorkerHandles, position_trace,
+};
 use std::collections::BTreeMap;
 use warren_consensus::{Committed, Leadership};
 use warren_model::{Incarnation, NodeId, ShardId};
@@ -115,6 +117,9 @@ impl Worker {
             };
             effects.clear();
             let mut on_effect = |effect| {
+                if let ApplyEffect::Arrived { run, position, .. } = effect {
+                    position_trace::applied(&entry, &run, position);
+                }
                 if let ApplyEffect::Caused(span, cause) = effect {
                     trace(&handles, span, cause);
                 } else if leads {

@@ -1,9 +1,9 @@
 //! Encodes a log entry in the [format](super) that replicas read.
 
 use super::{
-    ACTIVE, ANNOTATED, BATCH, CAUSE, DEAD_LETTER_SOURCE, DELIVERED_TO, DROPPED, ENDED, GONE,
-    HORIZON, KEYS, LOAD, MessageSpan, PAUSED, REFUSED, REMOVED, SEALED, STATE_SET, STREAM, TIME,
-    TTLS, UNUSED, VERSION,
+    ACTIVE, ANNOTATED, BATCH, CAUSE, DEAD_LETTER_SOURCE, DELIVERED_TO, DROPPED, EARLY, ENDED, GONE,
+    HORIZON, KEYS, LOAD, MessageSpan, PAUSED, REFUSED, REMOVED, SEALED, SKIPPED, STATE_SET, STREAM,
+    TIME, TTLS, UNUSED, VERSION,
 };
 use crate::codec::{put_consumer, put_session, put_u32, put_u64};
 use crate::stream::StreamChange;
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
 /// A smaller block is cheaper to copy than to share, and would pin a much larger receive buffer.
-const SHARED_BYTES_MIN: usize = 16 << 10;
+pub(crate) const SHARED_BYTES_MIN: usize = 16 << 10;
 
 /// Encodes operations into one log entry.
 #[derive(Debug, Default)]
@@ -202,6 +202,16 @@ impl EntryBuilder {
     /// Records that a queue accepts no more messages, and must be deleted.
     pub fn sealed(&mut self, queue: QueueId) {
         self.queue_op(SEALED, queue);
+    }
+
+    /// Records that a queue's leaders may deliver messages before their commit.
+    pub fn early(&mut self, queue: QueueId) {
+        self.queue_op(EARLY, queue);
+    }
+
+    /// Records that a queue's next message gets at least this position.
+    pub fn skipped(&mut self, queue: QueueId, position: u64) {
+        put_u64(self.queue_op(SKIPPED, queue), position);
     }
 
     /// Records a queue's new single active consumer.

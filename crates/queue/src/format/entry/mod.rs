@@ -46,6 +46,10 @@
 //! from feature level 10:
 //! ttls      20 queue (8) history                     see `TtlHistory`
 //! sealed    21 queue (8)                             the queue only awaits its deletion
+//!
+//! from feature level 12:
+//! early     22 queue (8)                             leaders may deliver before the commit
+//! skipped   23 queue (8) position (8)                no later message gets a lower position
 //! ```
 //!
 //! The runs of a queue are in arrival order. A record is written once, however many queues of the shard receive
@@ -61,6 +65,7 @@ mod reader;
 mod tests;
 
 pub use builder::EntryBuilder;
+pub(crate) use builder::SHARED_BYTES_MIN;
 pub use reader::{EntryBatch, EntryReader, MalformedEntry, record_at};
 
 use crate::stream::StreamChange;
@@ -75,6 +80,10 @@ use crate::types::refused_items::RefusedItems;
 use crate::types::ttl_history::TtlHistory;
 use std::sync::Arc;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
+
+/// How many positions beyond the applied ones a leader may deliver before their commit. The next leader
+/// skips as many, so this limit is part of the format.
+pub const EARLY_MAX: u64 = 256;
 
 /// The entry format version.
 const VERSION: u8 = 1;
@@ -99,6 +108,8 @@ const LOAD: u8 = 18;
 const ANNOTATED: u8 = 19;
 const TTLS: u8 = 20;
 const SEALED: u8 = 21;
+const EARLY: u8 = 22;
+const SKIPPED: u8 = 23;
 const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
@@ -184,4 +195,8 @@ pub enum EntryOp<'a> {
     DeadLetterSource(QueueId, Arc<DeadLetterSource>),
     /// Replaces the queue TTLs that the queue's messages keep.
     Ttls(QueueId, TtlHistory),
+    /// From now on, the queue's leaders may deliver up to [`EARLY_MAX`] messages before their commit.
+    Early(QueueId),
+    /// The queue's next message gets at least this position.
+    Skipped(QueueId, u64),
 }

@@ -2,9 +2,9 @@
 
 use super::{
     ACTIVE, ANNOTATED, BATCH, BATCH_HEADER_BYTES, CAUSE, DEAD_LETTER_SOURCE, DELIVERED_TO, DROPPED,
-    ENDED, EntryOp, GONE, HORIZON, ITEM_BYTES, KEYS, LOAD, MessageRun, MessageSpan, PAUSED,
-    REFUSED, REMOVED, RETURNED, RUN_BYTES, SEALED, SPAN_BYTES, STATE_SET, STREAM, TIME, TTLS,
-    UNUSED, VERSION,
+    EARLY, ENDED, EntryOp, GONE, HORIZON, ITEM_BYTES, KEYS, LOAD, MessageRun, MessageSpan, PAUSED,
+    REFUSED, REMOVED, RETURNED, RUN_BYTES, SEALED, SKIPPED, SPAN_BYTES, STATE_SET, STREAM, TIME,
+    TTLS, UNUSED, VERSION,
 };
 use crate::codec::ByteReader;
 use crate::stream::StreamChange;
@@ -115,6 +115,8 @@ impl<'a> EntryReader<'a> {
             ),
             [PAUSED] => EntryOp::Paused(self.queue()?, self.read(ByteReader::flag)?),
             [SEALED] => EntryOp::Sealed(self.queue()?),
+            [EARLY] => EntryOp::Early(self.queue()?),
+            [SKIPPED] => EntryOp::Skipped(self.queue()?, self.read(ByteReader::u64)?),
             [ACTIVE] => EntryOp::Active(self.queue()?, self.read(ByteReader::consumer)?),
             [CAUSE] => EntryOp::Cause(
                 *ChangeCause::ALL

@@ -4,11 +4,11 @@
 //! A busy leader notifies the sessions whose batches it holds each time it has committed, at most every
 //! [`NOTICE_INTERVAL`]. Their deadlines then count from that notice.
 
-use super::waiting::WaitReason;
+use super::waiting::{OfferedBatch, WaitReason};
 use super::window::cost;
 use super::{is_deduplicated, runs};
 use crate::leader::{QueueLeader, ServedQueue, StepContext};
-use crate::protocol::{SettlementItem, ShardBatch, ToSession};
+use crate::protocol::{SettlementItem, ShardBatch, ToSession, UnawaitedBatch};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_model::{NodeId, QueueId, SessionId, Settlement, mutant};
@@ -39,7 +39,18 @@ enum Claim {
 impl QueueLeader {
     /// Adds a batch to a log entry, unless it is a duplicate or an earlier batch is missing.
     pub fn handle_shard_batch(&mut self, batch: ShardBatch, step: &mut StepContext<'_>) {
-        self.offer_batch(batch, Claim::Arrival, step);
+        let first_term = None;
+        self.offer_batch(OfferedBatch { batch, first_term }, Claim::Arrival, step);
+    }
+
+    /// Like [`Self::handle_shard_batch`], for a batch whose messages may be delivered before their commit.
+    pub fn handle_unawaited_batch(
+        &mut self,
+        unawaited: UnawaitedBatch,
+        step: &mut StepContext<'_>,
+    ) {
+        let (batch, first_term) = (unawaited.batch, Some(unawaited.first_term));
+        self.offer_batch(OfferedBatch { batch, first_term }, Claim::Arrival, step);
     }
 
     /// Gives the waiting sessions their turns, as far as the window allows.
@@ -56,13 +67,13 @@ impl QueueLeader {
             && let Some(session) = term.intake.waiting.next_in_turn()
         {
             let mut bytes = 0;
-            for batch in term.intake.waiting.take(session) {
-                let claim = match bytes < TURN_BYTES || cost(&batch) == 0 {
+            for offered in term.intake.waiting.take(session) {
+                let claim = match bytes < TURN_BYTES || cost(&offered.batch) == 0 {
                     true => Claim::Turn,
                     false => Claim::NextTurn,
                 };
-                bytes += cost(&batch);
-                self.offer_batch(batch, claim, step);
+                bytes += cost(&offered.batch);
+                self.offer_batch(offered, claim, step);
             }
         }
     }
@@ -104,12 +115,13 @@ impl QueueLeader {
 
     fn offer_waiting(&mut self, session: SessionId, claim: Claim, step: &mut StepContext<'_>) {
         let Some(term) = &mut self.term else { return };
-        for batch in term.intake.waiting.take(session) {
-            self.offer_batch(batch, claim, step);
+        for offered in term.intake.waiting.take(session) {
+            self.offer_batch(offered, claim, step);
         }
     }
 
-    fn offer_batch(&mut self, batch: ShardBatch, claim: Claim, step: &mut StepContext<'_>) {
+    fn offer_batch(&mut self, offered: OfferedBatch, claim: Claim, step: &mut StepContext<'_>) {
+        let batch = &offered.batch;
         let Some(term) = &self.term else { return };
         let (intake, session) = (&term.intake, batch.session);
         if intake.ended.get(&session.node) >= Some(&session.incarnation)
@@ -119,7 +131,7 @@ impl QueueLeader {
         }
         let applied = step.state.last_batch(session);
         if batch.number <= applied {
-            return self.repeat_outcome(&batch, step);
+            return self.repeat_outcome(batch, step);
         }
         let waiting = intake.waiting.last_number(session);
         let mut last = waiting
@@ -140,18 +152,18 @@ impl QueueLeader {
         let has_turn = match claim {
             Claim::Arrival => {
                 (intake.window.has_room() && intake.waiting.next_in_turn().is_none())
-                    || intake.window.lets_pass(cost(&batch))
+                    || intake.window.lets_pass(cost(batch))
             }
             Claim::Turn | Claim::Final => true,
             Claim::NextTurn => false,
         };
-        let reason = match self.must_wait(&batch, step) && claim != Claim::Final {
+        let reason = match self.must_wait(batch, step) && claim != Claim::Final {
             true => Some(WaitReason::Queue),
             false => (waiting.is_some() || !has_turn).then_some(WaitReason::Turn),
         };
         match (&mut self.term, reason) {
-            (Some(term), Some(reason)) => term.intake.waiting.push(batch, reason),
-            (_, _) => self.accept_batch(&batch, step),
+            (Some(term), Some(reason)) => term.intake.waiting.push(offered, reason),
+            (_, _) => self.accept_batch(&offered, step),
         }
     }
 
@@ -218,7 +230,7 @@ impl QueueLeader {
         let Some(mut waiting) = self.waiting_batches(session).map(std::mem::take) else {
             return;
         };
-        for batch in &mut waiting {
+        for OfferedBatch { batch, .. } in &mut waiting {
             let is_due = |item: &&mut SettlementItem| {
                 consumer.is_none_or(|number| item.consumer == number)
                     && item.queue != ALREADY_SETTLED
@@ -243,7 +255,7 @@ impl QueueLeader {
         }
     }
 
-    fn waiting_batches(&mut self, session: SessionId) -> Option<&mut Vec<ShardBatch>> {
+    fn waiting_batches(&mut self, session: SessionId) -> Option<&mut Vec<OfferedBatch>> {
         self.term.as_mut()?.intake.waiting.batches_mut(session)
     }
 

@@ -9,6 +9,14 @@ use crate::protocol::ShardBatch;
 use std::collections::BTreeMap;
 use warren_model::SessionId;
 
+/// A batch as its leader has received it.
+#[derive(Debug)]
+pub(super) struct OfferedBatch {
+    pub(super) batch: ShardBatch,
+    /// Set for an [unawaited](crate::protocol::UnawaitedBatch) batch.
+    pub(super) first_term: Option<u64>,
+}
+
 /// Why a session's first batch waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WaitReason {
@@ -21,7 +29,7 @@ pub(super) enum WaitReason {
 #[derive(Debug, Default)]
 pub(super) struct WaitingBatches {
     /// Each session's place in `turns` or `blocked`, and its batches.
-    sessions: BTreeMap<SessionId, (u64, Vec<ShardBatch>)>,
+    sessions: BTreeMap<SessionId, (u64, Vec<OfferedBatch>)>,
     turns: BTreeMap<u64, SessionId>,
     blocked: BTreeMap<u64, SessionId>,
     last_place: u64,
@@ -30,12 +38,12 @@ pub(super) struct WaitingBatches {
 impl WaitingBatches {
     /// Returns the number of a session's last waiting batch.
     pub(super) fn last_number(&self, session: SessionId) -> Option<u64> {
-        Some(self.sessions.get(&session)?.1.last()?.number)
+        Some(self.sessions.get(&session)?.1.last()?.batch.number)
     }
 
     /// Adds a batch. The reason matters only for a session's first.
-    pub(super) fn push(&mut self, batch: ShardBatch, reason: WaitReason) {
-        let session = batch.session;
+    pub(super) fn push(&mut self, offered: OfferedBatch, reason: WaitReason) {
+        let session = offered.batch.session;
         let (_, batches) = self.sessions.entry(session).or_insert_with(|| {
             self.last_place += 1;
             match reason {
@@ -44,11 +52,11 @@ impl WaitingBatches {
             };
             (self.last_place, Vec::new())
         });
-        batches.push(batch);
+        batches.push(offered);
     }
 
     /// Removes the batches of a session.
-    pub(super) fn take(&mut self, session: SessionId) -> Vec<ShardBatch> {
+    pub(super) fn take(&mut self, session: SessionId) -> Vec<OfferedBatch> {
         let Some((place, batches)) = self.sessions.remove(&session) else {
             return Vec::new();
         };
@@ -69,7 +77,12 @@ impl WaitingBatches {
 
     /// Returns the sessions that wait only for their turns, each with the number of its first batch.
     pub(super) fn in_turn(&self) -> impl Iterator<Item = (SessionId, u64)> {
-        let first = |session| Some((session, self.sessions.get(&session)?.1.first()?.number));
+        let first = |session| {
+            Some((
+                session,
+                self.sessions.get(&session)?.1.first()?.batch.number,
+            ))
+        };
         self.turns.values().copied().filter_map(first)
     }
 
@@ -80,11 +93,12 @@ impl WaitingBatches {
     /// Returns the sessions that have a matching batch.
     pub(super) fn sessions_with(&self, matches: impl Fn(&ShardBatch) -> bool) -> Vec<SessionId> {
         let sessions = self.sessions.iter();
-        let found = sessions.filter(|(_, (_, batches))| batches.iter().any(&matches));
+        let found = sessions
+            .filter(|(_, (_, batches))| batches.iter().any(|offered| matches(&offered.batch)));
         found.map(|(session, _)| *session).collect()
     }
 
-    pub(super) fn batches_mut(&mut self, session: SessionId) -> Option<&mut Vec<ShardBatch>> {
+    pub(super) fn batches_mut(&mut self, session: SessionId) -> Option<&mut Vec<OfferedBatch>> {
         Some(&mut self.sessions.get_mut(&session)?.1)
     }
 }

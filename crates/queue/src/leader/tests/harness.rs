@@ -178,6 +178,10 @@ pub(super) struct Rig {
     /// Unless set, the queue becomes idle after each iteration, and closes if it can.
     pub(super) keeps_active: bool,
     pub(super) batches: Vec<ShardBatch>,
+    /// Whether new batches of publishes are sent as unawaited.
+    pub(super) is_unawaited: bool,
+    /// The term in which each unawaited batch was first sent.
+    first_terms: BTreeMap<u64, u64>,
     /// Refused items, by batch.
     pub(super) outcomes: BTreeMap<u64, Vec<u32>>,
     /// The items that the last outcome has flagged, because their queue was deleted.
@@ -608,6 +612,9 @@ impl Rig {
         settled: Vec<SettlementItem>,
     ) -> Option<Vec<u32>> {
         let number = self.batches.len() as u64 + 1;
+        if self.is_unawaited && !items.is_empty() {
+            self.first_terms.insert(number, self.leader.term());
+        }
         self.batches.push(ShardBatch {
             shard: ShardId(0),
             session: SESSION,
@@ -623,7 +630,11 @@ impl Rig {
     pub(super) fn send(&mut self, number: u64) -> Option<Vec<u32>> {
         let batch = self.batches[number as usize - 1].clone();
         self.outcomes.remove(&number);
+        let first_term = self.first_terms.get(&number).copied();
         self.act(|leader, step| {
+            if let Some(first_term) = first_term {
+                return leader.handle_unawaited_batch(UnawaitedBatch { first_term, batch }, step);
+            }
             if leader.term() > 0 {
                 return leader.handle_shard_batch(batch, step);
             }

@@ -8,6 +8,7 @@ mod deduplication;
 mod delayed;
 mod deleted;
 mod discards;
+mod early_delivery;
 mod failover;
 mod harness;
 mod load;

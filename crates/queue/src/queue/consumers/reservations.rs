@@ -182,7 +182,11 @@ impl Queue {
     }
 
     #[inline]
-    fn reservation_for(&self, info: &MessageInfo, context: &impl QueueEnv) -> Option<u32> {
+    pub(in crate::queue) fn reservation_for(
+        &self,
+        info: &MessageInfo,
+        context: &impl QueueEnv,
+    ) -> Option<u32> {
         let bytes = info.metadata.body_bytes;
         let is_needed = bytes > Credit::overdraft(context.unreserved_bytes_max())
             && self.deadline_ms(info) >= self.waiting_since_ms(info).saturating_add(TTL_MIN_MS)

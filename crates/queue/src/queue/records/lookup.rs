@@ -159,6 +159,9 @@ impl Queue {
         position: u64,
         context: &impl QueueEnv,
     ) -> Option<MessageInfo> {
+        if let Some(info) = self.lookup_early(position) {
+            return Some(info);
+        }
         let (metadata, arrived_ms) = match &self.pages {
             Some(pages) => pages.estimate(position)?,
             None => context.estimate_from_index(position)?,
@@ -171,6 +174,12 @@ impl Queue {
     }
 
     fn lookup_recent(&mut self, position: u64, context: &mut impl QueueEnv) -> Option<MessageInfo> {
+        if let Some(record) = self.early_record(position) {
+            let mut read = RecordBuffer::default();
+            read.push(position, &record);
+            self.records.merge(read);
+            return self.lookup_in_memory(position);
+        }
         let want = self.want_at(position)?;
         let read = context.read(&want);
         read.end()?;

@@ -104,6 +104,7 @@ impl Queue {
             required: self.unacked * UNACKED_BYTES
                 + entries * ENTRY_BYTES
                 + self.annotations.bytes()
+                + self.early_bytes()
                 + self.pages.as_ref().map_or(0, |pages| pages.memory_bytes())
                 + self
                     .keyed

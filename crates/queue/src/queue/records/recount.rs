@@ -60,7 +60,10 @@ impl Queue {
         }
         while recount.is_full && self.read_sizes(&mut recount, context) {
             let bytes = recount.sum(self.ready.runs(), |run| match self.replicated {
-                Some(_) => context.body_bytes(run),
+                Some(_) => match self.lookup_early(run.start) {
+                    Some(info) => (Some(info.metadata.body_bytes.into()), run.start + 1),
+                    None => context.body_bytes(run),
+                },
                 None => self.unreplicated_body_bytes(run),
             });
             if recount.unread.is_empty() {

@@ -23,6 +23,8 @@
 //! version 11  11 TTL history, then an index of version 1 to 5 or 10; it follows the prefixes 6 to 9
 //! version 12  12, then an index of version 1 to 5 or 10; it follows the prefixes 6 to 9 and 11, and is
 //!               used only if the queue is sealed
+//! version 13  13 skipped positions (8), then an index of version 1 to 5 or 10; it follows the prefixes
+//!               6 to 9, 11 and 12, and is used only if the queue delivers early
 //! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
@@ -65,6 +67,8 @@ const WITH_ANNOTATIONS: u8 = 10;
 const WITH_TTLS: u8 = 11;
 /// The version that prefixes the index of a sealed queue.
 const SEALED: u8 = 12;
+/// The version that prefixes the index of a queue that delivers early.
+const DELIVERS_EARLY: u8 = 13;
 
 impl QueueIndex {
     /// Encodes the whole index.
@@ -107,6 +111,10 @@ impl QueueIndex {
         }
         if self.sealed {
             out.push(SEALED);
+        }
+        if self.delivers_early {
+            out.push(DELIVERS_EARLY);
+            put_u64(&mut out, self.skipped);
         }
         if !self.horizon.is_unbounded() {
             out.push(WITH_HORIZON);
@@ -196,6 +204,10 @@ impl QueueIndex {
             [SEALED] => (true, read.take()?),
             version => (false, version),
         };
+        let (skipped, version) = match version {
+            [DELIVERS_EARLY] => (Some(read.u64()?), read.take()?),
+            version => (None, version),
+        };
         let (horizon, version) = match version {
             [WITH_HORIZON] => (DeliveryHorizon::decode(&mut read)?, read.take()?),
             version => (DeliveryHorizon::default(), version),
@@ -216,6 +228,8 @@ impl QueueIndex {
             horizon,
             ttls,
             sealed,
+            delivers_early: skipped.is_some(),
+            skipped: skipped.unwrap_or(0),
             annotations,
             stream,
             keys,

@@ -6,7 +6,7 @@
 //! extents in the log, which the node measures ([`IndexUsage`]) and bounds.
 //!
 //! Invariants: extents are sorted and do not overlap; the first extent has a live message;
-//! positions increase by one per message and are never reused.
+//! positions increase and are never reused.
 //!
 //! Cost: amortised O(1) to append a run or to remove messages in order, and O(log extents) to
 //! remove them anywhere else.
@@ -69,6 +69,9 @@ pub struct QueueIndex {
     ttls: Option<TtlHistory>,
     paused: bool,
     sealed: bool,
+    delivers_early: bool,
+    /// The number of positions that new leaders have left unused.
+    skipped: u64,
     active: Option<ConsumerId>,
     unused_ms: u64,
     stream: Option<Box<StreamIndex>>,
@@ -103,6 +106,8 @@ impl Default for QueueIndex {
             ttls: None,
             paused: false,
             sealed: false,
+            delivers_early: false,
+            skipped: 0,
             active: None,
             unused_ms: 0,
             stream: None,
@@ -195,6 +200,30 @@ impl QueueIndex {
 
     pub(crate) fn seal(&mut self) {
         (self.dirty, self.sealed) = (true, true);
+    }
+
+    /// Whether the queue's leaders may deliver messages before their commit. This is never reset.
+    pub fn delivers_early(&self) -> bool {
+        self.delivers_early
+    }
+
+    pub(crate) fn allow_early_delivery(&mut self) {
+        (self.dirty, self.delivers_early) = (true, true);
+    }
+
+    /// Leaves the positions before `next` unused, as if their messages had been removed.
+    pub(crate) fn skip_to(&mut self, next: u64) {
+        if self.delivers_early && next > self.next {
+            self.skipped += next - self.next;
+            (self.dirty, self.next) = (true, next);
+        }
+    }
+
+    /// Returns the number of messages that the queue has ever received.
+    pub fn received(&self) -> u64 {
+        self.next
+            .saturating_sub(self.skipped)
+            .saturating_sub(FIRST_POSITION)
     }
 
     /// Returns the most recently elected single active consumer.
