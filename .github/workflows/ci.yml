@@ -1,4 +1,4 @@
-# Runs the standard test tier. See crates/docs/internals/testing.md.
+# Runs the standard test tier. See tests/README.md.
 name: CI
 
 on:

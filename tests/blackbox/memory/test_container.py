@@ -59,7 +59,7 @@ def pools(cluster: Cluster, field: str) -> dict[str, int]:
 
 def test_pools_are_shown_and_follow_the_containers_limit(tmp_path: Path) -> None:
     with container(tmp_path, shards=1) as (cluster, _):
-        node, manual = cluster.nodes[0], (REPOSITORY / "crates/docs/internals/resources.md").read_text()
+        node, manual = cluster.nodes[0], (REPOSITORY / "crates/docs/internals/failures.md").read_text()
         shown, metrics = warrenctl(node, "node", "show", "node1").stdout, node.metrics()
         for name in pools(cluster, "used_bytes"):
             assert f"`{name}`" in manual and f'warren_memory_pool_limit_bytes{{pool="{name}"}}' in metrics

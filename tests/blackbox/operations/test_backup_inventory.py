@@ -25,6 +25,6 @@ def test_stored_state_is_backed_up_or_listed_as_omitted(store):
     path, item, member = SOURCES[store]
     source = (REPOSITORY / "crates" / path).read_text()
     stored = re.findall(member, source.split(f"{item} {{")[1].split("\n}")[0] if item else source, re.M)
-    page = (REPOSITORY / "crates/docs/internals/backup.md").read_text()
+    page = (REPOSITORY / "crates/backup/README.md").read_text()
     rows = re.findall(rf"^\| {store} \| (.+) \| (?:Backed up|Omitted: \w).* \|$", page, re.M)
-    assert stored and sorted(re.findall(r"`(\w+)`", " ".join(rows))) == sorted(stored), "back it up or omit it, and update the inventory in internals/backup.md"
+    assert stored and sorted(re.findall(r"`(\w+)`", " ".join(rows))) == sorted(stored), "back it up or omit it, and update the inventory in crates/backup/README.md"
