@@ -348,6 +348,7 @@ fn message_that_may_be_in_unapplied_entries_is_not_declared_missing() {
 
 #[test]
 fn message_behind_an_unapplied_skip_is_not_declared_missing() {
+    // The peer that asks may remove a message for good if no replica has received it.
     let position = 1 + warren_queue::EARLY_MAX;
     let mut leader = Harness::new(1, Format::Chunks, 1);
     leader.publish(&[QUEUE], &[10]);
