@@ -71,7 +71,8 @@ def metrics(api: Api) -> set[str]:
 
 def documented_keys(manual: str) -> set[str]:
     """Returns the keys in the tables of the configuration reference. The sample configuration has only some of them."""
-    return {f"key {key}" for key in re.findall(r"^\| `([a-z0-9_]+\.[a-z0-9_.]+)`", manual, re.MULTILINE)}
+    first_cells = "".join(re.findall(r"^\| (`[^|]*)\|", manual, re.MULTILINE))
+    return {f"key {key}" for key in re.findall(r"`([a-z0-9_]+\.[a-z0-9_.]+)`", first_cells)}
 
 
 def keys(configuration: str) -> set[str]:
