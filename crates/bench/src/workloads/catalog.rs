@@ -23,7 +23,7 @@ const LATENCY: &[Figure] = &[LatencyMedian, LatencyP99, Cpu];
 
 /// The workloads of the manual's comparison with RabbitMQ. The idle broker is measured first,
 /// before other workloads leave it anything to clean up, and overload is measured last.
-/// `docs/internals/benchmarking.md` says where each one's queues are led.
+/// The crate's `README.md` says where each one's queues are led.
 #[rustfmt::skip]
 pub const MANUAL: &[Workload] = &[
     workload("idle", "No clients", All, &[Cpu], "idle"),

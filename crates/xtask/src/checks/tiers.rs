@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn manual_lists_each_step_with_its_tier() -> Result<()> {
         let root = Repository::find()?.root;
-        let page = std::fs::read_to_string(root.join("crates/docs/internals/testing.md"))?;
+        let page = std::fs::read_to_string(root.join("tests/README.md"))?;
         for step in steps_of(Step::Full) {
             let tiers = [Step::Basic, Step::Extended];
             let tier = tiers
