@@ -111,15 +111,9 @@ fn stage_files(repository: &Repository, binaries: &Path, tree: &Path) -> Result<
 
 /// Copies the manual with its directory layout, so that the links between its pages work.
 fn stage_manual(repository: &Repository, into: &Path) -> Result<()> {
-    let docs = repository.root.join("crates/docs");
-    copy(&docs.join("README.md"), &into.join("README.md"))?;
-    for section in ["start", "use", "operate", "reference", "internals"] {
-        for entry in fs::read_dir(docs.join(section))? {
-            let entry = entry?;
-            copy(&entry.path(), &into.join(section).join(entry.file_name()))?;
-        }
-    }
-    Ok(())
+    let mut cp = Command::new("cp");
+    cp.arg("-R").arg(repository.root.join("crates/docs/."));
+    run::execute(cp.arg(into))
 }
 
 fn build_deb(repository: &Repository, work: &Path, version: &str, deb: &Path) -> Result<()> {

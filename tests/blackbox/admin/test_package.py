@@ -147,6 +147,7 @@ def test_both_packages_hold_the_same(dist):
         assert held == files(other)
     for name in ("man/man1/warren.1.gz", "man/man1/warrenctl.1.gz", "bash-completion/completions/warrenctl", "doc/warren/copyright"):
         assert f"./usr/share/{name}" in held
+    assert {f"./usr/share/doc/warren/{name}" for name in ("changelog.md", "examples/python/rpc.py", "operate/upgrade.md")} <= held.keys()
     assert [name for name in held if "warren-backup.service" in name] == ["./usr/lib/systemd/system/warren-backup.service"]
     assert "libstdc++6" in subprocess.check_output(["dpkg-deb", "--field", deb, "Depends"], text=True)
 
